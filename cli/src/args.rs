@@ -9,7 +9,7 @@ const EXIT_CODES: &str = "Exit codes:\n  0  All verdicts and replays were as exp
  another unmet expectation, or a replay mismatch\n  2  Invalid command line, scenario file \
  or schedule file\n  3  Inconclusive: a limit was reached, no two processes conflicted, or \
  the simulator does not\n     support a feature that was used\n  4  Environment error: a \
- server could not be started, reached or used, or a file could not be\n     written";
+ server could not be started, reached or used, or a file could not be\n     written\n  5  Internal error: a bug in Rowlock";
 
 /// A model checker for database code: finds race conditions and replays them on a real server
 #[derive(Debug, Parser)]
@@ -354,12 +354,8 @@ pub(crate) struct Limits {
     /// Maximum number of distinct states
     #[arg(long, value_name = "N", env = "ROWLOCK_MAX_STATES")]
     pub(crate) max_states: Option<u64>,
-    /// Maximum memory use, such as 512M or 8G
-    #[arg(long, value_name = "BYTES", env = "ROWLOCK_MAX_MEMORY")]
-    pub(crate) max_memory: Option<String>,
-    /// Maximum wall-clock time, such as 500ms, 30s or 5min
-    #[arg(long, value_name = "DURATION", env = "ROWLOCK_MAX_TIME")]
-    pub(crate) max_time: Option<String>,
+    #[command(flatten)]
+    pub(crate) resources: Resources,
     /// Maximum number of events on one path
     #[arg(long, value_name = "N", env = "ROWLOCK_MAX_DEPTH")]
     pub(crate) max_depth: Option<u32>,
@@ -369,6 +365,17 @@ pub(crate) struct Limits {
     /// Maximum number of times in a row that a program may repeat the same requests and replies
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u32).range(2..))]
     pub(crate) program_repeats: u32,
+}
+
+/// The limits that also stop a running statement of the simulator.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Resources {
+    /// Maximum memory use, such as 512M or 8G
+    #[arg(long, value_name = "BYTES", env = "ROWLOCK_MAX_MEMORY")]
+    pub(crate) max_memory: Option<String>,
+    /// Maximum wall-clock time, such as 500ms, 30s or 5min
+    #[arg(long, value_name = "DURATION", env = "ROWLOCK_MAX_TIME")]
+    pub(crate) max_time: Option<String>,
 }
 
 /// Options that control how results are reported. `F` lists the command's formats.
@@ -423,6 +430,8 @@ pub(crate) struct Replay {
     pub(crate) rounds: u32,
     #[command(flatten)]
     pub(crate) report: Report,
+    #[command(flatten, next_help_heading = "Limits per schedule on the simulator")]
+    pub(crate) resources: Resources,
 }
 
 /// Run schedules on the simulator and a real server, and show the first difference
@@ -475,6 +484,8 @@ pub(crate) struct Spec {
     /// Output format; JSON has one object per permutation
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) format: Format,
+    #[command(flatten, next_help_heading = "Limits per spec file")]
+    pub(crate) resources: Resources,
 }
 
 /// Run MySQL and MariaDB mysqltest scripts, and compare with their result files
@@ -499,6 +510,8 @@ pub(crate) struct Mysqltest {
     /// Print the output of the scripts instead of comparing it
     #[arg(long)]
     pub(crate) print: bool,
+    #[command(flatten, next_help_heading = "Limits per script")]
+    pub(crate) resources: Resources,
 }
 
 /// Options that select the server to run on.
@@ -567,6 +580,8 @@ pub(crate) struct Serve {
     /// Command to run, with its arguments
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<std::ffi::OsString>,
+    #[command(flatten, next_help_heading = "Limits per statement")]
+    pub(crate) resources: Resources,
 }
 
 /// List the database servers available for replays on this machine

@@ -247,6 +247,7 @@ pub(crate) struct Replay {
     pub(crate) pinned: Vec<String>,
     pub(crate) tries: u32,
     pub(crate) rounds: u32,
+    pub(crate) limits: Limits,
     pub(crate) html: HtmlReport,
     pub(crate) report: args::Report,
 }
@@ -268,6 +269,7 @@ impl Replay {
             pinned: args.pinned,
             tries: args.tries.max(1),
             rounds: args.rounds,
+            limits: parse_resources(&args.resources)?,
             html: HtmlReport::new(
                 args.report.html.clone(),
                 args.report.format == args::Format::Human,
@@ -291,6 +293,7 @@ pub(crate) struct Spec {
     /// The permutations to run, numbered from 1. An empty list selects all of them.
     pub(crate) permutations: Vec<std::ops::RangeInclusive<usize>>,
     pub(crate) format: args::Format,
+    pub(crate) limits: Limits,
 }
 
 impl Spec {
@@ -315,6 +318,7 @@ impl Spec {
                 .map(|text| parse_range(text))
                 .collect::<Result<_, _>>()?,
             format: args.format,
+            limits: parse_resources(&args.resources)?,
         })
     }
 }
@@ -444,10 +448,17 @@ fn parse_reductions(list: &str) -> Result<Reductions, Failure> {
 
 /// Parses the search limits, using the defaults of [`Limits`] for those not given.
 fn parse_limits(args: &args::Limits) -> Result<Limits, Failure> {
+    let limits = parse_resources(&args.resources)?;
+    Ok(Limits {
+        states: args.max_states.unwrap_or(limits.states),
+        depth: args.max_depth.unwrap_or(limits.depth),
+        ..limits
+    })
+}
+
+/// Parses `--max-memory` and `--max-time`.
+pub(crate) fn parse_resources(args: &args::Resources) -> Result<Limits, Failure> {
     let mut limits = Limits::default();
-    if let Some(states) = args.max_states {
-        limits.states = states;
-    }
     if let Some(memory) = &args.max_memory {
         limits.memory_bytes = parse_bytes(memory).ok_or_else(|| {
             Failure::Usage(format!(
@@ -461,9 +472,6 @@ fn parse_limits(args: &args::Limits) -> Result<Limits, Failure> {
                 "--max-time {time}: expected a duration such as 500ms, 30s or 5min"
             ))
         })?;
-    }
-    if let Some(depth) = args.max_depth {
-        limits.depth = depth;
     }
     Ok(limits)
 }

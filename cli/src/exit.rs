@@ -19,14 +19,16 @@ pub(crate) enum Exit {
     Inconclusive = 3,
     /// A server could not be reached, started or used.
     Environment = 4,
+    /// Rowlock itself failed.
+    Internal = 5,
 }
 
 impl Exit {
-    /// Combines two statuses by returning the more severe. Invalid input and an unavailable server
-    /// take precedence over any finding, and a violation takes precedence over an inconclusive
-    /// result.
+    /// Combines two statuses by returning the more severe. Errors take precedence over any
+    /// finding, and a violation takes precedence over an inconclusive result.
     pub(crate) fn combine(self, other: Exit) -> Exit {
-        const BY_SEVERITY: [Exit; 5] = [
+        const BY_SEVERITY: [Exit; 6] = [
+            Exit::Internal,
             Exit::Usage,
             Exit::Environment,
             Exit::Failed,
@@ -59,6 +61,10 @@ pub(crate) enum Failure {
     Environment(String),
     /// Writing a file failed.
     Io(String),
+    /// A limit or Ctrl-C stopped the simulator. Names the limit and the statement.
+    Incomplete(String),
+    /// Rowlock has a bug. Holds the whole report.
+    Internal(String),
     /// Standard output was closed by its reader. The command stops and exits successfully.
     BrokenPipe,
 }
@@ -69,6 +75,8 @@ impl Failure {
         match self {
             Failure::Usage(_) | Failure::Files(_) => Exit::Usage,
             Failure::Environment(_) | Failure::Io(_) => Exit::Environment,
+            Failure::Incomplete(_) => Exit::Inconclusive,
+            Failure::Internal(_) => Exit::Internal,
             Failure::BrokenPipe => Exit::Passed,
         }
     }
@@ -77,9 +85,11 @@ impl Failure {
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Failure::Usage(message) | Failure::Environment(message) | Failure::Io(message) => {
-                f.write_str(message)
-            }
+            Failure::Usage(message)
+            | Failure::Environment(message)
+            | Failure::Io(message)
+            | Failure::Internal(message) => f.write_str(message),
+            Failure::Incomplete(limit) => write!(f, "incomplete: {limit}"),
             Failure::Files(problems) => write!(f, "{} errors in input files", problems.len()),
             Failure::BrokenPipe => f.write_str("standard output was closed"),
         }

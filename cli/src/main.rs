@@ -14,12 +14,18 @@ mod interrupt;
 mod output;
 mod progress;
 mod scripts;
+mod supervise;
 
 fn main() -> ExitCode {
     let args = help::parse_args();
     let output = output::Output::new(&args.global);
     let has_verdict = args.command.is_pass_fail();
-    match run(args, &output) {
+    // `supervise` reports the panics of the threads that it covers. This hook gets the others.
+    let hook_output = output;
+    std::panic::set_hook(Box::new(move |panic| {
+        hook_output.report_failure(&supervise::internal_error(panic));
+    }));
+    match supervise::catch(|| run(args, &output)).flatten() {
         Ok(exit) => exit.code(),
         // A truncated listing is harmless, but a truncated check has no known result.
         Err(exit::Failure::BrokenPipe) if has_verdict => exit::Exit::Inconclusive.code(),

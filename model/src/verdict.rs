@@ -56,10 +56,10 @@ impl Default for Bounds {
 pub struct Limits {
     /// The maximum number of distinct states.
     pub states: u64,
-    /// The maximum estimated memory use, in bytes.
+    /// The maximum memory use, in bytes. It limits both the measured growth of the process and the
+    /// estimated size of the search's tables.
     pub memory_bytes: u64,
-    /// The maximum wall-clock time, in milliseconds. 0 means unlimited. Only the command and
-    /// `rowlock::run` enforce it, because the explorer itself has no clock.
+    /// The maximum wall-clock time, in milliseconds, including the setup. 0 means unlimited.
     pub time_ms: u64,
     /// The maximum number of events on one path.
     pub depth: u32,

@@ -303,6 +303,30 @@ pub fn summary(tally: &Tally, exit_code: u8) -> String {
 }
 
 #[derive(Serialize)]
+struct StoppedObject<'a> {
+    schema: u32,
+    r#type: &'static str,
+    #[serde(flatten)]
+    case: Option<CaseKeys<'a>>,
+    message: &'a str,
+}
+
+/// Renders work that ended without a result, because Rowlock failed (`"type": "internal-error"`) or
+/// else because of a limit (`"type": "incomplete"`).
+pub fn stopped(case: Option<&Case>, is_internal: bool, message: &str) -> String {
+    line(&StoppedObject {
+        schema: SCHEMA,
+        r#type: if is_internal {
+            "internal-error"
+        } else {
+            "incomplete"
+        },
+        case: case.map(CaseKeys::from_case),
+        message,
+    })
+}
+
+#[derive(Serialize)]
 struct ReplaySummaryObject {
     schema: u32,
     r#type: &'static str,

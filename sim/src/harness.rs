@@ -1,9 +1,11 @@
 //! The simulated [`Harness`], which replays an externally driven schedule on a simulated database.
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_engine::database::{self, BoxedEngine, Engine, Progress, Request, ServerEvent};
+use rowlock_engine::interrupt;
 use rowlock_engine::trace::{TraceLevel, Tracer};
 use rowlock_explorer::Recorder;
 use rowlock_model::client_action::ClientAction;
@@ -17,6 +19,9 @@ use rowlock_scenarios::harness::{
     Blocked, Completion, Decision, Harness, HarnessError, Paused, StatementResult,
 };
 
+/// The largest number of sessions. Their ids have 8 bits, and the setup and queries also need some.
+const SESSIONS_MAX: usize = 200;
+
 /// A session opened through the harness.
 #[derive(Clone, Debug)]
 struct SessionSlot {
@@ -25,6 +30,8 @@ struct SessionSlot {
     label: String,
     /// Whether one of its statements is in flight.
     running: bool,
+    /// The statement that it sent last.
+    sql: Arc<str>,
 }
 
 /// A replay harness for any simulated database.
@@ -65,6 +72,11 @@ impl fmt::Debug for SimHarness {
 
 fn failure(message: impl Into<String>) -> HarnessError {
     HarnessError::new(message)
+}
+
+/// Fails if a limit has been reached, which invalidates the state of the database.
+pub(crate) fn check_limits() -> Result<(), HarnessError> {
+    interrupt::step().map_err(|error| failure(&*error.message))
 }
 
 fn convert_response(response: database::Response) -> StatementResult {
@@ -120,12 +132,19 @@ impl SimHarness {
     }
 
     /// Runs one step of a session, until the point that was selected for it if there is one.
-    fn step(&mut self, session: SessionId, run: impl FnOnce(&mut BoxedEngine) -> Progress) {
+    fn step(
+        &mut self,
+        session: SessionId,
+        run: impl FnOnce(&mut BoxedEngine) -> Progress,
+    ) -> Result<(), HarnessError> {
         let selected = self.pauses.iter().find(|(other, _)| *other == session);
         self.db.set_pause(selected.map(|(_, at)| at.clone()));
-        let progress = self.traced(run);
+        let SessionSlot { label, sql, .. } = self.slot(session)?.clone();
+        let activity = || interrupt::describe_statement(format_args!("session `{label}`"), &sql);
+        let progress = interrupt::during(activity, || self.traced(run));
         self.db.set_pause(None);
         self.handle_progress(session, progress);
+        check_limits()
     }
 
     /// Runs an operation on the database, and passes its reads and writes to the recorder.
@@ -302,6 +321,10 @@ impl Harness for SimHarness {
         label: &str,
         isolation: Option<Isolation>,
     ) -> Result<SessionId, HarnessError> {
+        if self.sessions.len() >= SESSIONS_MAX {
+            let feature = format!("more than {SESSIONS_MAX} sessions");
+            return Err(HarnessError::setup(DbError::unsupported(feature, None)));
+        }
         let id = self.db.connect_client(isolation, label);
         if let Some(server) = self.db.protocol() {
             server.keep_notifications(id);
@@ -311,6 +334,7 @@ impl Harness for SimHarness {
             id,
             label: label.to_owned(),
             running: false,
+            sql: "".into(),
         });
         Ok(session)
     }
@@ -320,7 +344,8 @@ impl Harness for SimHarness {
         if running {
             return Err(failure(format!("session {} is busy", session.0)));
         }
-        self.sessions[usize::from(session.0)].running = true;
+        let slot = &mut self.sessions[usize::from(session.0)];
+        (slot.running, slot.sql) = (true, statement.sql.clone());
         if ClientAction::parse(&statement.sql) == Some(ClientAction::PollNotification)
             && !self.db.is_terminated(id)
         {
@@ -333,15 +358,15 @@ impl Harness for SimHarness {
             );
             return Ok(());
         }
-        let request = match statement.batch {
-            true => Request::Batch(statement.sql.clone()),
-            false => {
-                let prepared = self.db.prepare(&statement.sql);
-                Request::Exec(prepared, statement.args.as_slice().into())
-            }
-        };
-        self.step(session, |db| db.submit(id, &request));
-        Ok(())
+        self.step(session, |db| {
+            let request = match statement.batch {
+                true => Request::Batch(statement.sql.clone()),
+                false => {
+                    Request::Exec(db.prepare(&statement.sql), statement.args.as_slice().into())
+                }
+            };
+            db.submit(id, &request)
+        })
     }
 
     fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError> {
@@ -350,7 +375,7 @@ impl Harness for SimHarness {
             if Some(session) == first {
                 first = None;
             }
-            self.step(session, |db| db.apply_event(internal));
+            self.step(session, |db| db.apply_event(internal))?;
         }
         Ok(std::mem::take(&mut self.completions))
     }
@@ -394,7 +419,7 @@ impl Harness for SimHarness {
             return Err(failure(format!("session {} is not deadlocked", victim.0)));
         }
         let (session, internal) = checks[self.choose_alternative(checks.len())];
-        self.step(session, |db| db.apply_event(internal));
+        self.step(session, |db| db.apply_event(internal))?;
         self.settle(None)
     }
 
@@ -455,8 +480,7 @@ impl Harness for SimHarness {
         if !self.pending().contains(&(session, event)) {
             return Err(failure(format!("session {} is not paused", session.0)));
         }
-        self.step(session, |db| db.apply_event(event));
-        Ok(())
+        self.step(session, |db| db.apply_event(event))
     }
 
     fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
@@ -496,8 +520,7 @@ impl Harness for SimHarness {
             );
             return Err(failure(message));
         }
-        self.step(session, |db| db.apply_event(event));
-        Ok(())
+        self.step(session, |db| db.apply_event(event))
     }
 
     fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError> {
@@ -535,7 +558,9 @@ impl Harness for SimHarness {
     }
 
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError> {
-        Ok(self.run_query(sql))
+        let activity = || interrupt::describe_statement("the query of a property", sql);
+        let result = interrupt::during(activity, || self.run_query(sql));
+        check_limits().map(|()| result)
     }
 
     fn start_trace(&mut self) {

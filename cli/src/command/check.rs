@@ -16,7 +16,7 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rowlock::internals::reports::check::{CaseReport, FileReport, ProblemKind, RunReport};
+use rowlock::internals::reports::check::{FileReport, ProblemKind, RunReport};
 use rowlock::internals::reports::status::Status;
 use rowlock::report::{Case as ReportCase, Diagnostic};
 use rowlock::run::{Case, CaseOutcome, ExploreOptions, Scenario, check_case};
@@ -26,7 +26,7 @@ use crate::input::{self, LoadedScenario};
 use crate::output::Output;
 use crate::progress::ProgressBar;
 use crate::scripts::report_case;
-use crate::{args, config, interrupt};
+use crate::{args, config, interrupt, supervise};
 use case::Checker;
 use reporter::Reporter;
 
@@ -216,16 +216,14 @@ fn search(config: &config::Check, selected: &SelectedCase<'_>, bar: &ProgressBar
         return None;
     }
     let start = Instant::now();
+    let _ctrl_c = supervise::watch_ctrl_c();
     let outcome = check_case(
         selected.scenario,
         selected.case,
         &mode(config, selected),
         &mut |progress| {
             bar.update(&selected.named, progress, start.elapsed());
-            match interrupt::is_requested() {
-                true => ControlFlow::Break("interrupted".to_owned()),
-                false => ControlFlow::Continue(()),
-            }
+            ControlFlow::Continue(())
         },
     );
     Some((outcome, start.elapsed()))
@@ -317,17 +315,21 @@ impl Run<'_> {
 }
 
 fn exit_status(run: &RunReport) -> Exit {
-    let is_invalid = |case: &CaseReport| {
-        (case.problems.iter()).any(|problem| problem.kind == ProblemKind::Invalid)
-    };
-    let exits = run.files.iter().map(|file| match file.status() {
-        Status::Pass | Status::XFail => Exit::Passed,
-        Status::Inconclusive => Exit::Inconclusive,
-        Status::Fail => Exit::Failed,
-        Status::Error if file.errors.is_empty() && !file.cases.iter().any(is_invalid) => {
-            Exit::Environment
+    let exits = run.files.iter().map(|file| {
+        let has = |kind| {
+            let mut problems = file.cases.iter().flat_map(|case| &case.problems);
+            problems.any(|problem| problem.kind == kind)
+        };
+        match file.status() {
+            Status::Pass | Status::XFail => Exit::Passed,
+            Status::Inconclusive => Exit::Inconclusive,
+            Status::Fail => Exit::Failed,
+            Status::Error if has(ProblemKind::Internal) => Exit::Internal,
+            Status::Error if file.errors.is_empty() && !has(ProblemKind::Invalid) => {
+                Exit::Environment
+            }
+            Status::Error => Exit::Usage,
         }
-        Status::Error => Exit::Usage,
     });
     let unchecked = (run.unchecked > 0).then_some(Exit::Inconclusive);
     exits.chain(unchecked).fold(Exit::Passed, Exit::combine)

@@ -6,13 +6,14 @@ use rowlock::internals::scenarios::replay::mirror_forced;
 use rowlock::report::{Columns, json};
 
 use crate::args::Format;
-use crate::command::replay::no_schedule_error;
+use crate::command::replay::{no_schedule_error, report_stopped};
 use crate::command::unforced::Fallback;
 use crate::config::{self, Target};
 use crate::exit::{Exit, Failure};
 use crate::harnesses::{self, HarnessCache};
 use crate::output::Output;
 use crate::scripts::select_items;
+use crate::supervise;
 
 /// Runs every selected schedule on the simulator and on the live server.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
@@ -43,9 +44,14 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
             continue;
         };
         let mut simulated = harnesses::simulated(version);
-        let mirror = match mirror_forced(&mut *simulated, live, item.script) {
-            Ok(mirror) => mirror,
-            Err(error) => {
+        let mirror = || mirror_forced(&mut *simulated, live, item.script);
+        let mirror = match supervise::run(&config.limits, mirror) {
+            Ok(Ok(mirror)) => mirror,
+            Err(failure) => {
+                exit = exit.combine(report_stopped(item, &failure, &config, output)?);
+                continue;
+            }
+            Ok(Err(error)) => {
                 exit = exit.combine(fallback.handle(live, item, error)?);
                 continue;
             }

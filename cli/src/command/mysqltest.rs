@@ -10,14 +10,18 @@ use rowlock::internals::scenarios::mysqltest::{self, TestError};
 use rowlock::live::{LiveHarness, Target as LiveTarget};
 use rowlock::{DatabaseName, Dialect};
 
-use crate::config::Target;
+use crate::config::{self, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::{args, harnesses};
+use crate::{args, harnesses, interrupt, supervise};
 
 /// Runs every script.
 pub(crate) fn run(args: args::Mysqltest, output: &Output) -> Result<Exit, Failure> {
     let target = Target::from_args(&args.target)?;
+    let limits = config::parse_resources(&args.resources)?;
+    if let Target::Simulator(_) = target {
+        interrupt::install_handler();
+    }
     let mut exit = Exit::Passed;
     let mut equal = 0;
     for script in &args.paths {
@@ -28,11 +32,18 @@ pub(crate) fn run(args: args::Mysqltest, output: &Output) -> Result<Exit, Failur
             .as_deref()
             .or(script_root)
             .unwrap_or(Path::new("."));
-        let run = mysqltest::run(&mut *harness, script, root);
+        let name = script.display();
+        let run = match supervise::run(&limits, || mysqltest::run(&mut *harness, script, root)) {
+            Ok(run) => run,
+            Err(failure) => {
+                output.error_line(&format!("{name}: {failure}"));
+                exit = exit.combine(failure.exit());
+                continue;
+            }
+        };
         if args.print {
             output.write(&run.output)?;
         }
-        let name = script.display();
         let found = match run.error {
             Some(TestError::Harness(error)) => return Err(Failure::Environment(error.message)),
             Some(error) => {

@@ -17,13 +17,13 @@ use crate::exit::{Exit, Failure};
 use crate::harnesses::{self, HarnessCache};
 use crate::html::HtmlReport;
 use crate::input::InputFile;
-use crate::interrupt;
 use crate::output::Output;
 use crate::scripts::{ReplayFailure, ReplayItem, select_items};
+use crate::{interrupt, supervise};
 
 /// Runs every selected schedule.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
-    if config.html.is_requested() {
+    if config.html.is_requested() || matches!(config.target, Target::Simulator(_)) {
         interrupt::install_handler();
     }
     (config.html).write_after(output, || replay_all(&config, output))
@@ -59,11 +59,15 @@ fn replay_all(config: &config::Replay, output: &Output) -> Result<Exit, Failure>
             Target::Simulator(_) => None,
             _ => Some(harnesses::simulated(item.version)),
         };
-        let (run, tries) = match replay_with_retries(harness, simulated, item.script, config.tries)
-        {
-            Ok(run) => run,
-            Err(error) => {
+        let replay = || replay_with_retries(harness, simulated, item.script, config.tries);
+        let (run, tries) = match supervise::run(&config.limits, replay) {
+            Ok(Ok(run)) => run,
+            Ok(Err(error)) => {
                 exit = exit.combine(fallback.handle(harness, item, error)?);
+                continue;
+            }
+            Err(failure) => {
+                exit = exit.combine(report_stopped(item, &failure, config, output)?);
                 continue;
             }
         };
@@ -80,7 +84,10 @@ fn replay_all(config: &config::Replay, output: &Output) -> Result<Exit, Failure>
             Summary::Refuted | Summary::Differs => Exit::Failed,
         });
         let is_real = matches!(config.target, Target::Live(_));
-        config.html.add_replay(item, &replayed, is_real);
+        let record = || config.html.add_replay(item, &replayed, is_real);
+        if let Err(failure) = supervise::run(&config.limits, record) {
+            exit = exit.combine(report_stopped(item, &failure, config, output)?);
+        }
         confirmed += u64::from(replayed.summary() == Summary::Confirmed);
         print_result(&replayed, columns, config, output)?;
     }
@@ -116,6 +123,25 @@ pub(crate) fn no_schedule_error(loaded: &[InputFile]) -> Failure {
          excluded by --on or another option",
         databases.join(", ")
     ))
+}
+
+/// Reports a replay that reached a limit or panicked, and returns its exit status.
+pub(crate) fn report_stopped(
+    item: &ReplayItem<'_>,
+    failure: &Failure,
+    config: &config::Replay,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let problem = Diagnostic::file(&*item.case.file, format!("{}: {failure}", item.name));
+    config.html.add_error(&item.case, &problem);
+    let name = format!("{}: {}", item.case.name(), item.name);
+    supervise::report(
+        failure,
+        &name,
+        Some(&item.case),
+        config.report.format,
+        output,
+    )
 }
 
 /// Reports a replay error and returns its exit status. Only an unusable server aborts the command.

@@ -1,5 +1,6 @@
 //! `rowlock serve`: runs a simulated PostgreSQL that ordinary clients can connect to.
 
+use std::cell::Cell;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{self, Command};
 
@@ -10,14 +11,16 @@ use rowlock::internals::wire::serve::{Listener, ServeError, Server};
 use rowlock::report::Diagnostic;
 use rowlock::{DatabaseName, DbError, Dialect, ServerVersion};
 
-use crate::config::default_versions;
+use crate::config::{default_versions, parse_resources};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::{args, input, interrupt};
+use crate::{args, input, interrupt, supervise};
 
 /// Serves until Ctrl-C. With a command, serves until it ends and exits with its status.
 pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> {
+    let limits = parse_resources(&args.resources)?;
     let mut engine = engine(&args.on)?;
+    let has_panicked = Cell::new(false);
     let listener = match &args.socket {
         Some(directory) => Listener::unix(directory),
         None => Listener::tcp(args.port.unwrap_or(0)),
@@ -30,22 +33,36 @@ pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> 
     });
     let mut server = server.map_err(failure)?;
     if let Some(setup) = input::read_setup(&args.setup, Dialect::Postgres)? {
-        set_up(&mut server, &setup)?;
+        supervise::run(&limits, || set_up(&mut server, &setup))??;
     }
+    server.isolate_statements(limits, |panic| {
+        output.report_failure(&supervise::internal_error(panic));
+        has_panicked.set(true);
+    });
     // The terminal also sends Ctrl-C to the command, which may need the server to shut down.
     interrupt::install_handler();
     let Some((program, arguments)) = args.command.split_first() else {
         output.line(&url)?;
+        let _ctrl_c = supervise::watch_ctrl_c();
         server.run(interrupt::is_requested).map_err(failure)?;
-        return Ok(Exit::Passed);
+        return Ok(match has_panicked.get() {
+            true => Exit::Internal,
+            false => Exit::Passed,
+        });
     };
     let status = server.run_command(Command::new(program).args(arguments));
     let status = status.map_err(failure)?;
+    if has_panicked.get() {
+        return Ok(Exit::Internal);
+    }
     process::exit(status.code().unwrap_or(128 + status.signal().unwrap_or(0)))
 }
 
 fn failure(error: ServeError) -> Failure {
-    Failure::Environment(error.to_string())
+    match error {
+        ServeError::Panic(panic) => supervise::internal_error(&panic),
+        error => Failure::Environment(error.to_string()),
+    }
 }
 
 fn engine(on: &str) -> Result<BoxedEngine, Failure> {

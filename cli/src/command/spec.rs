@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use rowlock::internals::engine::interrupt as limits;
 use rowlock::internals::scenarios::spec::{
     Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,
     run as run_spec,
@@ -14,8 +15,8 @@ use rowlock::run::Source;
 use crate::args::Format;
 use crate::config::{self, Target};
 use crate::exit::{Exit, Failure};
-use crate::input;
 use crate::output::Output;
+use crate::{input, interrupt, supervise};
 
 /// Runs every spec file.
 pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failure> {
@@ -29,6 +30,10 @@ pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failur
             None => None,
         },
     };
+    let mut targets = config.against.iter().chain([&config.target]);
+    if targets.all(|target| matches!(target, Target::Simulator(_))) {
+        interrupt::install_handler();
+    }
     for (source, spec) in specs {
         let (found, count) = run_file(config, &source, &spec, &mut harnesses, output)?;
         total.add(count);
@@ -116,14 +121,29 @@ fn run_file(
     };
     let mut runs: Vec<PermutationResult> = Vec::new();
     let mut written = Ok(());
-    let ended = run_spec(spec, &name, &mut *harnesses.primary, is_selected, |run| {
-        if prints && written.is_ok() {
-            written = output.write(&run.output);
-        }
-        runs.push(run);
+    let ended = supervise::run(&config.limits, || {
+        // A real server cannot be interrupted, but it need not start another permutation.
+        let is_due = |number| is_selected(number) && limits::poll_now().is_ok();
+        run_spec(spec, &name, &mut *harnesses.primary, is_due, |run| {
+            if prints && written.is_ok() {
+                written = output.write(&run.output);
+            }
+            runs.push(run);
+        })
     });
     written?;
     let mut exit = Exit::Passed;
+    let report_stopped = |failure: Failure, done: usize| {
+        let name = format!("{}, after {done} permutations", source.path);
+        supervise::report(&failure, &name, None, config.format, output)
+    };
+    let ended = match ended {
+        Ok(ended) => ended,
+        Err(failure) => {
+            exit = report_stopped(failure, runs.len())?;
+            Ok(())
+        }
+    };
     if let Err(error) = ended {
         match error {
             SpecError::Harness(error) => return Err(Failure::Environment(error.message)),
@@ -140,7 +160,16 @@ fn run_file(
                 runs.iter().map(|r| (r.number, r.output.as_str())).collect();
             expected.compare(&head, &outputs)
         }
-        (None, Some(other)) => compare_with_server(config.tries, spec, &name, &mut **other, &runs)?,
+        (None, Some(other)) => {
+            let compare = || compare_with_server(config.tries, spec, &name, &mut **other, &runs);
+            match supervise::run(&config.limits, compare) {
+                Ok(differences) => differences?,
+                Err(failure) => {
+                    exit = exit.combine(report_stopped(failure, 0)?);
+                    Vec::new()
+                }
+            }
+        }
         (None, None) => vec![None; runs.len()],
     };
     let mut count = Count::default();
@@ -193,7 +222,7 @@ fn compare_with_server(
         // Rerun all permutations, because each one inherits session state from the previous one.
         let is_selected = |number: usize| {
             let mut runs = runs.iter().filter(is_supported);
-            runs.any(|run| run.number == number)
+            runs.any(|run| run.number == number) && limits::poll_now().is_ok()
         };
         match run_spec(spec, name, other, is_selected, |run| {
             reference_runs.push(run)

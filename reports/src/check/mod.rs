@@ -109,6 +109,10 @@ pub enum ProblemKind {
     Invalid,
     /// A server could not be used, or a file could not be written.
     Environment,
+    /// A limit or Ctrl-C stopped a replay.
+    Incomplete,
+    /// Rowlock itself failed.
+    Internal,
 }
 
 impl Finding {
@@ -160,8 +164,10 @@ impl CaseReport {
     /// Returns the most severe status of the case's parts.
     pub fn status(&self) -> Status {
         let problems = self.problems.iter().map(|problem| match problem.kind {
-            ProblemKind::Unsupported => Status::Inconclusive,
-            ProblemKind::Invalid | ProblemKind::Environment => Status::Error,
+            ProblemKind::Unsupported | ProblemKind::Incomplete => Status::Inconclusive,
+            ProblemKind::Invalid | ProblemKind::Environment | ProblemKind::Internal => {
+                Status::Error
+            }
         });
         (self.finding.iter().map(Finding::status))
             .chain(self.confirmation.iter().map(ConfirmationReport::status))

@@ -36,9 +36,8 @@ mod programs;
 mod schedule;
 
 use std::cell::RefCell;
-use std::ops::{ControlFlow, Range};
+use std::ops::Range;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
 
 use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::{Granularity, ProcessId};
@@ -51,6 +50,7 @@ use crate::database;
 
 pub use checkpoint::Checkpoint;
 use rowlock_engine::database::{BoxedEngine, Response};
+use rowlock_engine::panics;
 use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions, Strategy,
@@ -113,13 +113,30 @@ pub enum CaseOutcome {
     Unsupported(Diagnostic),
     /// The file has an error that can only be detected by running it.
     Invalid(Diagnostic),
+    /// The simulator or the explorer failed, which is a bug in Rowlock.
+    Internal(Diagnostic),
 }
 
 /// Model-checks one case of a scenario on the simulated server that the case names.
 ///
 /// `on_progress` is called periodically. If it returns `Break(reason)`, the search stops and the
-/// verdict is `incomplete` with that reason. The time limit in `options` is enforced as well.
+/// verdict is `incomplete` with that reason. The limits in `options` are enforced as well, also
+/// inside a statement. A panic becomes [`CaseOutcome::Internal`].
 pub fn check_case(
+    scenario: &Scenario,
+    case: &Case,
+    options: &ExploreOptions,
+    on_progress: &mut OnProgress<'_>,
+) -> CaseOutcome {
+    let outcome = panics::catch(|| check_on_simulator(scenario, case, options, on_progress));
+    outcome.unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic))
+}
+
+fn internal_error(path: &str, cause: &dyn std::fmt::Display) -> CaseOutcome {
+    CaseOutcome::Internal(Diagnostic::file(path, format!("internal error: {cause}")))
+}
+
+fn check_on_simulator(
     scenario: &Scenario,
     case: &Case,
     options: &ExploreOptions,
@@ -186,7 +203,6 @@ fn check_on(
             found: Rc::clone(&invalid),
         });
     let explorer = explorer.monitor(CoverageMonitor(Rc::clone(&record)));
-    let on_progress = &mut progress_callback(options, on_progress);
     let result = match &options.checkpoint {
         None => run(explorer, options, on_progress),
         Some(checkpoint) => {
@@ -268,22 +284,6 @@ fn run(
     }
 }
 
-/// Wraps a progress callback so that it also stops the search at the time limit.
-fn progress_callback<'a>(
-    options: &'a ExploreOptions,
-    on_progress: &'a mut OnProgress<'_>,
-) -> impl FnMut(&rowlock_explorer::Progress) -> ControlFlow<String> + 'a {
-    let start = Instant::now();
-    let time_limit = Duration::from_millis(options.limits.time_ms);
-    move |progress| {
-        on_progress(progress)?;
-        if !time_limit.is_zero() && start.elapsed() > time_limit {
-            return ControlFlow::Break(format!("time limit of {time_limit:?}"));
-        }
-        ControlFlow::Continue(())
-    }
-}
-
 /// Converts an exploration error into a diagnostic that points at its location in the file.
 fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> CaseOutcome {
     let mut diagnostic = Diagnostic::file(&*scenario.source.path, error.to_string());
@@ -303,6 +303,7 @@ fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Cas
             diagnostic.source = scenario.source.text.to_string();
             CaseOutcome::Invalid(diagnostic)
         }
+        ExploreError::Internal(cause) => internal_error(&scenario.source.path, cause),
         _ => CaseOutcome::Invalid(diagnostic),
     }
 }

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::{interrupt, limits};
 use rowlock_explorer::OnProgress;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict};
@@ -15,7 +16,7 @@ use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::{Client, ProgramLimits, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
-use super::{CaseOutcome, ExploreOptions, check_on};
+use super::{CaseOutcome, ExploreOptions, check_on, internal_error};
 
 /// The number of lines of a failed setup command's output that are shown.
 const OUTPUT_LINES_SHOWN: usize = 20;
@@ -31,6 +32,7 @@ pub(super) fn check_case(
     let path = &*scenario.source.path;
     let mut start = StartTime::now();
     if let Some(command) = &case.setup_command {
+        let _limits = limits::enforce(&options.limits);
         if let Err(outcome) = run_setup_command(path, command, &limits_from_now(options), &mut db) {
             return *outcome;
         }
@@ -109,15 +111,24 @@ fn run_setup_command(
         command.current_dir(directory);
     }
     db.set_loading(true);
-    let served = serve_command(db, &mut command, || limits.must_stop());
+    let served = serve_command(db, &mut command, || {
+        limits.must_stop() || interrupt::is_pending()
+    });
+    let stopped = || {
+        let cause = interrupt::description().map_or(String::new(), |limit| format!(": {limit}"));
+        let reason =
+            format!("the setup command `{line}` was stopped before it had finished{cause}");
+        let exploration = Exploration::new(Verdict::Incomplete(reason), Scope::default());
+        Box::new(CaseOutcome::Done(exploration, Vec::new()))
+    };
     let served = served.map_err(|error| match error {
-        ServeError::Stopped => {
-            let reason = format!("the setup command `{line}` was stopped before it had finished");
-            let exploration = Exploration::new(Verdict::Incomplete(reason), Scope::default());
-            Box::new(CaseOutcome::Done(exploration, Vec::new()))
-        }
+        ServeError::Stopped => stopped(),
+        ServeError::Panic(panic) => Box::new(internal_error(path, &panic)),
         error => not_run(&error),
     })?;
+    if interrupt::is_pending() {
+        return Err(stopped());
+    }
     db.set_loading(false);
     // A command may catch the error and succeed, but it would have done more on a real server.
     if !served.unsupported.is_empty() {

@@ -26,6 +26,7 @@ fn check(text: &str) -> Result<Exploration, (String, String)> {
     let mut keep_going = |_: &_| ControlFlow::Continue(());
     match check_case(&scenario, &scenario.cases[0], &options, &mut keep_going) {
         CaseOutcome::Done(exploration, _) => Ok(exploration),
+        CaseOutcome::Internal(error) => panic!("{}", error.title),
         CaseOutcome::Invalid(error) | CaseOutcome::Unsupported(error) => {
             Err((text[error.span.unwrap_or(0..0)].to_owned(), error.title))
         }

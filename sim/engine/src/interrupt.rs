@@ -3,7 +3,7 @@
 //! A server calls [`check`] in every loop whose length depends on the input, like PostgreSQL's
 //! `CHECK_FOR_INTERRUPTS`, and [`reserve`] before it allocates an amount that depends on a value.
 //! The simulators have no clock, so the driver of a search supplies a [`Watcher`] that decides
-//! when to stop.
+//! when to stop, such as the one in [`crate::limits`].
 //!
 //! An interrupt is sticky: every later call fails too, and [`reason`] reports it. A statement
 //! therefore cannot hide an interrupt by handling the error, and a search that was interrupted
@@ -14,11 +14,19 @@ use std::rc::Rc;
 
 use rowlock_model::{DbError, ErrorClass};
 
+use crate::panics;
+
 /// The [`DbError::code`] of an interrupted statement.
 pub const CODE: &str = "interrupted";
 
 /// The number of calls to [`check`] between two polls of the watcher.
 const POLL_EVERY: usize = 1024;
+
+/// The number of calls to [`check`] that a [`step`] counts as.
+const CHECKS_PER_STEP: usize = 16;
+
+/// The number of characters of a statement that a message quotes.
+const QUOTED_CHARS: usize = 200;
 
 /// The number of reserved bytes that count as one call to [`check`].
 const BYTES_PER_CHECK: usize = 256;
@@ -33,18 +41,27 @@ pub trait Watcher {
     fn poll(&self, additional_bytes: usize) -> Option<String>;
 }
 
+/// A limit that has been reached.
+struct Interrupt {
+    limit: String,
+    /// The work that was stopped, or an empty string if no statement was running. `None` until it
+    /// is known.
+    activity: Option<String>,
+}
+
 // Thread-local because scalar functions and parsers have no reference to the server.
 thread_local! {
     static FUEL: Cell<usize> = const { Cell::new(POLL_EVERY) };
-    static WATCHER: RefCell<Option<Rc<dyn Watcher>>> = const { RefCell::new(None) };
-    static REASON: RefCell<Option<String>> = const { RefCell::new(None) };
+    static IS_SUSPENDED: Cell<bool> = const { Cell::new(false) };
+    static WATCHERS: RefCell<Vec<Rc<dyn Watcher>>> = const { RefCell::new(Vec::new()) };
+    static PENDING: RefCell<Option<Interrupt>> = const { RefCell::new(None) };
 }
 
-/// Restores the previous watcher of the thread, and its interrupt, when it is dropped.
+/// Restores the previous watchers of the thread, and their interrupt, when it is dropped.
 #[must_use = "the watcher is removed when the guard is dropped"]
 pub struct WatchGuard {
-    watcher: Option<Rc<dyn Watcher>>,
-    reason: Option<String>,
+    watchers: Vec<Rc<dyn Watcher>>,
+    pending: Option<Interrupt>,
 }
 
 impl std::fmt::Debug for WatchGuard {
@@ -55,23 +72,127 @@ impl std::fmt::Debug for WatchGuard {
 
 impl Drop for WatchGuard {
     fn drop(&mut self) {
-        WATCHER.set(self.watcher.take());
-        REASON.set(self.reason.take());
+        WATCHERS.set(std::mem::take(&mut self.watchers));
+        PENDING.set(self.pending.take());
         FUEL.set(0);
     }
 }
 
-/// Installs `watcher` on this thread, with no interrupt pending, until the guard is dropped.
+/// Adds `watcher` to those of this thread, with no interrupt pending, until the guard is dropped.
 pub fn watch(watcher: Rc<dyn Watcher>) -> WatchGuard {
+    let mut watchers = WATCHERS.with_borrow(Clone::clone);
+    watchers.push(watcher);
+    install(watchers)
+}
+
+/// Like [`watch`], but disables the other watchers of this thread.
+pub fn watch_only(watcher: Rc<dyn Watcher>) -> WatchGuard {
+    install(vec![watcher])
+}
+
+fn install(watchers: Vec<Rc<dyn Watcher>>) -> WatchGuard {
+    FUEL.set(POLL_EVERY);
     WatchGuard {
-        watcher: WATCHER.replace(Some(watcher)),
-        reason: REASON.take(),
+        watchers: WATCHERS.replace(watchers),
+        pending: PENDING.take(),
     }
+}
+
+/// Runs `body` without interrupts. It must only repeat work that has already finished once.
+pub fn suspended<T>(body: impl FnOnce() -> T) -> T {
+    struct Resume(usize, bool);
+    impl Drop for Resume {
+        fn drop(&mut self) {
+            FUEL.set(self.0);
+            IS_SUSPENDED.set(self.1);
+        }
+    }
+
+    let _resume = Resume(FUEL.replace(usize::MAX), IS_SUSPENDED.replace(true));
+    body()
+}
+
+/// Returns whether this thread has been interrupted. Any result that was computed since then is
+/// invalid.
+#[inline]
+pub fn is_pending() -> bool {
+    FUEL.get() == 0 && reason().is_some()
 }
 
 /// Returns the limit that interrupted this thread, if any.
 pub fn reason() -> Option<String> {
-    REASON.with_borrow(Clone::clone)
+    let limit = PENDING.with_borrow(|pending| Some(pending.as_ref()?.limit.clone()));
+    limit.filter(|_| !IS_SUSPENDED.get())
+}
+
+/// Like [`reason`], followed by the work that was stopped if it is known.
+pub fn description() -> Option<String> {
+    let limit = reason()?;
+    let activity = PENDING.with_borrow(|pending| pending.as_ref()?.activity.clone());
+    Some(match activity.filter(|activity| !activity.is_empty()) {
+        Some(activity) => format!("{limit}, in {activity}"),
+        None => limit,
+    })
+}
+
+/// Names the work that a pending interrupt has stopped, unless it has been named before.
+pub fn attribute(activity: impl FnOnce() -> String) {
+    let is_unnamed = |interrupt: &Interrupt| interrupt.activity.is_none();
+    if is_pending() && PENDING.with_borrow(|pending| pending.as_ref().is_some_and(is_unnamed)) {
+        let activity = Some(activity());
+        PENDING.set(reason().map(|limit| Interrupt { limit, activity }));
+    }
+}
+
+/// Runs `body`, and calls `activity` to name it if it is interrupted or panics.
+#[inline]
+pub fn during<T>(activity: impl Fn() -> String, body: impl FnOnce() -> T) -> T {
+    let result = panics::with_context(|| format!("in {}", activity()), body);
+    attribute(activity);
+    result
+}
+
+/// Describes a statement for [`during`] or [`attribute`]: its owner, and the start of its text on
+/// one line.
+pub fn describe_statement(owner: impl std::fmt::Display, sql: &str) -> String {
+    let words = sql.split_whitespace();
+    let mut chars = words.flat_map(|word| std::iter::once(' ').chain(word.chars()));
+    let quoted: String = chars.by_ref().take(QUOTED_CHARS).collect();
+    let rest = if chars.next().is_some() { " ..." } else { "" };
+    format!("{owner}:{quoted}{rest}")
+}
+
+/// Accounts for one step of a driver, between statements.
+///
+/// It polls earlier than [`check`] does, so that a limit is not attributed to a short statement.
+///
+/// # Errors
+///
+/// Fails like [`check`].
+#[inline]
+pub fn step() -> Result<(), DbError> {
+    match FUEL.get() {
+        fuel if fuel > POLL_EVERY / 2 => {
+            FUEL.set(fuel - CHECKS_PER_STEP);
+            Ok(())
+        }
+        _ => poll_now(),
+    }
+}
+
+/// Like [`step`], after work that may have taken long.
+///
+/// # Errors
+///
+/// Fails like [`check`].
+#[cold]
+pub fn poll_now() -> Result<(), DbError> {
+    let was_pending = is_pending();
+    poll(0).inspect_err(|_| {
+        if !was_pending {
+            attribute(String::new);
+        }
+    })
 }
 
 /// Accounts for one iteration of a loop, or about a microsecond of work.
@@ -102,14 +223,22 @@ pub fn reserve(bytes: usize) -> Result<(), DbError> {
 
 #[cold]
 fn poll(bytes: usize) -> Result<(), DbError> {
-    let limit = match WATCHER.with_borrow(Clone::clone) {
-        Some(watcher) => {
-            let limit = reason().or_else(|| watcher.poll(bytes));
-            REASON.set(limit.clone());
-            limit
+    if IS_SUSPENDED.get() {
+        return Ok(());
+    }
+    let limit = WATCHERS.with_borrow(|watchers| {
+        if watchers.is_empty() {
+            return (bytes > UNWATCHED_BYTES).then(|| format!("{UNWATCHED_BYTES} bytes of memory"));
         }
-        None => (bytes > UNWATCHED_BYTES).then(|| format!("{UNWATCHED_BYTES} bytes of memory")),
-    };
+        reason().or_else(|| {
+            let limit = watchers.iter().find_map(|watcher| watcher.poll(bytes))?;
+            PENDING.set(Some(Interrupt {
+                limit: limit.clone(),
+                activity: None,
+            }));
+            Some(limit)
+        })
+    });
     FUEL.set(if limit.is_some() { 0 } else { POLL_EVERY });
     match limit {
         Some(limit) => Err(DbError::new(

@@ -6,6 +6,7 @@
 //! * [`clock`] tracks whether a statement depends on absolute time.
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
 //! * [`interrupt`] stops a statement at a time or memory limit, and [`stack`] bounds its nesting.
+//! * [`limits`] measures time and memory, and [`panics`] turns a panic into a report.
 //! * [`preemption`] decides where a statement pauses.
 //! * [`trace`] records the rows that statements read and write.
 //! * [`inspection`] helps to describe a server's rows and locks for reports.
@@ -26,6 +27,8 @@ pub mod inspection;
 pub mod interrupt;
 pub mod json;
 pub mod like;
+pub mod limits;
+pub mod panics;
 pub mod pooler;
 pub mod preemption;
 pub mod protocol;

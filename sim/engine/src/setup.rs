@@ -5,6 +5,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, ErrorClass, setup_script, sql_text};
 
 use crate::database::{BoxedEngine, Progress, Request, Response};
+use crate::{interrupt, panics};
 
 /// Runs `script`, which is one of the scripts of `setup`, in a session of its own.
 ///
@@ -22,6 +23,10 @@ pub fn run(db: &mut BoxedEngine, script: &str, setup: &[String]) -> Result<(), D
         Some(problem) => Some(problem.clone()),
         None => in_setup_session(db, |db, session| submit_all(db, session, &translation)),
     };
+    if interrupt::is_pending() {
+        let position = error.and_then(|error| error.position);
+        return interrupt::check().map_err(|error| error.at(position.unwrap_or(0)));
+    }
     match (error, untouched) {
         (None, _) => Ok(()),
         (Some(error), Some(mut db)) if error.class == ErrorClass::Unsupported => {
@@ -58,7 +63,20 @@ fn submit_all(db: &mut BoxedEngine, session: SessionId, script: &Translation) ->
 
 /// Sends one message. An error without a position gets that of the statement that failed.
 fn submit(db: &mut BoxedEngine, session: SessionId, sql: &str) -> Option<DbError> {
-    match db.submit(session, &Request::Batch(sql.into())) {
+    let describe = |sql: &str| interrupt::describe_statement("the setup", sql);
+    let progress = panics::with_context(
+        || format!("in {}", describe(sql)),
+        || db.submit(session, &Request::Batch(sql.into())),
+    );
+    interrupt::attribute(|| {
+        let finished = match &progress {
+            Progress::Done(Response::Batch(Ok(batch))) => batch.replies.len(),
+            _ => 0,
+        };
+        let statements = sql_text::statements(sql, db.dialect());
+        describe(statements.get(finished).map_or(sql, |at| &sql[at.clone()]))
+    });
+    match progress {
         Progress::Done(Response::Batch(Ok(batch))) => {
             let mut error = batch.error?;
             error.position = error.position.or_else(|| {
@@ -95,13 +113,13 @@ fn problems(db: &mut BoxedEngine, translation: &Translation) -> Vec<DbError> {
             let error = submit(db, session, sql);
             found.extend(
                 error
-                    .filter(|e| e.class == ErrorClass::Unsupported)
+                    .filter(|e| e.class == ErrorClass::Unsupported && !interrupt::is_pending())
                     .map(|e| {
                         let at = range.start + e.position.unwrap_or(0);
                         e.at(translation.source_offset(at))
                     }),
             );
-            if db.is_busy(session) {
+            if db.is_busy(session) || interrupt::is_pending() {
                 break;
             }
         }

@@ -1,5 +1,7 @@
 //! Errors that prevent an exploration from running.
 
+use rowlock_engine::interrupt;
+
 /// An error that prevented the exploration. It is not a verdict about the code under test.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -60,6 +62,10 @@ pub enum ExploreError {
     /// A checkpoint is corrupt or belongs to a different exploration.
     #[error("the checkpoint cannot be used: {0}")]
     Checkpoint(String),
+    /// A limit or Ctrl-C stopped an operation that has no verdict to report it in, such as a
+    /// replay. Names the limit and the statement.
+    #[error("incomplete: {0}")]
+    Interrupted(String),
     /// There are too many processes or sessions.
     #[error("{0}")]
     TooMany(String),
@@ -70,6 +76,26 @@ pub enum ExploreError {
 }
 
 impl ExploreError {
+    /// Fails if a limit has been reached, which invalidates whatever was computed since.
+    #[inline]
+    pub(crate) fn check_interrupt() -> Result<(), ExploreError> {
+        match interrupt::is_pending() {
+            true => Err(ExploreError::interrupted()),
+            false => Ok(()),
+        }
+    }
+
+    /// Accounts for one step of a search, and fails if a limit has been reached.
+    #[inline]
+    pub(crate) fn count_step() -> Result<(), ExploreError> {
+        interrupt::step().map_err(|_| ExploreError::interrupted())
+    }
+
+    #[cold]
+    fn interrupted() -> ExploreError {
+        ExploreError::Interrupted(interrupt::description().unwrap_or_default())
+    }
+
     pub(crate) fn nondeterministic(process: &str, detail: String) -> ExploreError {
         ExploreError::Nondeterministic {
             process: process.to_owned(),

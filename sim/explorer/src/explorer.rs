@@ -1,6 +1,7 @@
 //! The [`Explorer`] builder, which configures the processes, the bounds and the properties, and
 //! runs the search.
 
+use std::convert::identity;
 use std::fmt::Debug;
 use std::future::Future;
 use std::hash::Hash;
@@ -8,6 +9,7 @@ use std::ops::ControlFlow;
 
 use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, StatementId};
 use rowlock_engine::trace::TraceLevel;
+use rowlock_engine::{interrupt, limits};
 use rowlock_model::plan::{PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::Scope;
@@ -25,7 +27,7 @@ use crate::property::monitor::{
 use crate::reduction::reduce::{InjectedBug, Reducer, Reductions};
 use crate::reduction::symmetry::Symmetry;
 use crate::search::dfs::{OnProgress, Search, SearchResult, StopCondition};
-use crate::search::random::{FOUND_NOTHING, Random, Sampler};
+use crate::search::random::Random;
 use crate::search::replay::ReplayResult;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::trie::Trie;
@@ -226,8 +228,8 @@ impl Explorer {
         self
     }
 
-    /// Sets the resource limits of the search. The time limit has no effect here; to stop a search
-    /// after some time, use the callback of [`run_with`](Self::run_with).
+    /// Sets the resource limits of the search. The time and memory limits also stop a running
+    /// statement, but not Rust code that loops without awaiting anything.
     #[must_use]
     pub fn limits(mut self, limits: Limits) -> Explorer {
         self.limits = limits;
@@ -383,13 +385,11 @@ impl Explorer {
         progress: &mut OnProgress<'_>,
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {
-        let limits = self.limits.clone();
-        match self.start()? {
-            Ok(mut run) => run.in_passes_and_plans(0, &limits, progress, |run, progress| {
-                run.search(&limits, progress, detailed)
-            }),
-            Err(exploration) => Ok(without_details(exploration)),
-        }
+        self.run_limited(without_details, |run, limits| {
+            run.in_passes_and_plans(0, limits, progress, |run, progress| {
+                run.search(limits, progress, detailed)
+            })
+        })
     }
 
     /// Runs randomly sampled interleavings.
@@ -401,39 +401,7 @@ impl Explorer {
         random: Random,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        let limits = self.limits.clone();
-        let mut run = match self.start()? {
-            Ok(run) => run,
-            Err(exploration) => return Ok(exploration),
-        };
-        run.global.set_preemptions(run.bounds.preemptions);
-        let sampler = Sampler::new(&mut run.global, &mut run.checks, random, &limits);
-        let sampled = sampler.run(random.executions, progress)?;
-        let mut counts = run.counts();
-        counts.states = sampled.coverage.map_or(0, |coverage| coverage.distinct);
-        counts.transitions = sampled.transitions;
-        counts.executions = sampled.executions;
-        run.scope.random_runs = Some(sampled.executions);
-        if let Some(unsupported) = sampled.unsupported {
-            return Ok(run.exploration(Verdict::Unsupported(Box::new(unsupported)), counts));
-        }
-        let verdict = match (sampled.violation, sampled.stopped) {
-            (Some(path), _) => run.shrunk_verdict(path)?,
-            (None, Some(limit)) => Verdict::Incomplete(limit),
-            (None, None) => match run.vacuity_reason(sampled.ends) {
-                Some(reason) => Verdict::Vacuous(reason),
-                None => {
-                    let unsupported = format!("{} {FOUND_NOTHING}", sampled.executions);
-                    Verdict::Incomplete(match sampled.coverage {
-                        Some(coverage) => format!("{unsupported}: {coverage}"),
-                        None => unsupported,
-                    })
-                }
-            },
-        };
-        let mut exploration = run.exploration(verdict, counts);
-        run.add_traces(&mut exploration);
-        Ok(exploration)
+        self.run_limited(identity, |run, limits| run.sample(random, limits, progress))
     }
 
     /// Replays a schedule.
@@ -442,15 +410,18 @@ impl Explorer {
     /// Returns [`ExploreError::Schedule`] for the first event that is not enabled. For other
     /// errors, see [`run`](Self::run).
     pub fn replay(self, schedule: &Schedule) -> Result<ReplayResult, ExploreError> {
+        let _limits = limits::enforce(&self.limits);
         match self.start()? {
-            Ok(mut run) => {
+            Ok(mut run) => run.describing_panics(|run| {
                 run.global.use_plans(&schedule.plans);
                 let recorder = run.records_traces.then(|| run.global.start_recording());
                 let checks = &mut run.checks;
-                let mut replayed = run.global.replay_schedule(checks, schedule, recorder)?;
+                let replayed = run.global.replay_schedule(checks, schedule, recorder);
+                ExploreError::check_interrupt()?;
+                let mut replayed = replayed?;
                 replayed.schedule.plans.clone_from(&schedule.plans);
                 Ok(replayed)
-            }
+            }),
             Err(exploration) => Ok(match exploration.verdict {
                 Verdict::Violated(violation) => ReplayResult {
                     violation: Some((violation.property, violation.detail)),
@@ -469,6 +440,7 @@ impl Explorer {
     pub(crate) fn start(mut self) -> Result<Result<ActiveExploration, Exploration>, ExploreError> {
         let scope = self.scope();
         let conclude = |abort, scope| {
+            ExploreError::check_interrupt()?;
             let verdict = match abort {
                 PathAbort::Error(error) => return Err(error),
                 PathAbort::Unsupported(unsupported) => Verdict::Unsupported(Box::new(unsupported)),
@@ -527,6 +499,7 @@ impl Explorer {
                 global,
                 checks,
                 bounds: scope.bounds.clone(),
+                limits: self.limits,
                 scope,
                 specs: self.specs,
                 contention_expected: self.contention_expected,
@@ -618,6 +591,7 @@ pub(crate) struct ActiveExploration {
     pub(crate) global: GlobalState,
     pub(crate) checks: PropertyChecker,
     pub(crate) bounds: Bounds,
+    pub(crate) limits: Limits,
     pub(crate) scope: Scope,
     pub(crate) specs: Vec<ProcessSpec>,
     contention_expected: bool,
@@ -818,7 +792,11 @@ impl ActiveExploration {
 
     /// Replays a violating path and records it as a counterexample.
     pub(crate) fn counterexample(&mut self, path: &[Choice]) -> Result<Violation, ExploreError> {
-        let replayed = self.global.replay(&mut self.checks, path)?;
+        // The search has run this path to its end, so no limit is needed to end the replay.
+        let replayed = interrupt::suspended(|| self.global.replay(&mut self.checks, path))?;
+        if replayed.violation.is_none() {
+            ExploreError::check_interrupt()?;
+        }
         let (property, detail) = replayed
             .violation
             .expect("replaying a counterexample should reproduce the violation");

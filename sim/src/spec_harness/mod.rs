@@ -7,9 +7,10 @@
 mod prefix_cache;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use rowlock_engine::calendar;
 use rowlock_engine::database::{Database, Progress, Request, Response, ServerEvent};
+use rowlock_engine::{calendar, interrupt};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::value::civil;
 use rowlock_model::{
@@ -22,11 +23,15 @@ use rowlock_scenarios::spec::{
 };
 
 use self::prefix_cache::PrefixCache;
+use crate::harness::check_limits;
 
 /// The state of one client connection.
 #[derive(Clone, Debug)]
 struct Connection {
     session: SessionId,
+    name: Arc<str>,
+    /// The query that it sent last.
+    sql: Arc<str>,
     running: bool,
     response: Option<Response>,
     notices: Vec<Notice>,
@@ -72,6 +77,18 @@ impl SimSpecHarness {
         }
     }
 
+    /// Runs one step of a session.
+    fn step(&mut self, session: SessionId, run: impl FnOnce(&mut Postgres) -> Progress) {
+        let activity = || {
+            let connection = self.connections.iter().find(|c| c.session == session);
+            connection.map_or_else(String::new, |Connection { name, sql, .. }| {
+                interrupt::describe_statement(format_args!("session `{name}`"), sql)
+            })
+        };
+        let progress = interrupt::during(activity, || run(&mut self.db));
+        self.handle_progress(session, progress);
+    }
+
     fn handle_progress(&mut self, session: SessionId, progress: Progress) {
         match progress {
             Progress::Blocked | Progress::Paused => {
@@ -99,7 +116,7 @@ impl SimSpecHarness {
     /// Runs sessions until each is idle or blocked. Expired timers go first, then the longest
     /// waiter.
     fn run_until_idle(&mut self) {
-        loop {
+        while !interrupt::is_pending() {
             let mut pending = Vec::new();
             self.db.pending(&mut pending);
             let wait_position = |s: SessionId| self.waiting.iter().position(|other| *other == s);
@@ -116,8 +133,7 @@ impl SimSpecHarness {
             let Some((_, _, session, internal)) = next else {
                 return;
             };
-            let progress = self.db.apply_event(internal);
-            self.handle_progress(session, progress);
+            self.step(session, |db| db.apply_event(internal));
         }
     }
 
@@ -147,8 +163,7 @@ impl SimSpecHarness {
             self.db.pending(&mut pending);
             let found = ServerEvent::Deadlock(session);
             if pending.contains(&found) {
-                let progress = self.db.apply_event(found);
-                self.handle_progress(session, progress);
+                self.step(session, |db| db.apply_event(found));
             }
         }
         self.run_until_idle();
@@ -176,6 +191,8 @@ impl SpecHarness for SimSpecHarness {
             let session = self.db.connect_client(self.isolation, name);
             self.connections.push(Connection {
                 session,
+                name: name.as_str().into(),
+                sql: "".into(),
                 running: false,
                 response: None,
                 notices: Vec::new(),
@@ -201,9 +218,11 @@ impl SpecHarness for SimSpecHarness {
         connection.running = true;
         let before = connection.notices.len();
         let session = connection.session;
-        let progress = self.db.submit(session, &Request::Batch(sql.into()));
-        self.handle_progress(session, progress);
+        connection.sql = sql.into();
+        let request = Request::Batch(Arc::clone(&connection.sql));
+        self.step(session, |db| db.submit(session, &request));
         self.run_until_idle();
+        check_limits()?;
         self.cache_exchange(connection_index, sql, before);
         Ok(())
     }
@@ -215,6 +234,7 @@ impl SpecHarness for SimSpecHarness {
     ) -> Result<QueryStatus, HarnessError> {
         let session = self.connections[connection_index].session;
         loop {
+            check_limits()?;
             if self.connections[connection_index].response.is_some() {
                 return Ok(QueryStatus::Finished);
             }

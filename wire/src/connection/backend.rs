@@ -54,7 +54,9 @@ impl Outbox {
     pub(super) fn error(&mut self, severity: &str, error: &DbError, sql: &str) {
         let mut fields = match error.class {
             ErrorClass::Unsupported => {
-                report_fields(severity, "0A000", &format!("rowlock: {}", error.message))
+                let is_canceled = &*error.code == rowlock_engine::interrupt::CODE;
+                let code = if is_canceled { "57014" } else { "0A000" };
+                report_fields(severity, code, &format!("rowlock: {}", error.message))
             }
             _ => report_fields(severity, error.sqlstate(), &error.full_message()),
         };

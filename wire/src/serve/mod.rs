@@ -7,15 +7,17 @@ mod socket;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use std::{fmt, io};
 
 use rowlock_engine::database::{BoxedEngine, Progress, Request, Response, ServerEvent};
+use rowlock_engine::panics::{self, Panic};
 use rowlock_engine::protocol::{ClientReply, ClientRequest, Protocol};
+use rowlock_engine::{interrupt, limits};
 use rowlock_model::schedule::SessionId;
+use rowlock_model::verdict::Limits;
 use rowlock_model::{DbError, ErrorClass};
 use rowlock_program::Supervised;
 use rustix::event::{PollFd, PollFlags, Timespec};
@@ -62,6 +64,9 @@ pub struct Served {
 /// Receives a statement and its error when it is first answered with `unsupported`.
 type OnUnsupported<'a> = dyn FnMut(&Arc<str>, &DbError) + 'a;
 
+/// Receives a panic that ended one connection.
+type OnPanic<'a> = dyn FnMut(&Panic) + 'a;
+
 /// Serves `engine` on loopback while `command` runs, then terminates the remaining sessions. The
 /// command finds the server through [`Listener::configure`]. No process that it starts outlives the
 /// call.
@@ -96,6 +101,8 @@ pub struct Server<'a> {
     engine: &'a mut BoxedEngine,
     listener: Listener,
     on_unsupported: Box<OnUnsupported<'a>>,
+    /// The limits of each statement, and the receiver of its panic, if statements are isolated.
+    isolation: Option<(Limits, Box<OnPanic<'a>>)>,
     clients: Vec<Client>,
     /// The sessions that have ended, whose IDs are reused.
     closed_sessions: VecDeque<SessionId>,
@@ -137,6 +144,7 @@ impl<'a> Server<'a> {
             engine,
             listener,
             on_unsupported: Box::new(on_unsupported),
+            isolation: None,
             clients: Vec::new(),
             closed_sessions: VecDeque::new(),
             accepted: 0,
@@ -144,6 +152,13 @@ impl<'a> Server<'a> {
             reported: BTreeSet::new(),
             read_buffer: vec![0; 64 << 10],
         })
+    }
+
+    /// Keeps one statement from taking down the server. A statement that reaches the time or memory
+    /// limit is canceled. If the engine panics, the statement is undone, its connection is closed,
+    /// and `on_panic` is called.
+    pub fn isolate_statements(&mut self, limits: Limits, on_panic: impl FnMut(&Panic) + 'a) {
+        self.isolation = Some((limits, Box::new(on_panic)));
     }
 
     /// Executes statements in a session of their own, before any client connects.
@@ -156,7 +171,9 @@ impl<'a> Server<'a> {
         let mut errors = Vec::new();
         for (index, sql) in statements.iter().enumerate() {
             self.advance_clock();
-            let error = match self.engine.submit(session, &Request::Batch((*sql).into())) {
+            let activity = || interrupt::describe_statement("the setup", sql);
+            let submit = || self.engine.submit(session, &Request::Batch((*sql).into()));
+            let error = match interrupt::during(activity, submit) {
                 Progress::Done(response) => response.error().cloned(),
                 _ => Some(DbError::unsupported("a setup statement that waits", None)),
             };
@@ -165,7 +182,7 @@ impl<'a> Server<'a> {
             if errors.is_empty() || is_not_modeled(&error) {
                 errors.push((index, error.clone()));
             }
-            if !is_not_modeled(&error) || self.engine.is_busy(session) {
+            if !is_not_modeled(&error) || self.engine.is_busy(session) || interrupt::is_pending() {
                 break;
             }
         }
@@ -178,7 +195,7 @@ impl<'a> Server<'a> {
     /// # Errors
     /// Fails if the sockets cannot be polled, or if the engine panics.
     pub fn run(mut self, mut should_stop: impl FnMut() -> bool) -> Result<(), ServeError> {
-        let outcome = catch_unwind(AssertUnwindSafe(|| {
+        let outcome = panics::catch(|| {
             while !should_stop() {
                 self.wait().map_err(ServeError::Socket)?;
                 self.serve_ready_clients();
@@ -189,11 +206,9 @@ impl<'a> Server<'a> {
             self.disconnect_all(&DbError::postgres("57P01", message));
             (0..self.clients.len()).for_each(|index| self.end_session(index));
             Ok(())
-        }));
-        outcome.unwrap_or_else(|payload| {
-            let text = payload.downcast_ref::<String>().map(String::as_str);
-            let text = text.or_else(|| payload.downcast_ref::<&str>().copied());
-            let error = ServeError::Panic(text.unwrap_or("no message").to_owned());
+        });
+        outcome.unwrap_or_else(|panic| {
+            let error = ServeError::Panic(panic.to_string());
             self.disconnect_all(&DbError::postgres("XX000", format!("rowlock: {error}")));
             Err(error)
         })
@@ -351,18 +366,65 @@ impl<'a> Server<'a> {
 
     fn submit(&mut self, index: usize, session: SessionId, request: ClientRequest) {
         self.advance_clock();
-        let prepared = request.prepare(self.protocol());
         let client = &mut self.clients[index];
         if !std::mem::replace(&mut client.has_made_request, true)
             && let Some(name) = client.connection.application_name()
         {
             self.engine.set_client_name(session, name);
         }
-        client.request = Some(request);
-        let progress = self.engine.submit(session, &prepared);
-        self.record_progress(index, session, progress);
+        client.request = Some(request.clone());
+        self.execute(index, session, |engine| {
+            let protocol = engine.protocol().expect("checked by the constructor");
+            let prepared = request.prepare(protocol);
+            engine.submit(session, &prepared)
+        });
         // A waiter gets its lock before a later request can compete for it.
         self.apply_events();
+    }
+
+    /// Runs one step of a client's request.
+    fn execute(
+        &mut self,
+        index: usize,
+        session: SessionId,
+        run: impl FnOnce(&mut BoxedEngine) -> Progress,
+    ) {
+        let sql = self.clients[index]
+            .request
+            .as_ref()
+            .map_or("", |r| sql_of(r));
+        let activity = || interrupt::describe_statement("a client's statement", sql);
+        let Some((limits, on_panic)) = &mut self.isolation else {
+            let progress = interrupt::during(activity, || run(self.engine));
+            return self.record_progress(index, session, progress);
+        };
+        let mark = self.engine.mark();
+        let guard = limits::enforce(limits);
+        let result = panics::catch(|| interrupt::during(activity, || run(self.engine)));
+        let limit = interrupt::reason();
+        drop(guard);
+        let has_failed = |progress: &Progress| match progress {
+            Progress::Done(response) => response.error().is_some_and(is_interrupt),
+            Progress::Blocked | Progress::Paused => false,
+        };
+        let error = match (result, limit) {
+            (Ok(progress), None) => return self.record_progress(index, session, progress),
+            (Ok(progress), Some(_)) if has_failed(&progress) => {
+                return self.record_progress(index, session, progress);
+            }
+            // The statement has ignored the interrupt, so its effects cannot be trusted.
+            (Ok(_), Some(limit)) => {
+                DbError::postgres("57014", format!("rowlock: stopped at the limit: {limit}"))
+            }
+            (Err(panic), _) => {
+                on_panic(&panic);
+                let error = ServeError::Panic(panic.to_string());
+                DbError::postgres("XX000", format!("rowlock: {error}"))
+            }
+        };
+        self.engine.undo_to(mark);
+        self.clients[index].connection.terminate(&error);
+        self.end_session(index);
     }
 
     fn cancel(&mut self, key: (i32, i32)) {
@@ -379,8 +441,7 @@ impl<'a> Server<'a> {
     fn apply_events(&mut self) -> bool {
         let mut has_applied = false;
         while let Some((event, index, session)) = self.next_event() {
-            let progress = self.engine.apply_event(event);
-            self.record_progress(index, session, progress);
+            self.execute(index, session, |engine| engine.apply_event(event));
             has_applied = true;
         }
         let now_micros = self.engine.now_micros();
@@ -434,11 +495,9 @@ impl<'a> Server<'a> {
     fn complete(&mut self, index: usize, session: SessionId, response: Response) {
         if let Some(request) = self.clients[index].request.take()
             && let Some(error) = response.error().filter(|error| is_not_modeled(error))
+            && !is_interrupt(error)
         {
-            match &request {
-                ClientRequest::Query(sql) => self.report_unsupported(sql, error),
-                ClientRequest::Extended(step, _) => self.report_unsupported(&step.sql, error),
-            }
+            self.report_unsupported(sql_of(&request), error);
         }
         let report = self.protocol().take_report(session);
         self.clients[index]
@@ -471,4 +530,15 @@ impl<'a> Server<'a> {
 /// Returns whether a real server might have executed the statement that failed with `error`.
 fn is_not_modeled(error: &DbError) -> bool {
     error.class == ErrorClass::Unsupported || error.is_parser_failure()
+}
+
+fn is_interrupt(error: &DbError) -> bool {
+    &*error.code == interrupt::CODE
+}
+
+fn sql_of(request: &ClientRequest) -> &Arc<str> {
+    match request {
+        ClientRequest::Query(sql) => sql,
+        ClientRequest::Extended(step, _) => &step.sql,
+    }
 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rowlock::internals::engine::interrupt;
 use rowlock::internals::reports::check::{CaseReport, Finding, Problem, ProblemKind};
 use rowlock::internals::reports::replay::ReplayReport;
 use rowlock::internals::reports::status::Status;
@@ -14,14 +15,17 @@ use rowlock::internals::scenarios::scenario::{Expectation, StepAction, Test};
 use rowlock::internals::scenarios::source::Text;
 use rowlock::report::{CaseResult, Diagnostic};
 use rowlock::run::{Case, CaseOutcome, schedule_file, schedule_file_name};
-use rowlock::{Event, Exploration, PlanMode, Random, Verdict, Violation};
+use rowlock::{Event, Exploration, Limits, PlanMode, Random, Verdict, Violation};
 
 use super::{Origin, Search, SelectedCase, hints, real};
 use crate::args::CheckFormat;
 use crate::exit::Failure;
 use crate::progress::ProgressBar;
 use crate::scripts::{ReplayFailure, ReplayItem, pinned_items};
-use crate::{config, harnesses};
+use crate::{config, harnesses, supervise};
+
+/// The time that pinned schedules get even if the search has used up the time limit.
+const PINNED_TIME_MIN_MS: u64 = 400;
 
 /// Completes the reports of cases, and owns the real servers that this needs.
 pub(super) struct Checker<'a> {
@@ -55,9 +59,11 @@ impl<'a> Checker<'a> {
     pub(super) fn complete(&mut self, selected: &SelectedCase<'_>, search: Search) -> CaseReport {
         let mut report = CaseReport::new(selected.named.clone());
         report.is_explored = !selected.case.processes.is_empty();
-        if self.config.real.is_none() {
-            self.add_simulated(selected, search, &mut report);
-        } else if let Err(failure) = self.explore_on_server(selected, &mut report) {
+        let completed = supervise::catch(|| match self.config.real {
+            None => self.add_simulated(selected, search, &mut report),
+            Some(_) => self.explore_on_server(selected, &mut report),
+        });
+        if let Err(failure) = completed.flatten() {
             add_failure(&mut report, failure);
         }
         for problem in &report.problems {
@@ -71,23 +77,42 @@ impl<'a> Checker<'a> {
         selected: &SelectedCase<'_>,
         search: Search,
         report: &mut CaseReport,
-    ) {
+    ) -> Result<(), Failure> {
+        let limits = &self.config.limits;
+        let mut elapsed_ms = 0;
         if let Some((outcome, elapsed)) = search {
+            elapsed_ms = elapsed.as_millis() as u64;
             self.add_outcome(selected, outcome, elapsed, report);
         }
         if let Some(violation) = report.violation().filter(|_| self.config.confirm) {
-            match self.confirm(selected, violation) {
+            // The time limit is for the search, not for starting a server and waiting for it.
+            let untimed = Limits {
+                time_ms: 0,
+                ..*limits
+            };
+            match supervise::run(&untimed, || self.confirm(selected, violation)).flatten() {
                 Ok(confirmation) => report.confirmation = Some(confirmation),
                 Err(failure) => add_failure(report, failure),
             }
         }
-        // Pinned schedules do not depend on the seed, so they run only once.
-        if (selected.named.seed).is_none_or(|seed| seed == self.config.seed) {
-            for item in pinned_items(selected.scenario, selected.case, &[]) {
-                self.add_pinned(&item, report);
-            }
-        }
         report.replay_hint = self.replay_hint(selected, report);
+        // Pinned schedules do not depend on the seed, so they run only once.
+        if (selected.named.seed).is_some_and(|seed| seed != self.config.seed) {
+            return Ok(());
+        }
+        let remaining = Limits {
+            time_ms: match limits.time_ms {
+                0 => 0,
+                all => all.saturating_sub(elapsed_ms).max(PINNED_TIME_MIN_MS),
+            },
+            ..*limits
+        };
+        let items = pinned_items(selected.scenario, selected.case, &[]);
+        report.pinned_count = items.len();
+        supervise::run(&remaining, || {
+            let items = items.iter().take_while(|_| !interrupt::is_pending());
+            items.for_each(|item| self.add_pinned(item, report));
+        })
     }
 
     /// Adds the outcome of a search to `report`.
@@ -117,6 +142,10 @@ impl<'a> Checker<'a> {
         match outcome {
             CaseOutcome::Invalid(diagnostic) => {
                 return add_problem(report, ProblemKind::Invalid, diagnostic);
+            }
+            CaseOutcome::Internal(diagnostic) => {
+                let text = format!("{}\n{}", diagnostic.title, supervise::reproducer());
+                return add_failure(report, Failure::Internal(text));
             }
             CaseOutcome::Unsupported(diagnostic) => {
                 result.reason = Some(diagnostic.title.clone());
@@ -154,7 +183,9 @@ impl<'a> Checker<'a> {
             Some(PlanMode::Default) => replay(&mut *harness, item.script),
             _ => replay_with_any_plans(&mut *harness, item.script),
         };
-        report.pinned_count += 1;
+        if interrupt::is_pending() {
+            return;
+        }
         match run.map_err(|error| item.classify_error(error)) {
             Ok(replay) => {
                 let replayed = ReplayReport {
@@ -216,6 +247,8 @@ fn add_problem(report: &mut CaseReport, kind: ProblemKind, diagnostic: Diagnosti
 fn add_failure(report: &mut CaseReport, failure: Failure) {
     let kind = match failure {
         Failure::Usage(_) | Failure::Files(_) => ProblemKind::Invalid,
+        Failure::Incomplete(_) => ProblemKind::Incomplete,
+        Failure::Internal(_) => ProblemKind::Internal,
         _ => ProblemKind::Environment,
     };
     let diagnostics = match failure {

@@ -24,6 +24,7 @@ pub(super) fn name_flags(outcome: &mut CaseOutcome) {
         CaseOutcome::Unsupported(diagnostic) | CaseOutcome::Invalid(diagnostic) => {
             vec![&mut diagnostic.title]
         }
+        CaseOutcome::Internal(_) => Vec::new(),
     };
     for text in texts {
         for (key, flag) in FLAGS {

@@ -21,6 +21,7 @@ use crate::exit::{Exit, Failure};
 use crate::harnesses::simulator;
 use crate::input;
 use crate::output::Output;
+use crate::supervise;
 
 use draft::Draft;
 use dump::Database;
@@ -74,10 +75,13 @@ pub(crate) struct Args {
     /// Table for the demonstration without --step [default: one with a counter]
     #[arg(long, value_name = "NAME", conflicts_with = "step")]
     table: Option<String>,
+    #[command(flatten, next_help_heading = "Limits for loading the schema")]
+    resources: crate::args::Resources,
 }
 
 /// Writes the scenario and prints the command that checks it.
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let limits = crate::config::parse_resources(&args.resources)?;
     refuse_existing(&args.output)?;
     let directory = args.output.parent().filter(|p| *p != Path::new(""));
     let directory = directory.unwrap_or(Path::new("."));
@@ -96,7 +100,9 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let version = default_versions()?.resolve(database);
     let mut db = simulator(version);
     if let Some(setup) = Setup::from_files(&files, database.dialect())
-        && let Err(error) = engine::setup::run(&mut db, &setup.text, &[setup.text.to_string()])
+        && let Err(error) = supervise::run(&limits, || {
+            engine::setup::run(&mut db, &setup.text, &[setup.text.to_string()])
+        })?
     {
         let mut problem = input::setup_diagnostic(&setup, error.position, &error);
         problem.help = Some(format!(
@@ -110,10 +116,10 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
             _ => Exit::Usage,
         });
     }
-    let draft = match args.step.is_empty() {
-        true => Draft::lost_update(args, database, db)?,
-        false => Draft::from_steps(args, database, db),
-    };
+    let draft = supervise::run(&limits, || match args.step.is_empty() {
+        true => Draft::lost_update(args, database, db),
+        false => Ok(Draft::from_steps(args, database, db)),
+    })??;
     let source = Source::new(args.output.display().to_string(), draft.render(args, None));
     Scenario::parse(source).map_err(|error| Failure::Files(input::diagnostics(&error)))?;
 
@@ -175,7 +181,7 @@ fn relative_path(directory: &Path, target: &Path) -> std::io::Result<String> {
 }
 
 /// Quotes a word for a POSIX shell if necessary.
-fn shell_word(word: &str) -> String {
+pub(crate) fn shell_word(word: &str) -> String {
     let is_plain = |c: char| c.is_alphanumeric() || "._-/".contains(c);
     match word.chars().all(is_plain) {
         true => word.to_owned(),

@@ -17,6 +17,7 @@ use crate::exit::{Exit, Failure};
 use crate::harnesses::simulator;
 use crate::input;
 use crate::output::Output;
+use crate::supervise;
 
 /// Show which locks a statement takes, and what they block
 ///
@@ -46,6 +47,8 @@ pub(crate) struct Args {
     /// Output format
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     format: Format,
+    #[command(flatten, next_help_heading = "Limits")]
+    resources: crate::args::Resources,
 }
 
 /// The values of `--format`.
@@ -59,6 +62,12 @@ enum Format {
 
 /// Prints the locks.
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let limits = crate::config::parse_resources(&args.resources)?;
+    crate::interrupt::install_handler();
+    supervise::run(&limits, || print_locks(args, output)).flatten()
+}
+
+fn print_locks(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let version = parse_target(&args.on)?;
     let isolation = parse_isolation(args.isolation.as_deref(), version.dialect())?;
     let mut db = simulator(version);
@@ -66,10 +75,13 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     if let Some(script) = input::read_setup(&args.setup, version.dialect())?
         && let Err(error) = setup::run(&mut db, &script.text, &[script.text.to_string()])
     {
+        supervise::check()?;
         let problem = input::setup_diagnostic(&script, error.position, &error);
         return Ok(report(problem, &error, output));
     }
-    let found = match probe::run(&db, &args.sql, isolation) {
+    let found = probe::run(&db, &args.sql, isolation);
+    supervise::check()?;
+    let found = match found {
         Ok(found) => found,
         Err(error) => {
             let problem = Diagnostic {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use rowlock::internals::engine::database::{Progress, Request};
+use rowlock::internals::engine::interrupt;
 use rowlock::internals::engine::trace::Tracer;
 use rowlock::internals::model::inspection::{IndexRange, LockEntry, ServerState, TableState};
 use rowlock::internals::model::sql_text;
@@ -102,7 +103,8 @@ fn collect(
 }
 
 fn execute(db: &mut BoxedEngine, session: SessionId, sql: &str) -> Result<(), DbError> {
-    match db.submit(session, &Request::Batch(sql.into())) {
+    let activity = || interrupt::describe_statement("the statement", sql);
+    match interrupt::during(activity, || db.submit(session, &Request::Batch(sql.into()))) {
         Progress::Done(response) => response.error().cloned().map_or(Ok(()), Err),
         Progress::Blocked | Progress::Paused => Err(DbError::unsupported(
             "the locks of a statement that sleeps or waits",

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use rowlock_engine::database::{
     BoxedEngine, Footprint, Mark, MemoMode, Progress, Request, Response, ServerEvent, StatementId,
 };
-use rowlock_engine::uncommitted;
+use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
@@ -220,7 +220,8 @@ impl LazyServer {
             let taken = &mut self.path[self.executed];
             taken.mark = self.db.mark();
             let edge = &self.table.edges[taken.edge as usize];
-            let outcome = uncommitted::untracked(|| execute(&mut self.db, &edge.operation));
+            let repeat = || uncommitted::untracked(|| execute(&mut self.db, &edge.operation));
+            let outcome = interrupt::suspended(repeat);
             debug_assert!(
                 self.mode == MemoMode::IgnoreState
                     || outcomes_match(&outcome, &edge.outcome, &self.table.responses),
@@ -410,7 +411,7 @@ impl LazyServer {
         self.check_rules();
         let to = self.state_id();
         // Otherwise the memo table was cleared during the step.
-        if self.path[index].state == Some(from) {
+        if self.path[index].state == Some(from) && !interrupt::is_pending() {
             let edge = self.table.edges.len() as u32;
             self.table.edges.push(Edge {
                 operation: act.clone(),
@@ -496,7 +497,7 @@ impl LazyServer {
             accessed
         });
         self.check_rules();
-        if self.state_id == Some(key.0) {
+        if self.state_id == Some(key.0) && !interrupt::is_pending() {
             self.table.queries.insert(key, (result.clone(), accessed));
         }
         result

@@ -2,7 +2,7 @@
 //! terminal states.
 
 use rowlock_engine::database::{BoxedEngine, ServerEvent};
-use rowlock_engine::uncommitted;
+use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Row, Value};
 
@@ -86,6 +86,15 @@ impl PropertyChecker {
         &mut self,
         global: &mut GlobalState,
     ) -> Result<TerminalKind, PathAbort> {
+        // After an interrupt, choices may be missing, so the state only seems to be terminal.
+        ExploreError::check_interrupt()?;
+        let checked = self.classify_terminal(global);
+        interrupt::attribute(|| "the checks at the end of an execution".to_owned());
+        ExploreError::check_interrupt()?;
+        checked
+    }
+
+    fn classify_terminal(&mut self, global: &mut GlobalState) -> Result<TerminalKind, PathAbort> {
         global.check_blockers()?;
         let end = global.terminal_kind();
         for timer in &global.timers {
@@ -126,7 +135,11 @@ impl PropertyChecker {
                 continue;
             }
             let query = property.query;
-            let (rows, is_live) = uncommitted::track(|| global.db.query_unordered(query, &[]));
+            let (rows, is_live) = interrupt::during(
+                || describe_query(&property.name, &property.sql),
+                || uncommitted::track(|| global.db.query_unordered(query, &[])),
+            );
+            ExploreError::check_interrupt()?;
             if is_live {
                 // A memoizing server runs each query text once, so mark every property that shares
                 // it.
@@ -149,6 +162,11 @@ impl PropertyChecker {
         }
         Ok(())
     }
+}
+
+/// Describes the query of a property for the report of an interrupt or a panic.
+pub(crate) fn describe_query(property: &str, sql: &str) -> String {
+    interrupt::describe_statement(format_args!("the query of property `{property}`"), sql)
 }
 
 fn describe_rows(rows: &[Row]) -> String {

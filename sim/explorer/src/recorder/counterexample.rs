@@ -1,6 +1,7 @@
 //! Replays the counterexamples of an exploration with a [`Recorder`].
 
 use rowlock_engine::trace::TraceLevel;
+use rowlock_engine::{interrupt, limits};
 use rowlock_model::Guarantee;
 use rowlock_model::inspection::Trace;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
@@ -27,6 +28,7 @@ impl ActiveExploration {
         if !self.records_traces {
             return;
         }
+        let _grace = limits::grace_period(&self.limits);
         if let Verdict::Violated(violation) = &mut exploration.verdict {
             violation.trace = self.record(violation);
         }
@@ -48,7 +50,9 @@ impl ActiveExploration {
             .replay_schedule(&mut self.checks, schedule, Some(recorder))
             .ok()?;
         let is_same = replayed.schedule.events == schedule.events;
-        replayed.trace.filter(|_| is_same)
+        replayed
+            .trace
+            .filter(|_| is_same && !interrupt::is_pending())
     }
 }
 

@@ -1,6 +1,5 @@
 //! A running process: its futures, and the executor that polls them until all are blocked.
 
-use std::any::Any;
 use std::collections::VecDeque;
 use std::future::Future;
 use std::ops::Range;
@@ -11,6 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
+use rowlock_engine::{interrupt, panics};
 use rowlock_model::Dialect;
 
 use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse, Label, Mailbox, Observed};
@@ -215,6 +215,8 @@ impl RunningProcess {
         first(self);
         self.poll_until_blocked();
         self.mailbox = mailbox::install(None);
+        // The code under test can be slow. An interrupt is sticky, so the search sees it.
+        let _ = interrupt::poll_now();
         self.poll_result()
     }
 
@@ -248,7 +250,7 @@ impl RunningProcess {
                 self.main = Some(TaskEntry { future, waker });
             }
             Err(payload) => {
-                self.finish = Some(Completion::Panicked(panic_message(payload.as_ref())))
+                self.finish = Some(Completion::Panicked(panics::message(payload.as_ref())))
             }
         }
     }
@@ -293,7 +295,7 @@ impl RunningProcess {
                 Ok(None) => {}
                 Ok(Some(finish)) => self.finish_round(finish),
                 Err(payload) => {
-                    self.finish = Some(Completion::Panicked(panic_message(payload.as_ref())))
+                    self.finish = Some(Completion::Panicked(panics::message(payload.as_ref())))
                 }
             }
         }
@@ -413,13 +415,4 @@ impl RunningProcess {
             finish: self.finish.clone(),
         }
     }
-}
-
-/// Extracts the message from a panic payload.
-fn panic_message(payload: &(dyn Any + Send)) -> String {
-    payload
-        .downcast_ref::<&str>()
-        .map(|text| (*text).to_owned())
-        .or_else(|| payload.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "a panic without a message".to_owned())
 }

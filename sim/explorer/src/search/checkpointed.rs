@@ -12,6 +12,7 @@ use std::collections::HashSet;
 
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Limits, Unsupported};
+use xxhash_rust::xxh3::xxh3_128;
 
 use super::dfs::{OnProgress, Progress};
 use crate::error::ExploreError;
@@ -36,6 +37,14 @@ pub struct Checkpoints<'a> {
     /// # Errors
     /// Returns the reason if the checkpoint could not be stored, which stops the search.
     pub save: &'a mut dyn FnMut(&[u8]) -> Result<(), String>,
+}
+
+impl Checkpoints<'_> {
+    /// Appends the checksum with which a checkpoint ends. A fuzzer needs this to get past it.
+    pub fn with_checksum(mut content: Vec<u8>) -> Vec<u8> {
+        content.extend(xxh3_128(&content).to_le_bytes());
+        content
+    }
 }
 
 impl std::fmt::Debug for Checkpoints<'_> {
@@ -157,6 +166,9 @@ impl<'a> CheckpointedSearch<'a> {
         };
         match result {
             Ok(()) => {}
+            Err(PathAbort::Error(ExploreError::Interrupted(limit))) => {
+                self.result.stopped = Some(limit);
+            }
             Err(PathAbort::Error(error)) => return Err(error),
             Err(PathAbort::Unsupported(unsupported)) => self.result.unsupported = Some(unsupported),
             Err(PathAbort::Violation { .. }) => {
@@ -187,6 +199,7 @@ impl<'a> CheckpointedSearch<'a> {
                 }
             }
         }
+        let mut occurred = Vec::new();
         while let Some(frame) = self.stack.last_mut() {
             let Some(choice) = frame.remaining.pop() else {
                 let done = self.stack.pop();
@@ -197,23 +210,24 @@ impl<'a> CheckpointedSearch<'a> {
             };
             frame.taken = Some(choice);
             let committed = frame.committed;
-            let mark = self.global.mark();
-            self.result.transitions += 1;
-            let violated = match self.global.apply(choice) {
-                Ok(()) => {
-                    self.record_discovery()?;
-                    let key = self.state_key()?;
-                    match self.visited.insert(key) {
-                        true => !self.enter(mark, Some(committed))?,
-                        false => {
-                            self.global.undo_to(mark);
-                            false
-                        }
-                    }
+            let before = (self.global.statements, self.global.waits);
+            let contended = self.global.contention.found;
+            occurred.clone_from(&self.global.occurred);
+            let violated = match self.take(choice, committed) {
+                // Save the state before the step, so that a resumed search repeats it.
+                Err(Stop::Abort(PathAbort::Error(ExploreError::Interrupted(limit)))) => {
+                    let frame = self.stack.last_mut().expect("a choice was taken");
+                    frame.remaining.push(choice);
+                    (self.global.statements, self.global.waits) = before;
+                    self.global.contention.found = contended;
+                    self.global.occurred = occurred;
+                    let failure = (checkpoints.save)(&self.serialize()).err();
+                    self.result.stopped = Some(failure.unwrap_or(limit));
+                    return Ok(());
                 }
-                Err(PathAbort::Violation { .. }) => true,
-                Err(abort) => return Err(abort.into()),
+                taken => taken?,
             };
+            self.result.transitions += 1;
             if violated {
                 self.result.violation = Some(self.path());
                 return Ok(());
@@ -224,6 +238,23 @@ impl<'a> CheckpointedSearch<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Takes a choice, and returns whether it violates a property.
+    fn take(&mut self, choice: Choice, committed: u64) -> Result<bool, Stop> {
+        let mark = self.global.mark();
+        match self.global.apply(choice) {
+            Err(PathAbort::Violation { .. }) => return Ok(true),
+            applied => applied?,
+        }
+        self.record_discovery()?;
+        let key = self.state_key()?;
+        if !self.visited.insert(key) {
+            self.global.undo_to(mark);
+            return Ok(false);
+        }
+        let entered = self.enter(mark, Some(committed));
+        Ok(!entered.inspect_err(|_| _ = self.visited.remove(&key))?)
     }
 
     /// Checks the limits, reports progress, and saves a checkpoint if one is due. Reaching a limit
@@ -342,11 +373,12 @@ impl<'a> CheckpointedSearch<'a> {
         let checked = self.checks.check_after_step(self.global, before);
         let checked = checked.and_then(|()| {
             let work = self.global.choices(&mut remaining);
+            ExploreError::check_interrupt()?;
             if !work && !GlobalState::may_advance(&remaining) {
+                let end = self.checks.check_terminal(self.global);
+                ExploreError::check_interrupt()?;
                 self.result.terminal_states += 1;
-                if self.checks.check_terminal(self.global)? == TerminalKind::Finished {
-                    self.result.ends += 1;
-                }
+                self.result.ends += u64::from(end? == TerminalKind::Finished);
             }
             Ok(())
         });
@@ -368,7 +400,6 @@ impl<'a> CheckpointedSearch<'a> {
     /// Serializes everything that is needed to resume.
     fn serialize(&self) -> Vec<u8> {
         let mut out = Writer(Vec::new());
-        out.0.extend_from_slice(MAGIC);
         out.number(self.discovery_paths.len() as u64);
         for discovery_path in &self.discovery_paths {
             out.choices(discovery_path);
@@ -378,6 +409,7 @@ impl<'a> CheckpointedSearch<'a> {
         out.flags(&self.checks.occurred);
         out.flags(&self.checks.left_asleep);
         out.flags(&[self.checks.left_to_server_timer]);
+        out.flags(&[self.global.found_preemption]);
         out.flags(&Vec::from_iter(
             self.checks.properties.iter().map(|p| p.reads_uncommitted),
         ));
@@ -409,12 +441,7 @@ impl<'a> CheckpointedSearch<'a> {
 
     /// Restores the search state from a checkpoint.
     fn resume(&mut self, bytes: &[u8], start: GlobalMark) -> Result<(), Stop> {
-        let corrupt = || {
-            PathAbort::Error(ExploreError::Checkpoint(
-                "it is truncated or was written by another version".to_owned(),
-            ))
-        };
-        let bytes = bytes.strip_prefix(MAGIC).ok_or_else(corrupt)?;
+        let corrupt = || PathAbort::Error(unusable("it does not describe this exploration"));
         let mut reader = Reader(bytes);
         let count = reader.number().ok_or_else(corrupt)?;
         for _ in 0..count {
@@ -426,23 +453,35 @@ impl<'a> CheckpointedSearch<'a> {
         }
         self.begin();
         self.global.contention.found = reader.number().ok_or_else(corrupt)? != 0;
-        self.global.occurred = reader.flags().ok_or_else(corrupt)?;
-        self.checks.occurred = reader.flags().ok_or_else(corrupt)?;
-        self.checks.left_asleep = reader.flags().ok_or_else(corrupt)?;
-        self.checks.left_to_server_timer = reader.flags().ok_or_else(corrupt)? == [true];
-        let live = reader.flags().ok_or_else(corrupt)?;
+        let mut flags = |count| {
+            reader
+                .flags()
+                .filter(|f| f.len() == count)
+                .ok_or_else(corrupt)
+        };
+        self.global.occurred = flags(self.global.occurred.len())?;
+        self.checks.occurred = flags(self.checks.occurred.len())?;
+        self.checks.left_asleep = flags(self.checks.left_asleep.len())?;
+        self.checks.left_to_server_timer = flags(1)? == [true];
+        self.global.found_preemption |= flags(1)? == [true];
+        let live = flags(self.checks.properties.len())?;
         for (property, live) in self.checks.properties.iter_mut().zip(live) {
             property.reads_uncommitted = live;
         }
         let mut counts = [0; 5];
         for count in &mut counts {
-            *count = reader.number().ok_or_else(corrupt)?;
+            let has_room = |count: &u64| *count < u64::MAX / 2;
+            *count = reader.number().filter(has_room).ok_or_else(corrupt)?;
         }
-        let frames = reader.number().ok_or_else(corrupt)?;
+        let frames = reader.number().filter(|n| *n > 0).ok_or_else(corrupt)?;
         let mut mark = start;
         for _ in 0..frames {
             let taken = reader.choices().ok_or_else(corrupt)?;
             let remaining = reader.choices().ok_or_else(corrupt)?;
+            let is_last = self.stack.len() as u64 + 1 == frames;
+            if (taken.len() != 1 && !is_last) || !self.is_suffix_of_choices(&remaining)? {
+                return Err(corrupt().into());
+            }
             self.stack.push(Frame {
                 mark,
                 remaining,
@@ -450,7 +489,7 @@ impl<'a> CheckpointedSearch<'a> {
                 committed: self.global.db.committed_version(),
             });
             // The choice of the last frame was already taken and undone.
-            if self.stack.len() as u64 != frames {
+            if !is_last {
                 mark = self.global.mark();
                 self.replay_path(&taken)?;
             }
@@ -462,6 +501,9 @@ impl<'a> CheckpointedSearch<'a> {
             self.visited
                 .insert(StateKey::from(u128::from(high) << 64 | u128::from(low)));
         }
+        if !reader.0.is_empty() {
+            return Err(corrupt().into());
+        }
         let [transitions, terminal_states, ends, statements, waits] = counts;
         self.result.transitions = transitions;
         self.result.terminal_states = terminal_states;
@@ -471,12 +513,22 @@ impl<'a> CheckpointedSearch<'a> {
         Ok(())
     }
 
+    /// Returns whether `remaining`, in reverse order, is the end of the current state's choices.
+    fn is_suffix_of_choices(&mut self, remaining: &[Choice]) -> Result<bool, PathAbort> {
+        let mut enabled = Vec::new();
+        self.global.choices(&mut enabled);
+        ExploreError::check_interrupt()?;
+        enabled.reverse();
+        Ok(enabled.starts_with(remaining))
+    }
+
     /// Replays choices from a checkpoint.
     fn replay_path(&mut self, path: &[Choice]) -> Result<(), PathAbort> {
         let mut enabled = Vec::new();
         for (at, choice) in path.iter().enumerate() {
             enabled.clear();
             self.global.choices(&mut enabled);
+            ExploreError::check_interrupt()?;
             if !enabled.contains(choice) {
                 return Err(PathAbort::Error(ExploreError::Checkpoint(format!(
                     "its event {} is not possible in this exploration",
@@ -484,7 +536,11 @@ impl<'a> CheckpointedSearch<'a> {
                 ))));
             }
             match self.global.apply(*choice) {
-                Ok(()) | Err(PathAbort::Violation { .. }) => {}
+                Ok(()) => {}
+                // The search saves no path on which it has found a violation.
+                Err(PathAbort::Violation { .. }) => {
+                    return Err(unusable("it does not describe this exploration").into());
+                }
                 Err(abort) => return Err(abort),
             }
         }
@@ -494,7 +550,30 @@ impl<'a> CheckpointedSearch<'a> {
 
 /// The checkpoint header. Checkpoints contain fingerprints, so the version must change whenever
 /// their computation does.
-const MAGIC: &[u8] = b"rowlock checkpoint 4\n";
+const MAGIC: &[u8] = b"rowlock checkpoint 5\n";
+
+fn unusable(reason: &str) -> ExploreError {
+    ExploreError::Checkpoint(reason.to_owned())
+}
+
+/// Returns a checkpoint: the header, the preemption bound of the pass, the search state, and the
+/// XXH3-128 checksum of all three in little-endian order.
+pub(super) fn seal(bound: u32, state: &[u8]) -> Vec<u8> {
+    Checkpoints::with_checksum([MAGIC, &bound.to_le_bytes(), state].concat())
+}
+
+/// Verifies a checkpoint, and returns its preemption bound and its search state.
+pub(super) fn unseal(bytes: &[u8]) -> Result<(u32, &[u8]), ExploreError> {
+    let damaged = || unusable("it is damaged or truncated, since its checksum does not match");
+    let (content, checksum) = bytes.split_last_chunk().ok_or_else(damaged)?;
+    if xxh3_128(content).to_le_bytes() != *checksum {
+        return Err(damaged());
+    }
+    let rest = content.strip_prefix(MAGIC);
+    let rest = rest.ok_or_else(|| unusable("it was written by another version"))?;
+    let (bound, state) = rest.split_first_chunk().ok_or_else(damaged)?;
+    Ok((u32::from_le_bytes(*bound), state))
+}
 
 /// Writes 8-byte integers and length-prefixed lists of them.
 struct Writer(Vec<u8>);

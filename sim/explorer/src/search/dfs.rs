@@ -203,6 +203,9 @@ impl<'a> Search<'a> {
         }
         match result {
             Ok(()) => {}
+            Err(PathAbort::Error(ExploreError::Interrupted(limit))) => {
+                self.result.stopped = Some(limit);
+            }
             Err(PathAbort::Error(error)) => return Err(error),
             Err(PathAbort::Unsupported(unsupported)) => self.result.unsupported = Some(unsupported),
             Err(PathAbort::Violation { .. }) => {
@@ -229,6 +232,7 @@ impl<'a> Search<'a> {
     }
 
     fn explore(&mut self, mark: GlobalMark, progress: &mut OnProgress<'_>) -> Result<(), Stop> {
+        ExploreError::check_interrupt().map_err(PathAbort::Error)?;
         self.checks.occurred.fill(false);
         self.rules_version = self.global.db.rules_version();
         if self.until == StopCondition::Exhausted {
@@ -494,6 +498,7 @@ impl<'a> Search<'a> {
         }
         let start = self.choices.len();
         let work = self.global.choices(&mut self.choices);
+        ExploreError::check_interrupt()?;
         if !work && !GlobalState::may_advance(&self.choices[start..]) {
             self.result.terminal_states += 1;
             if let Some(outcomes) = &mut self.result.outcomes {

@@ -173,7 +173,8 @@ impl<'a> DporSearch<'a> {
             stopped: None,
         };
         match result {
-            Ok(SearchStatus::Stopped(limit)) => runs.stopped = Some(limit),
+            Ok(SearchStatus::Stopped(limit))
+            | Err(PathAbort::Error(ExploreError::Interrupted(limit))) => runs.stopped = Some(limit),
             Ok(_) => {}
             Err(PathAbort::Error(error)) => return Err(error),
             Err(PathAbort::Unsupported(unsupported)) => runs.unsupported = Some(unsupported),

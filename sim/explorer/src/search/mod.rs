@@ -4,6 +4,7 @@ pub(crate) mod checkpointed;
 pub(crate) mod delay_bounded;
 pub(crate) mod dfs;
 pub(crate) mod dpor;
+mod limited;
 pub(crate) mod modes;
 pub(crate) mod outcomes;
 mod passes;

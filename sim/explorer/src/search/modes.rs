@@ -1,13 +1,15 @@
 //! Alternative search modes: iterative delay bounding, checkpointed search and stateless DPOR.
 
+use std::convert::identity;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::Abstraction;
+use rowlock_engine::{interrupt, limits};
 use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
-use super::checkpointed::{CheckpointedSearch, Checkpoints};
+use super::checkpointed::{self, CheckpointedSearch, Checkpoints};
 use super::delay_bounded::{self, BoundedResult, DelayBoundedSearch};
 use super::dfs::{OnProgress, Search, StopCondition};
 use super::dpor::{self, DporSearch};
@@ -30,13 +32,11 @@ impl Explorer {
         self,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        let limits = self.limits.clone();
-        match self.start()? {
-            Ok(mut run) => run.in_passes_and_plans(0, &limits, progress, |run, progress| {
-                run.delay_bounded_pass(&limits, progress)
-            }),
-            Err(exploration) => Ok(exploration),
-        }
+        self.run_limited(identity, |run, limits| {
+            run.in_passes_and_plans(0, limits, progress, |run, progress| {
+                run.delay_bounded_pass(limits, progress)
+            })
+        })
     }
 
     /// Like [`run_with`](Self::run_with), but with checkpoints. `from` is a checkpoint that an
@@ -51,29 +51,23 @@ impl Explorer {
         checkpoints: &mut Checkpoints<'_>,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        let limits = self.limits.clone();
-        let mut run = match self.start()? {
-            Ok(run) => run,
-            Err(exploration) => return Ok(exploration),
-        };
-        // A checkpoint starts with the preemption bound of its pass.
-        let (first, mut from) = match from.map(<[u8]>::split_first_chunk) {
+        let (first, mut from) = match from.map(checkpointed::unseal).transpose()? {
             None => (0, None),
-            Some(Some((bound, rest))) if u32::from_le_bytes(*bound) <= run.bounds.preemptions => {
-                (u32::from_le_bytes(*bound), Some(rest))
-            }
-            Some(_) => {
-                let reason = "it is damaged or has a different preemption bound";
+            Some((bound, state)) => (bound, Some(state)),
+        };
+        self.run_limited(identity, |run, limits| {
+            if first > run.bounds.preemptions {
+                let reason = "it has a different preemption bound";
                 return Err(ExploreError::Checkpoint(reason.to_owned()));
             }
-        };
-        run.in_passes_and_plans(first, &limits, progress, |run, progress| {
-            let bound = run.global.budget.preemptions.to_le_bytes();
-            let mut checkpoints = Checkpoints {
-                due: &mut *checkpoints.due,
-                save: &mut |bytes| (checkpoints.save)(&[&bound, bytes].concat()),
-            };
-            run.checkpointed_pass(&limits, from.take(), &mut checkpoints, progress)
+            run.in_passes_and_plans(first, limits, progress, |run, progress| {
+                let bound = run.global.budget.preemptions;
+                let mut checkpoints = Checkpoints {
+                    due: &mut *checkpoints.due,
+                    save: &mut |state| (checkpoints.save)(&checkpointed::seal(bound, state)),
+                };
+                run.checkpointed_pass(limits, from.take(), &mut checkpoints, progress)
+            })
         })
     }
 
@@ -84,13 +78,11 @@ impl Explorer {
     /// # Errors
     /// See [`run`](Self::run).
     pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
-        let limits = self.limits.clone();
-        match self.start()? {
-            Ok(mut run) => run.in_passes_and_plans(0, &limits, progress, |run, progress| {
-                run.dpor_pass(&limits, progress)
-            }),
-            Err(exploration) => Ok(exploration),
-        }
+        self.run_limited(identity, |run, limits| {
+            run.in_passes_and_plans(0, limits, progress, |run, progress| {
+                run.dpor_pass(limits, progress)
+            })
+        })
     }
 }
 
@@ -106,6 +98,9 @@ impl ActiveExploration {
             let (states, transitions) = (search.states(), search.transitions);
             let verdict = match found {
                 Ok(BoundedResult::NoViolation) => continue,
+                Err(PathAbort::Error(ExploreError::Interrupted(limit))) => {
+                    Verdict::Incomplete(limit)
+                }
                 Ok(BoundedResult::Stopped(limit)) => {
                     Verdict::Incomplete(format!("{limit}, with {bound} delays"))
                 }
@@ -201,10 +196,21 @@ impl ActiveExploration {
 
     /// Shrinks a violating path and returns its verdict.
     pub(crate) fn shrunk_verdict(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
-        let property = self.counterexample(&path)?.property;
-        let path = self.global.shrink(&mut self.checks, path, &property)?;
-        let path = self.canonical_counterexample(path, &property)?;
-        Ok(Verdict::Violated(Box::new(self.counterexample(&path)?)))
+        let found = self.counterexample(&path)?;
+        let _grace = limits::grace_period(&self.limits);
+        let mut best = path.clone();
+        let shrunk = (self.global).shrink(&mut self.checks, &mut best, &found.property);
+        match shrunk.and_then(|()| self.canonical_counterexample(best.clone(), &found.property)) {
+            Ok(canonical) => best = canonical,
+            Err(ExploreError::Interrupted(_)) => {}
+            Err(error) => return Err(error),
+        }
+        Ok(Verdict::Violated(Box::new(
+            match best == path && interrupt::is_pending() {
+                true => found,
+                false => self.counterexample(&best)?,
+            },
+        )))
     }
 
     /// Returns the counterexample that the exhaustive search would report, if a search limited to
@@ -313,7 +319,11 @@ impl ActiveExploration {
         // abstractions.
         self.global.db.set_row_order(Abstraction::Exact);
         let graph = LivenessChecker::new(&mut self.global, limits);
-        Ok(match graph.run(&requested, progress)? {
+        let result = graph.run(&requested, progress);
+        if let Some(limit) = interrupt::description() {
+            return Ok(Some(Verdict::Incomplete(limit)));
+        }
+        Ok(match result? {
             LivenessResult::Holds => None,
             LivenessResult::Truncated => Some(Verdict::Vacuous(NO_END.to_owned())),
             LivenessResult::Undecided => Some(Verdict::Incomplete(
@@ -326,7 +336,8 @@ impl ActiveExploration {
             }
             LivenessResult::Stopped(limit) => Some(Verdict::Incomplete(limit)),
             LivenessResult::Violated(guarantee, detail, path, relevant_events) => {
-                let replayed = self.global.replay(&mut self.checks, &path)?;
+                let replayed =
+                    interrupt::suspended(|| self.global.replay(&mut self.checks, &path))?;
                 Some(Verdict::Violated(Box::new(Violation {
                     output: Vec::new(),
                     property: guarantee.name().to_owned(),

@@ -9,6 +9,7 @@
 
 use std::ops::ControlFlow;
 
+use rowlock_engine::interrupt;
 use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
@@ -51,7 +52,7 @@ impl GlobalState {
 
 impl ActiveExploration {
     /// Extends `exploration`, the result for the default plans, to the alternative plans. The
-    /// limits apply to each search separately.
+    /// limits on states and depth apply to each search separately.
     pub(super) fn explore_plans(
         &mut self,
         exploration: &mut Exploration,
@@ -69,22 +70,33 @@ impl ActiveExploration {
         alternatives.sort_by_key(|plan| (!plan.is_delayed_purge(), plan.forcing.is_none()));
         let coverage = &mut exploration.plans;
         coverage.mode = mode;
-        let mut interrupt = None;
+        let mut stopped = None;
         for plan in alternatives {
             if has_warning(&coverage.warnings, &plan) {
                 continue;
             }
-            if let Some(reason) = interrupt.clone() {
+            if let Some(reason) = stopped.clone() {
                 coverage.unexplored.push(UnexploredPlan { plan, reason });
                 continue;
             }
             let found = self.search_with_plan(&plan, limits, &mut |report: &Progress| {
                 let flow = progress(report);
                 if let ControlFlow::Break(reason) = &flow {
-                    interrupt = Some(reason.clone());
+                    stopped = Some(reason.clone());
                 }
                 flow
             });
+            let is_violated = |found: &Exploration| matches!(found.verdict, Verdict::Violated(_));
+            if let Some(limit) = interrupt::description()
+                && !found.as_ref().is_ok_and(is_violated)
+            {
+                exploration.verdict = Verdict::Incomplete(match plan.is_delayed_purge() {
+                    true => format!("{limit}, with a delayed purge"),
+                    false => format!("{limit}, with the plan `{}`", plan.name),
+                });
+                exploration.notes.clear();
+                return Ok(());
+            }
             coverage.states += found.as_ref().map_or(0, |found| found.counts.states);
             if plan.is_delayed_purge() {
                 let mut verdict = found?.verdict;

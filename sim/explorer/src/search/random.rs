@@ -3,11 +3,12 @@
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
 use rowlock_model::schedule::Choice;
-use rowlock_model::verdict::{Unsupported, Verdict};
+use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 
 use super::dfs::{OnProgress, Progress};
 use super::strategy::{Coverage, Scheduler, Strategy};
 use crate::error::ExploreError;
+use crate::explorer::ActiveExploration;
 use crate::property::check::PropertyChecker;
 use crate::state::choices::is_work;
 use crate::state::global::{Budget, GlobalState, PathAbort};
@@ -36,7 +37,12 @@ impl Random {
     /// Returns whether `verdict` means that all random executions ran without a violation, as
     /// opposed to being stopped by a limit.
     pub fn found_nothing(verdict: &Verdict) -> bool {
-        matches!(verdict, Verdict::Incomplete(reason) if reason.contains(FOUND_NOTHING))
+        let Verdict::Incomplete(reason) = verdict else {
+            return false;
+        };
+        // The reason of a stopped search may quote any SQL.
+        let after_count = reason.trim_start_matches(|c: char| c.is_ascii_digit() || c == ' ');
+        after_count.starts_with(FOUND_NOTHING)
     }
 }
 
@@ -55,6 +61,9 @@ impl Default for Random {
 const SCHEDULING: u64 = 0;
 const FAULTS: u64 = 1;
 
+/// The largest number of faults in one execution.
+const FAULTS_MAX: u32 = 100_000;
+
 /// The number of executions between progress reports.
 const REPORT_EVERY: u64 = 128;
 
@@ -70,6 +79,45 @@ pub(crate) struct SampleResult {
     pub(crate) violation: Option<Vec<Choice>>,
     pub(crate) stopped: Option<String>,
     pub(crate) unsupported: Option<Unsupported>,
+}
+
+impl ActiveExploration {
+    /// Runs random executions, and shrinks the first one that violates a property.
+    pub(crate) fn sample(
+        &mut self,
+        random: Random,
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        self.global.set_preemptions(self.bounds.preemptions);
+        let sampler = Sampler::new(&mut self.global, &mut self.checks, random, limits);
+        let sampled = sampler.run(random.executions, progress)?;
+        let mut counts = self.counts();
+        counts.states = sampled.coverage.map_or(0, |coverage| coverage.distinct);
+        counts.transitions = sampled.transitions;
+        counts.executions = sampled.executions;
+        self.scope.random_runs = Some(sampled.executions);
+        if let Some(unsupported) = sampled.unsupported {
+            return Ok(self.exploration(Verdict::Unsupported(Box::new(unsupported)), counts));
+        }
+        let verdict = match (sampled.violation, sampled.stopped) {
+            (Some(path), _) => self.shrunk_verdict(path)?,
+            (None, Some(limit)) => Verdict::Incomplete(limit),
+            (None, None) => match self.vacuity_reason(sampled.ends) {
+                Some(reason) => Verdict::Vacuous(reason),
+                None => {
+                    let unsupported = format!("{} {FOUND_NOTHING}", sampled.executions);
+                    Verdict::Incomplete(match sampled.coverage {
+                        Some(coverage) => format!("{unsupported}: {coverage}"),
+                        None => unsupported,
+                    })
+                }
+            },
+        };
+        let mut exploration = self.exploration(verdict, counts);
+        self.add_traces(&mut exploration);
+        Ok(exploration)
+    }
 }
 
 pub(crate) struct Sampler<'a> {
@@ -96,7 +144,7 @@ impl<'a> Sampler<'a> {
         global: &'a mut GlobalState,
         checks: &'a mut PropertyChecker,
         random: Random,
-        limits: &rowlock_model::verdict::Limits,
+        limits: &Limits,
     ) -> Sampler<'a> {
         let stream = |number| {
             let mut rng = ChaCha8Rng::seed_from_u64(random.seed);
@@ -139,6 +187,10 @@ impl<'a> Sampler<'a> {
             self.length = self.length.max(path.len() as u64);
             match abort {
                 None => {}
+                Some(PathAbort::Error(ExploreError::Interrupted(reason))) => {
+                    self.result.stopped = Some(reason);
+                    break;
+                }
                 Some(PathAbort::Error(error)) => return Err(error),
                 Some(PathAbort::Unsupported(unsupported)) => {
                     self.result.unsupported = Some(unsupported);
@@ -186,6 +238,7 @@ impl<'a> Sampler<'a> {
         path: &mut Vec<Choice>,
         choices: &mut Vec<Choice>,
     ) -> Result<(), PathAbort> {
+        ExploreError::count_step()?;
         let mut points = self.fault_points();
         self.checks.check_state(self.global)?;
         let mut committed = self.global.db.committed_version();
@@ -303,6 +356,8 @@ impl<'a> Sampler<'a> {
         if total == 0 {
             return Vec::new();
         }
+        // An execution has no use for more faults than it can have events.
+        let total = total.min(self.depth_max.min(FAULTS_MAX) as usize);
         let count = random_below(&mut self.faults, total + 1);
         let length = self.length as usize;
         let mut points: Vec<u64> = (0..count)

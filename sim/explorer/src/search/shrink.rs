@@ -22,21 +22,21 @@ const ATTEMPTS_MAX: u32 = 20_000;
 type Cost = (usize, usize, usize, usize, Vec<PackedChoice>);
 
 impl GlobalState {
-    /// Shrinks a failing schedule while the same property still fails.
+    /// Shrinks a failing schedule while the same property still fails. It fails that property also
+    /// if an error ends the shrinking.
     pub(crate) fn shrink(
         &mut self,
         checks: &mut PropertyChecker,
-        path: Vec<Choice>,
+        best: &mut Vec<Choice>,
         property: &str,
-    ) -> Result<Vec<Choice>, ExploreError> {
+    ) -> Result<(), ExploreError> {
         let mut attempts = ATTEMPTS_MAX;
-        let mut best = path;
         loop {
-            let before = self.cost(&best);
-            self.remove_events(checks, &mut best, property, &mut attempts)?;
-            self.rearrange(checks, &mut best, property, &mut attempts)?;
-            if self.cost(&best) >= before || attempts == 0 {
-                return Ok(best);
+            let before = self.cost(best);
+            self.remove_events(checks, best, property, &mut attempts)?;
+            self.rearrange(checks, best, property, &mut attempts)?;
+            if self.cost(best) >= before || attempts == 0 {
+                return Ok(());
             }
         }
     }
@@ -98,6 +98,7 @@ impl GlobalState {
     ) -> Result<(), ExploreError> {
         let mut at = 1;
         while at < best.len() {
+            ExploreError::count_step()?;
             let process = self.process_of(best[at]);
             let same = |other: &Choice| self.process_of(*other) == process;
             let mut positions: Vec<usize> = Vec::new();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::{Footprint, Progress, Request, Response, ServerEvent, SubmitResult};
+use rowlock_engine::interrupt;
 use rowlock_engine::protocol::{ClientReply, SessionReport};
 use rowlock_engine::trace::{TraceLevel, Tracer};
 use rowlock_model::ErrorClass;
@@ -23,6 +24,19 @@ impl GlobalState {
     /// Applies a choice returned by [`choices`](GlobalState::choices).
     #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        self.path.push(choice);
+        let applied = self.apply_choice(choice);
+        // This takes precedence, because the SQL or the process may have handled the error.
+        if interrupt::is_pending() {
+            interrupt::attribute(|| self.describe_step(choice));
+            ExploreError::check_interrupt()?;
+        }
+        applied?;
+        Ok(ExploreError::count_step()?)
+    }
+
+    #[inline]
+    fn apply_choice(&mut self, choice: Choice) -> Result<(), PathAbort> {
         self.effects.response = None;
         self.effects.process = self.process_of(choice).map(|p| p as u8);
         self.effects.session = None;

@@ -9,6 +9,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use rowlock_engine::database::{BoxedEngine, Mark, MemoMode, Progress, Request, Response};
+use rowlock_engine::interrupt;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
@@ -116,6 +117,7 @@ enum JournalEntry {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct GlobalMark {
     db: Mark,
+    path: usize,
     journal: usize,
     processes: usize,
     connections: usize,
@@ -245,6 +247,8 @@ pub(crate) struct GlobalState {
     /// The server session id of connection 0. The setup may have used lower ids.
     pub(crate) first_session: u8,
     pub(crate) late_requests: Vec<Request>,
+    /// The choices that led to the current state.
+    pub(crate) path: Vec<Choice>,
     journal: Vec<JournalEntry>,
     old_processes: Vec<UndoEntry<ProcessState>>,
     old_connections: Vec<UndoEntry<Connection>>,
@@ -326,6 +330,15 @@ impl GlobalState {
         monitors: Vec<Box<dyn DynMonitor>>,
         detect_crashes_immediately: bool,
     ) -> Result<GlobalState, PathAbort> {
+        let total =
+            |each: fn(&ProcessSpec) -> usize| specs.iter().map(each).fold(0, usize::saturating_add);
+        let processes = total(|spec| spec.count);
+        let sessions = total(|spec| spec.count.saturating_mul(spec.sessions));
+        if processes > 200 || sessions > 200 {
+            return Err(PathAbort::Error(ExploreError::TooMany(format!(
+                "{processes} processes with {sessions} sessions; at most 200 of each"
+            ))));
+        }
         let mut actors = Vec::new();
         let mut tries = Vec::new();
         for spec in specs {
@@ -333,13 +346,6 @@ impl GlobalState {
                 actors.push(Actor::new(spec, copy, tries.len())?);
             }
             tries.push(Trie::new(spec.program.clone(), db.dialect(), spec.sessions));
-        }
-        let sessions: usize = actors.iter().map(|actor| actor.sessions).sum();
-        if actors.len() > 200 || sessions > 200 {
-            return Err(PathAbort::Error(ExploreError::TooMany(format!(
-                "{} processes with {sessions} sessions; at most 200 of each",
-                actors.len()
-            ))));
         }
         let mut connections = Vec::new();
         let mut base = None;
@@ -392,6 +398,7 @@ impl GlobalState {
             },
             first_session: base.unwrap_or(0),
             late_requests: Vec::new(),
+            path: Vec::new(),
             journal: Vec::new(),
             old_processes: Vec::new(),
             old_connections: Vec::new(),
@@ -534,6 +541,7 @@ impl GlobalState {
     pub(crate) fn mark(&self) -> GlobalMark {
         GlobalMark {
             db: self.db.mark(),
+            path: self.path.len(),
             journal: self.journal.len(),
             processes: self.old_processes.len(),
             connections: self.old_connections.len(),
@@ -549,6 +557,7 @@ impl GlobalState {
     #[inline]
     pub(crate) fn undo_to(&mut self, mark: GlobalMark) {
         self.db.undo_to(mark.db);
+        self.path.truncate(mark.path);
         self.contention.writers.truncate(mark.writers);
         if let Some(serial) = &mut self.serial {
             serial.undo_to(mark.serial);
@@ -913,7 +922,11 @@ pub(crate) fn open_session(
         return Ok(session);
     };
     let description = || format!("the connect script of `{}`", actor.name);
-    let error = match db.submit(session, &Request::Batch(Arc::clone(script))) {
+    let progress = interrupt::during(
+        || interrupt::describe_statement(description(), script),
+        || db.submit(session, &Request::Batch(Arc::clone(script))),
+    );
+    let error = match progress {
         Progress::Done(Response::Batch(Ok(batch))) => batch.error,
         Progress::Done(Response::Batch(Err(error)) | Response::Exec(Err(error))) => Some(error),
         Progress::Done(Response::Exec(Ok(_))) => None,

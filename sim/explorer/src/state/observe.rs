@@ -2,10 +2,12 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::{interrupt, panics};
 use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
 use super::global::{GlobalState, PathAbort, StepEffects};
+use crate::property::check::describe_query;
 use crate::property::monitor::{CommittedState, MonitorResult, Observation, ObservationKind};
 use crate::reduction::footprints::ExplorerObject;
 
@@ -74,18 +76,30 @@ impl GlobalState {
 
     fn dispatch_observation(&mut self, observation: &Observation<'_>) -> Result<(), PathAbort> {
         for at in 0..self.monitors.len() {
-            if self.monitors[at].ignores(observation) {
+            // A monitor must not see the result of an interrupted statement.
+            if interrupt::is_pending() || self.monitors[at].ignores(observation) {
                 continue;
             }
             self.touch(ExplorerObject::Monitor(at));
             let state = self.monitor_states[at];
             let db = &mut self.db;
+            let mut stopped = None;
             let mut run = |sql: &str, args: &[Value]| {
-                let query = db.prepare(sql);
-                db.query(query, args)
+                let context = || interrupt::describe_statement("in the query of a property", sql);
+                let rows = panics::with_context(context, || {
+                    let query = db.prepare(sql);
+                    db.query(query, args)
+                });
+                if interrupt::is_pending() {
+                    stopped.get_or_insert_with(|| sql.to_owned());
+                }
+                rows
             };
             let mut committed = CommittedState { run: &mut run };
             let (after, result) = self.monitors[at].observe(state, observation, &mut committed);
+            if let Some(sql) = stopped {
+                interrupt::attribute(|| describe_query(self.monitors[at].name(), &sql));
+            }
             self.set_monitor(at, after);
             self.handle_monitor_result(at, result)?;
         }

@@ -9,11 +9,12 @@
 //! method of proving properties of parallel programs", 1975).
 
 use rowlock_engine::database::{BoxedEngine, Footprint, Progress, Request, ServerEvent};
+use rowlock_engine::interrupt;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{Choice, Run, SessionId};
 
 use super::global::{ClientState, GlobalState};
-use super::trie::Action;
+use super::trie::{Action, NodeId};
 
 /// What a choice asks the server to do.
 enum ServerStep {
@@ -99,7 +100,9 @@ impl GlobalState {
         loop {
             let point = u16::try_from(prefixes.len() + 1).ok();
             let probe = self.probe(&step, point.map(PauseAt::Nth));
-            if !probe.is_preempted {
+            // Each probe repeats the statement, so one with many rows can take long here.
+            if !probe.is_preempted || interrupt::check().is_err() {
+                interrupt::attribute(|| self.describe_run(run));
                 return Some(Candidate {
                     run,
                     prefixes,
@@ -108,6 +111,24 @@ impl GlobalState {
             }
             prefixes.push(probe);
         }
+    }
+
+    /// Describes the statement that `run` executes.
+    fn describe_run(&self, run: Run) -> String {
+        let choice = Choice::from(run);
+        let described = self.process_of(choice).and_then(|process| {
+            let request = match choice {
+                Choice::Step(_, request) => request.0,
+                _ => {
+                    let mut own = self.connections.iter();
+                    own.find_map(|c| c.in_flight.filter(|_| usize::from(c.process) == process))?
+                }
+            };
+            let node = self.processes[process].node;
+            let (at, _) = (node != NodeId::NONE).then(|| self.node(process).find(request))??;
+            self.describe_request(process, node, at)
+        });
+        described.unwrap_or_else(|| self.describe(choice))
     }
 
     fn server_step(&self, run: Run) -> Option<ServerStep> {

@@ -1,7 +1,7 @@
 //! `--format json`: one JSON object per line.
 
 use rowlock::Verdict;
-use rowlock::internals::reports::check::{CaseReport, FileReport, Finding, RunReport};
+use rowlock::internals::reports::check::{CaseReport, FileReport, Finding, ProblemKind, RunReport};
 use rowlock::internals::reports::replay;
 use rowlock::report::{Tally, json};
 
@@ -44,6 +44,13 @@ impl Reporter for Json<'_> {
         report: &CaseReport,
     ) -> Result<(), Failure> {
         print_problems(earlier, report, self.output);
+        for problem in &report.problems {
+            let is_internal = problem.kind == ProblemKind::Internal;
+            if is_internal || problem.kind == ProblemKind::Incomplete {
+                let message = &problem.diagnostic.title;
+                (self.output).line(&json::stopped(Some(&report.case), is_internal, message))?;
+            }
+        }
         match &report.finding {
             Some(Finding::Verdict(result)) => self.output.line(&json::case(result))?,
             Some(Finding::NoViolation(result)) => self.output.line(&result.json())?,

@@ -303,8 +303,8 @@ fn is_reachable(text: &str) -> Result<Option<bool>, Failed> {
             Verdict::Incomplete(_) => Ok(None),
             verdict => Err(format!("{verdict}\n{text}").into()),
         },
-        CaseOutcome::Unsupported(problem) | CaseOutcome::Invalid(problem) => {
-            Err(format!("{}\n{text}", problem.title).into())
-        }
+        CaseOutcome::Unsupported(problem)
+        | CaseOutcome::Invalid(problem)
+        | CaseOutcome::Internal(problem) => Err(format!("{}\n{text}", problem.title).into()),
     }
 }

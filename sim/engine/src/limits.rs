@@ -1,0 +1,177 @@
+//! Enforces the time and memory limits through [`interrupt`].
+//!
+//! This is the only place where the simulation reads a real clock. What it reads can only make a
+//! result `incomplete`. `docs/limits.md` describes how memory is measured.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use rowlock_model::verdict::Limits;
+
+use crate::interrupt::{self, WatchGuard, Watcher};
+
+/// The time between two measurements of memory, each of which takes tens of microseconds.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(4);
+
+/// The smallest limit on measured memory, in bytes. Merely running the code makes the program's own
+/// pages resident.
+const MEMORY_MIN: u64 = 32 << 20;
+
+/// The smallest size of a page, in bytes.
+const PAGE_BYTES: u64 = 4096;
+
+/// The bounds of a [`grace_period`], in milliseconds.
+const GRACE_MS: (u64, u64) = (100, 2_000);
+
+/// Interrupts this thread at the time or memory limit, until the guard is dropped. Both are measured
+/// from now.
+pub fn enforce(limits: &Limits) -> WatchGuard {
+    interrupt::watch(LimitWatcher::new(limits.time_ms, limits.memory_bytes))
+}
+
+/// If this thread has been interrupted, lets it continue for a quarter of `limits`, so that it can
+/// present what it has found.
+pub fn grace_period(limits: &Limits) -> Option<WatchGuard> {
+    let time_ms = match limits.time_ms {
+        0 => GRACE_MS.1,
+        time_ms => (time_ms / 4).clamp(GRACE_MS.0, GRACE_MS.1),
+    };
+    let watcher = || LimitWatcher::new(time_ms, limits.memory_bytes / 4);
+    interrupt::is_pending().then(|| interrupt::watch_only(watcher()))
+}
+
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a time limit can only make a result incomplete"
+)]
+fn now() -> Instant {
+    Instant::now()
+}
+
+struct LimitWatcher {
+    start: Instant,
+    /// Zero means no limit.
+    time: Duration,
+    memory_bytes: u64,
+    /// Created at the first poll, which short work never reaches.
+    meter: RefCell<Option<MemoryMeter>>,
+}
+
+impl LimitWatcher {
+    fn new(time_ms: u64, memory_bytes: u64) -> Rc<LimitWatcher> {
+        Rc::new(LimitWatcher {
+            start: now(),
+            time: Duration::from_millis(time_ms),
+            memory_bytes,
+            meter: RefCell::new(None),
+        })
+    }
+}
+
+impl Watcher for LimitWatcher {
+    fn poll(&self, additional_bytes: usize) -> Option<String> {
+        let elapsed = now() - self.start;
+        if !self.time.is_zero() && elapsed > self.time {
+            return Some(format!("time limit of {:?}", self.time));
+        }
+        let mut meter = self.meter.borrow_mut();
+        let meter = meter.get_or_insert_with(|| MemoryMeter::new(Sample::take(), elapsed));
+        let limit = self.memory_bytes.max(MEMORY_MIN);
+        let additional = additional_bytes as u64;
+        meter.reserved = meter.reserved.saturating_add(additional);
+        if elapsed >= meter.next_sample || meter.reserved > limit / 16 {
+            meter.update(Sample::take(), elapsed);
+        }
+        let is_full = meter.exceeds(limit, additional);
+        is_full.then(|| format!("{} bytes of memory", self.memory_bytes))
+    }
+}
+
+/// A measurement of the process. A quantity that the system does not report is zero.
+#[derive(Clone, Copy, Debug)]
+struct Sample {
+    resident_bytes: u64,
+    process_faults: u64,
+    thread_faults: u64,
+}
+
+impl Sample {
+    fn take() -> Sample {
+        let memory = memory_stats::memory_stats();
+        Sample {
+            resident_bytes: memory.map_or(0, |memory| memory.physical_mem as u64),
+            thread_faults: page_faults("/proc/thread-self/stat").unwrap_or(0),
+            process_faults: page_faults("/proc/self/stat").unwrap_or(0),
+        }
+    }
+
+    /// Returns the part of the growth since `start` that this thread can have caused. A page becomes
+    /// resident through a fault of the thread that first touches it.
+    fn growth_since(&self, start: &Sample) -> u64 {
+        let growth = self.resident_bytes.saturating_sub(start.resident_bytes);
+        let own = self.thread_faults.saturating_sub(start.thread_faults);
+        let all = self.process_faults.saturating_sub(start.process_faults);
+        match all {
+            0 => growth,
+            _ => growth.min(own.saturating_mul(PAGE_BYTES.max(growth / all))),
+        }
+    }
+}
+
+/// Reads `minflt` from a file in the format of proc_pid_stat(5).
+fn page_faults(path: &str) -> Option<u64> {
+    let text = std::fs::read_to_string(path).ok()?;
+    let (_, after_name) = text.rsplit_once(')')?;
+    after_name.split_whitespace().nth(7)?.parse().ok()
+}
+
+thread_local! {
+    /// The resident size of the process at this thread's last measurement, and the thread's share.
+    static LAST_USAGE: Cell<(u64, u64)> = const { Cell::new((0, 0)) };
+}
+
+/// Measures the memory that the work on this thread uses.
+struct MemoryMeter {
+    start: Sample,
+    /// Memory of earlier work on this thread that the allocator has kept, and reuses without any
+    /// growth. If it did not count, each case could add the whole limit to the process.
+    retained: u64,
+    growth: u64,
+    /// The bytes reserved since the last measurement.
+    reserved: u64,
+    next_sample: Duration,
+}
+
+impl MemoryMeter {
+    fn new(start: Sample, elapsed: Duration) -> MemoryMeter {
+        let (resident, used) = LAST_USAGE.get();
+        let retained = used.saturating_sub(resident.saturating_sub(start.resident_bytes));
+        LAST_USAGE.set((start.resident_bytes, retained));
+        MemoryMeter {
+            start,
+            retained,
+            growth: 0,
+            reserved: 0,
+            next_sample: elapsed + SAMPLE_INTERVAL,
+        }
+    }
+
+    fn update(&mut self, sample: Sample, elapsed: Duration) {
+        if let Some(released) = self.start.resident_bytes.checked_sub(sample.resident_bytes) {
+            self.retained = self.retained.saturating_sub(released);
+            self.start = sample;
+        }
+        self.growth = sample.growth_since(&self.start);
+        self.reserved = 0;
+        self.next_sample = elapsed + SAMPLE_INTERVAL;
+        LAST_USAGE.set((sample.resident_bytes, self.retained + self.growth));
+    }
+
+    fn exceeds(&self, limit: u64, additional: u64) -> bool {
+        // Work that fits into the retained memory still touches a few new pages.
+        let has_outgrown_retained = self.growth > limit / 16;
+        self.growth.saturating_add(additional) > limit
+            || (has_outgrown_retained && self.retained + self.growth > limit)
+    }
+}

@@ -1,0 +1,94 @@
+//! Runs a search within its time and memory limits, and describes where it was when it stopped.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+
+use rowlock_engine::{interrupt, limits, panics};
+use rowlock_model::schedule::Choice;
+use rowlock_model::verdict::{Exploration, Limits, Verdict};
+
+use super::random::Random;
+use crate::error::ExploreError;
+use crate::explorer::{ActiveExploration, Explorer};
+use crate::state::global::GlobalState;
+use crate::state::trie::NodeId;
+
+/// The number of choices that the report of a panic lists.
+const CHOICES_SHOWN: usize = 100;
+
+impl Explorer {
+    /// Runs the setup and then `search`. If a limit interrupts either, the verdict is `incomplete`
+    /// unless a violation was found before. `wrap` converts a result that `search` did not produce.
+    pub(crate) fn run_limited<T: AsMut<Exploration>>(
+        self,
+        wrap: fn(Exploration) -> T,
+        search: impl FnOnce(&mut ActiveExploration, &Limits) -> Result<T, ExploreError>,
+    ) -> Result<T, ExploreError> {
+        let (limits, scope) = (self.limits.clone(), self.scope());
+        let _limits = limits::enforce(&limits);
+        let result = self.start().and_then(|started| match started {
+            Ok(mut run) => run.describing_panics(|run| search(run, &limits)),
+            Err(exploration) => Ok(wrap(exploration)),
+        });
+        let Some(reason) = interrupt::description() else {
+            return result;
+        };
+        let incomplete = Verdict::Incomplete(reason);
+        let Ok(mut result) = result else {
+            return Ok(wrap(Exploration::new(incomplete, scope)));
+        };
+        let exploration = result.as_mut();
+        match &exploration.verdict {
+            Verdict::Violated(_) => {}
+            verdict @ Verdict::Incomplete(_) if !Random::found_nothing(verdict) => {}
+            _ => {
+                exploration.verdict = incomplete;
+                exploration.notes.clear();
+            }
+        }
+        Ok(result)
+    }
+}
+
+impl ActiveExploration {
+    /// Runs `body`. If it panics, adds the current schedule to the context of the panic.
+    pub(crate) fn describing_panics<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {
+        catch_unwind(AssertUnwindSafe(|| body(self))).unwrap_or_else(|payload| {
+            let global = &self.global;
+            if let Some(choice) = global.path.last() {
+                panics::add_context(format!("last step: {}", global.describe_step(*choice)));
+                let skipped = global.path.len().saturating_sub(CHOICES_SHOWN);
+                let choices = global.describe_path(&global.path[skipped..]).join(", ");
+                let start = if skipped > 0 { "..., " } else { "" };
+                panics::add_context(format!("schedule: {start}{choices}"));
+            }
+            resume_unwind(payload)
+        })
+    }
+}
+
+impl GlobalState {
+    /// Describes the choice that was applied last, with its statement if it has one.
+    pub(crate) fn describe_step(&self, choice: Choice) -> String {
+        let request = self.effects.process.zip(self.effects.request);
+        let described = request
+            .and_then(|(process, (node, at))| self.describe_request(process.into(), node, at));
+        described.unwrap_or_else(|| self.describe(choice))
+    }
+
+    /// Describes the pending request `at` of a node, if it is a statement.
+    pub(crate) fn describe_request(
+        &self,
+        process: usize,
+        node: NodeId,
+        at: usize,
+    ) -> Option<String> {
+        let actor = &self.actors[process];
+        let node = self.tries[actor.trie].node(node);
+        let owner = match &node.pending[at].label {
+            Some(step) => format!("step `{step}` of process `{}`", actor.name),
+            None => format!("process `{}`", actor.name),
+        };
+        let sql = node.host_request(at).sql()?;
+        Some(interrupt::describe_statement(owner, sql))
+    }
+}
