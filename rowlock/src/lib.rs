@@ -294,7 +294,8 @@ pub mod servers {
 
 /// Production code for job queues, advisory-lock guards and transaction retries.
 ///
-/// A service that needs no model checker at run time can depend on `rowlock-claims` directly.
+/// A service should depend on `rowlock-claims` directly, which compiles neither the model checker
+/// nor the deliberate bugs that it is tested with.
 pub mod claims {
     pub use rowlock_claims::claim::{
         Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, ClaimIsolation, ClaimStrategy,
@@ -303,7 +304,23 @@ pub mod claims {
         RowLockBatch, RowLockOptions, Settlement, Table, TimestampType, Token, TokenRule, Version,
         advisory_round, check_server, lease_round, row_lock_round,
     };
-    pub use rowlock_claims::{guard, query, retry, transaction};
+    pub use rowlock_claims::{query, transaction};
+
+    /// An advisory-lock mutex that allows one writer per configuration at a time.
+    pub mod guard {
+        pub use rowlock_claims::guard::{
+            Cause, Confirmation, Deadline, Destination, Execution, Guard, GuardError, GuardOptions,
+            GuardedError, GuardedWork, Journal, Key, Operation, OperationKind, Outcome, Ownership,
+            Plan, Report, RunError, RunPhase, Secrets, Workspace, apply, guarded, sync,
+        };
+    }
+
+    /// A retry loop for transactions.
+    pub mod retry {
+        pub use rowlock_claims::retry::{
+            BodyError, RetryPolicy, TrackedSession, TransactionBody, TransactionError, transaction,
+        };
+    }
 }
 
 /// Sessions on real servers, for production code and for replaying counterexamples.

@@ -11,6 +11,11 @@
 //! * `sqlx` runs all of this on a sqlx pool. It needs the feature `postgres`, `mysql` or `sqlite`.
 //! * [`retry`] retries a transaction after a serialization failure or deadlock.
 //! * [`sync`] has the synchronization primitives that tasks of one process share.
+//!
+//! The feature `mutations` is for testing the model checker: it lets a caller inject known bugs.
+
+#[macro_use]
+mod mutated;
 
 pub mod claim;
 #[cfg(all(test, not(loom)))]

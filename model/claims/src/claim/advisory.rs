@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use rowlock_model::{DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value};
 
+use super::Mutation;
 use super::error::{ClaimError, Phase};
 use super::keys::{KeyGuard, KeyTable};
-use super::mutation::Mutation;
 use super::pool::{Pool, Pooled};
 use super::settle::{Job, Settlement, send_settlement};
 use super::sql::{Params, Statement};
@@ -46,7 +46,7 @@ pub struct AdvisoryOptions {
     /// SQLite only: the keys locked by this process. Share one table among all queues on the same
     /// file.
     pub keys: KeyTable,
-    /// A bug to inject. For testing only.
+    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
     pub mutation: Option<Mutation>,
 }
 
@@ -109,10 +109,6 @@ impl<H: Host> Shared<H> {
         }
     }
 
-    fn mutated(&self, mutation: Mutation) -> bool {
-        self.options.mutation == Some(mutation)
-    }
-
     /// Unlocks a key and returns the connection for reuse. If the server does not confirm that the
     /// lock was held, closes the connection and returns `None`.
     async fn unlock(&self, mut held: HeldLock<H>) -> Option<Pooled<H>> {
@@ -130,7 +126,7 @@ impl<H: Host> Shared<H> {
         let HeldLock { session, local, .. } = held;
         // Release the key before the connection: the connection's next user may try to lock it.
         drop(local);
-        (confirmed || self.mutated(Mutation::IgnoreUnlock)).then_some(session)
+        (confirmed || mutated!(self.options.mutation, Mutation::IgnoreUnlock)).then_some(session)
     }
 
     /// Unlocks a key and returns the connection to the pool.
@@ -484,7 +480,7 @@ impl<H: Host> AdvisoryDelivery<H> {
         let mut params = shared.params();
         params.id = Some(self.job.id().clone());
         params.set_retry_delay(settlement);
-        if shared.mutated(Mutation::UnlockBeforeSettle) {
+        if mutated!(shared.options.mutation, Mutation::UnlockBeforeSettle) {
             return self
                 .settle_unlocked(held, statements, &params, settlement)
                 .await;

@@ -18,9 +18,9 @@ use rowlock_model::{
     DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Task, Value,
 };
 
+use super::Mutation;
 use super::advisory::is_true;
 use super::error::{ClaimError, Phase};
-use super::mutation::Mutation;
 use super::pool::{Pool, Pooled};
 use super::queue_key;
 use super::settle::{
@@ -51,7 +51,7 @@ pub struct LeaseOptions {
     pub fifo: Option<FifoGuard>,
     /// Disables lease renewal. A handler that does not finish within one lease loses it.
     pub without_heartbeat: bool,
-    /// A bug to inject. For testing only.
+    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
     pub mutation: Option<Mutation>,
 }
 
@@ -171,9 +171,9 @@ impl<H: Host> Lease<H> {
         let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
         // Read the clock after acquiring the connection, so that waiting for one does not shorten
         // the lease.
-        let now = match shared.options.mutation {
-            Some(Mutation::ClockBeforeConnection) => early,
-            _ => host.now_micros(),
+        let now = match mutated!(shared.options.mutation, Mutation::ClockBeforeConnection) {
+            true => early,
+            false => host.now_micros(),
         };
         let mut params = shared.params(now);
         params.limit = i64::from(limit);

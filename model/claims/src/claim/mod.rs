@@ -21,7 +21,8 @@ mod error;
 mod heartbeat;
 mod keys;
 mod lease;
-pub mod mutation;
+#[cfg(any(test, feature = "mutations"))]
+mod mutation;
 mod pool;
 mod row_lock;
 mod settle;
@@ -37,6 +38,7 @@ pub use advisory::{Advisory, AdvisoryDelivery, AdvisoryOptions};
 pub use error::{ClaimError, Phase, Recovery};
 pub use keys::{KeyGuard, KeyTable};
 pub use lease::{Lease, LeaseDelivery, LeaseOptions};
+#[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
 pub use pool::{Pool, Pooled};
 pub use row_lock::{ClaimIsolation, RowLock, RowLockBatch, RowLockOptions};
@@ -47,6 +49,8 @@ pub use token::{Clock, LeaseDuration, Token, TokenRule};
 pub use version::{Version, check_server};
 pub use worker::{Handler, RoundStats, advisory_round, lease_round, row_lock_round};
 
+#[cfg(not(any(test, feature = "mutations")))]
+use std::convert::Infallible as Mutation;
 use std::sync::Arc;
 
 use rowlock_model::Value;

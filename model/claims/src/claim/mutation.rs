@@ -1,7 +1,5 @@
 //! Known bugs that can be injected into the claim library to test the model checker.
 
-use std::str::FromStr;
-
 /// A bug seen in real code, injected into the claim library so that a test can show that the
 /// checker finds it. **Never use in production**: each mutation can lose rows or deliver one row to
 /// two workers.
@@ -71,22 +69,5 @@ impl Mutation {
             .iter()
             .find(|(_, mutation)| *mutation == self)
             .map_or("", |(name, _)| name)
-    }
-}
-
-/// The error returned when parsing an unknown mutation name.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("unknown mutation `{0}`")]
-pub struct UnknownMutation(String);
-
-impl FromStr for Mutation {
-    type Err = UnknownMutation;
-
-    fn from_str(name: &str) -> Result<Mutation, UnknownMutation> {
-        Self::NAMED
-            .iter()
-            .find(|(candidate, _)| *candidate == name)
-            .map(|(_, mutation)| *mutation)
-            .ok_or_else(|| UnknownMutation(name.to_owned()))
     }
 }

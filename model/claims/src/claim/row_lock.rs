@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use rowlock_model::{Dialect, Host, Isolation, QueryResult, Session, Value};
 
+use super::Mutation;
 use super::advisory::is_true;
 use super::error::{ClaimError, Phase};
-use super::mutation::Mutation;
 use super::pool::{Pool, Pooled};
 use super::queue_key;
 use super::settle::{Job, Settlement, run_settlement};
@@ -56,7 +56,7 @@ pub struct RowLockOptions {
     /// Requires READ COMMITTED: a higher level would look for the head in a snapshot taken before
     /// the guard was acquired.
     pub fifo: Option<FifoGuard>,
-    /// A bug to inject. For testing only.
+    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
     pub mutation: Option<Mutation>,
 }
 
@@ -408,7 +408,7 @@ impl<H: Host> RowLockBatch<H> {
                 open.put_back().await;
                 // In a failed transaction, the server reports success for COMMIT but returns the
                 // tag ROLLBACK.
-                let ignore = self.shared.options.mutation == Some(Mutation::IgnoreCommitTag);
+                let ignore = mutated!(self.shared.options.mutation, Mutation::IgnoreCommitTag);
                 if &*result.tag == "COMMIT" || ignore {
                     self.emit_settled();
                     Ok(())

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass, Host, QueryResult, Session, Value};
 
+use super::Mutation;
 use super::deadline::Deadline;
 use super::error::{Cause, GuardError};
 use super::key::Key;
-use super::mutation::Mutation;
 use super::redact::Secrets;
 
 const TIMEOUT: &str = "SELECT set_config('lock_timeout', $1, false)";
@@ -25,7 +25,7 @@ pub struct GuardOptions {
     pub deadline: Deadline,
     /// The secrets to mask in error messages.
     pub secrets: Secrets,
-    /// A bug to inject. For testing only.
+    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
     pub mutation: Option<Mutation>,
 }
 
@@ -97,9 +97,9 @@ impl<S: Session> Guard<S> {
         id: &str,
         options: GuardOptions,
     ) -> Result<Guard<S>, GuardError> {
-        let key = match options.mutation {
-            Some(Mutation::SwappedKey) => Key::from_id(id).swapped(),
-            _ => Key::from_id(id),
+        let key = match mutated!(options.mutation, Mutation::SwappedKey) {
+            true => Key::from_id(id).swapped(),
+            false => Key::from_id(id),
         };
         let result = acquire_lock(host, &mut session, key, &options).await;
         match result {
@@ -215,7 +215,7 @@ impl<S: Session> Guard<S> {
     }
 
     fn is_same_backend(&self, pid: &Value) -> bool {
-        *pid == self.pid || self.options.mutation == Some(Mutation::ProveWithoutPid)
+        *pid == self.pid || mutated!(self.options.mutation, Mutation::ProveWithoutPid)
     }
 
     fn check_args(&self) -> Vec<Value> {
@@ -226,19 +226,21 @@ impl<S: Session> Guard<S> {
 /// Returns the SQL of the ownership check.
 fn ownership_check_sql(mutation: Option<Mutation>) -> Arc<str> {
     match mutation {
-        Some(Mutation::ProveByLocking) => {
+        bug if mutated!(bug, Mutation::ProveByLocking) => {
             "SELECT pg_backend_pid() AS pid, pg_try_advisory_lock($1) AS held".into()
         }
-        Some(Mutation::ProveWithoutPid) => CHECK_OWNERSHIP
+        bug if mutated!(bug, Mutation::ProveWithoutPid) => CHECK_OWNERSHIP
             .replace(" AND pid = pg_backend_pid()", "")
             .into(),
-        Some(Mutation::ProveWithoutKind) => CHECK_OWNERSHIP.replace(" AND objsubid = 1", "").into(),
+        bug if mutated!(bug, Mutation::ProveWithoutKind) => {
+            CHECK_OWNERSHIP.replace(" AND objsubid = 1", "").into()
+        }
         _ => CHECK_OWNERSHIP.into(),
     }
 }
 
 fn ownership_check_args(key: Key, mutation: Option<Mutation>) -> Vec<Value> {
-    if mutation == Some(Mutation::ProveByLocking) {
+    if mutated!(mutation, Mutation::ProveByLocking) {
         return vec![Value::Int(key.value())];
     }
     let (high, low) = key.halves();
@@ -261,11 +263,9 @@ async fn acquire_lock<H: Host, S: Session>(
     let secrets = &options.secrets;
     let unavailable =
         |error: DbError| GuardError::Unavailable(Cause::from_db_error(&error, secrets));
-    let millis = match options.mutation {
-        Some(Mutation::FloorDeadline) => {
-            Deadline::floored(f64::from(options.deadline.millis()) / 1000.0 - 0.0005).millis()
-        }
-        _ => options.deadline.millis(),
+    let millis = match mutated!(options.mutation, Mutation::FloorDeadline) {
+        true => Deadline::floored(f64::from(options.deadline.millis()) / 1000.0 - 0.0005).millis(),
+        false => options.deadline.millis(),
     };
     host.name_step("deadline");
     let millis = Value::from(millis.to_string().as_str());

@@ -22,7 +22,8 @@ mod deadline;
 mod error;
 mod key;
 mod lock;
-pub mod mutation;
+#[cfg(any(test, feature = "mutations"))]
+mod mutation;
 mod plan;
 mod redact;
 mod run;
@@ -31,6 +32,7 @@ pub use deadline::Deadline;
 pub use error::{Cause, GuardError};
 pub use key::Key;
 pub use lock::{Guard, GuardOptions, GuardedError, GuardedWork, guarded};
+#[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
 pub use plan::{Operation, OperationKind, Plan};
 pub use redact::Secrets;
@@ -38,6 +40,9 @@ pub use run::{
     Confirmation, Destination, Execution, Journal, Outcome, Ownership, Report, RunError, RunPhase,
     Workspace, apply, sync,
 };
+
+#[cfg(not(any(test, feature = "mutations")))]
+use std::convert::Infallible as Mutation;
 
 #[cfg(all(test, not(loom)))]
 mod tests;

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use rowlock_model::{Host, Session, Value};
 
+use super::Mutation;
 use super::error::{Cause, GuardError};
 use super::lock::{Guard, GuardOptions};
-use super::mutation::Mutation;
 use super::plan::{Operation, OperationKind, Plan};
 
 /// The system that receives the writes. It uses its own client, never the guard's connection.
@@ -237,10 +237,6 @@ impl<'a, H: Host> GuardedRun<'a, H> {
         RunError::Other(Cause::from_error_chain(error, &self.options.secrets))
     }
 
-    fn mutated(&self, mutation: Mutation) -> bool {
-        self.options.mutation == Some(mutation)
-    }
-
     async fn reserve(&self, journal: &mut impl Journal) -> Result<(), RunFailure> {
         match journal.reserve().await {
             Ok(true) => Ok(()),
@@ -386,7 +382,7 @@ pub async fn apply<H: Host>(
             return Err((RunPhase::Checks, RunError::Checksum));
         }
         run.reserve(journal).await?;
-        let early = match run.mutated(Mutation::SchemaBeforeGuard) {
+        let early = match mutated!(run.options.mutation, Mutation::SchemaBeforeGuard) {
             true => Some(run.schema(destination).await?),
             false => None,
         };

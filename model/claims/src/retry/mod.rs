@@ -12,12 +12,20 @@
 //!   whatever the body returns.
 //! * A connection lost during `COMMIT`: the outcome is unknown, so the transaction is not retried.
 
+#[cfg(any(test, feature = "mutations"))]
+mod mutation;
+
+#[cfg(not(any(test, feature = "mutations")))]
+use std::convert::Infallible as Mutation;
 use std::future::Future;
 use std::time::Duration;
 
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value,
 };
+
+#[cfg(any(test, feature = "mutations"))]
+pub use mutation::Mutation;
 
 /// The code that runs between a transaction's begin and its commit.
 pub trait TransactionBody<S: Session>: Send {
@@ -102,26 +110,8 @@ pub struct RetryPolicy {
     pub max_backoff: Duration,
     /// Whether to retry when a lock is not available in time (`NOWAIT`, lock timeouts).
     pub retry_on_contention: bool,
-    /// A bug to inject. For testing only.
+    /// A bug to inject in a test. Can only be `None` without the `mutations` feature.
     pub mutation: Option<Mutation>,
-}
-
-/// A common bug of hand-written retry loops, injected on request. **Never use in production.**
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[non_exhaustive]
-pub enum Mutation {
-    /// Lets the body continue and commit after an error that doomed the attempt.
-    ContinueAfterError,
-    /// Assumes that `COMMIT` succeeded without checking its command tag.
-    IgnoreCommitTag,
-}
-
-impl Mutation {
-    /// All mutations, with their names in scenario files.
-    pub const NAMED: [(&'static str, Mutation); 2] = [
-        ("go-on-after-error", Mutation::ContinueAfterError),
-        ("ignore-commit-tag", Mutation::IgnoreCommitTag),
-    ];
 }
 
 impl Default for RetryPolicy {
@@ -206,7 +196,7 @@ impl<'a, S: Session> TrackedSession<'a, S> {
             error.class,
             ErrorClass::Serialization | ErrorClass::Deadlock | ErrorClass::Contention
         );
-        let ignore_error = self.mutation == Some(Mutation::ContinueAfterError);
+        let ignore_error = mutated!(self.mutation, Mutation::ContinueAfterError);
         if lost && !ignore_error && self.dialect() != Dialect::Postgres {
             self.fatal.get_or_insert_with(|| error.clone());
         }
@@ -389,7 +379,7 @@ async fn commit<S: Session, R>(
     policy: &RetryPolicy,
     cause: Option<DbError>,
 ) -> Result<(), AttemptError<R>> {
-    let ignore_tag = policy.mutation == Some(Mutation::IgnoreCommitTag);
+    let ignore_tag = mutated!(policy.mutation, Mutation::IgnoreCommitTag);
     match session.execute("COMMIT", &[]).await {
         Ok(result) if &*result.tag == "ROLLBACK" && !ignore_tag => {
             Err(AttemptError::RolledBack(cause.unwrap_or_else(|| {

@@ -107,7 +107,10 @@ impl WorkerConfig {
             name: text("name")?,
             tasks: text("tasks")?.parse().ok()?,
             handler_duration: Duration::from_micros(text("handler")?.parse().ok()?),
-            mutation: text("mutation")?.parse().ok(),
+            mutation: Mutation::NAMED
+                .into_iter()
+                .find(|(name, _)| arguments.get("mutation") == Some(name))
+                .map(|(_, mutation)| mutation),
         })
     }
 

@@ -7,7 +7,7 @@ use rowlock_model::Dialect;
 
 use super::TakeStatements;
 use super::builder::SqlBuilder;
-use crate::claim::mutation::Mutation;
+use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{DeclarationError, KeyPart};
 
@@ -163,7 +163,7 @@ impl SqlBuilder<'_> {
             .raw(" = ")
             .arg(Arg::Id)
             .raw(self.id_cast());
-        if !self.mutated(Mutation::TakeWithoutCheck) {
+        if !mutated!(self.options.mutation, Mutation::TakeWithoutCheck) {
             self.claimable(w, " AND ");
         }
     }

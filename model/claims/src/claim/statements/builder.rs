@@ -5,7 +5,7 @@ use std::sync::Arc;
 use rowlock_model::Dialect;
 
 use super::{SqlOptions, fence_column};
-use crate::claim::mutation::Mutation;
+use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter};
 use crate::claim::table::{ClaimStrategy, DeclarationError, Table, TimestampType};
 use crate::claim::token::{Clock, TokenRule};
@@ -60,10 +60,6 @@ impl<'t> SqlBuilder<'t> {
 
     pub(super) fn writer(&self) -> SqlWriter {
         SqlWriter::new(self.dialect)
-    }
-
-    pub(super) fn mutated(&self, mutation: Mutation) -> bool {
-        self.options.mutation == Some(mutation)
     }
 
     /// Returns the text that follows the placeholder of an id. A UUID is sent as text.
@@ -214,7 +210,7 @@ impl<'t> SqlBuilder<'t> {
         // A table with leases may also be claimed with row locks, so every strategy must respect
         // leases.
         if let Some(lease) = &table.locked_until
-            && !self.mutated(Mutation::ClaimWithoutLease)
+            && !mutated!(self.options.mutation, Mutation::ClaimWithoutLease)
         {
             self.lease_free(w, keyword, lease);
             keyword = " AND ";

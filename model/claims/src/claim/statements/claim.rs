@@ -6,7 +6,7 @@ use rowlock_model::Dialect;
 
 use super::LeaseClaim;
 use super::builder::SqlBuilder;
-use crate::claim::mutation::Mutation;
+use crate::claim::Mutation;
 use crate::claim::sql::{IdListStatement, SqlWriter, Statement};
 use crate::claim::table::DeclarationError;
 
@@ -31,7 +31,7 @@ impl SqlBuilder<'_> {
     /// Builds the claim statement of the row-lock strategy.
     pub(super) fn lock_rows(&self) -> Statement {
         let mut w = self.writer();
-        let lock = !self.mutated(Mutation::ClaimWithoutLock);
+        let lock = !mutated!(self.options.mutation, Mutation::ClaimWithoutLock);
         self.select_claimable(&mut w, &self.columns(), lock);
         w.finish()
     }
@@ -40,8 +40,8 @@ impl SqlBuilder<'_> {
     /// the rows' previous values.
     pub(super) fn claim_lease(&self, locked_until: &str) -> Result<LeaseClaim, DeclarationError> {
         let subquery = match self.options.mutation {
-            Some(Mutation::LimitInSubquery) => Some(("IN", true)),
-            Some(Mutation::PredicateOnlyInSubquery) => Some(("=", false)),
+            bug if mutated!(bug, Mutation::LimitInSubquery) => Some(("IN", true)),
+            bug if mutated!(bug, Mutation::PredicateOnlyInSubquery) => Some(("=", false)),
             _ => None,
         };
         match (self.dialect, subquery) {
@@ -93,7 +93,7 @@ impl SqlBuilder<'_> {
         self.stamp(&mut before, locked_until);
         before.raw(" WHERE ").column("target", &self.table.id);
         let mut after = self.writer();
-        if !self.mutated(Mutation::ClaimWithoutLease) {
+        if !mutated!(self.options.mutation, Mutation::ClaimWithoutLease) {
             self.lease_free(&mut after, " AND ", locked_until);
         }
         LeaseClaim::Stamped {
@@ -155,7 +155,10 @@ impl SqlBuilder<'_> {
         } else {
             self.expiry(&mut w);
         }
-        self.where_held(&mut w, self.mutated(Mutation::ExtendWithoutToken));
+        self.where_held(
+            &mut w,
+            mutated!(self.options.mutation, Mutation::ExtendWithoutToken),
+        );
         w.finish()
     }
 

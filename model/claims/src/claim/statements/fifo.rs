@@ -4,7 +4,7 @@
 use rowlock_model::Dialect;
 
 use super::builder::SqlBuilder;
-use crate::claim::mutation::Mutation;
+use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{ClaimStrategy, DeclarationError};
 
@@ -13,6 +13,7 @@ use crate::claim::table::{ClaimStrategy, DeclarationError};
 /// Without a guard, a row inserted ahead of an in-flight head would become the next claimer's head.
 /// SQLite needs no guard, because a claim is one statement and there is one writer at a time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
 pub enum FifoGuard {
     /// Locks the queue's name until the claim's transaction ends, with an advisory lock on
     /// PostgreSQL and a named lock on MySQL and MariaDB.
@@ -21,7 +22,8 @@ pub enum FifoGuard {
     /// MySQL and MariaDB only: counts the unfinished rows twice in one statement, the second time
     /// skipping locked rows, and treats the queue as free if the counts are equal. This needs no
     /// extra lock but is unsafe: a row committed between the two counts masks an in-flight row. It
-    /// exists to demonstrate that race.
+    /// exists to demonstrate that race, and only with the `mutations` feature.
+    #[cfg(any(test, feature = "mutations"))]
     Counts,
 }
 
@@ -72,17 +74,16 @@ impl SqlBuilder<'_> {
             return Ok(None);
         };
         let reject = |reason: &str| Err(DeclarationError::Invalid(reason.into()));
-        if self.dialect == Dialect::Sqlite || self.mutated(Mutation::FifoWithoutGuard) {
+        if self.dialect == Dialect::Sqlite
+            || mutated!(self.options.mutation, Mutation::FifoWithoutGuard)
+        {
             return Ok(None);
         }
         match (self.dialect, guard) {
-            (Dialect::Postgres, FifoGuard::Counts) => reject(
-                "the counts guard is only available on mysql and mariadb; use the lock \
-                 guard on postgres",
-            ),
             // Services that spell the same table differently would lock different keys.
             (Dialect::Postgres, FifoGuard::Lock)
-                if self.table.schema.is_none() && !self.mutated(Mutation::FifoKeyAsDescribed) =>
+                if self.table.schema.is_none()
+                    && !mutated!(self.options.mutation, Mutation::FifoKeyAsDescribed) =>
             {
                 reject(
                     "a FIFO queue on postgres requires the table's schema, so that every \
@@ -108,16 +109,8 @@ impl SqlBuilder<'_> {
                     w.raw(") AS free");
                 })),
             })),
-            (_, FifoGuard::Counts) => Ok(Some(GuardStatements {
-                acquire: self.build(|w| {
-                    w.raw("SELECT (");
-                    self.count_unfinished(w);
-                    w.raw(") = (");
-                    self.count_unfinished(w);
-                    w.raw(" FOR UPDATE SKIP LOCKED) AS free");
-                }),
-                release: None,
-            })),
+            #[cfg(any(test, feature = "mutations"))]
+            (_, FifoGuard::Counts) => self.counts_guard().map(Some),
         }
     }
 
@@ -127,10 +120,30 @@ impl SqlBuilder<'_> {
         w.finish()
     }
 
-    fn count_unfinished(&self, w: &mut SqlWriter) {
-        w.raw("SELECT COUNT(*) FROM ");
-        self.table_name(w);
-        self.unfinished(w, " WHERE ");
+    #[cfg(any(test, feature = "mutations"))]
+    fn counts_guard(&self) -> Result<GuardStatements, DeclarationError> {
+        if self.dialect == Dialect::Postgres {
+            return Err(DeclarationError::Invalid(
+                "the counts guard is only available on mysql and mariadb; use the lock guard on \
+                 postgres"
+                    .into(),
+            ));
+        }
+        let count_unfinished = |w: &mut SqlWriter| {
+            w.raw("SELECT COUNT(*) FROM ");
+            self.table_name(w);
+            self.unfinished(w, " WHERE ");
+        };
+        Ok(GuardStatements {
+            acquire: self.build(|w| {
+                w.raw("SELECT (");
+                count_unfinished(w);
+                w.raw(") = (");
+                count_unfinished(w);
+                w.raw(" FOR UPDATE SKIP LOCKED) AS free");
+            }),
+            release: None,
+        })
     }
 }
 

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use rowlock_model::Dialect;
 
-use super::mutation::Mutation;
+use super::Mutation;
 use super::settle::Settlement;
 use super::sql::{IdListStatement, Statement};
 use super::table::{ClaimStrategy, DeclarationError, Table};

@@ -7,7 +7,7 @@ use rowlock_model::Dialect;
 
 use super::SettlementStatements;
 use super::builder::SqlBuilder;
-use crate::claim::mutation::Mutation;
+use crate::claim::Mutation;
 use crate::claim::sql::{Arg, SqlWriter, Statement};
 use crate::claim::table::{ClaimStrategy, DeadLetter};
 use crate::claim::token::Clock;
@@ -35,7 +35,10 @@ impl SqlBuilder<'_> {
     }
 
     fn where_settled(&self, w: &mut SqlWriter) {
-        self.where_held(w, self.mutated(Mutation::SettleWithoutToken));
+        self.where_held(
+            w,
+            mutated!(self.options.mutation, Mutation::SettleWithoutToken),
+        );
     }
 
     /// Builds `UPDATE .. SET first`, which also clears the lease or increments the attempt.
