@@ -299,10 +299,11 @@ pub mod servers {
 pub mod claims {
     pub use rowlock_claims::claim::{
         Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, ClaimIsolation, ClaimStrategy,
-        Clock, DeclarationError, FifoGuard, Handler, Job, KeyGuard, KeyTable, Lease, LeaseDelivery,
-        LeaseDuration, LeaseOptions, Phase, Pool, Pooled, Recovery, RoundStats, RowLock,
-        RowLockBatch, RowLockOptions, Settlement, Table, TimestampType, Token, TokenRule, Version,
-        advisory_round, check_server, lease_round, row_lock_round,
+        Clock, DeclarationError, FifoGuard, Handler, Job, JobQueue, KeyGuard, KeyTable, Lease,
+        LeaseDelivery, LeaseDuration, LeaseOptions, Phase, Pool, Pooled, Recovery, RoundStats,
+        RowLock, RowLockBatch, RowLockOptions, Settlement, Shutdown, Table, TimestampType, Token,
+        TokenRule, Version, WorkerOptions, WorkerStats, advisory_round, check_server, lease_round,
+        row_lock_round, run_worker,
     };
     pub use rowlock_claims::{query, transaction};
 

@@ -5,6 +5,7 @@ mod clients;
 mod effects;
 mod language;
 mod production;
+mod shutdown;
 mod traces;
 
 use std::ops::ControlFlow;

@@ -9,6 +9,7 @@
 //! | `keeper` | `true` | whether a heartbeat task renews leases |
 //! | `fifo` | none | `"lock"` or `"counts"`: claim only the head of the queue, using this guard |
 //! | `limit` | 1 | rows per claim |
+//! | `batch_ack` | `false` | whether the rows of a claim are acknowledged together, in the step `ack-batch` |
 //! | `rounds` | 1 | claims per process; 0 repeats until a claim finds nothing |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `except` | | invariants that are not checked: `"one live holder, settled once"` |
@@ -20,8 +21,8 @@
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    ClaimError, Lease, LeaseDuration, LeaseOptions, Pool, Recovery, RoundStats, Settlement, Table,
-    TokenRule, lease_round,
+    ClaimError, JobQueue, Lease, LeaseDuration, LeaseOptions, Pool, Recovery, RoundStats,
+    Settlement, Shutdown, Table, TokenRule, WorkerOptions,
 };
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 use rowlock_model::{Host, Session};
@@ -34,7 +35,7 @@ use super::params::Params;
 struct Config {
     table: Table,
     options: LeaseOptions,
-    limit: u32,
+    round: WorkerOptions,
     settlement: Settlement,
 }
 
@@ -59,7 +60,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
     let config = Config {
         table,
         options,
-        limit: params.number("limit", 1)?,
+        round: params.worker_options()?,
         settlement: params.settlement()?,
     };
     let rounds = params.rounds()?;
@@ -83,7 +84,9 @@ async fn step(
     let queue = Lease::open(pool, dialect, config.table, config.options)?;
     next_round(
         left,
-        lease_round(&queue, config.limit, &config.settlement).await,
+        queue
+            .round(&config.settlement, &config.round, &Shutdown::new())
+            .await,
     )
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_claims::claim::{Clock, FifoGuard, Mutation, Settlement, Table};
+use rowlock_claims::claim::{Clock, FifoGuard, Mutation, Settlement, Table, WorkerOptions};
 use rowlock_model::Value;
 use rowlock_model::invariants::{claim, guard as guarded, write_path as written};
 
@@ -142,6 +142,15 @@ impl<'a> Params<'a> {
                 }
             }
         }
+    }
+
+    /// Returns the options of a round: `limit = 2` and `batch_ack = true`.
+    pub(super) fn worker_options(&mut self) -> Result<WorkerOptions, ActorError> {
+        Ok(WorkerOptions {
+            limit: self.number("limit", 1)?,
+            batch_ack: self.flag("batch_ack", false)?,
+            ..WorkerOptions::default()
+        })
     }
 
     /// Returns the clock to use: `clock = "host"` or `"database"`.

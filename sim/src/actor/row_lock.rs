@@ -8,6 +8,7 @@
 //! | `clock` | `"host"` | or `"database"` |
 //! | `fifo` | none | `"lock"` or `"counts"`: claim only the head of the queue, protected by this guard |
 //! | `limit` | 1 | rows per claim |
+//! | `batch_ack` | `false` | whether the rows of a claim are acknowledged together, in the step `ack-batch` |
 //! | `rounds` | 1 | claims per process; 0 repeats until a claim finds no rows |
 //! | `settle` | `"ack"` | or `"drop"`, `"retry"`, `"retry after 5s"` |
 //! | `undo` | `false` | roll back the handler's writes unless it acknowledges |
@@ -15,7 +16,8 @@
 //! | `mutation` | | an injected bug, see [`rowlock_claims::claim::Mutation`] |
 
 use rowlock_claims::claim::{
-    ClaimError, ClaimIsolation, Pool, RowLock, RowLockOptions, Settlement, Table, row_lock_round,
+    ClaimError, ClaimIsolation, JobQueue, Pool, RowLock, RowLockOptions, Settlement, Shutdown,
+    Table, WorkerOptions,
 };
 use rowlock_explorer::{Control, ProcessSpec, Worker};
 use rowlock_model::{Isolation, Session};
@@ -29,7 +31,7 @@ use super::params::Params;
 struct Config {
     table: Table,
     options: RowLockOptions,
-    limit: u32,
+    round: WorkerOptions,
     settlement: Settlement,
 }
 
@@ -55,7 +57,7 @@ pub(super) fn process(label: &str, params: &mut Params<'_>) -> Result<ProcessSpe
             mutation: params.mutation()?,
             ..RowLockOptions::default()
         },
-        limit: params.number("limit", 1)?,
+        round: params.worker_options()?,
         settlement: params.settlement()?,
     };
     let rounds = params.rounds()?;
@@ -77,6 +79,8 @@ async fn step(
     let queue = RowLock::open(pool, dialect, config.table, config.options)?;
     next_round(
         remaining,
-        row_lock_round(&queue, config.limit, &config.settlement).await,
+        queue
+            .round(&config.settlement, &config.round, &Shutdown::new())
+            .await,
     )
 }

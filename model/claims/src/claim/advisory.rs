@@ -27,6 +27,7 @@ use super::sql::{Params, Statement};
 use super::statements::{AdvisoryStatements, SqlOptions};
 use super::table::{ClaimStrategy, Table};
 use super::token::Clock;
+use super::trace::{self, claim_span, settle_span, traced};
 use crate::retry::Begin;
 use crate::sync::Lock;
 
@@ -185,6 +186,11 @@ impl<H: Host> Advisory<H> {
         })
     }
 
+    /// Returns the pool that the queue takes its connections from.
+    pub fn pool(&self) -> &Pool<H> {
+        &self.shared.pool
+    }
+
     /// Claims up to `limit` rows with distinct keys, in claim order. Waits only for the first
     /// connection; further rows are claimed only while the pool has spare connections.
     ///
@@ -192,6 +198,11 @@ impl<H: Host> Advisory<H> {
     /// On any error, rows already claimed by this call are released, and their attempts stay
     /// counted. After [`ClaimError::Ambiguous`], one more attempt may have been counted.
     pub async fn claim(&self, limit: u32) -> Result<Vec<AdvisoryDelivery<H>>, ClaimError> {
+        let span = claim_span(ClaimStrategy::Advisory, &self.shared.table, limit);
+        traced(span, self.claim_jobs(limit)).await
+    }
+
+    async fn claim_jobs(&self, limit: u32) -> Result<Vec<AdvisoryDelivery<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.state.with(|state| state.closed) {
             return Err(ClaimError::Closed);
@@ -354,7 +365,7 @@ impl<H: Host> Advisory<H> {
         let attempt = job.attempt().map_or(Value::Null, Value::Int);
         let now = shared.pool.host().now_micros().into();
         let fields = [job.id().clone(), attempt, Value::Null, now];
-        shared.pool.host().emit("claimed", &fields);
+        trace::emit(shared.pool.host(), "claimed", &fields);
         let number = shared.state.with(|state| {
             state.next += 1;
             state.in_flight += 1;
@@ -465,6 +476,11 @@ impl<H: Host> AdvisoryDelivery<H> {
     /// In every case the key is released, and the row is redelivered if the settlement did not take
     /// effect.
     pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
+        let span = settle_span(&self.job, settlement);
+        traced(span, self.settle_job(settlement)).await
+    }
+
+    async fn settle_job(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
         if !self.unsettled {
             return Err(ClaimError::Closed);
         }
@@ -530,7 +546,7 @@ impl<H: Host> AdvisoryDelivery<H> {
     ) -> Result<(), ClaimError> {
         let emit = |name| {
             let values = [self.job.id().clone(), settlement.name().into()];
-            self.shared.pool.host().emit(name, &values);
+            trace::emit(self.shared.pool.host(), name, &values);
         };
         match result {
             Ok(None | Some(1)) => {
@@ -555,7 +571,7 @@ impl<H: Host> Drop for AdvisoryDelivery<H> {
             return;
         }
         let host = self.shared.pool.host().clone();
-        host.emit("left", &[self.job.id().clone(), "release".into()]);
+        trace::emit(&host, "left", &[self.job.id().clone(), "release".into()]);
         self.shared.state.with(|state| state.in_flight -= 1);
         // If a transaction is open, closing the connection rolls it back and releases the lock.
         drop(self.transaction.take());

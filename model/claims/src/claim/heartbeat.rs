@@ -3,11 +3,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{Dialect, ErrorClass, Host};
+use rowlock_model::{Dialect, Host};
+use tracing::{Instrument, debug_span, warn};
 
+use super::error::ClaimError;
 use super::lease::Shared;
 use super::pool::Pooled;
+use super::slot::SlotKey;
 use super::sql::Params;
+use super::trace::{self, Redacted};
 
 /// Renews the leases of all held deliveries every half lease period, until the task is aborted.
 ///
@@ -20,7 +24,11 @@ pub(super) async fn run_heartbeat<H: Host>(shared: Arc<Shared<H>>) {
     loop {
         host.background_sleep(pause).await;
         let started = host.now_micros();
-        renew_leases(&shared).await;
+        let held = shared.slots.held_keys();
+        if !held.is_empty() {
+            let span = debug_span!("heartbeat", leases = held.len());
+            renew_leases(&shared, held).instrument(span).await;
+        }
         // The clock may have jumped, so clamp the pause between zero and one period.
         let spent = host.now_micros().saturating_sub(started).max(0);
         pause = period.saturating_sub(Duration::from_micros(spent.unsigned_abs()));
@@ -33,13 +41,10 @@ pub(super) async fn run_heartbeat<H: Host>(shared: Arc<Shared<H>>) {
 /// Slots are marked one at a time, so a settlement waits for at most the renewal of its own row. If
 /// a statement fails, its outcome is unknown: the delivery keeps its old token and the next round
 /// retries.
-async fn renew_leases<H: Host>(shared: &Shared<H>) {
-    let held = shared.slots.held_keys();
-    if held.is_empty() {
-        return;
-    }
-    let Ok(mut session) = shared.pool.acquire().await else {
-        return;
+async fn renew_leases<H: Host>(shared: &Shared<H>, held: Vec<SlotKey>) {
+    let mut session = match shared.pool.acquire().await.map_err(ClaimError::Connect) {
+        Ok(session) => session,
+        Err(error) => return warn!(error = %Redacted(&error), "lease renewal failed"),
     };
     let mut params = shared.params(shared.pool.host().now_micros());
     let statement = &shared.statements.extend;
@@ -57,17 +62,19 @@ async fn renew_leases<H: Host>(shared: &Shared<H>) {
             Ok(result)
                 if result.affected == 0 && !is_still_held(shared, &mut session, &params).await =>
             {
-                host.emit("lost", &[extension.id.clone(), "extend".into()]);
+                trace::emit(host, "lost", &[extension.id.clone(), "extend".into()]);
                 extension.lost();
             }
             Ok(_) => {
                 let until = params.expiry_micros.into();
-                host.emit("extended", &[extension.id.clone(), until]);
+                trace::emit(host, "extended", &[extension.id.clone(), until]);
                 extension.succeeded();
             }
             Err(error) => {
+                let error = ClaimError::Database(error);
+                warn!(job = %extension.id, error = %Redacted(&error), "lease renewal failed");
                 drop(extension);
-                if error.class == ErrorClass::ConnectionLost {
+                if error.is_connection_lost() {
                     return;
                 }
             }

@@ -12,6 +12,8 @@
 //! lease expiry and host clock, both in microseconds), `extended` (id, new expiry), and then one of
 //! `settled`, `lost` and `left` (id, settlement).
 
+mod batch;
+
 use std::sync::Arc;
 
 use rowlock_model::{
@@ -31,6 +33,7 @@ use super::sql::{IdListStatement, Params, Statement};
 use super::statements::{FifoGuard, LeaseClaim, LeaseStatements, SqlOptions, fence_column};
 use super::table::{ClaimStrategy, Table};
 use super::token::{Clock, LeaseDuration, Token, TokenRule};
+use super::trace::{self, claim_span, settle_span, traced};
 use crate::retry::Begin;
 use crate::sync::Lock;
 
@@ -60,7 +63,8 @@ pub struct LeaseOptions {
 /// Dropping the queue stops lease renewal. Existing deliveries can still be settled.
 pub struct Lease<H: Host> {
     shared: Arc<Shared<H>>,
-    heartbeat: Option<H::Task<()>>,
+    /// The lock makes the queue `Sync`, which a task handle need not be.
+    heartbeat: Lock<Option<H::Task<()>>>,
 }
 
 /// State shared by the queue, its heartbeat task and its deliveries.
@@ -71,6 +75,7 @@ pub(super) struct Shared<H: Host> {
     pub(super) options: LeaseOptions,
     pub(super) dialect: Dialect,
     table: Table,
+    sql_options: SqlOptions,
     fence: Option<Arc<str>>,
     closed: Lock<bool>,
 }
@@ -146,6 +151,7 @@ impl<H: Host> Lease<H> {
             options,
             dialect,
             table,
+            sql_options,
             fence,
             closed: Lock::new(false),
         });
@@ -153,7 +159,13 @@ impl<H: Host> Lease<H> {
             let host = shared.pool.host().clone();
             host.spawn(super::heartbeat::run_heartbeat(Arc::clone(&shared)))
         });
+        let heartbeat = Lock::new(heartbeat);
         Ok(Lease { shared, heartbeat })
+    }
+
+    /// Returns the pool that the queue takes its connections from.
+    pub fn pool(&self) -> &Pool<H> {
+        &self.shared.pool
     }
 
     /// Claims up to `limit` rows, in claim order.
@@ -162,6 +174,11 @@ impl<H: Host> Lease<H> {
     /// Returns [`ClaimError::Ambiguous`] if the connection was lost. Any rows that were claimed
     /// regardless become claimable again when their leases expire.
     pub async fn claim(&self, limit: u32) -> Result<Vec<LeaseDelivery<H>>, ClaimError> {
+        let span = claim_span(ClaimStrategy::Lease, &self.shared.table, limit);
+        traced(span, self.claim_jobs(limit)).await
+    }
+
+    async fn claim_jobs(&self, limit: u32) -> Result<Vec<LeaseDelivery<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.closed.with(|closed| *closed) {
             return Err(ClaimError::Closed);
@@ -197,7 +214,7 @@ impl<H: Host> Lease<H> {
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let until = Value::Int(token.expiry_micros);
             let params = [job.id().clone(), attempt, until, Value::Int(now)];
-            host.emit("claimed", &params);
+            trace::emit(host, "claimed", &params);
             LeaseDelivery {
                 shared: Arc::clone(shared),
                 job,
@@ -328,7 +345,7 @@ impl<H: Host> Lease<H> {
     /// leases last.
     pub fn close(&self) {
         self.shared.closed.with(|closed| *closed = true);
-        if let Some(heartbeat) = &self.heartbeat {
+        if let Some(heartbeat) = self.heartbeat.with(Option::take) {
             heartbeat.abort();
         }
     }
@@ -397,6 +414,11 @@ impl<H: Host> LeaseDelivery<H> {
     ///
     /// After any other error the delivery is still held: settle it again or drop it.
     pub async fn settle(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
+        let span = settle_span(&self.job, settlement);
+        traced(span, self.settle_job(settlement)).await
+    }
+
+    async fn settle_job(&mut self, settlement: Settlement) -> Result<(), ClaimError> {
         if !self.unsettled {
             return Err(ClaimError::LeaseLost);
         }
@@ -438,7 +460,8 @@ impl<H: Host> LeaseDelivery<H> {
         let shared = Arc::clone(&self.shared);
         let lost = |_| ClaimError::LeaseLost;
         let settling = shared.slots.begin_settle_nowait(self.slot).map_err(lost)?;
-        let result = self.send(session, &settling, settlement).await;
+        let span = settle_span(&self.job, settlement);
+        let result = traced(span, self.send(session, &settling, settlement)).await;
         self.finish_settlement(settling, settlement, result)
     }
 
@@ -524,7 +547,7 @@ impl<H: Host> LeaseDelivery<H> {
         let emit = |name| {
             let kind = Value::from(settlement.name());
             let values = [self.job.id().clone(), kind];
-            self.shared.pool.host().emit(name, &values);
+            trace::emit(self.shared.pool.host(), name, &values);
         };
         match result {
             Ok(0) => {
@@ -549,7 +572,7 @@ impl<H: Host> LeaseDelivery<H> {
     pub fn forget(mut self) {
         self.unsettled = false;
         let values = [self.job.id().clone(), Value::from("forget")];
-        self.shared.pool.host().emit("left", &values);
+        trace::emit(self.shared.pool.host(), "left", &values);
         self.shared.slots.free(self.slot);
     }
 }
@@ -564,7 +587,11 @@ impl<H: Host> Drop for LeaseDelivery<H> {
         }
         let (shared, slot) = (Arc::clone(&self.shared), self.slot);
         let host = shared.pool.host().clone();
-        host.emit("left", &[self.job.id().clone(), Value::from("release")]);
+        trace::emit(
+            &host,
+            "left",
+            &[self.job.id().clone(), Value::from("release")],
+        );
         host.spawn(release(shared, slot));
     }
 }

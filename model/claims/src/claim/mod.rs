@@ -11,7 +11,7 @@
 //!
 //! A [`Table`] describes the columns, and each strategy generates its SQL from that description
 //! once. The code is generic over `Host` and `Session` and does not depend on an
-//! async runtime.
+//! async runtime. [`run_worker`] processes a queue until a [`Shutdown`] is requested.
 //!
 //! Delivery is *at least once*: no row is lost and each row is settled once, but a handler may run
 //! more than once for the same row, repeating any side effects outside the database.
@@ -26,11 +26,13 @@ mod mutation;
 mod pool;
 mod row_lock;
 mod settle;
+mod shutdown;
 mod slot;
 mod sql;
 mod statements;
 mod table;
 mod token;
+mod trace;
 mod version;
 mod worker;
 
@@ -43,11 +45,15 @@ pub use mutation::Mutation;
 pub use pool::{Pool, Pooled};
 pub use row_lock::{ClaimIsolation, RowLock, RowLockBatch, RowLockOptions};
 pub use settle::{Job, Settlement};
+pub use shutdown::Shutdown;
 pub use statements::FifoGuard;
 pub use table::{ClaimStrategy, DeclarationError, Table, TimestampType};
 pub use token::{Clock, LeaseDuration, Token, TokenRule};
 pub use version::{Version, check_server};
-pub use worker::{Handler, RoundStats, advisory_round, lease_round, row_lock_round};
+pub use worker::{
+    Handler, JobQueue, RoundStats, WorkerOptions, WorkerStats, advisory_round, lease_round,
+    row_lock_round, run_worker,
+};
 
 #[cfg(not(any(test, feature = "mutations")))]
 use std::convert::Infallible as Mutation;

@@ -23,6 +23,11 @@ pub enum Mutation {
     /// Lease strategy: reads the clock before acquiring a connection. If the wait for a connection
     /// is longer than the lease, the lease has already expired when it is written.
     ClockBeforeConnection,
+    /// Lease strategy: acknowledges a batch with `id IN (..) AND token IN (..)`. A row that was
+    /// claimed again matches if its new token equals that of another row in the batch.
+    BatchMixesTokens,
+    /// Lease strategy: reports every job of a batch as acknowledged, whichever rows matched.
+    BatchIgnoresResult,
     /// Row-lock strategy: selects rows without locking them.
     ClaimWithoutLock,
     /// Row-lock strategy: assumes that `COMMIT` succeeded without checking its command tag.
@@ -44,7 +49,7 @@ pub enum Mutation {
 
 impl Mutation {
     /// All mutations, with their names in scenario files.
-    pub const NAMED: [(&'static str, Mutation); 13] = [
+    pub const NAMED: [(&'static str, Mutation); 15] = [
         ("settle-without-token", Mutation::SettleWithoutToken),
         ("extend-without-token", Mutation::ExtendWithoutToken),
         ("claim-without-lease", Mutation::ClaimWithoutLease),
@@ -54,6 +59,8 @@ impl Mutation {
             Mutation::PredicateOnlyInSubquery,
         ),
         ("clock-before-connection", Mutation::ClockBeforeConnection),
+        ("batch-mixes-tokens", Mutation::BatchMixesTokens),
+        ("batch-ignores-result", Mutation::BatchIgnoresResult),
         ("claim-without-lock", Mutation::ClaimWithoutLock),
         ("ignore-commit-tag", Mutation::IgnoreCommitTag),
         ("fifo-without-guard", Mutation::FifoWithoutGuard),

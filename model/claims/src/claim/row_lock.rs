@@ -11,6 +11,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{Dialect, Host, Isolation, QueryResult, Session, Value};
+use tracing::debug_span;
 
 use super::Mutation;
 use super::advisory::is_true;
@@ -19,9 +20,10 @@ use super::pool::{Pool, Pooled};
 use super::queue_key;
 use super::settle::{Job, Settlement, run_settlement};
 use super::sql::{Params, Statement};
-use super::statements::{FifoGuard, RowLockStatements, SqlOptions};
+use super::statements::{FifoGuard, MAX_BATCH_ROWS, RowLockStatements, SqlOptions, ack_batch};
 use super::table::{ClaimStrategy, DeclarationError, Table};
 use super::token::Clock;
+use super::trace::{self, claim_span, settle_span, traced};
 use crate::retry::Begin;
 
 /// The isolation level of a claim's transaction.
@@ -72,6 +74,7 @@ struct Shared<H: Host> {
     statements: RowLockStatements,
     options: RowLockOptions,
     table: Table,
+    sql_options: SqlOptions,
 }
 
 const SAVEPOINT: &str = "SAVEPOINT claimed";
@@ -138,8 +141,14 @@ impl<H: Host> RowLock<H> {
                 pool,
                 options,
                 table,
+                sql_options,
             }),
         })
+    }
+
+    /// Returns the pool that the queue takes its connections from.
+    pub fn pool(&self) -> &Pool<H> {
+        &self.shared.pool
     }
 
     /// Claims up to `limit` rows, in claim order. Returns `None` if no row is claimable.
@@ -147,6 +156,11 @@ impl<H: Host> RowLock<H> {
     /// # Errors
     /// No row stays locked after an error.
     pub async fn claim(&self, limit: u32) -> Result<Option<RowLockBatch<H>>, ClaimError> {
+        let span = claim_span(ClaimStrategy::RowLock, &self.shared.table, limit);
+        traced(span, self.claim_jobs(limit)).await
+    }
+
+    async fn claim_jobs(&self, limit: u32) -> Result<Option<RowLockBatch<H>>, ClaimError> {
         let shared = &self.shared;
         if shared.options.undo_unless_acked && limit > 1 {
             return Err(ClaimError::Declaration(DeclarationError::Invalid(
@@ -224,7 +238,7 @@ impl<H: Host> RowLock<H> {
             let attempt = job.attempt().map_or(Value::Null, Value::Int);
             let now = params.now_micros.into();
             let params = [job.id().clone(), attempt, Value::Null, now];
-            shared.pool.host().emit("claimed", &params);
+            trace::emit(shared.pool.host(), "claimed", &params);
         }
         if shared.options.undo_unless_acked && !jobs.is_empty() {
             open.exec(Phase::Claim, "savepoint", SAVEPOINT, &[]).await?;
@@ -357,8 +371,9 @@ impl<H: Host> RowLockBatch<H> {
         let mut params = shared.params();
         params.id = Some(job.id().clone());
         params.set_retry_delay(settlement);
+        let span = settle_span(job, settlement);
         // This future owns the connection while the statement runs, so cancellation closes it.
-        let result = async {
+        let write = async {
             if undo {
                 open.exec(Phase::Settle, "undo", ROLLBACK_TO, &[]).await?;
             }
@@ -372,9 +387,8 @@ impl<H: Host> RowLockBatch<H> {
                 // back.
                 Err(error) => Err(ClaimError::Database(error)),
             }
-        }
-        .await;
-        match result {
+        };
+        match traced(span, write).await {
             Ok(wrote) => {
                 self.open = Some(open);
                 self.settled[index] = Some(settlement);
@@ -388,6 +402,60 @@ impl<H: Host> RowLockBatch<H> {
         }
     }
 
+    /// Acknowledges the jobs at `indexes` in [`jobs`](Self::jobs). This takes effect on commit.
+    ///
+    /// PostgreSQL needs one statement per 100 jobs. MySQL and MariaDB get one statement per job,
+    /// because they may scan a small table for a list of ids, and would then deadlock on the rows
+    /// of other claims.
+    ///
+    /// # Errors
+    /// Same as [`settle`](Self::settle).
+    pub async fn ack_batch(&mut self, indexes: &[usize]) -> Result<(), ClaimError> {
+        let mut unsettled: Vec<bool> = self.settled.iter().map(Option::is_none).collect();
+        let take = |index: &usize| unsettled.get_mut(*index).is_some_and(std::mem::take);
+        if !indexes.iter().all(take) {
+            return Err(ClaimError::RowGone);
+        }
+        let rows = match self.shared.dialect {
+            Dialect::Postgres => MAX_BATCH_ROWS,
+            _ => 1,
+        };
+        for indexes in indexes.chunks(rows) {
+            if let [index] = indexes {
+                self.settle(*index, Settlement::Ack).await?;
+            } else {
+                let span = debug_span!("ack_batch", jobs = indexes.len());
+                traced(span, self.ack_together(indexes)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Acknowledges distinct, unsettled jobs in one statement.
+    async fn ack_together(&mut self, indexes: &[usize]) -> Result<(), ClaimError> {
+        let (shared, rows) = (&self.shared, indexes.len());
+        let statement = ack_batch(shared.dialect, &shared.table, shared.sql_options, rows)?;
+        let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
+        let mut params = shared.params();
+        params.batch_ids = indexes.iter().map(|i| self.jobs[*i].id().clone()).collect();
+        let (sql, args) = (statement.text(&params), statement.bind(&params));
+        let error = match open.exec(Phase::Settle, "ack-batch", &sql, &args).await {
+            Ok(result) if result.affected == rows as u64 => {
+                self.open = Some(open);
+                self.has_writes = true;
+                for index in indexes {
+                    self.settled[*index] = Some(Settlement::Ack);
+                }
+                return Ok(());
+            }
+            Ok(result) if result.affected < rows as u64 => ClaimError::RowGone,
+            Ok(result) => ClaimError::unexpected_row_count(result.affected),
+            Err(error) => error,
+        };
+        open.roll_back_after(&error).await;
+        Err(error)
+    }
+
     /// Commits the transaction. Unsettled jobs are released unchanged.
     ///
     /// # Errors
@@ -396,7 +464,12 @@ impl<H: Host> RowLockBatch<H> {
     /// * [`ClaimError::Ambiguous`]: the connection was lost, and the commit may or may not have
     ///   taken effect.
     /// * [`ClaimError::Database`]: the server rejected the commit. Nothing was stored.
-    pub async fn commit(mut self) -> Result<(), ClaimError> {
+    pub async fn commit(self) -> Result<(), ClaimError> {
+        let span = debug_span!("commit", jobs = self.jobs.len());
+        traced(span, self.end_transaction()).await
+    }
+
+    async fn end_transaction(mut self) -> Result<(), ClaimError> {
         let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
         if !self.has_writes {
             open.roll_back().await;
@@ -423,13 +496,18 @@ impl<H: Host> RowLockBatch<H> {
         }
     }
 
-    /// Emits a `settled` event for each settled job; see [`Host::emit`].
+    /// Emits a `settled` event for each settled job and `left` for the others; see [`Host::emit`].
     fn emit_settled(&mut self) {
         for (job, settled) in self.jobs.iter().zip(&self.settled) {
-            if let Some(settlement) = settled {
-                let values = [job.id().clone(), settlement.name().into()];
-                self.shared.pool.host().emit("settled", &values);
-            }
+            let (event, how) = match settled {
+                Some(settlement) => ("settled", settlement.name()),
+                None => ("left", "release"),
+            };
+            trace::emit(
+                self.shared.pool.host(),
+                event,
+                &[job.id().clone(), how.into()],
+            );
         }
         self.events_emitted = true;
     }
@@ -462,7 +540,7 @@ impl<H: Host> Drop for RowLockBatch<H> {
         }
         for job in &self.jobs {
             let values = [job.id().clone(), "rollback".into()];
-            self.shared.pool.host().emit("left", &values);
+            trace::emit(self.shared.pool.host(), "left", &values);
         }
     }
 }

@@ -42,6 +42,12 @@ pub(super) enum Arg {
     Key,
     /// The lock key of a FIFO queue.
     QueueKey,
+    /// The id of the row at this index in a batch.
+    BatchId(usize),
+    /// The lease expiry that is held for the row at this index in a batch.
+    BatchExpiry(usize),
+    /// The fencing token that is held for the row at this index in a batch.
+    BatchFence(usize),
 }
 
 /// A SQL statement and the meaning of each of its placeholders, in order.
@@ -70,6 +76,8 @@ pub(super) struct Params {
     pub(super) dead_group: Option<Value>,
     pub(super) key: Option<Arc<str>>,
     pub(super) queue_key: Option<Arc<str>>,
+    pub(super) batch_ids: Vec<Value>,
+    pub(super) batch_tokens: Vec<Token>,
 }
 
 impl Params {
@@ -115,6 +123,9 @@ impl Params {
             Arg::DeadGroup => self.dead_group.clone().unwrap_or(Value::Null),
             Arg::Key => self.key.clone().map_or(Value::Null, Value::Text),
             Arg::QueueKey => self.queue_key.clone().map_or(Value::Null, Value::Text),
+            Arg::BatchId(row) => self.batch_ids[row].clone(),
+            Arg::BatchExpiry(row) => self.timestamp(self.batch_tokens[row].expiry_micros),
+            Arg::BatchFence(row) => self.batch_tokens[row].fence.map_or(Value::Null, Value::Int),
         }
     }
 }

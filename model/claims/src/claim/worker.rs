@@ -1,14 +1,17 @@
-//! Worker loops. Each round claims jobs, runs a handler on them and settles them.
+//! The worker loop. Each round claims jobs, runs a handler on them and settles them.
 
 use std::future::Future;
+use std::time::Duration;
 
 use rowlock_model::Host;
+use tracing::{Instrument, debug, info, info_span};
 
 use super::advisory::Advisory;
 use super::error::{ClaimError, Recovery};
-use super::lease::Lease;
+use super::lease::{Lease, LeaseDelivery};
 use super::row_lock::RowLock;
 use super::settle::{Job, Settlement};
+use super::shutdown::Shutdown;
 
 /// Processes claimed jobs.
 pub trait Handler: Send + Sync {
@@ -23,91 +26,303 @@ impl Handler for Settlement {
     }
 }
 
+/// Options for a worker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WorkerOptions {
+    /// The maximum number of rows per claim. Defaults to 1.
+    pub limit: u32,
+    /// Acknowledges the jobs of a claim together, after the last handler has returned. A crash then
+    /// repeats all of those handlers instead of one. The advisory strategy ignores this, because
+    /// each of its jobs has its own connection. See [`LeaseDelivery::ack_batch`] and
+    /// [`RowLockBatch::ack_batch`](super::RowLockBatch::ack_batch).
+    pub batch_ack: bool,
+    /// The pause after a claim that failed or found no job. Defaults to one second.
+    pub poll_interval: Duration,
+}
+
+impl Default for WorkerOptions {
+    fn default() -> WorkerOptions {
+        WorkerOptions {
+            limit: 1,
+            batch_ack: false,
+            poll_interval: Duration::from_secs(1),
+        }
+    }
+}
+
 /// Counts of the jobs processed in one round.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundStats {
-    /// The number of rows claimed.
+    /// The number of rows claimed, which is the sum of the other counts.
     pub claimed: u32,
     /// The number of rows settled as the handler requested.
     pub settled: u32,
     /// The number of rows that were lost to another worker or whose outcome is unknown. They may be
     /// redelivered.
     pub redelivered: u32,
+    /// The number of rows that were released at shutdown without running their handler.
+    pub released: u32,
 }
 
 impl RoundStats {
-    /// Records the result of settling `rows` rows. Returns the error if it is unrecoverable.
-    fn record(&mut self, rows: u32, result: Result<(), ClaimError>) -> Result<(), ClaimError> {
+    /// Records the result of settling `settled` rows and releasing `released` rows. Returns the
+    /// error if it is unrecoverable.
+    fn record(
+        &mut self,
+        settled: u32,
+        released: u32,
+        result: Result<(), ClaimError>,
+    ) -> Result<(), ClaimError> {
         match result {
-            Ok(()) => self.settled += rows,
+            Ok(()) => {
+                self.settled += settled;
+                self.released += released;
+            }
             Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
-            Err(_) => self.redelivered += rows,
+            Err(_) => self.redelivered += settled + released,
         }
         Ok(())
     }
 }
 
+/// The sums of a worker's [`RoundStats`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct WorkerStats {
+    /// The number of rows claimed, which is the sum of the other counts.
+    pub claimed: u64,
+    /// The number of rows settled as the handler requested.
+    pub settled: u64,
+    /// The number of rows that were lost to another worker or whose outcome is unknown.
+    pub redelivered: u64,
+    /// The number of rows that were released at shutdown without running their handler.
+    pub released: u64,
+}
+
+/// A queue that a worker can process: a [`Lease`], [`RowLock`] or [`Advisory`] queue.
+pub trait JobQueue: Sync {
+    /// The type of host that the queue runs on.
+    type Host: Host;
+
+    /// Returns the host that the queue runs on.
+    fn host(&self) -> &Self::Host;
+
+    /// Claims rows once, runs the handler on them in order and settles them. Once shutdown is
+    /// requested, the remaining rows are released instead.
+    ///
+    /// # Errors
+    /// Fails if the claim fails, or if a settlement fails with [`Recovery::GiveUp`]. Claimed rows
+    /// are released.
+    fn round(
+        &self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+    ) -> impl Future<Output = Result<RoundStats, ClaimError>> + Send;
+}
+
+/// Processes jobs, one at a time, until shutdown is requested.
+///
+/// On shutdown, the worker stops claiming, lets the running handler finish, settles the finished
+/// jobs, and releases those that it has claimed but not started. With the lease and advisory
+/// strategies, a released job has used up an attempt. An idle worker returns immediately.
+///
+/// Neither a handler nor a statement is interrupted. To limit the wait, drop the future after a
+/// deadline: its jobs are then delivered again.
+///
+/// # Errors
+/// Returns the first error whose recovery is [`Recovery::GiveUp`]. After any other error, such as a
+/// lost connection, the worker continues.
+pub async fn run_worker(
+    queue: &impl JobQueue,
+    handler: &impl Handler,
+    options: &WorkerOptions,
+    shutdown: &Shutdown,
+) -> Result<WorkerStats, ClaimError> {
+    let mut total = WorkerStats::default();
+    while !shutdown.is_requested() {
+        match queue.round(handler, options, shutdown).await {
+            Ok(round) if round.claimed > 0 => {
+                total.claimed += u64::from(round.claimed);
+                total.settled += u64::from(round.settled);
+                total.redelivered += u64::from(round.redelivered);
+                total.released += u64::from(round.released);
+            }
+            Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
+            Ok(_) | Err(_) => shutdown.sleep(queue.host(), options.poll_interval).await,
+        }
+    }
+    info!(
+        total.settled,
+        total.redelivered, total.released, "worker stopped"
+    );
+    Ok(total)
+}
+
+/// Runs the handler in its span.
+async fn handle(handler: &impl Handler, job: &Job) -> Settlement {
+    let span = info_span!("handle", job = %job.id(), attempt = job.attempt());
+    let handled = async {
+        let settlement = handler.handle(job).await;
+        debug!(settlement = settlement.name(), "handled");
+        settlement
+    };
+    handled.instrument(span).await
+}
+
+impl<H: Host> JobQueue for Lease<H> {
+    type Host = H;
+
+    fn host(&self) -> &H {
+        self.pool().host()
+    }
+
+    async fn round(
+        &self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+    ) -> Result<RoundStats, ClaimError> {
+        let mut round = RoundStats::default();
+        let mut waiting = self.claim(options.limit).await?.into_iter();
+        round.claimed = waiting.len() as u32;
+        let mut finished = Vec::new();
+        // An unrecoverable error must not discard the work that is already finished.
+        let mut outcome = Ok(());
+        while outcome.is_ok()
+            && !shutdown.is_requested()
+            && let Some(mut delivery) = waiting.next()
+        {
+            if delivery.is_lost() {
+                round.redelivered += 1;
+                continue;
+            }
+            match handle(handler, delivery.job()).await {
+                Settlement::Ack if options.batch_ack => finished.push(delivery),
+                settlement => outcome = round.record(1, 0, delivery.settle(settlement).await),
+            }
+        }
+        for result in LeaseDelivery::ack_batch(&mut finished).await {
+            outcome = outcome.and(round.record(1, 0, result));
+        }
+        for mut delivery in waiting {
+            outcome = outcome.and(round.record(0, 1, delivery.retry().await));
+        }
+        outcome.map(|()| round)
+    }
+}
+
+impl<H: Host> JobQueue for RowLock<H> {
+    type Host = H;
+
+    fn host(&self) -> &H {
+        self.pool().host()
+    }
+
+    async fn round(
+        &self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+    ) -> Result<RoundStats, ClaimError> {
+        let mut round = RoundStats::default();
+        let Some(mut batch) = self.claim(options.limit).await? else {
+            return Ok(round);
+        };
+        round.claimed = batch.jobs().len() as u32;
+        let mut handled = 0;
+        let result = async {
+            let mut finished = Vec::new();
+            while handled < batch.jobs().len() && !shutdown.is_requested() {
+                match handle(handler, &batch.jobs()[handled]).await {
+                    Settlement::Ack if options.batch_ack => finished.push(handled),
+                    settlement => batch.settle(handled, settlement).await?,
+                }
+                handled += 1;
+            }
+            batch.ack_batch(&finished).await?;
+            batch.commit().await
+        }
+        .await;
+        let handled = handled as u32;
+        round.record(handled, round.claimed - handled, result)?;
+        Ok(round)
+    }
+}
+
+impl<H: Host> JobQueue for Advisory<H> {
+    type Host = H;
+
+    fn host(&self) -> &H {
+        self.pool().host()
+    }
+
+    async fn round(
+        &self,
+        handler: &impl Handler,
+        options: &WorkerOptions,
+        shutdown: &Shutdown,
+    ) -> Result<RoundStats, ClaimError> {
+        let mut round = RoundStats::default();
+        let deliveries = self.claim(options.limit).await?;
+        round.claimed = deliveries.len() as u32;
+        for mut delivery in deliveries {
+            if shutdown.is_requested() {
+                round.record(0, 1, delivery.settle(Settlement::Retry).await)?;
+            } else {
+                let settlement = handle(handler, delivery.job()).await;
+                round.record(1, 0, delivery.settle(settlement).await)?;
+            }
+        }
+        Ok(round)
+    }
+}
+
+/// Runs one round with the default options, except for the limit, and without a shutdown signal.
+async fn plain_round(
+    queue: &impl JobQueue,
+    limit: u32,
+    handler: &impl Handler,
+) -> Result<RoundStats, ClaimError> {
+    let options = WorkerOptions {
+        limit,
+        ..WorkerOptions::default()
+    };
+    queue.round(handler, &options, &Shutdown::new()).await
+}
+
 /// Runs one round on a lease queue: claims up to `limit` rows and processes them in order.
 ///
 /// # Errors
-/// Fails if the claim fails or the table does not match its declaration. Claimed rows are released.
+/// Same as [`JobQueue::round`].
 pub async fn lease_round<H: Host>(
     queue: &Lease<H>,
     limit: u32,
     handler: &impl Handler,
 ) -> Result<RoundStats, ClaimError> {
-    let mut round = RoundStats::default();
-    let deliveries = queue.claim(limit).await?;
-    round.claimed = deliveries.len() as u32;
-    for mut delivery in deliveries {
-        let settlement = handler.handle(delivery.job()).await;
-        round.record(1, delivery.settle(settlement).await)?;
-    }
-    Ok(round)
+    plain_round(queue, limit, handler).await
 }
 
 /// Runs one round on a row-lock queue: claims up to `limit` rows, processes them in order and
 /// commits them together.
 ///
 /// # Errors
-/// Fails if the claim fails or the table does not match its declaration. Claimed rows are released.
+/// Same as [`JobQueue::round`].
 pub async fn row_lock_round<H: Host>(
     queue: &RowLock<H>,
     limit: u32,
     handler: &impl Handler,
 ) -> Result<RoundStats, ClaimError> {
-    let mut round = RoundStats::default();
-    let Some(mut batch) = queue.claim(limit).await? else {
-        return Ok(round);
-    };
-    round.claimed = batch.jobs().len() as u32;
-    for index in 0..batch.jobs().len() {
-        let settlement = handler.handle(&batch.jobs()[index]).await;
-        if let Err(error) = batch.settle(index, settlement).await {
-            round.record(round.claimed, Err(error))?;
-            return Ok(round);
-        }
-    }
-    let claimed = round.claimed;
-    round.record(claimed, batch.commit().await)?;
-    Ok(round)
+    plain_round(queue, limit, handler).await
 }
 
 /// Runs one round on an advisory queue: claims up to `limit` rows and processes them in order.
 ///
 /// # Errors
-/// Fails if the claim fails or the table does not match its declaration. Claimed rows are released.
+/// Same as [`JobQueue::round`].
 pub async fn advisory_round<H: Host>(
     queue: &Advisory<H>,
     limit: u32,
     handler: &impl Handler,
 ) -> Result<RoundStats, ClaimError> {
-    let mut round = RoundStats::default();
-    let deliveries = queue.claim(limit).await?;
-    round.claimed = deliveries.len() as u32;
-    for mut delivery in deliveries {
-        let settlement = handler.handle(delivery.job()).await;
-        round.record(1, delivery.settle(settlement).await)?;
-    }
-    Ok(round)
+    plain_round(queue, limit, handler).await
 }

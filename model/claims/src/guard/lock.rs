@@ -4,6 +4,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass, Host, QueryResult, Session, Value};
+use tracing::{Instrument, debug, debug_span, warn};
 
 use super::Mutation;
 use super::deadline::Deadline;
@@ -101,7 +102,12 @@ impl<S: Session> Guard<S> {
             true => Key::from_id(id).swapped(),
             false => Key::from_id(id),
         };
-        let result = acquire_lock(host, &mut session, key, &options).await;
+        let result = traced(
+            key,
+            "acquire",
+            acquire_lock(host, &mut session, key, &options),
+        )
+        .await;
         match result {
             Ok(pid) => Ok(Guard {
                 session: Some(session),
@@ -125,6 +131,10 @@ impl<S: Session> Guard<S> {
     /// # Errors
     /// Returns [`GuardError::Ownership`], as do all later calls.
     pub async fn require_ownership<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
+        traced(self.key, "verify", self.check_ownership(host)).await
+    }
+
+    async fn check_ownership<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
         let lost = |cause| Err(GuardError::Ownership(cause));
         let Some(mut session) = self.take_session() else {
             return lost(self.not_held_cause());
@@ -156,6 +166,10 @@ impl<S: Session> Guard<S> {
     /// Returns [`GuardError::Release`] if the server does not confirm that this session held the
     /// lock, closing fails, or the guard was already retired. Later calls also fail.
     pub async fn release<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
+        traced(self.key, "release", self.unlock(host)).await
+    }
+
+    async fn unlock<H: Host>(&mut self, host: &H) -> Result<(), GuardError> {
         let unconfirmed = |cause| Err(GuardError::Release(cause));
         if self.state == State::Released {
             return Ok(());
@@ -221,6 +235,22 @@ impl<S: Session> Guard<S> {
     fn check_args(&self) -> Vec<Value> {
         ownership_check_args(self.key, self.options.mutation)
     }
+}
+
+/// Runs one operation on a guard in a `tracing` span, and records its result. Only the fixed
+/// message of an error is recorded, not its causes.
+async fn traced<T>(
+    key: Key,
+    operation: &'static str,
+    future: impl Future<Output = Result<T, GuardError>>,
+) -> Result<T, GuardError> {
+    let span = debug_span!("guard", key = key.value(), operation);
+    let result = future.instrument(span.clone()).await;
+    match &result {
+        Ok(_) => debug!(parent: &span, "{operation} succeeded"),
+        Err(error) => warn!(parent: &span, %error, "{operation} failed"),
+    }
+    result
 }
 
 /// Returns the SQL of the ownership check.

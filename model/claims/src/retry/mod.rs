@@ -23,6 +23,7 @@ use std::time::Duration;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Host, Isolation, QueryResult, Session, Value,
 };
+use tracing::{Instrument, debug_span, info, warn};
 
 #[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
@@ -313,12 +314,17 @@ pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
 ) -> Result<W::Output, TransactionError<W::Error>> {
     let mut attempt = 1;
     loop {
-        let (last, gives_up) = match run_once(session, policy, isolation, work).await {
+        let span = debug_span!("transaction", attempt);
+        let outcome = run_once(session, policy, isolation, work).instrument(span);
+        let (last, gives_up) = match outcome.await {
             Ok(output) => return Ok(output),
             Err(AttemptError::Application(app_error)) => {
                 return Err(TransactionError::Application(app_error));
             }
-            Err(AttemptError::Ambiguous(error)) => return Err(TransactionError::Ambiguous(error)),
+            Err(AttemptError::Ambiguous(error)) => {
+                warn!(attempt, "the outcome of a commit is unknown");
+                return Err(TransactionError::Ambiguous(error));
+            }
             Err(AttemptError::RolledBack(error)) => {
                 if !policy.should_retry(error.class) {
                     return Err(TransactionError::RolledBack(error));
@@ -333,13 +339,18 @@ pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
         if gives_up {
             return Err(TransactionError::Database(last));
         }
+        // The server's message is not recorded, because it can quote row values.
+        let (class, code) = (last.class, &*last.code);
         if attempt >= policy.attempts {
+            warn!(attempt, ?class, code, "giving up on the transaction");
             return Err(TransactionError::Exhausted {
                 attempts: attempt,
                 last,
             });
         }
-        host.sleep(policy.backoff(attempt, host.random())).await;
+        let backoff = policy.backoff(attempt, host.random());
+        info!(attempt, ?class, code, ?backoff, "retrying the transaction");
+        host.sleep(backoff).await;
         if last.class == ErrorClass::ConnectionLost {
             *session = host.connect().await.map_err(TransactionError::Database)?;
         }

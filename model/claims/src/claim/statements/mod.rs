@@ -5,6 +5,7 @@
 //! applies only if the table has the column.
 
 mod advisory;
+mod batch;
 mod builder;
 mod claim;
 mod fifo;
@@ -21,6 +22,7 @@ use super::table::{ClaimStrategy, DeclarationError, Table};
 use super::token::{Clock, TokenRule};
 use builder::SqlBuilder;
 
+pub(super) use batch::{MAX_BATCH_ROWS, ack_batch};
 pub use fifo::FifoGuard;
 pub(super) use fifo::GuardStatements;
 

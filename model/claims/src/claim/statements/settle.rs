@@ -23,7 +23,7 @@ impl SqlBuilder<'_> {
     }
 
     /// Returns whether a settlement ends a lease.
-    fn is_lease(&self) -> bool {
+    pub(super) fn is_lease(&self) -> bool {
         self.options.strategy == ClaimStrategy::Lease
     }
 

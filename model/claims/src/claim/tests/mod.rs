@@ -1,11 +1,13 @@
 //! Tests of the claim strategies against a scripted host, injecting each failure at each call.
 
 mod advisory;
+mod batch;
 mod fifo;
 mod lease;
 mod row_lock;
 mod slots;
 mod sql;
+mod worker;
 
 use rowlock_model::{DbError, Dialect, Host, QueryResult, Value};
 

@@ -1,0 +1,194 @@
+//! Acknowledgment of several leased jobs in one statement.
+
+use std::sync::Arc;
+
+use rowlock_model::{Dialect, Host, Isolation, Session};
+use tracing::debug_span;
+
+use super::{LeaseDelivery, Shared};
+use crate::claim::Mutation;
+use crate::claim::error::{ClaimError, Phase};
+use crate::claim::pool::Pooled;
+use crate::claim::settle::{Settlement, commit};
+use crate::claim::slot::Settling;
+use crate::claim::sql::{Params, Statement};
+use crate::claim::statements::{MAX_BATCH_ROWS, ack_batch};
+use crate::claim::token::TokenRule;
+use crate::claim::trace::traced;
+use crate::retry::Begin;
+
+/// The step of the statement in schedules and reports.
+const STEP: &str = "ack-batch";
+
+/// The known effect of a batch statement.
+enum BatchOutcome {
+    /// The number of rows that were acknowledged for each job.
+    Affected(Vec<u64>),
+    /// Some leases were lost, and the server does not say which. Nothing was acknowledged.
+    RolledBack,
+}
+
+impl<H: Host> LeaseDelivery<H> {
+    /// Marks several jobs as done with one statement and one commit, and returns the result for
+    /// each job, in order. Each job is checked against its own token, so a lost lease does not
+    /// affect the other jobs. The results mean the same as those of [`settle`](Self::settle), and a
+    /// lost connection is handled in the same way.
+    ///
+    /// MySQL and MariaDB report only how many rows matched, so there the statement runs in a
+    /// transaction. If only some rows match, it is rolled back and the jobs are acknowledged one by
+    /// one.
+    ///
+    /// A statement covers at most 100 jobs, all of the same queue. A longer or mixed slice takes
+    /// several statements.
+    #[must_use = "a job may have lost its lease"]
+    pub async fn ack_batch(mut deliveries: &mut [LeaseDelivery<H>]) -> Vec<Result<(), ClaimError>> {
+        let mut results = Vec::with_capacity(deliveries.len());
+        while !deliveries.is_empty() {
+            let (batch, rest) = deliveries.split_at_mut(batch_len(deliveries));
+            match batch {
+                [only] => results.push(only.ack().await),
+                _ => results.extend(ack_together(batch).await),
+            }
+            deliveries = rest;
+        }
+        results
+    }
+}
+
+/// Returns how many leading deliveries one statement can acknowledge. A row that was claimed again
+/// after its lease expired has two deliveries with different tokens, which must be kept apart.
+fn batch_len<H: Host>(deliveries: &[LeaseDelivery<H>]) -> usize {
+    let fits = |(index, delivery): &(usize, &LeaseDelivery<H>)| {
+        let is_same_row = |other: &LeaseDelivery<H>| other.job.id() == delivery.job.id();
+        Arc::ptr_eq(&delivery.shared, &deliveries[0].shared)
+            && !deliveries[..*index].iter().any(is_same_row)
+    };
+    let candidates = deliveries.iter().enumerate().take(MAX_BATCH_ROWS);
+    candidates.take_while(fits).count()
+}
+
+/// Acknowledges deliveries of distinct rows of one queue.
+async fn ack_together<H: Host>(batch: &mut [LeaseDelivery<H>]) -> Vec<Result<(), ClaimError>> {
+    let shared = Arc::clone(&batch[0].shared);
+    let mut results = vec![Err(ClaimError::LeaseLost); batch.len()];
+    let (mut indexes, mut held) = (Vec::new(), Vec::new());
+    for (index, delivery) in batch.iter().enumerate() {
+        if delivery.unsettled
+            && let Ok(settling) = shared.slots.begin_settle(delivery.slot).await
+        {
+            indexes.push(index);
+            held.push(settling);
+        }
+    }
+    if held.is_empty() {
+        return results;
+    }
+    let span = debug_span!("ack_batch", jobs = held.len());
+    let affected = match traced(span, send_with_retry(&shared, &held)).await {
+        Ok(BatchOutcome::Affected(rows)) => rows.into_iter().map(Ok).collect(),
+        Err(error) => vec![Err(error); held.len()],
+        Ok(BatchOutcome::RolledBack) => {
+            drop(held);
+            for index in indexes {
+                results[index] = batch[index].ack().await;
+            }
+            return results;
+        }
+    };
+    for ((index, settling), affected) in indexes.into_iter().zip(held).zip(affected) {
+        results[index] = batch[index].finish_settlement(settling, Settlement::Ack, affected);
+    }
+    results
+}
+
+/// Sends the batch, and sends it once more if the connection is lost and that is safe.
+async fn send_with_retry<H: Host>(
+    shared: &Shared<H>,
+    held: &[Settling<'_>],
+) -> Result<BatchOutcome, ClaimError> {
+    match send(shared, held).await {
+        Err(ambiguous @ ClaimError::Ambiguous { .. }) => {
+            if shared.options.token != TokenRule::Fenced {
+                return Err(ambiguous);
+            }
+            // The first attempt was atomic. If any row still matches, it had no effect, and the
+            // rows that do not match have lost their lease.
+            match send(shared, held).await {
+                Ok(BatchOutcome::Affected(rows)) if rows.iter().all(|rows| *rows == 0) => {
+                    Err(ambiguous)
+                }
+                Ok(outcome) => Ok(outcome),
+                Err(_) => Err(ambiguous),
+            }
+        }
+        // The connection was lost before the commit, so nothing was stored.
+        Err(error) if error.is_connection_lost() => send(shared, held).await,
+        first => first,
+    }
+}
+
+/// Sends the batch on a pooled connection.
+async fn send<H: Host>(
+    shared: &Shared<H>,
+    held: &[Settling<'_>],
+) -> Result<BatchOutcome, ClaimError> {
+    let statement = ack_batch(
+        shared.dialect,
+        &shared.table,
+        shared.sql_options,
+        held.len(),
+    )?;
+    let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
+    let mut params = shared.params(shared.pool.host().now_micros());
+    params.batch_ids = held.iter().map(|job| job.id.clone()).collect();
+    params.batch_tokens = held.iter().map(|job| job.token).collect();
+    if matches!(shared.dialect, Dialect::MySql | Dialect::MariaDb) {
+        return send_counting(shared, session, &statement, &params).await;
+    }
+    let result = shared.exec(&mut session, STEP, &statement, &params).await;
+    let result = result.map_err(|error| ClaimError::from_db_error(Phase::Settle, error));
+    if !matches!(&result, Err(error) if error.is_connection_lost()) {
+        session.put_back();
+    }
+    let returned = result?.rows;
+    let affected = |id| match mutated!(shared.options.mutation, Mutation::BatchIgnoresResult) {
+        true => 1,
+        false => returned
+            .iter()
+            .filter(|row| row.first() == Some(id))
+            .count() as u64,
+    };
+    let affected = params.batch_ids.iter().map(affected).collect();
+    Ok(BatchOutcome::Affected(affected))
+}
+
+/// Runs the statement on a server without `RETURNING`, and commits only if every row matched. After
+/// an error the connection is closed, which rolls back.
+async fn send_counting<H: Host>(
+    shared: &Shared<H>,
+    mut session: Pooled<H>,
+    statement: &Statement,
+    params: &Params,
+) -> Result<BatchOutcome, ClaimError> {
+    let (host, jobs) = (shared.pool.host(), params.batch_ids.len());
+    host.name_step("begin");
+    // At REPEATABLE READ, the statement would also lock gaps and keep the rows that do not match.
+    let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));
+    let begun = begin.send(&mut *session).await;
+    begun.map_err(ClaimError::Database)?;
+    let result = shared.exec(&mut session, STEP, statement, params).await;
+    let affected = result.map_err(ClaimError::Database)?.affected;
+    if affected == jobs as u64 || mutated!(shared.options.mutation, Mutation::BatchIgnoresResult) {
+        commit(host, &mut *session).await?;
+        session.put_back();
+        return Ok(BatchOutcome::Affected(vec![1; jobs]));
+    }
+    host.name_step("rollback");
+    if session.execute("ROLLBACK", &[]).await.is_ok() {
+        session.put_back();
+    }
+    Ok(match affected {
+        0 => BatchOutcome::Affected(vec![0; jobs]),
+        _ => BatchOutcome::RolledBack,
+    })
+}

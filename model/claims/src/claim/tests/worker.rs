@@ -1,0 +1,115 @@
+//! Tests of the worker loop's pauses, errors and `tracing` output. Shutdown at every point is
+//! model-checked in the tests of the `rowlock` crate.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::{Dispatch, Level};
+
+use super::*;
+use crate::fake::Call;
+use crate::sync::Lock;
+
+/// A handler that outlasts one heartbeat.
+struct Slow(FakeHost);
+
+impl Handler for Slow {
+    async fn handle(&self, _job: &Job) -> Settlement {
+        self.0.sleep(Duration::from_secs(20)).await;
+        Settlement::Ack
+    }
+}
+
+/// Runs a worker that polls every minute, and requests shutdown after 150 seconds. `claims` answers
+/// the first claims. Returns the worker's result and the number of seconds that it ran.
+fn work(claims: Vec<Result<QueryResult, DbError>>) -> (Result<WorkerStats, ClaimError>, i64) {
+    fn require_send<T: Send>(future: T) -> T {
+        future
+    }
+    let mut claims = claims.into_iter();
+    let host = FakeHost::new(NOW, move |call: &Call| match call.sql.starts_with("WITH") {
+        true => claims.next().unwrap_or_else(|| Ok(rows(&["id"], &[]))),
+        false => Ok(affected("OK", 1)),
+    });
+    let shutdown = Shutdown::new();
+    let (timer, signal) = (host.clone(), shutdown.clone());
+    host.spawn(async move {
+        timer.sleep(Duration::from_secs(150)).await;
+        signal.request();
+    });
+    let (pool, table) = (
+        Pool::new(host.clone(), 1),
+        small_table().locked_until("until"),
+    );
+    let queue = Lease::open(pool, Dialect::Postgres, table, LeaseOptions::default()).unwrap();
+    let options = WorkerOptions {
+        poll_interval: Duration::from_secs(60),
+        ..WorkerOptions::default()
+    };
+    let handler = Slow(host.clone());
+    let result = host.run(require_send(run_worker(
+        &queue, &handler, &options, &shutdown,
+    )));
+    (result, (host.now_micros() - NOW) / SECOND)
+}
+
+fn conflict_then_job() -> Vec<Result<QueryResult, DbError>> {
+    let job = [7.into(), 1.into(), "secret".into()];
+    vec![
+        Err(DbError::postgres("40001", "the row contains a secret")),
+        Ok(rows(&["id", "attempt", "body"], &[&job])),
+    ]
+}
+
+#[test]
+fn a_worker_outlasts_a_transient_error_and_wakes_for_shutdown() {
+    let (result, seconds) = work(conflict_then_job());
+    assert_eq!((result.unwrap().settled, seconds), (1, 150));
+}
+
+#[test]
+fn a_worker_stops_at_a_permanent_error() {
+    let error = DbError::postgres("42P01", "relation \"job\" does not exist");
+    let expected = (Err(ClaimError::Database(error.clone())), 0);
+    assert_eq!(work(vec![Err(error)]), expected);
+}
+
+#[derive(Clone, Default)]
+struct Log(Arc<Lock<Vec<u8>>>);
+
+impl io::Write for Log {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.with(|log| log.write(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+#[test]
+fn traces_name_the_job_and_contain_no_row_values() {
+    let log = Log::default();
+    let writer = log.clone();
+    let subscriber = tracing_subscriber::fmt().with_max_level(Level::TRACE);
+    let subscriber = subscriber.with_target(false).without_time();
+    // While there is only one subscriber, tracing lets another test's thread disable a call site.
+    let _second = Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let subscriber = subscriber.with_writer(move || writer.clone()).finish();
+    let (result, _) = tracing::subscriber::with_default(subscriber, || work(conflict_then_job()));
+    result.unwrap();
+    let log = String::from_utf8(log.0.with(std::mem::take)).unwrap();
+    let claim = "claim{strategy=\"lease\" table=\"job\" limit=1}";
+    assert_eq!(
+        Vec::from_iter(log.lines().map(str::trim)),
+        [
+            &format!("WARN {claim}: claim failed error=database error: Serialization (40001)"),
+            &format!("DEBUG {claim}: claimed job=7"),
+            "DEBUG heartbeat{leases=1}: extended job=7",
+            "DEBUG handle{job=7 attempt=1}: handled settlement=\"ack\"",
+            "DEBUG settle{job=7 settlement=\"ack\"}: settled job=7 how=ack",
+            "INFO worker stopped total.settled=1 total.redelivered=0 total.released=0",
+        ]
+    );
+}

@@ -1,0 +1,69 @@
+//! Spans and events for `tracing`.
+//!
+//! They identify a job by its id and never contain other column values. The message of a database
+//! error can quote such values, so only its class and code are recorded.
+
+use std::fmt;
+use std::future::Future;
+
+use rowlock_model::{Host, Value};
+use tracing::{Instrument, Span, debug, debug_span, warn};
+
+use super::error::ClaimError;
+use super::settle::{Job, Settlement};
+use super::table::{ClaimStrategy, Table};
+
+/// Returns the span of a claim.
+pub(super) fn claim_span(strategy: ClaimStrategy, table: &Table, limit: u32) -> Span {
+    debug_span!(
+        "claim",
+        strategy = strategy.name(),
+        table = &*table.name,
+        limit
+    )
+}
+
+/// Returns the span of the settlement of one job.
+pub(super) fn settle_span(job: &Job, settlement: Settlement) -> Span {
+    debug_span!("settle", job = %job.id(), settlement = settlement.name())
+}
+
+/// Runs `operation` in `span`, and records its failure.
+pub(super) async fn traced<T>(
+    span: Span,
+    operation: impl Future<Output = Result<T, ClaimError>>,
+) -> Result<T, ClaimError> {
+    let result = operation.instrument(span.clone()).await;
+    if let Err(error) = &result {
+        let operation = span.metadata().map_or("operation", |span| span.name());
+        warn!(parent: &span, error = %Redacted(error), "{operation} failed");
+    }
+    result
+}
+
+/// Reports a change in the hold on a job to the host's monitors and to `tracing`. The first value
+/// is the job's id.
+pub(super) fn emit(host: &impl Host, event: &str, values: &[Value]) {
+    host.emit(event, values);
+    match (event, values) {
+        ("lost", [id, ..]) => warn!(job = %id, "lease lost"),
+        ("settled" | "left", [id, how]) => debug!(job = %id, %how, "{event}"),
+        (_, [id, ..]) => debug!(job = %id, "{event}"),
+        (_, []) => {}
+    }
+}
+
+/// Displays an error without any text from the server.
+pub(super) struct Redacted<'a>(pub(super) &'a ClaimError);
+
+impl fmt::Display for Redacted<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (what, error) = match self.0 {
+            ClaimError::Connect(error) => ("could not connect", error),
+            ClaimError::Database(error) => ("database error", error),
+            ClaimError::Ambiguous { error, .. } => ("the outcome is unknown", error),
+            other => return other.fmt(f),
+        };
+        write!(f, "{what}: {:?} ({})", error.class, error.code)
+    }
+}
