@@ -30,10 +30,20 @@ impl BenchResult {
         Some(median(runs.iter().map(Measurement::rows_per_second)))
     }
 
-    /// Returns a strategy's throughput relative to its baseline: the median ratio over pairs of
-    /// runs from the same repetition.
+    /// Returns a strategy's throughput relative to its baseline.
     fn baseline_ratio(&self, strategy: Workload) -> Option<f64> {
-        let baseline = strategy.baseline()?;
+        self.ratio(strategy, strategy.baseline()?)
+    }
+
+    /// For the lease strategy with batch acknowledgment, returns its throughput relative to the
+    /// lease strategy without it.
+    fn batch_speedup(&self, strategy: Workload) -> Option<f64> {
+        let speedup = self.ratio(strategy, Workload::Lease);
+        speedup.filter(|_| strategy == Workload::LeaseBatch)
+    }
+
+    /// Returns the median ratio of throughput over pairs of runs from the same repetition.
+    fn ratio(&self, strategy: Workload, baseline: Workload) -> Option<f64> {
         let of = |strategy| Some(&self.strategies.iter().find(|(w, _)| *w == strategy)?.1);
         let pairs = of(strategy)?.iter().zip(of(baseline)?);
         Some(median(
@@ -138,20 +148,21 @@ fn databases(on: &str) -> Result<Vec<Dialect>, Failure> {
     }
 }
 
-const TABLE_HEADER: &str = "strategy               workers  batch  handler     rows/s  vs. base  claim p50  claim p99  \
+const TABLE_HEADER: &str = "strategy               workers  batch  handler     rows/s  vs. base  vs. lease  claim p50  claim p99  \
  in claims  connections";
 
 fn row(result: &BenchResult, strategy: Workload, runs: &[Measurement]) -> String {
     let load = result.load;
-    let baseline_ratio = result.baseline_ratio(strategy);
+    let ratio = |ratio: Option<f64>| ratio.map_or(String::new(), |ratio| format!("{ratio:.2}"));
     format!(
-        "{:22} {:>7} {:>6} {:>8} {:>10.0} {:>9} {:>10} {:>10} {:>9.0}% {:>12}",
+        "{:22} {:>7} {:>6} {:>8} {:>10.0} {:>9} {:>10} {:>10} {:>10} {:>9.0}% {:>12}",
         strategy.name(),
         load.workers,
         load.batch,
         millis(load.handler),
         result.rows_per_second(strategy).unwrap_or_default(),
-        baseline_ratio.map_or(String::new(), |share| format!("{share:.2}")),
+        ratio(result.baseline_ratio(strategy)),
+        ratio(result.batch_speedup(strategy)),
         millis(percentile(runs, 50)),
         millis(percentile(runs, 99)),
         100.0 * median(runs.iter().map(|run| run.claim_time_fraction(load.workers))),
@@ -190,6 +201,9 @@ fn json(result: &BenchResult, strategy: Workload, runs: &[Measurement]) -> Strin
     );
     if let Some(share) = result.baseline_ratio(strategy) {
         let _ = write!(line, ",\"of_limit\":{share:.3}");
+    }
+    if let Some(speedup) = result.batch_speedup(strategy) {
+        let _ = write!(line, ",\"vs_lease\":{speedup:.3}");
     }
     let _ = write!(
         line,

@@ -4,8 +4,8 @@
 use std::time::{Duration, Instant};
 
 use rowlock::claims::{
-    Advisory, AdvisoryOptions, ClaimError, KeyTable, Lease, LeaseOptions, Pool, Recovery, RowLock,
-    RowLockOptions, Settlement, Table,
+    Advisory, AdvisoryOptions, ClaimError, KeyTable, Lease, LeaseDelivery, LeaseOptions, Pool,
+    Recovery, RowLock, RowLockOptions, Settlement, Table,
 };
 use rowlock::live::{LiveHost, LiveSession};
 use rowlock::{Dialect, Session, Value};
@@ -19,6 +19,8 @@ pub(super) enum Workload {
     RowLock,
     /// The lease strategy.
     Lease,
+    /// The lease strategy with batch acknowledgment.
+    LeaseBatch,
     /// The advisory-lock strategy.
     Advisory,
     /// Baseline: rows are assigned to workers in advance, then read and deleted in one transaction
@@ -27,6 +29,8 @@ pub(super) enum Workload {
     /// Baseline: rows are assigned to workers in advance, updated by one statement per batch, and
     /// deleted one at a time.
     RawStatements,
+    /// Baseline: like `RawStatements`, but each batch is deleted by one statement.
+    RawBatch,
     /// Reference: deletes rows as it dequeues them, as some well-known queues do.
     Pop,
 }
@@ -40,6 +44,8 @@ impl Workload {
                 Workload::RawTransaction,
                 Workload::Lease,
                 Workload::RawStatements,
+                Workload::LeaseBatch,
+                Workload::RawBatch,
                 Workload::Advisory,
                 Workload::Pop,
             ],
@@ -48,12 +54,16 @@ impl Workload {
                 Workload::RawTransaction,
                 Workload::Lease,
                 Workload::RawStatements,
+                Workload::LeaseBatch,
+                Workload::RawBatch,
                 Workload::Advisory,
                 Workload::Pop,
             ],
             Dialect::Sqlite => &[
                 Workload::Lease,
                 Workload::RawStatements,
+                Workload::LeaseBatch,
+                Workload::RawBatch,
                 Workload::Advisory,
                 Workload::Pop,
             ],
@@ -65,9 +75,11 @@ impl Workload {
         match self {
             Workload::RowLock => "row lock",
             Workload::Lease => "lease",
+            Workload::LeaseBatch => "lease, batch ack",
             Workload::Advisory => "advisory",
             Workload::RawTransaction => "row lock baseline",
             Workload::RawStatements => "lease baseline",
+            Workload::RawBatch => "batch ack baseline",
             Workload::Pop => "delete on dequeue",
         }
     }
@@ -77,7 +89,9 @@ impl Workload {
         match self {
             Workload::RowLock => Some(Workload::RawTransaction),
             Workload::Lease => Some(Workload::RawStatements),
+            Workload::LeaseBatch => Some(Workload::RawBatch),
             Workload::Advisory
+            | Workload::RawBatch
             | Workload::RawTransaction
             | Workload::RawStatements
             | Workload::Pop => None,
@@ -89,7 +103,7 @@ impl Workload {
     pub(super) fn is_strategy(self) -> bool {
         matches!(
             self,
-            Workload::RowLock | Workload::Lease | Workload::Advisory
+            Workload::RowLock | Workload::Lease | Workload::LeaseBatch | Workload::Advisory
         )
     }
 }
@@ -155,10 +169,10 @@ pub(super) async fn measure(
         let (dialect, keys) = (database.dialect, keys.clone());
         tasks.push(tokio::spawn(async move {
             match workload {
-                Workload::RowLock | Workload::Lease | Workload::Advisory => {
+                Workload::RowLock | Workload::Lease | Workload::LeaseBatch | Workload::Advisory => {
                     claim_all(host, dialect, workload, load, keys).await
                 }
-                Workload::RawTransaction | Workload::RawStatements => {
+                Workload::RawTransaction | Workload::RawStatements | Workload::RawBatch => {
                     run_baseline(host, dialect, workload, load, worker).await
                 }
                 Workload::Pop => pop(host, dialect, load).await,
@@ -226,6 +240,9 @@ async fn claim_all(
     while empty < MAX_EMPTY_CLAIMS {
         let found = match &queue {
             Queue::RowLock(queue) => row_lock(queue, load, &mut stats).await,
+            Queue::Lease(queue) if workload == Workload::LeaseBatch => {
+                lease_batch(queue, load, &mut stats).await
+            }
             Queue::Lease(queue) => lease(queue, load, &mut stats).await,
             Queue::Advisory(queue) => advisory(queue, load, &mut stats).await,
         };
@@ -254,7 +271,7 @@ fn open(
 ) -> Result<Queue, ClaimError> {
     let pool = pool.clone();
     Ok(match workload {
-        Workload::Lease => {
+        Workload::Lease | Workload::LeaseBatch => {
             let table = table.locked_until("locked_until");
             Queue::Lease(Lease::open(pool, dialect, table, LeaseOptions::default())?)
         }
@@ -312,6 +329,26 @@ async fn lease(
     for mut delivery in deliveries {
         simulate_handler(load).await;
         delivery.ack().await?;
+    }
+    Ok(true)
+}
+
+async fn lease_batch(
+    queue: &Lease<LiveHost>,
+    load: Load,
+    stats: &mut WorkerStats,
+) -> Result<bool, ClaimError> {
+    let begun = Instant::now();
+    let mut deliveries = queue.claim(load.batch).await?;
+    if deliveries.is_empty() {
+        return Ok(false);
+    }
+    stats.claim_latencies.push(begun.elapsed());
+    for _ in &deliveries {
+        simulate_handler(load).await;
+    }
+    for result in LeaseDelivery::ack_batch(&mut deliveries).await {
+        result?;
     }
     Ok(true)
 }
@@ -375,6 +412,7 @@ async fn run_baseline(
     let select = format!("SELECT id, attempt, body FROM job WHERE {range} ORDER BY id FOR UPDATE");
     let stamp = format!("UPDATE job SET attempt = attempt + 1 WHERE {range}");
     let delete = format!("DELETE FROM job WHERE id = {}", placeholder(1));
+    let delete_batch = format!("DELETE FROM job WHERE {range}");
     // Use the same number of round trips as the claim strategies.
     let stamps_in_transaction = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
     let mut session = connect(&host).await?;
@@ -392,18 +430,28 @@ async fn run_baseline(
             begin(&mut session).await?;
             exec(&mut session, &select, &[next, end]).await?;
         }
-        if workload == Workload::RawStatements {
+        if workload != Workload::RawTransaction {
             exec(&mut session, &stamp, &[next, end]).await?;
             if stamps_in_transaction {
                 run(&mut session, "COMMIT").await?;
             }
         }
         stats.claim_latencies.push(begun.elapsed());
+        let deletes_together = workload == Workload::RawBatch && end > next;
         for id in next..=end {
             simulate_handler(load).await;
-            exec(&mut session, &delete, &[id]).await?;
+            if !deletes_together {
+                exec(&mut session, &delete, &[id]).await?;
+            }
         }
-        if workload == Workload::RawTransaction {
+        let deletes_in_transaction = deletes_together && stamps_in_transaction;
+        if deletes_in_transaction {
+            begin(&mut session).await?;
+        }
+        if deletes_together {
+            exec(&mut session, &delete_batch, &[next, end]).await?;
+        }
+        if workload == Workload::RawTransaction || deletes_in_transaction {
             run(&mut session, "COMMIT").await?;
         }
         next = end + 1;
