@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use rowlock_claims::claim::{
     Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, FifoGuard, KeyTable, Lease,
-    LeaseDuration, LeaseOptions, Pool, Recovery, RoundStats, RowLock, RowLockOptions, Settlement,
-    Table, TokenRule, advisory_round, check_server, lease_round, row_lock_round,
+    LeaseDelivery, LeaseDuration, LeaseOptions, Pool, Recovery, RoundStats, RowLock,
+    RowLockOptions, Settlement, Table, TokenRule, advisory_round, check_server, lease_round,
+    row_lock_round,
 };
 use rowlock_model::{Dialect, Host, Value};
 use rowlock_real::server::Flavor;
@@ -22,6 +23,10 @@ pub(crate) const TESTS: &[Test] = &[
     ("claims_rows_are_settled_once", settled_once),
     ("claims_dead_letters_move", dead_letters),
     ("claims_a_late_holder_is_refused", late_holder),
+    (
+        "claims_a_batch_reports_its_lost_leases",
+        batch_with_lost_leases,
+    ),
     ("claims_retries_count", retries),
     ("claims_a_fifo_queue_has_one_in_work", fifo),
     ("claims_rows_of_one_key_exclude_each_other", keys),
@@ -269,6 +274,46 @@ fn late_holder(db: &TestDatabase) -> TestResult {
             let later = Settlement::RetryAfter(Duration::from_secs(60));
             taken.settle(later).await?;
             assert!(b.claim(1).await?.is_empty(), "not due");
+        }
+        Ok(())
+    })
+}
+
+/// Of five jobs in a batch, one has been taken over and one has been released.
+fn batch_with_lost_leases(db: &TestDatabase) -> TestResult {
+    block_on(async {
+        let mut admin = db.admin().await;
+        for (token, keeps_rows) in [
+            (TokenRule::Fenced, false),
+            (TokenRule::Fenced, true),
+            (TokenRule::Expiry, false),
+        ] {
+            let mut table = db.table("batch_job", 8, ClaimStrategy::Lease).await;
+            if keeps_rows {
+                table = table.processed_at("done_at");
+            }
+            let open = |name, seconds| {
+                let options = LeaseOptions {
+                    lease: LeaseDuration::new(Duration::from_secs(seconds)),
+                    token,
+                    ..LeaseOptions::default()
+                };
+                Lease::open(db.pool(name), db.dialect, table.clone(), options)
+            };
+            let (a, b) = (open("a", 600)?, open("b", 6_000)?);
+            let results = LeaseDelivery::ack_batch(&mut a.claim(3).await?).await;
+            assert_eq!(results, [Ok(()), Ok(()), Ok(())]);
+            let mut batch = a.claim(5).await?;
+            let release = "UPDATE batch_job SET locked_until = NULL WHERE id IN (5, 7)";
+            run(&mut admin, release).await;
+            let mut taken = b.claim(1).await?.pop().expect("a released row");
+            let lost = || Err(ClaimError::LeaseLost);
+            let results = LeaseDelivery::ack_batch(&mut batch).await;
+            assert_eq!(results, [Ok(()), lost(), Ok(()), lost(), Ok(())]);
+            taken.ack().await?;
+            let left = "SELECT id FROM batch_job WHERE done_at IS NULL";
+            let left = run(&mut admin, left).await;
+            assert_eq!(left.rows.concat(), [Value::Int(7)], "{token:?}");
         }
         Ok(())
     })

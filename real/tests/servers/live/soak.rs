@@ -31,15 +31,18 @@ pub(crate) struct Soak {
     pub(crate) dialect: Dialect,
     pub(crate) deep: bool,
     form: ClaimStrategy,
+    batch_ack: bool,
     wal: bool,
 }
 
 /// Returns all soak tests: a short and a deep one for each claim strategy on each database that
-/// supports it.
+/// supports it, with and without batch acknowledgment.
 pub(crate) fn all() -> Vec<Soak> {
     let strategies = [
         ("row_lock", ClaimStrategy::RowLock),
+        ("row_lock_batch", ClaimStrategy::RowLock),
         ("lease", ClaimStrategy::Lease),
+        ("lease_batch", ClaimStrategy::Lease),
         ("advisory", ClaimStrategy::Advisory),
     ];
     let mut soaks = Vec::new();
@@ -47,17 +50,23 @@ pub(crate) fn all() -> Vec<Soak> {
         let prefix = if deep { "deep_soak" } else { "soak" };
         for dialect in [Dialect::Postgres, Dialect::MySql, Dialect::MariaDb] {
             for (name, strategy) in strategies {
+                // Elsewhere, the row-lock strategy sends the same statements with and without it.
+                if name == "row_lock_batch" && dialect != Dialect::Postgres {
+                    continue;
+                }
                 soaks.push(Soak {
                     name: format!("{prefix}_{name}"),
                     dialect,
                     deep,
                     form: strategy,
+                    batch_ack: name.ends_with("_batch"),
                     wal: false,
                 });
             }
         }
         for (name, strategy, wal) in [
             ("lease", ClaimStrategy::Lease, false),
+            ("lease_batch", ClaimStrategy::Lease, true),
             ("lease_wal", ClaimStrategy::Lease, true),
             ("advisory", ClaimStrategy::Advisory, false),
         ] {
@@ -66,6 +75,7 @@ pub(crate) fn all() -> Vec<Soak> {
                 dialect: Dialect::Sqlite,
                 deep,
                 form: strategy,
+                batch_ack: name.ends_with("_batch"),
                 wal,
             });
         }
@@ -76,7 +86,8 @@ pub(crate) fn all() -> Vec<Soak> {
 impl Soak {
     /// Runs the soak test.
     pub(crate) fn run(&self) -> TestResult {
-        let fixture = Fixture::new(self.dialect, self.form, &self.name, self.wal);
+        let mut fixture = Fixture::new(self.dialect, self.form, &self.name, self.wal);
+        fixture.config.batch_ack = self.batch_ack;
         let plan = match self.deep {
             true => Plan {
                 kills: 20,
@@ -272,6 +283,7 @@ impl Fixture {
                 database: database.to_owned(),
                 table: name.to_owned(),
                 strategy,
+                batch_ack: false,
                 name: name.to_owned(),
                 tasks: if alone { 3 } else { 1 },
                 handler_duration: Duration::from_millis(4),

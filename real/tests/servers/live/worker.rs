@@ -13,8 +13,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, Job, KeyTable, Lease, LeaseDuration,
-    LeaseOptions, Mutation, Pool, Recovery, RowLock, RowLockOptions, Settlement, Table,
+    Advisory, AdvisoryOptions, ClaimError, ClaimStrategy, Job, KeyTable, Lease, LeaseDelivery,
+    LeaseDuration, LeaseOptions, Mutation, Pool, Recovery, RowLock, RowLockOptions, Settlement,
+    Table,
 };
 use rowlock_model::{DbError, Dialect, Elapsed, Host, Value};
 use rowlock_real::{
@@ -36,6 +37,8 @@ pub(crate) struct WorkerConfig {
     pub(crate) database: String,
     pub(crate) table: String,
     pub(crate) strategy: ClaimStrategy,
+    /// Whether the rows of a claim are acknowledged together.
+    pub(crate) batch_ack: bool,
     pub(crate) name: String,
     /// The number of claiming tasks in the process.
     pub(crate) tasks: usize,
@@ -75,6 +78,7 @@ impl WorkerConfig {
                     .unwrap_or_default()
                     .to_owned(),
             ),
+            ("batch_ack", self.batch_ack.to_string()),
             ("name", self.name.clone()),
             ("tasks", self.tasks.to_string()),
             ("handler", self.handler_duration.as_micros().to_string()),
@@ -104,6 +108,7 @@ impl WorkerConfig {
             database: text("database")?,
             table: text("table")?,
             strategy: STRATEGIES.iter().find(|(name, _)| *name == strategy)?.1,
+            batch_ack: text("batch_ack")?.parse().ok()?,
             name: text("name")?,
             tasks: text("tasks")?.parse().ok()?,
             handler_duration: Duration::from_micros(text("handler")?.parse().ok()?),
@@ -213,12 +218,12 @@ pub(crate) fn run(config: &str) {
         let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
         let tasks = (0..config.tasks).map(|_| {
             let (queue, host, stop) = (Arc::clone(&queue), host.clone(), Arc::clone(&stop));
-            let handler = config.handler_duration;
+            let (handler, batch_ack) = (config.handler_duration, config.batch_ack);
             tokio::spawn(async move {
                 let work = Work { host, handler };
                 while !stop.load(Ordering::Relaxed) {
                     report("claiming");
-                    match queue.round(&work).await {
+                    match queue.round(&work, batch_ack).await {
                         Ok(0) => tokio::time::sleep(Duration::from_millis(3)).await,
                         Ok(_) => {}
                         Err(error) if error.recovery() == Recovery::GiveUp => panic!("{error}"),
@@ -292,8 +297,34 @@ impl Queue {
     }
 
     /// Claims, handles and settles a batch of rows. Returns the number of rows claimed.
-    async fn round(&self, work: &Work) -> Result<usize, ClaimError> {
+    async fn round(&self, work: &Work, batch_ack: bool) -> Result<usize, ClaimError> {
         match self {
+            Queue::RowLock(queue) if batch_ack => {
+                let Some(mut batch) = queue.claim(LIMIT).await? else {
+                    return Ok(0);
+                };
+                let ids: Vec<Value> = batch.jobs().iter().map(|job| job.id().clone()).collect();
+                for job in batch.jobs() {
+                    work.handle(job).await;
+                }
+                let result = match batch.ack_batch(&Vec::from_iter(0..ids.len())).await {
+                    Ok(()) => batch.commit().await,
+                    Err(error) => Err(error),
+                };
+                report_settlement(&ids, result)?;
+                Ok(ids.len())
+            }
+            Queue::Lease(queue) if batch_ack => {
+                let mut deliveries = queue.claim(LIMIT).await?;
+                for delivery in &deliveries {
+                    work.handle(delivery.job()).await;
+                }
+                let results = LeaseDelivery::ack_batch(&mut deliveries).await;
+                for (delivery, result) in deliveries.iter().zip(results) {
+                    report_settlement(std::slice::from_ref(delivery.job().id()), result)?;
+                }
+                Ok(deliveries.len())
+            }
             Queue::RowLock(queue) => {
                 let Some(mut batch) = queue.claim(LIMIT).await? else {
                     return Ok(0);
