@@ -42,10 +42,13 @@ impl SqlBuilder<'_> {
                 w.raw("WITH held AS (SELECT ").ident(id).raw(" FROM ");
                 self.table_name(w);
                 self.where_all_held(w, locked_until, rows);
-                w.raw(" ORDER BY ").ident(id).raw(" FOR UPDATE) ");
+                w.raw(" ORDER BY ").ident(id).raw(" FOR UPDATE), done AS (");
                 self.finish_rows(w);
                 w.raw(" WHERE ").ident(id).raw(" IN (SELECT ").ident(id);
                 w.raw(" FROM held) RETURNING ").ident(id);
+                // The order of RETURNING depends on the plan, which a replay must not.
+                w.raw(") SELECT ").ident(id);
+                w.raw(" FROM done ORDER BY ").ident(id);
             }
             Dialect::MySql | Dialect::MariaDb => {
                 self.finish_rows(w);

@@ -68,8 +68,9 @@ fn one_statement_checks_each_token_and_locks_in_id_order() {
         "1 WITH held AS (SELECT id FROM job WHERE id IN ($1, $2) \
          AND CASE WHEN until IS NULL THEN FALSE \
          WHEN id = $1 THEN attempt = $3 WHEN id = $2 THEN attempt = $4 END \
-         ORDER BY id FOR UPDATE) \
-         DELETE FROM job WHERE id IN (SELECT id FROM held) RETURNING id [2, 1, 21, 11]"
+         ORDER BY id FOR UPDATE), \
+         done AS (DELETE FROM job WHERE id IN (SELECT id FROM held) RETURNING id) \
+         SELECT id FROM done ORDER BY id [2, 1, 21, 11]"
     );
 }
 
