@@ -308,7 +308,7 @@ pub mod civil {
         }
         if micros != 0 || parts.is_empty() {
             let sign = if micros < 0 { "-" } else { "" };
-            parts.push(format!("{sign}{}", time(micros.abs())));
+            parts.push(format!("{sign}{}", time(micros.saturating_abs())));
         }
         parts.join(" ")
     }

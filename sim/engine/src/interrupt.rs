@@ -10,9 +10,10 @@
 //! never ends with `holds`.
 
 use std::cell::{Cell, RefCell};
+use std::cmp::Ordering;
 use std::rc::Rc;
 
-use rowlock_model::{DbError, ErrorClass};
+use rowlock_model::{DbError, ErrorClass, Value};
 
 use crate::panics;
 
@@ -218,6 +219,97 @@ pub fn reserve(bytes: usize) -> Result<(), DbError> {
             Ok(())
         }
         None => poll(bytes),
+    }
+}
+
+/// Accounts for `bytes` of memory that were processed where no error can be returned. The next
+/// [`check`] polls the watcher if it is due.
+#[inline]
+pub fn charge(bytes: usize) {
+    FUEL.set(FUEL.get().saturating_sub(bytes / BYTES_PER_CHECK));
+}
+
+/// Like [`charge`], and returns whether the thread may go on. A caller that stops early returns an
+/// arbitrary result, which the server must discard after asking [`pending`].
+#[inline]
+pub fn may_continue(bytes: usize) -> bool {
+    charge(bytes);
+    check().is_ok()
+}
+
+/// Reports an interrupt that has already happened, without polling the watcher.
+///
+/// # Errors
+///
+/// Fails like [`check`].
+#[inline]
+pub fn pending() -> Result<(), DbError> {
+    match is_pending() {
+        true => poll(0),
+        false => Ok(()),
+    }
+}
+
+/// Returns the approximate size of a copy of `value` that shares nothing with it, in bytes.
+#[inline]
+pub fn size_of_value(value: &Value) -> usize {
+    size_of::<Value>()
+        + match value {
+            Value::Text(text) => text.len(),
+            Value::Bytes(bytes) => bytes.len(),
+            Value::Array(items) => size_of_row(items),
+            _ => 0,
+        }
+}
+
+/// Returns the sum of [`size_of_value`] over `row`.
+pub fn size_of_row(row: &[Value]) -> usize {
+    row.iter().map(size_of_value).sum()
+}
+
+/// The size of something that grows piece by piece and is copied or hashed as a whole later.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RunningTotal {
+    bytes: usize,
+    reserved_bytes: usize,
+}
+
+impl RunningTotal {
+    /// Adds a piece, and reserves the total each time that it has grown by a quarter.
+    ///
+    /// # Errors
+    ///
+    /// See [`reserve`].
+    #[inline]
+    pub fn add(&mut self, bytes: usize) -> Result<(), DbError> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes - self.reserved_bytes <= self.reserved_bytes / 4 {
+            charge(bytes);
+            return check();
+        }
+        self.reserved_bytes = self.bytes;
+        reserve(self.bytes)
+    }
+}
+
+/// A stable sort that can be interrupted between its merges.
+///
+/// # Errors
+///
+/// See [`check`]. The order of `items` is then unspecified.
+pub fn sort_by<T>(items: &mut [T], compare: impl Fn(&T, &T) -> Ordering) -> Result<(), DbError> {
+    // The standard sort detects sorted runs, so each later pass only merges.
+    let mut run = 32;
+    loop {
+        for chunk in items.chunks_mut(run) {
+            chunk.sort_by(&compare);
+            charge(chunk.len() * BYTES_PER_CHECK);
+            check()?;
+        }
+        if run >= items.len() {
+            return Ok(());
+        }
+        run *= 2;
     }
 }
 

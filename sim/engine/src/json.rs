@@ -2,6 +2,11 @@
 //! duplicate keys. The dialects normalize and print documents differently, so they do that
 //! themselves.
 
+use crate::stack;
+
+/// The deepest nesting of arrays and objects that the reader accepts.
+pub const MAX_DEPTH: usize = 1000;
+
 /// A JSON value as it was written.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Json {
@@ -40,7 +45,24 @@ pub struct Member<'a> {
     pub value: Json,
 }
 
-/// Parses a JSON document. Returns `None` if it is invalid.
+/// Returns the deepest nesting of arrays and objects in `text`, without validating it.
+pub fn depth(text: &str) -> usize {
+    let (mut depth, mut deepest) = (0_usize, 0);
+    let (mut bytes, mut in_string) = (text.bytes(), false);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => _ = bytes.next(),
+            b'[' | b'{' if !in_string => depth += 1,
+            b']' | b'}' if !in_string => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        deepest = deepest.max(depth);
+    }
+    deepest
+}
+
+/// Parses a JSON document. Returns `None` if it is invalid or nested beyond [`MAX_DEPTH`].
 pub fn parse(text: &str, surrogates: Surrogates) -> Option<Json> {
     let mut reader = Reader::new(text, surrogates);
     let value = reader.value()?;
@@ -77,6 +99,7 @@ pub fn members(text: &str, surrogates: Surrogates) -> Option<Vec<Member<'_>>> {
 struct Reader<'a> {
     bytes: &'a [u8],
     at: usize,
+    depth: usize,
     surrogates: Surrogates,
 }
 
@@ -85,6 +108,7 @@ impl Reader<'_> {
         Reader {
             bytes: text.as_bytes(),
             at: 0,
+            depth: 0,
             surrogates,
         }
     }
@@ -145,16 +169,20 @@ impl Reader<'_> {
         close: u8,
         mut item: impl FnMut(&mut Self) -> Option<()>,
     ) -> Option<()> {
-        self.eat(open)?;
+        self.eat(open).filter(|()| self.depth < MAX_DEPTH)?;
         if self.eat(close).is_some() {
             return Some(());
         }
-        loop {
-            item(self)?;
-            if self.eat(b',').is_none() {
-                return self.eat(close);
+        self.depth += 1;
+        stack::grow(|| {
+            loop {
+                item(self)?;
+                if self.eat(b',').is_none() {
+                    self.depth -= 1;
+                    return self.eat(close);
+                }
             }
-        }
+        })
     }
 
     fn key(&mut self) -> Option<String> {
@@ -206,14 +234,19 @@ impl Reader<'_> {
             return None;
         }
         self.at += 2;
-        let second = self.code_unit()?.checked_sub(0xdc00)?;
+        let second = self
+            .code_unit()?
+            .checked_sub(0xdc00)
+            .filter(|low| *low < 0x400)?;
         char::from_u32(0x10000 + ((first - 0xd800) << 10) + second)
     }
 
     fn code_unit(&mut self) -> Option<u32> {
         let digits = self.bytes.get(self.at..self.at + 4)?;
         self.at += 4;
-        u32::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
+        digits.iter().try_fold(0, |unit, digit| {
+            Some(unit * 16 + char::from(*digit).to_digit(16)?)
+        })
     }
 
     fn number(&mut self) -> Option<Json> {
@@ -271,11 +304,27 @@ mod tests {
     #[test]
     fn invalid_documents_are_rejected() {
         let numbers = ["01", "-", "+1", "1.", ".5", "1e"];
-        let strings = ["\"a", "\"\n\"", r#""\x""#, r#""\u12""#, "'a'"];
+        let strings = [
+            "\"a",
+            "\"\n\"",
+            r#""\x""#,
+            r#""\u12""#,
+            r#""\u+123""#,
+            "'a'",
+        ];
         let containers = ["[1,]", "[1", "[1}", "{a:1}", r#"{"a"}"#, r#"{"a":1,}"#];
         let others = ["", "nul", "TRUE", "1 2"];
         for text in [&numbers[..], &strings, &containers, &others].concat() {
             assert_eq!(parse(text, Surrogates::Combine), None, "{text}");
+        }
+    }
+
+    #[test]
+    fn nesting_is_bounded() {
+        for (levels, is_valid) in [(MAX_DEPTH, true), (MAX_DEPTH + 1, false), (200_000, false)] {
+            let text = format!(r#"{}"\"[{{"{}"#, "[".repeat(levels), "]".repeat(levels));
+            assert_eq!(depth(&text), levels);
+            assert_eq!(parse(&text, Surrogates::Combine).is_some(), is_valid);
         }
     }
 
@@ -293,7 +342,12 @@ mod tests {
         let clef = Json::String("\u{1d11e}".to_owned());
         assert_eq!(parse(pair, Surrogates::Combine), Some(clef));
         assert_eq!(parse(pair, Surrogates::Reject), None);
-        for lone in [r#""\uD834""#, r#""\uDD1E""#, r#""\uD834\u0041""#] {
+        for lone in [
+            r#""\uD834""#,
+            r#""\uDD1E""#,
+            r#""\uD834\u0041""#,
+            r#""\uD834\uE000""#,
+        ] {
             assert_eq!(parse(lone, Surrogates::Combine), None, "{lone}");
         }
     }

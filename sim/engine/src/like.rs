@@ -1,11 +1,16 @@
 //! `LIKE` pattern matching. The dialect decides when two characters are equal.
 
+use crate::interrupt;
+
 /// Matching reached an escape character at the end of the pattern. No text matches such a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TrailingEscape;
 
 /// Returns whether `text` matches `pattern`. `equal` compares a literal character of the pattern
 /// with a character of the text.
+///
+/// The time is at most proportional to the product of the two lengths. After an
+/// [interrupt](interrupt::pending), the result is meaningless.
 ///
 /// # Errors
 /// Fails if the pattern ends with an escape character and matching gets that far.
@@ -16,26 +21,36 @@ pub fn matches(
     equal: impl Fn(char, char) -> bool + Copy,
 ) -> Result<bool, TrailingEscape> {
     let (mut text, mut pattern) = (text.chars(), pattern.chars());
-    while let Some(next) = pattern.next() {
-        let literal = match next {
-            _ if Some(next) == escape => Some(pattern.next().ok_or(TrailingEscape)?),
-            '%' => loop {
-                if matches(text.as_str(), pattern.as_str(), escape, equal)? {
-                    return Ok(true);
-                }
-                if text.next().is_none() {
-                    return Ok(false);
-                }
-            },
-            '_' => None,
-            _ => Some(next),
+    // Only the last `%` has to be retried: it can absorb whatever an earlier one could.
+    let mut retry = None;
+    loop {
+        let is_match = match pattern.next() {
+            None if text.as_str().is_empty() => return Ok(true),
+            None => false,
+            Some(next) if Some(next) == escape => {
+                let literal = pattern.next().ok_or(TrailingEscape)?;
+                text.next().is_some_and(|c| equal(literal, c))
+            }
+            Some('%') if pattern.as_str().is_empty() => return Ok(true),
+            Some('%') => {
+                retry = Some((text.clone(), pattern.clone()));
+                true
+            }
+            Some('_') => text.next().is_some(),
+            Some(literal) => text.next().is_some_and(|c| equal(literal, c)),
         };
-        match text.next() {
-            Some(c) if literal.is_none_or(|literal| equal(literal, c)) => {}
-            _ => return Ok(false),
+        if is_match {
+            continue;
         }
+        let Some((retry_text, retry_pattern)) = &mut retry else {
+            return Ok(false);
+        };
+        let compared = retry_text.as_str().len() - text.as_str().len();
+        if retry_text.next().is_none() || !interrupt::may_continue(compared * 16) {
+            return Ok(false);
+        }
+        (text, pattern) = (retry_text.clone(), retry_pattern.clone());
     }
-    Ok(text.next().is_none())
 }
 
 #[cfg(test)]
@@ -78,6 +93,13 @@ mod tests {
     fn trailing_escape_is_reported_only_if_reached() {
         assert_eq!(like("ab", r"a\"), Err(TrailingEscape));
         assert_eq!(like("xb", r"a\"), Ok(false));
+    }
+
+    #[test]
+    fn many_wildcards_do_not_take_exponential_time() {
+        let (text, pattern) = ("a".repeat(10_000), "%a".repeat(5_000));
+        assert_eq!(like(&text, &pattern), Ok(true));
+        assert_eq!(like(&text, &format!("{pattern}b")), Ok(false));
     }
 
     #[test]

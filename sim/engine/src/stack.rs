@@ -5,20 +5,38 @@
 
 use std::cell::Cell;
 
-/// The stack space that [`grow`] guarantees to its closure, in bytes.
-const RED_ZONE: usize = 512 << 10;
+/// The stack space that [`grow`] normally guarantees to its closure, in bytes.
+const RED_ZONE: usize = 1 << 20;
 
-/// The size of each additional stack segment, in bytes.
+/// The size of each additional stack segment beyond the guaranteed space, in bytes.
 const SEGMENT: usize = 16 << 20;
 
 thread_local! {
     static DEPTH: Cell<u32> = const { Cell::new(0) };
+static HEADROOM: Cell<usize> = const { Cell::new(RED_ZONE) };
 }
 
 /// Runs `body`, on a new stack segment if the current one is nearly exhausted.
 #[inline]
 pub fn grow<T>(body: impl FnOnce() -> T) -> T {
-    stacker::maybe_grow(RED_ZONE, SEGMENT, body)
+    let headroom = HEADROOM.get();
+    stacker::maybe_grow(headroom, headroom + SEGMENT, body)
+}
+
+/// Like [`grow`], but this call and all calls of [`grow`] inside it guarantee at least `bytes`. This
+/// is for recursion that cannot call [`grow`] at each level, such as a derived `Clone`.
+pub fn with_headroom<T>(bytes: usize, body: impl FnOnce() -> T) -> T {
+    /// Restores the headroom, also if `body` panics.
+    struct Restore(usize);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            HEADROOM.set(self.0);
+        }
+    }
+
+    let previous = Restore(HEADROOM.get());
+    HEADROOM.set(previous.0.max(bytes));
+    grow(body)
 }
 
 /// Runs `body` one level deeper, like [`grow`]. Returns `None` instead if `max_depth` calls of

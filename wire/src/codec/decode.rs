@@ -6,11 +6,11 @@ use postgres_types::{Kind, Type};
 use rowlock_engine::protocol::{TypeInfo, TypeKind};
 use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_model::{DbError, Value};
-use rowlock_sql_postgres::plan::types::{Type as SqlType, input, output};
+use rowlock_sql_postgres::plan::types::{Type as SqlType, datetime, input, output};
 
 use super::{
-    EPOCH_DAYS, EPOCH_MICROS, builtin, element_type, is_oid_like, is_textual, numeric, range_flags,
-    take_field, text, unsupported_binary, utf8,
+    EPOCH_DAYS, builtin, element_type, is_oid_like, is_textual, numeric, range_flags, take_field,
+    text, unsupported_binary, utf8,
 };
 
 fn invalid() -> DbError {
@@ -61,7 +61,7 @@ fn scalar(bytes: &[u8], ty: &Type) -> Result<Value, DbError> {
         "char" | "jsonb" | "jsonpath" => None,
         "date" => wire::date_from_sql(bytes).ok().and_then(|days| match days {
             i32::MIN | i32::MAX => Some(Value::Date(days)),
-            _ => days.checked_add(EPOCH_DAYS).map(Value::Date),
+            _ => datetime::checked_date(i64::from(days) + i64::from(EPOCH_DAYS)).ok(),
         }),
         "time" => wire::time_from_sql(bytes)
             .ok()
@@ -99,7 +99,7 @@ fn exactly(bytes: &[u8], length: usize) -> Option<&[u8]> {
 fn timestamp(bytes: &[u8]) -> Option<i64> {
     match wire::timestamp_from_sql(bytes).ok()? {
         infinite @ (i64::MIN | i64::MAX) => Some(infinite),
-        micros => micros.checked_add(EPOCH_MICROS),
+        micros => datetime::checked_timestamp(EPOCH_DAYS.into(), micros.into()).ok(),
     }
 }
 

@@ -1,11 +1,13 @@
 //! Checks the constraints that a new row must satisfy, and inserts its index entries.
 
 use rowlock_engine::clock;
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Column, Exclusion, Index, Table};
 use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::types::Type;
 
+use super::WRITE_COST_BYTES;
 use super::bound::{BoundRow, OuterScope};
 use super::{Exec, Stop, walk};
 use crate::{IndexKeyValues, RowLock, UniqueCheck, VersionId, errors};
@@ -20,6 +22,8 @@ impl Exec<'_> {
     ) -> Result<Row, Stop> {
         self.compute_generated(table, &mut row, outer)?;
         self.check_domains(table, &row, true)?;
+        interrupt::charge(WRITE_COST_BYTES);
+        self.output.add(interrupt::size_of_row(&row))?;
         let row: Row = row.into();
         if table.partition.is_some() {
             self.check_partition_constraint(table, &row)?;

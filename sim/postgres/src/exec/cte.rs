@@ -7,6 +7,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::{interrupt, stack};
 use rowlock_model::Row;
 use rowlock_sql_postgres::plan::query::{Cte, CteBody, CteId};
 
@@ -109,7 +110,7 @@ impl Exec<'_> {
         let mut reader_done = false;
         self.cte_body(&cte, inside, &mut |exec, row| {
             rows.push(Row::clone(&row));
-            if !reader_done && sink(exec, row)? == Flow::Done {
+            if !reader_done && stack::grow(|| sink(exec, row))? == Flow::Done {
                 reader_done = true;
             }
             Ok(if reader_done && !writes {
@@ -164,7 +165,9 @@ impl Exec<'_> {
         };
         let mut round = fresh(self.all_rows(first, outer)?);
         let mut rows = round.clone();
+        let mut total = interrupt::RunningTotal::default();
         while !round.is_empty() {
+            total.add(round.iter().map(|row| interrupt::size_of_row(row)).sum())?;
             self.ctes[index] = CteState::Rows(round.into());
             round = fresh(self.all_rows(next, outer)?);
             rows.extend(round.iter().cloned());

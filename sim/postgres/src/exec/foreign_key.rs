@@ -16,6 +16,7 @@ use std::hash::Hash;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
@@ -218,6 +219,7 @@ impl Exec<'_> {
     pub(super) fn fire_events(&mut self) -> Result<(), Stop> {
         while !self.events.is_empty() {
             for queued in std::mem::take(&mut self.events) {
+                interrupt::reserve(super::WRITE_COST_BYTES)?;
                 self.fire(&queued)?;
             }
         }
@@ -372,6 +374,7 @@ impl Exec<'_> {
         let schema = Rc::clone(&self.schema);
         self.runs_deferred = true;
         for check in deferred {
+            interrupt::check()?;
             let Some(holder) = schema.tables.get(&check.table) else {
                 continue;
             };
@@ -563,6 +566,7 @@ impl Exec<'_> {
         values: &[Value],
     ) -> Result<bool, Stop> {
         for &version in candidates {
+            interrupt::check()?;
             if !self.row_has_values(version, columns, values)
                 || !self.store.visible(self.session, &self.snapshot, version)
             {

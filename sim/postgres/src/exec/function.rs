@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::server_ids::{random, random_uuid};
-use rowlock_engine::uncommitted;
+use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
@@ -351,7 +351,8 @@ impl Exec<'_> {
             _ => 0.0,
         };
         if seconds > 0.0 && !std::mem::take(&mut self.slept) {
-            let micros = (seconds * 1e6).ceil() as i64;
+            // Far beyond any clock bound, but with room for arithmetic on the time.
+            let micros = ((seconds * 1e6).ceil() as i64).min(i64::MAX / 4);
             self.sleeps_until = Some(self.store.now_micros() + micros);
             return Err(Stop::Wait);
         }
@@ -425,6 +426,12 @@ impl Exec<'_> {
         for arg in args {
             values.push(expr::eval(arg, scope, self)?.into_owned());
         }
+        // Each element of an array becomes a row with one column for each argument.
+        let elements = values.iter().map(|v| match v {
+            Value::Array(items) => items.len(),
+            _ => 0,
+        });
+        interrupt::reserve(elements.max().unwrap_or(0) * (values.len() + 2) * size_of::<Value>())?;
         let single = |column: Vec<Value>| column.into_iter().map(|v| vec![v]).collect();
         let rows: Vec<Vec<Value>> = match function {
             SetFunction::RowLocks => return self.row_locks(&values[0]),
@@ -457,16 +464,14 @@ impl Exec<'_> {
                 json::records(json, set, row)?
             }
         };
-        Ok(rows
-            .into_iter()
-            .enumerate()
-            .map(|(i, mut row)| {
-                if ordinality {
-                    row.push(Value::Int(i as i64 + 1));
-                }
-                row.into()
-            })
-            .collect())
+        let numbered = rows.into_iter().zip(1..).map(|(mut row, number)| {
+            interrupt::check()?;
+            if ordinality {
+                row.push(Value::Int(number));
+            }
+            Ok(row.into())
+        });
+        numbered.collect()
     }
 }
 
@@ -502,7 +507,10 @@ fn integer_series(values: &[Value]) -> Result<Vec<Value>, Stop> {
     }
     let mut series = Vec::new();
     let mut at = from;
+    // Each value is copied into a row of its own later.
+    let mut total = interrupt::RunningTotal::default();
     while (step > 0 && at <= to) || (step < 0 && at >= to) {
+        total.add(4 * size_of::<Value>())?;
         series.push(Value::Int(at));
         match at.checked_add(step) {
             Some(next) => at = next,

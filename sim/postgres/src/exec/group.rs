@@ -3,6 +3,7 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Value};
 use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::expr::{
@@ -124,6 +125,7 @@ impl Exec<'_> {
         line: &IntermediateRow,
         outer: OuterScope<'_>,
     ) -> Result<Vec<Value>, Stop> {
+        interrupt::reserve(exprs.len() * size_of::<Value>())?;
         self.bind_addresses(&line.bound);
         outer.with_group_scope(&line.bound, &line.group, &line.windows, |scope| {
             exprs
@@ -221,6 +223,7 @@ impl Exec<'_> {
         self.reads_recorded_elsewhere = before;
         let mut lines = Vec::with_capacity(groups.len());
         for (mut group, running) in groups {
+            interrupt::check()?;
             for (aggregate, running) in grouping.aggregates.iter().zip(running) {
                 group.push(self.finish_aggregate(aggregate, running)?);
             }
@@ -272,7 +275,7 @@ impl Exec<'_> {
     ) -> Result<Value, Stop> {
         if !aggregate.sort.is_empty() {
             let order = self.order(&aggregate.sort);
-            running.buffered.sort_by(|a, b| order.compare(&a.0, &b.0));
+            interrupt::sort_by(&mut running.buffered, |a, b| order.compare(&a.0, &b.0))?;
             for (_, args) in &running.buffered {
                 running.accumulator.add(aggregate, args)?;
             }
@@ -296,7 +299,9 @@ impl Exec<'_> {
             keyed.push((partition, keys, line));
         }
         let order = self.order(&window.sort);
-        keyed.sort_by(|a, b| a.0.cmp(&b.0).then_with(|| order.compare(&a.1, &b.1)));
+        interrupt::sort_by(&mut keyed, |a, b| {
+            a.0.cmp(&b.0).then_with(|| order.compare(&a.1, &b.1))
+        })?;
         let mut from = 0;
         while from < keyed.len() {
             let to = from
@@ -371,6 +376,7 @@ impl Exec<'_> {
                     },
                     _ => Value::Null,
                 };
+                interrupt::reserve(interrupt::size_of_value(&value))?;
                 row.2.windows.push(value);
             }
             from = to;

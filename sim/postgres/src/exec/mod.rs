@@ -62,6 +62,7 @@ mod write;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::interrupt::RunningTotal;
 use rowlock_engine::uncommitted;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Notice, Row, Value};
@@ -83,6 +84,13 @@ use crate::{
     Follow, IndexKeyValues, LockOutcome, RelId, RowLock, Snapshot, StatementJournal, Stop, Store,
     VersionId, WaitPolicy,
 };
+
+/// What writing a row counts as between two interrupt checks. It updates indexes, whose cost grows
+/// with the table.
+const WRITE_COST_BYTES: usize = 4 << 10;
+
+/// Likewise for DDL, which copies the catalog.
+const DDL_COST_BYTES: usize = 64 << 10;
 
 /// Whether a row consumer wants more rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,6 +163,8 @@ pub(super) struct Exec<'e> {
     depth: usize,
     /// Whether a statement inside a function has run.
     nested_ran: bool,
+    /// The size of the rows and notices that the statement has stored or returned.
+    output: RunningTotal,
     /// Tables into which the statement has begun to insert, for views.
     pub(super) opened: Vec<RelId>,
     /// The wake-up time, if the statement is waiting in `pg_sleep`.
@@ -206,6 +216,7 @@ impl<'e> Exec<'e> {
             ignores_order: false,
             depth: 0,
             nested_ran: false,
+            output: RunningTotal::default(),
             opened: Vec::new(),
             sleeps_until: None,
             slept: false,

@@ -1,6 +1,7 @@
 //! Applies the session's planner settings, and the plan that the explorer chose, to the execution
 //! of a statement.
 
+use rowlock_engine::interrupt;
 use rowlock_model::Value;
 use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::cost::{BestPath, PlannerSettings, ScanRequirements};
@@ -227,10 +228,12 @@ impl Exec<'_> {
         rows: &mut [T],
         order: &RowComparator,
         values: impl Fn(&T) -> &[Value],
-    ) {
+    ) -> Result<(), Stop> {
         if self.uses_plan(&Alternative::Reversed) {
             rows.reverse();
         }
-        rows.sort_by(|a, b| order.compare(values(a), values(b)));
+        Ok(interrupt::sort_by(rows, |a, b| {
+            order.compare(values(a), values(b))
+        })?)
     }
 }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{ForeignKey, ReferentialAction, Table, Timing};
 use rowlock_sql_postgres::plan::descendants;
@@ -347,6 +348,7 @@ impl Exec<'_> {
         columns: &[usize],
         values: &[Value],
     ) -> Result<bool, Stop> {
+        interrupt::check()?;
         if !self.row_has_values(version, columns, values)
             || !self.store.visible(self.session, &self.snapshot, version)
         {

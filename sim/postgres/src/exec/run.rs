@@ -1,6 +1,7 @@
 //! Executes a plan as one statement: acquires table locks, takes the snapshot, runs the plan and
 //! fires the queued triggers.
 
+use rowlock_engine::interrupt;
 use rowlock_model::preemption::PointKind;
 use rowlock_model::{Isolation, Row, Value};
 use rowlock_sql_postgres::plan::query::Query;
@@ -36,6 +37,7 @@ impl Exec<'_> {
             self.lock_indexes(lock.table.id, lock_mode(lock.mode));
         }
         if let PlanKind::Ddl(ddl) = &plan.kind {
+            interrupt::reserve(super::DDL_COST_BYTES)?;
             for (table, mode) in super::ddl::locks(ddl, &self.schema) {
                 self.lock_relation(table, mode)?;
             }
@@ -107,7 +109,8 @@ impl Exec<'_> {
 
     fn top_query(&mut self, query: &Query, outer_ctx: OuterScope<'_>) -> Result<ExecResult, Stop> {
         let mut rows = Vec::new();
-        self.query(query, outer_ctx, &mut |_, row| {
+        self.query(query, outer_ctx, &mut |exec, row| {
+            exec.output.add(interrupt::size_of_row(&row))?;
             rows.push(row);
             Ok(Flow::Continue)
         })?;
@@ -120,7 +123,8 @@ impl Exec<'_> {
 
     fn top_write(&mut self, write: &Write, outer_ctx: OuterScope<'_>) -> Result<ExecResult, Stop> {
         let mut rows = Vec::new();
-        let affected = self.write(write, outer_ctx, &mut |_, row| {
+        let affected = self.write(write, outer_ctx, &mut |exec, row| {
+            exec.output.add(interrupt::size_of_row(&row))?;
             rows.push(row);
             Ok(Flow::Continue)
         })?;

@@ -8,6 +8,7 @@
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock_engine::{interrupt, stack};
 use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::cost::ScanRequirements;
 use rowlock_sql_postgres::plan::expr::{self, Scope};
@@ -77,6 +78,16 @@ enum LockRowsResult {
 impl Exec<'_> {
     /// Executes `query` and passes the visible columns of each row to `sink`.
     pub(super) fn query(
+        &mut self,
+        query: &Query,
+        outer: OuterScope<'_>,
+        sink: RowSink<'_>,
+    ) -> Result<Flow, Stop> {
+        interrupt::check()?;
+        stack::grow(|| self.run_query(query, outer, sink))
+    }
+
+    fn run_query(
         &mut self,
         query: &Query,
         outer: OuterScope<'_>,
@@ -327,7 +338,7 @@ impl Exec<'_> {
         sink: RowSink<'_>,
     ) -> Result<Flow, Stop> {
         let order = self.order(&query.sort);
-        self.sort_rows(&mut all, &order, |sorted| &sorted.row);
+        self.sort_rows(&mut all, &order, |sorted| &sorted.row)?;
         let relevant = all.iter().take(limit_state.relevant_rows(query));
         let is_only_read = query.locks.is_empty() && !late.contains(&true);
         self.list_ties(relevant.map(|sorted| &sorted.row[..]), &order, |a, b| {
@@ -498,6 +509,7 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
         is_needed: impl Fn(usize) -> bool,
     ) -> Result<Vec<Value>, Stop> {
+        interrupt::reserve(exprs.len() * size_of::<Value>())?;
         self.bind_addresses(bound);
         outer.with_scope(bound, |scope: &Scope<'_>| {
             let mut row = Vec::with_capacity(exprs.len());
@@ -538,7 +550,7 @@ impl Exec<'_> {
     ) -> Result<Flow, Stop> {
         let order = self.order(&query.sort);
         if !query.sort.is_empty() {
-            self.sort_rows(&mut rows, &order, |row| row);
+            self.sort_rows(&mut rows, &order, |row| row)?;
             let relevant = rows.iter().take(limit_state.relevant_rows(query));
             self.list_ties(relevant.map(Vec::as_slice), &order, |a, b| a == b);
         }
@@ -585,11 +597,13 @@ impl Exec<'_> {
             SetOp::Intersect | SetOp::Except => {
                 let mut count: BTreeMap<GroupKey, usize> = BTreeMap::new();
                 for row in &right {
+                    interrupt::check()?;
                     *count.entry(key(row)).or_default() += 1;
                 }
                 let keep_matches = op == SetOp::Intersect;
                 let mut rows = Vec::new();
                 for row in left {
+                    interrupt::check()?;
                     let left_in_right = count.get_mut(&key(&row));
                     let matched = match left_in_right {
                         Some(n) if *n > 0 => {
@@ -634,7 +648,7 @@ impl Exec<'_> {
             Distinct::On(keys) => {
                 let mut rows = rows;
                 let order = self.order(&query.sort);
-                self.sort_rows(&mut rows, &order, |row| row);
+                self.sort_rows(&mut rows, &order, |row| row)?;
                 self.list_ties(rows.iter().map(Vec::as_slice), &order, |a, b| a == b);
                 let mut seen = BTreeSet::new();
                 rows.retain(|row| {
@@ -657,6 +671,7 @@ fn emit_row(
     row: Vec<Value>,
     sink: RowSink<'_>,
 ) -> Result<Flow, Stop> {
+    interrupt::check()?;
     if limit_state.skip > 0 {
         limit_state.skip -= 1;
         return Ok(Flow::Continue);
@@ -696,6 +711,7 @@ fn postponed_targets(select: &Select, sort: &[SortKey]) -> Vec<bool> {
 fn deduplicate(rows: Vec<Vec<Value>>, key: impl Fn(&[Value]) -> GroupKey) -> Vec<Vec<Value>> {
     let mut seen = BTreeSet::new();
     rows.into_iter()
+        .take_while(|_| interrupt::check().is_ok())
         .filter(|row| seen.insert(key(row)))
         .collect()
 }

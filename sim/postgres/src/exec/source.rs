@@ -12,6 +12,7 @@
 
 use std::rc::Rc;
 
+use rowlock_engine::{interrupt, stack};
 use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::cost::BestPath;
@@ -212,7 +213,10 @@ impl Exec<'_> {
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         match node {
-            From::Entry(entry) => self.scan_entry(input, *entry, have, materialized, bound, sink),
+            // Each table of a join is scanned inside the sink of the previous one.
+            From::Entry(entry) => {
+                stack::grow(|| self.scan_entry(input, *entry, have, materialized, bound, sink))
+            }
             From::Join {
                 kind: Join::Cross | Join::Inner,
                 left,
@@ -466,6 +470,7 @@ impl Exec<'_> {
             };
             let mut flow = Flow::Continue;
             for row in rows.iter() {
+                interrupt::check()?;
                 bound[index] = BoundRow::computed(Row::clone(row));
                 flow = sink(self, bound)?;
                 if flow == Flow::Done {
@@ -480,6 +485,7 @@ impl Exec<'_> {
                 Vec::new()
             };
             self.computed_rows(entry, input.outer, &before, &mut |exec, row| {
+                interrupt::check()?;
                 bound[index] = BoundRow::computed(row);
                 sink(exec, bound)
             })?

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::uncommitted;
+use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, RelationId, Sequence, Table};
 use rowlock_sql_postgres::plan::expr::{Scope, SystemColumn};
@@ -48,6 +48,7 @@ impl Exec<'_> {
         match keys {
             None => {
                 let items = self.store.scan(table.id);
+                interrupt::charge(items.len() * 16);
                 self.record_seq_scan(table.id, &items)?;
                 self.visible_rows(items.iter().copied(), map, bound, entry, sink)
             }
@@ -90,6 +91,7 @@ impl Exec<'_> {
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         for version in versions {
+            interrupt::check()?;
             if !self.store.visible(self.session, &self.snapshot, version) {
                 continue;
             }
@@ -188,6 +190,7 @@ impl Exec<'_> {
                 items.sort_by(|a, b| compare_values(a, b));
                 items.dedup_by(|a, b| compare_values(a, b).is_eq());
                 for item in items {
+                    interrupt::check()?;
                     prefix.push(item.clone());
                     found.extend(self.store.index_lookup(index.id, &prefix, false));
                     prefix.pop();
@@ -200,6 +203,7 @@ impl Exec<'_> {
             }
             None => self.store.index_lookup(index.id, &prefix, false),
         };
+        interrupt::reserve(found.len() * 16)?;
         let mut ssi_reads = match index.method {
             IndexMethod::BTree => {
                 self.record_btree_search(index, keys, prefix, &found, outer, bound)?

@@ -5,11 +5,13 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_engine::protocol::Description;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Isolation, QueryResult, Value};
+use rowlock_sql_postgres::nesting::with_room;
 use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::types::Type;
@@ -149,6 +151,7 @@ impl Planned {
             tag: "",
             locks: Vec::new(),
             cte_count: 0,
+            is_deep: false,
         };
         Planned::new(plan, schema)
     }
@@ -160,7 +163,7 @@ impl Planned {
         });
         Planned {
             columns: columns.collect(),
-            info: Rc::new(PlanInfo::analyze(&plan)),
+            info: Rc::new(with_room(plan.is_deep, || PlanInfo::analyze(&plan))),
             tag: plan.tag.into(),
             description: OnceCell::new(),
             plan,
@@ -275,6 +278,7 @@ impl Postgres {
             return Ok(result);
         }
         self.reject_if_failed(session, parsed, attempt)?;
+        interrupt::check()?;
         let result = match &parsed.statement.kind {
             StatementKind::Control(rowlock_sql_postgres::parse::control::Control::Execute {
                 name,
@@ -530,7 +534,9 @@ impl Postgres {
             true => planned.info.yields_same_bag,
             false => planned.info.is_order_independent,
         };
-        let result = exec.run_plan(&planned.plan, args);
+        let result = with_room(planned.plan.is_deep, || exec.run_plan(&planned.plan, args));
+        // Code that cannot fail stops early at an interrupt, so neither a result nor an error is valid.
+        let result = interrupt::pending().map_err(Stop::from).and(result);
         exec.store.is_order_independent = false;
         let notices = std::mem::take(&mut exec.notices);
         let sleeps_until = exec.sleeps_until;
@@ -538,7 +544,7 @@ impl Postgres {
         if exec.clock_reads > ticks
             && exec.store.is_clock_unbounded
             && result.as_ref().is_ok_and(|done| !done.rows.is_empty())
-            && matches!(&planned.plan.kind, PlanKind::Query(query) if may_return_time(query))
+            && matches!(&planned.plan.kind, PlanKind::Query(query) if with_room(planned.plan.is_deep, || may_return_time(query)))
         {
             // A time that the client has seen is in the past for all later statements.
             ticks = exec.clock_reads;
@@ -707,7 +713,8 @@ impl Postgres {
             schema,
             Rc::default(),
         );
-        let result = exec.fire_deferred(&now);
+        let result = with_room(false, || exec.fire_deferred(&now));
+        interrupt::pending()?;
         result.map_err(|stop| to_interrupt(stop, None, &attempt.journal))?;
         let state = self.store.session_mut(session);
         Rc::make_mut(&mut state.deferred).retain(|d| !which(d));

@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use rowlock_engine::interrupt;
 use rowlock_model::Value;
 
 /// Compares two values of the same type in B-tree order, with NULLs last. Text is compared bytewise
@@ -18,8 +19,8 @@ pub fn compare_values(a: &Value, b: &Value) -> Ordering {
         (Value::Int(a), Value::Int(b)) => a.cmp(b),
         (Value::Float(a), Value::Float(b)) => compare_floats(*a, *b),
         (Value::Decimal(a), Value::Decimal(b)) => a.cmp(b),
-        (Value::Text(a), Value::Text(b)) => a.as_bytes().cmp(b.as_bytes()),
-        (Value::Bytes(a), Value::Bytes(b)) => a.cmp(b),
+        (Value::Text(a), Value::Text(b)) => compare_bytes(a.as_bytes(), b.as_bytes()),
+        (Value::Bytes(a), Value::Bytes(b)) => compare_bytes(a, b),
         (Value::Date(a), Value::Date(b)) => a.cmp(b),
         (Value::Time(a), Value::Time(b))
         | (Value::Timestamp(a), Value::Timestamp(b))
@@ -37,6 +38,7 @@ pub fn compare_values(a: &Value, b: &Value) -> Ordering {
             },
         ) => interval_span(*m1, *d1, *u1).cmp(&interval_span(*m2, *d2, *u2)),
         (Value::Array(a), Value::Array(b)) => {
+            interrupt::charge(size_of_val(&**a));
             let differs = a.iter().zip(b.iter()).map(|(x, y)| compare_values(x, y));
             let first = differs.into_iter().find(|order| order.is_ne());
             first.unwrap_or_else(|| a.len().cmp(&b.len()))
@@ -48,6 +50,12 @@ pub fn compare_values(a: &Value, b: &Value) -> Ordering {
         (Value::Decimal(a), Value::Int(b)) => a.cmp(&rust_decimal::Decimal::from(*b)),
         (a, b) => panic!("cannot compare {a:?} and {b:?}"),
     }
+}
+
+#[inline]
+fn compare_bytes(a: &[u8], b: &[u8]) -> Ordering {
+    interrupt::charge(a.len().min(b.len()));
+    a.cmp(b)
 }
 
 /// Compares floats. NaN equals itself and is greater than all other values, and -0 equals 0

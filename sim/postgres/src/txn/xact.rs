@@ -6,6 +6,7 @@ use std::hash::Hash;
 
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, World};
+use rowlock_model::DbError;
 use rowlock_model::Row;
 use rowlock_model::schedule::SessionId;
 use smallvec::SmallVec;
@@ -211,6 +212,19 @@ impl Store {
         );
         xact.levels.push(Level::default());
         xact.command = 0;
+    }
+
+    /// Fails if the session cannot start another subtransaction. Levels are numbered with one byte.
+    pub(crate) fn check_subtransaction_depth(&self, session: SessionId) -> Result<(), DbError> {
+        const MAX_SUBTRANSACTIONS: usize = 250;
+
+        match self.xact(session).levels.len() > MAX_SUBTRANSACTIONS {
+            true => Err(DbError::unsupported(
+                "subtransactions nested this deeply",
+                None,
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Starts a subtransaction by adding a nesting level. The executor tracks savepoint names.

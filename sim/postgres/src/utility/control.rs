@@ -134,6 +134,7 @@ impl Postgres {
                 if block != BlockState::Open {
                     return Err(errors::only_in_transaction_block("SAVEPOINT").into());
                 }
+                self.store.check_subtransaction_depth(session)?;
                 self.push_savepoint(session, name);
                 Ok(QueryResult::tag("SAVEPOINT"))
             }

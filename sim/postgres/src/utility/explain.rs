@@ -29,8 +29,11 @@ impl Postgres {
         };
         let parsed: &Parsed = statement;
         let (schema, stamp) = self.store.schema_of(session);
-        let planned = parsed.planned(&[], &schema, stamp);
-        Ok(match &planned?.plan.kind {
+        let planned = parsed.planned(&[], &schema, stamp)?;
+        if planned.plan.is_deep {
+            return Ok(None);
+        }
+        Ok(match &planned.plan.kind {
             PlanKind::Query(query) => self.query_plan_nodes(session, query),
             PlanKind::Write(write) => {
                 let (verb, table, source) = match &**write {

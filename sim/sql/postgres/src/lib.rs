@@ -9,5 +9,6 @@
 //! This crate has no access to rows or locks. The executor is in `rowlock-postgres`.
 
 mod bind;
+pub mod nesting;
 pub mod parse;
 pub mod plan;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
+use rowlock_sql_postgres::nesting::with_room;
 use rowlock_sql_postgres::plan::catalog::{
     Catalog as _, Domain, EnumType, ReplicaIdentity, Sequence, Table,
 };
@@ -163,8 +164,7 @@ impl Exec<'_> {
         let old = &self.schema.enums[&renamed.id].name;
         let mut views = self.schema.tables.values().filter_map(|t| t.definition());
         if views.any(|view| {
-            view.query
-                .to_string()
+            with_room(true, || view.query.to_string())
                 .to_lowercase()
                 .contains(&old.to_lowercase())
         }) {

@@ -1,6 +1,7 @@
 //! Executes PL/pgSQL blocks with `EXCEPTION`, which run their body inside a savepoint (manual,
 //! "Trapping Errors").
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, ErrorClass, Value};
 use rowlock_sql_postgres::parse::plpgsql::{Block, Condition, Handler};
 use rowlock_sql_postgres::plan::types::Type;
@@ -32,7 +33,7 @@ impl Exec<'_> {
             FrameEntry::Replayed(other) => panic!("the journal has {other:?} where a block begins"),
         };
         if fresh {
-            self.store.open_block(self.session);
+            self.store.open_block(self.session)?;
         }
         let levels = self.store.xact(self.session).levels.len();
         let depth = self.run.enter_block();
@@ -54,6 +55,7 @@ impl Exec<'_> {
                 debug_assert!(levels >= 2);
                 self.store.rollback_savepoint(self.session);
                 self.reload_schema();
+                interrupt::pending()?;
                 if !block.handlers.iter().any(|h| catches(h, &error)) {
                     return Err(Stop::Error(error));
                 }

@@ -30,8 +30,10 @@ mod step;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_model::preemption::PointKind;
 use rowlock_model::{DbError, Notice, Row, Value};
+use rowlock_sql_postgres::nesting::with_room;
 
 pub(crate) use self::frame::State;
 use rowlock_sql_postgres::parse::Statement;
@@ -510,6 +512,7 @@ impl Exec<'_> {
                 .check_function_privileges(self.session, planned)?;
         }
         if let PlanKind::Ddl(ddl) = &plan.kind {
+            interrupt::reserve(super::DDL_COST_BYTES)?;
             return self.nested_ddl(planned, ddl, params);
         }
         self.lock_tables(&planned.plan.locks)?;
@@ -525,34 +528,36 @@ impl Exec<'_> {
             outer: None,
         };
         self.nested_ran = true;
-        self.in_statement(Rc::clone(&planned.info), |exec| {
-            let mut body = |exec: &mut Exec<'_>| -> Result<u64, Stop> {
-                let count = match &plan.kind {
-                    PlanKind::Query(query) => {
-                        let mut count = 0;
-                        exec.query(query, outer, &mut |exec, row| {
-                            count += 1;
-                            sink(exec, row)
-                        })?;
-                        exec.finish_ctes(&query.with, outer)?;
-                        count
-                    }
-                    PlanKind::Write(write) => {
-                        let count = exec.write(write, outer, sink)?;
-                        exec.finish_ctes(Exec::write_ctes(write), outer)?;
-                        count
-                    }
-                    PlanKind::Ddl(_) | PlanKind::Do(_) => {
-                        unreachable!("executed or rejected above")
-                    }
+        with_room(plan.is_deep, || {
+            self.in_statement(Rc::clone(&planned.info), |exec| {
+                let mut body = |exec: &mut Exec<'_>| -> Result<u64, Stop> {
+                    let count = match &plan.kind {
+                        PlanKind::Query(query) => {
+                            let mut count = 0;
+                            exec.query(query, outer, &mut |exec, row| {
+                                count += 1;
+                                sink(exec, row)
+                            })?;
+                            exec.finish_ctes(&query.with, outer)?;
+                            count
+                        }
+                        PlanKind::Write(write) => {
+                            let count = exec.write(write, outer, sink)?;
+                            exec.finish_ctes(Exec::write_ctes(write), outer)?;
+                            count
+                        }
+                        PlanKind::Ddl(_) | PlanKind::Do(_) => {
+                            unreachable!("executed or rejected above")
+                        }
+                    };
+                    exec.fire_events()?;
+                    Ok(count)
                 };
-                exec.fire_events()?;
-                Ok(count)
-            };
-            match mode {
-                SnapshotMode::Own => exec.nested(false, body),
-                SnapshotMode::Caller => body(exec),
-            }
+                match mode {
+                    SnapshotMode::Own => exec.nested(false, body),
+                    SnapshotMode::Caller => body(exec),
+                }
+            })
         })
     }
 
@@ -570,7 +575,9 @@ impl Exec<'_> {
         }
         self.nested_ran = true;
         self.in_statement(Rc::clone(&planned.info), |exec| {
-            exec.nested(false, |exec| exec.atomically(|exec| exec.ddl(ddl, params)))
+            with_room(planned.plan.is_deep, || {
+                exec.nested(false, |exec| exec.atomically(|exec| exec.ddl(ddl, params)))
+            })
         })?;
         self.close_frame(&start, FrameResult::Value(Value::Null));
         Ok(0)
@@ -636,9 +643,11 @@ impl StatementJournal {
 
 impl Store {
     /// Starts the subtransaction of a block with `EXCEPTION`.
-    fn open_block(&mut self, session: rowlock_model::schedule::SessionId) {
+    fn open_block(&mut self, session: rowlock_model::schedule::SessionId) -> Result<(), DbError> {
+        self.check_subtransaction_depth(session)?;
         self.push_level(session);
         self.session_mut(session).settings.push();
+        Ok(())
     }
 
     /// Releases the block's subtransaction into its parent.

@@ -64,6 +64,7 @@ impl Exec<'_> {
             (None, None) => Arc::clone(&code),
         };
         if raise.level != "EXCEPTION" {
+            self.output.add(message.len())?;
             self.notice(raise.level, message);
             return Ok(());
         }

@@ -4,7 +4,9 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::{interrupt, stack};
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::nesting::with_room;
 use rowlock_sql_postgres::parse::plpgsql::{
     Block, Declaration, DeclaredAs, Diagnostic, Fragment, Into, RowSource, Stmt, Target,
 };
@@ -189,8 +191,10 @@ impl Exec<'_> {
         frame: &mut Frame<'_>,
         steps: &[Stmt],
     ) -> Result<Control, Stop> {
+        // Every loop runs its body through this function, even if it is empty.
+        interrupt::check()?;
         for step in steps {
-            let control = self.exec_stmt(frame, step)?;
+            let control = stack::grow(|| self.exec_stmt(frame, step))?;
             if control != Control::Next {
                 return Ok(control);
             }
@@ -392,8 +396,10 @@ impl Exec<'_> {
                 params: &values,
                 outer: None,
             };
-            let exprs: Vec<Expr> = fields.iter().map(|(e, _)| e.clone()).collect();
-            let row = self.project(&exprs, &[], outer)?;
+            let row = with_room(planned.0.plan.is_deep, || {
+                let exprs: Vec<Expr> = fields.iter().map(|(e, _)| e.clone()).collect();
+                self.project(&exprs, &[], outer)
+            })?;
             let columns: Vec<OutputColumn> = fields
                 .iter()
                 .enumerate()
@@ -583,6 +589,7 @@ impl Exec<'_> {
                 }
             },
         };
+        self.output.add(interrupt::size_of_row(&row))?;
         frame.state.rows.push(row);
         Ok(())
     }
@@ -663,6 +670,7 @@ impl Exec<'_> {
         frame.state.row_count = found.len() as u64;
         for row in found {
             let row = self.coerce_result_row(&row, &from, &columns)?;
+            self.output.add(interrupt::size_of_row(&row))?;
             frame.state.rows.push(row);
         }
         Ok(())
@@ -770,6 +778,7 @@ impl Exec<'_> {
                 DbError::postgres("22004", "query string argument of EXECUTE is null").into(),
             );
         }
+        interrupt::reserve(2 * interrupt::size_of_value(&value))?;
         let text: Arc<str> = output::text(&value, ty).into();
         let (mut types, mut values) = (Vec::new(), Vec::new());
         for value in using {
@@ -793,6 +802,16 @@ impl Exec<'_> {
         text: &Fragment,
     ) -> Result<(Rc<Planned>, Vec<Value>), Stop> {
         let (variables, types, values) = frame.parameters();
+        // Records have just been converted to text, which grows with their nesting.
+        let records = values
+            .iter()
+            .zip(&types)
+            .filter(|(_, ty)| **ty == Type::Record);
+        let record_bytes: usize = records
+            .filter_map(|(value, _)| value.as_str())
+            .map(str::len)
+            .sum();
+        interrupt::reserve(text.len() + 4 * record_bytes + 256 * values.len())?;
         Ok((self.plan_body_statement(text, &types, &variables)?, values))
     }
 
@@ -853,6 +872,7 @@ impl Exec<'_> {
         };
         let ty = column.ty;
         if let PlanKind::Query(query) = &planned.plan.kind
+            && !planned.plan.is_deep
             && let Some(expr) = as_simple_expr(query)
             && walk::volatility(expr) == Volatility::Immutable
         {

@@ -215,7 +215,7 @@ impl Binder<'_> {
             };
             let name = Typed::new(name, Type::Text, at);
             let json = super::json::json_type(binary);
-            let value = Typed::new(super::json::to_json_expr(value, binary), json, at);
+            let value = Typed::new(super::json::to_json_expr(value, binary)?, json, at);
             return Ok((F::JsonObjectAgg { binary }, vec![name, value], json));
         }
         if args.len() != 1 {

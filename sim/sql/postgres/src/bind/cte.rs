@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, PostgresVersion};
 use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier, visit_relations};
 
@@ -32,6 +33,8 @@ impl<'c> Binder<'c> {
         };
         let mut list = Vec::new();
         for (i, cte) in cte_tables.iter().enumerate() {
+            // Finding the references to a name reads the whole statement.
+            interrupt::charge(self.statement_text().len() * 16);
             let name = ident(&cte.alias.name);
             let at = crate::parse::tokens::start_of(cte.alias.name.span);
             if cte_tables[..i].iter().any(|c| ident(&c.alias.name) == name) {

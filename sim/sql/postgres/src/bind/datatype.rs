@@ -7,7 +7,7 @@ use sqlparser::ast::{ArrayElemTypeDef, CharacterLength, DataType, ExactNumberInf
 
 use super::{Binder, error, ident, unsupported};
 use crate::plan::catalog::Relation;
-use crate::plan::types::{DeclaredType, Modifier, RegKind, Type, range};
+use crate::plan::types::{DeclaredType, Modifier, RegKind, Type, composite, range};
 
 /// The modeled array types. An array's element type must have a `'static` lifetime.
 const ARRAY_TYPES: [(&Type, Type); 23] = [
@@ -64,7 +64,7 @@ fn intern(element: Type) -> &'static Type {
 fn length(length: Option<&CharacterLength>) -> Option<Modifier> {
     match length {
         Some(CharacterLength::IntegerLength { length, unit: None }) => {
-            u32::try_from(*length).ok().map(Modifier::Length)
+            Some(Modifier::Length(saturate(*length)))
         }
         _ => None,
     }
@@ -81,7 +81,10 @@ impl Binder<'_> {
     /// Returns 42704 (`type "x" does not exist`) or `unsupported`.
     pub(super) fn data_type(&self, ty: &DataType, at: usize) -> Result<DeclaredType, DbError> {
         let plain = |ty: Type| Ok(DeclaredType::from(ty));
-        let with = |ty: Type, modifier: Option<Modifier>| Ok(DeclaredType { ty, modifier });
+        let with = |ty: Type, modifier: Option<Modifier>| {
+            check_modifier(ty, modifier, at)?;
+            Ok(DeclaredType { ty, modifier })
+        };
         match ty {
             DataType::Boolean | DataType::Bool => plain(Type::Bool),
             DataType::SmallInt(None) | DataType::Int2(None) => plain(Type::Int2),
@@ -122,7 +125,7 @@ impl Binder<'_> {
                 precision,
             } => with(Type::Interval, fraction(*precision)),
             DataType::Bit(n) => {
-                let length = n.and_then(|n| u32::try_from(n).ok()).unwrap_or(1);
+                let length = n.map_or(1, saturate);
                 with(Type::Bit, Some(Modifier::Length(length)))
             }
             DataType::Uuid => plain(Type::Uuid),
@@ -237,6 +240,7 @@ impl Binder<'_> {
                 }
             },
         };
+        check_complexity(ty, at)?;
         Ok(DeclaredType::from(ty))
     }
 }
@@ -245,12 +249,52 @@ fn numeric(info: &ExactNumberInfo) -> Option<Modifier> {
     match info {
         ExactNumberInfo::None => None,
         ExactNumberInfo::Precision(p) => Some(Modifier::Decimal {
-            precision: *p as u32,
+            precision: saturate(*p),
             scale: 0,
         }),
         ExactNumberInfo::PrecisionAndScale(p, s) => Some(Modifier::Decimal {
-            precision: *p as u32,
-            scale: (*s).max(0) as u32,
+            precision: saturate(*p),
+            scale: saturate((*s).max(0).unsigned_abs()),
         }),
     }
+}
+
+fn saturate(number: u64) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}
+
+/// Checks the range of a type modifier, like the server's `typmodin` functions.
+fn check_modifier(ty: Type, modifier: Option<Modifier>, at: usize) -> Result<(), DbError> {
+    let (name, longest) = match ty {
+        Type::Bit => ("bit", 83_886_080),
+        Type::Char => ("char", 10_485_760),
+        _ => ("varchar", 10_485_760),
+    };
+    let message = match modifier {
+        _ if matches!(ty, Type::Array(_)) => return Ok(()),
+        Some(Modifier::Length(0)) => format!("length for type {name} must be at least 1"),
+        Some(Modifier::Length(length)) if length > longest => {
+            format!("length for type {name} cannot exceed {longest}")
+        }
+        Some(Modifier::Decimal { precision, .. }) if !(1..=1000).contains(&precision) => {
+            format!("NUMERIC precision {precision} must be between 1 and 1000")
+        }
+        Some(Modifier::Decimal { scale, .. }) if scale > 1000 => {
+            format!("NUMERIC scale {scale} must be between -1000 and 1000")
+        }
+        _ => return Ok(()),
+    };
+    error("22023", message, at)
+}
+
+/// Rejects a composite type that is too large to compare and print recursively.
+pub(super) fn check_complexity(ty: Type, at: usize) -> Result<(), DbError> {
+    const MAX_DEPTH: usize = 16;
+    const MAX_FIELDS: usize = 10_000;
+
+    let (depth, fields) = composite::extent(ty);
+    if depth > MAX_DEPTH || fields > MAX_FIELDS {
+        return unsupported("a composite type nested this deeply", at);
+    }
+    Ok(())
 }

@@ -310,18 +310,20 @@ impl Printer<'_, '_> {
             _ => (" OR ", Shape::Or),
         };
         let mut operands = Vec::new();
-        let mut rest = tree;
-        while let ast::Expr::BinaryOp {
-            left,
-            op: same,
-            right,
-        } = strip_parens(rest)
-            && same == op
-        {
-            operands.push(&**right);
-            rest = left;
+        let mut pending = vec![(tree, true)];
+        while let Some((node, is_left)) = pending.pop() {
+            // A long chain has been balanced, so it can continue on the right without parentheses.
+            match if is_left { strip_parens(node) } else { node } {
+                ast::Expr::BinaryOp {
+                    left,
+                    op: same,
+                    right,
+                } if same == op => {
+                    pending.extend([(&**left, is_left), (&**right, false)]);
+                }
+                _ => operands.push(node),
+            }
         }
-        operands.push(rest);
         let nodes = self.coerced(operands.into_iter().rev(), Type::Bool)?;
         let parts: Vec<_> = nodes.iter().map(|n| n.operand(shape, false)).collect();
         Some((parts.join(&text(word)), shape))

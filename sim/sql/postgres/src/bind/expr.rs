@@ -2,9 +2,10 @@
 //! `CASE` and subqueries.
 
 use rowlock_model::{DbError, Value};
-use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
+use sqlparser::ast::{self, BinaryOperator, UnaryOperator};
 
 use super::{Binder, Typed, constant, end_offset, error, reject_if, start_offset, unsupported};
+use crate::nesting::levels_of;
 use crate::plan::expr::function::Side;
 use crate::plan::expr::{Expr, Function};
 use crate::plan::query::{SubPlan, SubqueryKind};
@@ -15,6 +16,14 @@ use crate::plan::walk;
 impl Binder<'_> {
     /// Binds an expression of any type.
     pub(super) fn expr(&mut self, tree: &ast::Expr) -> Result<Typed, DbError> {
+        let mut typed = self.deeper(levels_of(tree), |this| this.expr_node(tree))?;
+        // Constructs such as `BETWEEN` repeat an operand, so nesting them doubles the plan.
+        typed.reserve_copies(2)?;
+        super::datatype::check_complexity(typed.ty, typed.at)?;
+        Ok(typed)
+    }
+
+    fn expr_node(&mut self, tree: &ast::Expr) -> Result<Typed, DbError> {
         let at = start_offset(tree, self.begin);
         match tree {
             ast::Expr::Identifier(name) => match self.column(name) {
@@ -466,7 +475,8 @@ impl Binder<'_> {
     ) -> Result<Typed, DbError> {
         let operand = match operand {
             Some(tree) => {
-                let typed = self.expr(tree)?;
+                let mut typed = self.expr(tree)?;
+                typed.reserve_copies(conditions.len())?;
                 if walk::volatility(&typed.expr) == crate::plan::expr::Volatility::Volatile {
                     return unsupported("CASE with a volatile operand", typed.at);
                 }
@@ -673,6 +683,5 @@ pub(super) fn spellings(symbol: &str) -> Vec<&str> {
 fn describe_node(tree: &ast::Expr) -> String {
     let text = format!("{tree:?}");
     let name = text.split([' ', '(', '{']).next().unwrap_or("this");
-    let _ = tree.span();
     format!("the expression {name}")
 }

@@ -311,7 +311,7 @@ impl Binder<'_> {
                 alias,
             } => {
                 reject_if(alias.is_some(), "an alias for a join", self.begin)?;
-                self.table_with_joins(table_with_joins)
+                self.deeper(1, |this| this.table_with_joins(table_with_joins))
             }
             _ => unsupported("this table expression", self.begin),
         }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::stack;
 use rowlock_model::Value;
 
 use super::Binder;
@@ -46,7 +47,7 @@ pub fn descendants(catalog: &dyn Catalog, table: &Arc<Table>) -> Vec<Arc<Table>>
         // Subpartitions are expanded depth-first, in the position of their parent.
         let mut all = vec![Arc::clone(table)];
         for child in catalog.children(table.id) {
-            all.extend(descendants(catalog, &child));
+            all.extend(stack::grow(|| descendants(catalog, &child)));
         }
         return all;
     }

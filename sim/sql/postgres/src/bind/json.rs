@@ -10,8 +10,9 @@ use crate::plan::expr::{Expr, Function};
 use crate::plan::types::Type;
 
 /// Converts a value to JSON by the rules of `to_jsonb` or `to_json`.
-pub(super) fn to_json_expr(typed: Typed, binary: bool) -> Expr {
+pub(super) fn to_json_expr(mut typed: Typed, binary: bool) -> Result<Expr, DbError> {
     if let Type::Row(row) = typed.ty {
+        typed.reserve_copies(row.fields().count())?;
         let mut args = Vec::new();
         for (i, (name, ty)) in row.fields().enumerate() {
             let field = Expr::Call {
@@ -19,24 +20,24 @@ pub(super) fn to_json_expr(typed: Typed, binary: bool) -> Expr {
                 args: vec![typed.expr.clone()],
             };
             args.push(Expr::Const(Value::text(name)));
-            args.push(to_json_expr(Typed::new(field, ty, typed.at), binary));
+            args.push(to_json_expr(Typed::new(field, ty, typed.at), binary)?);
         }
         let function = match binary {
             true => Function::JsonbBuildObject,
             false => Function::RowToJson,
         };
         let json = Expr::Call { function, args };
-        return super::row::unless_null(typed.expr, json);
+        return Ok(super::row::unless_null(typed.expr, json));
     }
     let function = if binary {
         Function::ToJson(typed.ty)
     } else {
         Function::JsonOutput(typed.ty)
     };
-    Expr::Call {
+    Ok(Expr::Call {
         function,
         args: vec![typed.expr],
-    }
+    })
 }
 
 pub(super) fn json_type(binary: bool) -> Type {
@@ -60,7 +61,7 @@ impl Binder<'_> {
                     args: vec![typed.expr],
                 }
             } else {
-                to_json_expr(typed, binary)
+                to_json_expr(typed, binary)?
             });
         }
         let function = if binary {
@@ -85,7 +86,7 @@ impl Binder<'_> {
         let mut parts = Vec::with_capacity(args.len());
         for arg in args {
             let typed = self.any_operand(arg.clone())?;
-            parts.push(to_json_expr(typed, binary));
+            parts.push(to_json_expr(typed, binary)?);
         }
         let ty = json_type(binary);
         let expr = Expr::Call {
@@ -192,7 +193,7 @@ impl Binder<'_> {
         let mut args = Vec::with_capacity(2 * fields.len());
         for (name, typed) in fields {
             args.push(constant(Value::text(name), Type::Text, at).expr);
-            args.push(to_json_expr(typed, binary));
+            args.push(to_json_expr(typed, binary)?);
         }
         let function = if binary {
             Function::JsonbBuildObject

@@ -9,9 +9,12 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use rowlock_engine::{interrupt, stack};
 use rowlock_model::{DbError, ErrorClass, Value};
 use sqlparser::ast::{self, Spanned};
+use sqlparser::tokenizer::Span;
 
+use crate::nesting::{MAX_DEPTH, SHALLOW_DEPTH, too_deep, with_room};
 use crate::parse::control::TableLockMode;
 use crate::parse::tokens::{end_of, has_location, start_of};
 use crate::parse::{Statement, StatementKind};
@@ -19,7 +22,7 @@ use crate::plan::catalog::{Catalog, RelationId, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Cte, CteId, OutputColumn, SubPlanId};
 use crate::plan::types::{DeclaredType, Modifier, Type};
-use crate::plan::{Plan, PlanError, PlanKind, TableLock};
+use crate::plan::{Plan, PlanError, PlanKind, TableLock, walk};
 
 pub(crate) mod access;
 mod aggregate;
@@ -175,16 +178,31 @@ fn bind_statement(
     values: &[Value],
     is_prepared: bool,
 ) -> Result<Plan, PlanError> {
-    let mut binder = Binder::new(
-        &statement.text,
-        statement.offset,
-        catalog,
-        params,
-        variables,
-    );
-    binder.values = values;
-    binder.is_prepared = is_prepared;
-    binder.end = statement.end;
+    // The depth of the views that a statement reads is not known in advance.
+    let mut has_room = statement.is_deep;
+    loop {
+        let mut binder = Binder::new(
+            &statement.text,
+            statement.offset,
+            catalog,
+            params,
+            variables,
+        );
+        binder.values = values;
+        binder.is_prepared = is_prepared;
+        binder.end = statement.end;
+        binder.has_room = has_room;
+        let result = with_room(has_room, || bind_once(statement, &mut binder));
+        // The binder tolerates some errors, and may have taken an interrupt for one of them.
+        interrupt::pending()?;
+        if has_room || !binder.needs_room {
+            return result;
+        }
+        has_room = true;
+    }
+}
+
+fn bind_once(statement: &Statement, binder: &mut Binder<'_>) -> Result<Plan, PlanError> {
     let result = match &statement.kind {
         StatementKind::Data(tree) if binder.is_query_or_write(tree) => {
             let result = binder.statement(tree);
@@ -210,7 +228,7 @@ fn bind_statement(
         Err(error) if error.class == ErrorClass::Unsupported => Err(error.into()),
         Err(error) => Err(PlanError {
             error: Box::new(error),
-            locks: [binder.ddl_locks, binder.locks].concat(),
+            locks: [&binder.ddl_locks[..], &binder.locks].concat(),
         }),
     }
 }
@@ -233,6 +251,19 @@ impl Typed {
             modifier: None,
             at,
         }
+    }
+
+    /// Reserves memory for `count` copies of the expression.
+    fn reserve_copies(&mut self, count: usize) -> Result<(), DbError> {
+        /// The approximate size of a node with its heap allocations, in bytes.
+        const NODE_BYTES: usize = 128;
+
+        let mut bytes = 0;
+        walk::expr(&mut self.expr, 0, &mut |_, _| {
+            bytes += NODE_BYTES;
+            true
+        });
+        interrupt::reserve(count.saturating_mul(bytes))
     }
 
     /// Returns whether this is a literal or parameter whose type is not resolved yet.
@@ -310,6 +341,16 @@ struct Binder<'c> {
     needs_rows: bool,
     /// The nesting depth of the innermost `EXISTS` subquery, whose select list is never read.
     exists_depth: usize,
+    /// The number of levels that enclose the node being bound, including those outside a view.
+    depth: u32,
+    /// The highest value of `depth` so far.
+    deepest: u32,
+    /// Whether the binder runs with the stack space for a deep tree.
+    has_room: bool,
+    /// Whether the statement must be bound again with that space.
+    needs_room: bool,
+    /// The views that are being expanded.
+    views: Vec<RelationId>,
 }
 
 /// Returns an `unsupported` error at byte offset `at`.
@@ -338,9 +379,16 @@ fn ident(ident: &ast::Ident) -> String {
     }
 }
 
+/// Returns the span of a node, which takes time in proportion to its size.
+fn span_of(node: &impl Spanned) -> Span {
+    let span = node.span();
+    interrupt::charge(end_of(span).saturating_sub(start_of(span)) * 8);
+    span
+}
+
 /// Returns the start offset of a node, or `fallback` if the node has no span.
 fn start_offset(node: &impl Spanned, fallback: usize) -> usize {
-    let span = node.span();
+    let span = span_of(node);
     if has_location(span) {
         start_of(span)
     } else {
@@ -350,7 +398,7 @@ fn start_offset(node: &impl Spanned, fallback: usize) -> usize {
 
 /// Returns the end offset of a node, or `fallback` if the node has no span.
 fn end_offset(node: &impl Spanned, fallback: usize) -> usize {
-    let span = node.span();
+    let span = span_of(node);
     if has_location(span) {
         end_of(span)
     } else {
@@ -398,6 +446,11 @@ impl<'c> Binder<'c> {
             dependencies: RefCell::default(),
             needs_rows: true,
             exists_depth: 0,
+            depth: 0,
+            deepest: 0,
+            has_room: false,
+            needs_room: false,
+            views: Vec::new(),
         }
     }
 }
@@ -425,7 +478,7 @@ impl Binder<'_> {
     }
 
     fn finish(
-        mut self,
+        &mut self,
         kind: PlanKind,
         columns: Vec<OutputColumn>,
         tag: &'static str,
@@ -445,7 +498,7 @@ impl Binder<'_> {
         if columns.iter().any(|column| column.ty == Type::NodeTree) {
             return unsupported("the text of a pg_node_tree", self.begin);
         }
-        let mut params = self.params;
+        let mut params = std::mem::take(&mut self.params);
         for (i, ty) in params.iter_mut().enumerate() {
             if *ty == Type::Unknown {
                 return error(
@@ -461,9 +514,40 @@ impl Binder<'_> {
             is_parameter_specific: self.for_values,
             columns,
             tag,
-            locks: self.locks,
+            locks: std::mem::take(&mut self.locks),
             cte_count: self.cte_count,
+            is_deep: self.deepest > SHALLOW_DEPTH,
         })
+    }
+
+    /// Runs `body` for a node that adds `levels` to the depth of the plan.
+    fn deeper<T>(
+        &mut self,
+        levels: u32,
+        body: impl FnOnce(&mut Self) -> Result<T, DbError>,
+    ) -> Result<T, DbError> {
+        let depth = self.depth.saturating_add(levels);
+        if depth > MAX_DEPTH {
+            return Err(too_deep(self.begin));
+        }
+        if depth > SHALLOW_DEPTH {
+            self.require_room()?;
+        }
+        interrupt::check()?;
+        self.deepest = self.deepest.max(depth);
+        self.depth = depth;
+        let result = stack::grow(|| body(self));
+        self.depth -= levels;
+        result
+    }
+
+    /// Abandons this attempt unless it has the stack space for a deep tree.
+    fn require_room(&mut self) -> Result<(), DbError> {
+        self.needs_room = true;
+        match self.has_room {
+            true => Ok(()),
+            false => Err(too_deep(self.begin)),
+        }
     }
 
     /// Allocates the ID of a subquery.

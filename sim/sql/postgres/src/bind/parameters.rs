@@ -6,6 +6,7 @@ use sqlparser::ast;
 
 use super::variables::Variables;
 use super::{Binder, Typed, bind_statement, client_columns, constant, error};
+use crate::nesting::with_room;
 use crate::parse::{Statement, StatementKind};
 use crate::plan::catalog::Catalog;
 use crate::plan::expr::Expr;
@@ -47,6 +48,15 @@ pub fn bind_argument(
     index: usize,
     ty: Type,
 ) -> Result<Plan, DbError> {
+    with_room(true, || argument_plan(statement, catalog, index, ty))
+}
+
+fn argument_plan(
+    statement: &Statement,
+    catalog: &dyn Catalog,
+    index: usize,
+    ty: Type,
+) -> Result<Plan, DbError> {
     let unsupported = || DbError::unsupported("this argument of EXECUTE", None);
     let StatementKind::Data(tree) = &statement.kind else {
         return Err(unsupported());
@@ -56,6 +66,7 @@ pub fn bind_argument(
     };
     let variables = Variables::default();
     let mut binder = Binder::new(&statement.text, statement.offset, catalog, &[], &variables);
+    binder.has_room = true;
     let mut query = binder.query(tree, &[ty.into()])?;
     let (Body::Select(select), [column]) = (&mut query.body, &mut query.columns[..]) else {
         return Err(unsupported());

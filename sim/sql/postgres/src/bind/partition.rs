@@ -478,6 +478,18 @@ impl Binder<'_> {
                 "cannot attach inheritance child as partition",
             ));
         }
+        if super::descendants(self.catalog, &table)
+            .iter()
+            .any(|member| member.id == parent.id)
+        {
+            let detail = format!(
+                "\"{}\" is already a child of \"{}\".",
+                parent.name, table.name
+            );
+            return Err(
+                DbError::postgres("42P07", "circular inheritance not allowed").with_detail(detail),
+            );
+        }
         let live = |table: &Table| table.columns.iter().filter(|c| !c.dropped).count();
         if live(&table) > live(parent) {
             let extra = table

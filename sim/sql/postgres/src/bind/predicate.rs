@@ -154,7 +154,7 @@ impl Binder<'_> {
             }
             return Ok(Typed::new(Expr::Or(parts), Type::Bool, at));
         }
-        let left = self.expr(left)?;
+        let mut left = self.expr(left)?;
         let mut list = Vec::with_capacity(items.len());
         for item in items {
             list.push(self.expr(item)?);
@@ -194,6 +194,7 @@ impl Binder<'_> {
             super::citext::fold_operands(&mut expr);
             return Ok(Typed::new(expr, Type::Bool, at));
         }
+        left.reserve_copies(list.len())?;
         let mut parts = Vec::with_capacity(list.len());
         for item in list {
             parts.push(self.operator("=", left.clone(), item, at)?.expr);

@@ -7,12 +7,16 @@ use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier};
 
 use super::names::{ExprContext, Level};
 use super::{Binder, Typed, error, ident, reject_if, start_offset, unsupported};
+use crate::nesting::QUERY_LEVELS;
 use crate::parse::locks::{self, LockingClause};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, OutputColumn, Query, RangeKind, Select, SetOp, SortKey};
 use crate::plan::types::coerce::{Context, common_type};
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
+
+/// The number of entries in a select list (`MaxTupleAttributeNumber`).
+const MAX_COLUMNS: usize = 1664;
 
 /// The clauses that follow the body of a query.
 pub(super) struct QueryTail<'a> {
@@ -115,12 +119,14 @@ impl<'c> Binder<'c> {
     ) -> Result<Query, DbError> {
         let at = start_offset(query, self.begin);
         let tail = parse_tail(query, at)?;
-        self.with_ctes(|this| {
-            this.in_level(Level::new(ExprContext::Targets), |this| {
-                let with = this.ctes(query.with.as_ref(), query)?;
-                let mut bound = this.body(&query.body, &tail, expected, keep_untyped)?;
-                bound.with = with;
-                Ok(bound)
+        self.deeper(QUERY_LEVELS, |this| {
+            this.with_ctes(|this| {
+                this.in_level(Level::new(ExprContext::Targets), |this| {
+                    let with = this.ctes(query.with.as_ref(), query)?;
+                    let mut bound = this.body(&query.body, &tail, expected, keep_untyped)?;
+                    bound.with = with;
+                    Ok(bound)
+                })
             })
         })
     }
@@ -146,12 +152,18 @@ impl<'c> Binder<'c> {
                 op,
                 set_quantifier,
                 right,
-            } => self.set_operation(left, *op, *set_quantifier, right, tail)?,
+            } => self.deeper(1, |this| {
+                this.set_operation(left, *op, *set_quantifier, right, tail)
+            })?,
             SetExpr::Insert(_) | SetExpr::Update(_) | SetExpr::Delete(_) | SetExpr::Merge(_) => {
                 return unsupported("a data-modifying statement in this context", self.begin);
             }
             SetExpr::Table(_) => return unsupported("TABLE inside a query", self.begin),
         };
+        if query.columns.len() > MAX_COLUMNS && matches!(body, SetExpr::Select(_)) {
+            let message = format!("target lists can have at most {MAX_COLUMNS} entries");
+            return Err(DbError::postgres("54011", message));
+        }
         // The level's names refer to the range table, which has moved into the plan.
         self.swap_range_table(&mut query);
         let limits = self.limits(&mut query, tail);

@@ -94,6 +94,9 @@ pub(super) fn all_fields(row: &Typed) -> Result<Vec<(Typed, Arc<str>)>, DbError>
     let Type::Row(ty) = row.ty else {
         return unsupported("the fields of this value", row.at);
     };
+    if !matches!(row.expr, Expr::Record(_)) {
+        row.clone().reserve_copies(ty.fields().count())?;
+    }
     let each = ty.fields().enumerate().map(|(i, (name, ty))| {
         let expr = match &row.expr {
             // Take the field directly from the row constructor.

@@ -9,6 +9,7 @@ use super::ddl::bound_ddl;
 use super::from::{name_offset, undefined_relation};
 use super::table::NewTable;
 use super::{Binder, BoundStatement, ident, reject_if, unsupported};
+use crate::nesting::with_room;
 use crate::parse::control::{RelationName, TableLockMode};
 use crate::parse::schema::{Annotation, SchemaStatement};
 use crate::plan::catalog::{
@@ -198,7 +199,7 @@ impl Binder<'_> {
         if let Ddl::CreateTable { table, fill, .. } = &mut **ddl {
             let definition = View {
                 text: self.text.into(),
-                query,
+                query: query.into(),
                 uses: self.locks.iter().map(|lock| lock.table.id).collect(),
             };
             table.materialized = Some(Materialized {
@@ -314,9 +315,9 @@ impl Binder<'_> {
         };
         let mut tables = Vec::new();
         for table in self.catalog.all_tables() {
-            let is_used = table
-                .definition()
-                .is_some_and(|view| view.query.to_string().contains(&*old.name));
+            let is_used = table.definition().is_some_and(|view| {
+                with_room(true, || view.query.to_string()).contains(&*old.name)
+            });
             reject_if(is_used, "renaming a sequence that a view uses", self.begin)?;
             let mut renamed = Table::clone(&table);
             for column in &mut renamed.columns {

@@ -80,7 +80,7 @@ impl Binder<'_> {
         }
         table.view = Some(View {
             text: self.text.into(),
-            query: query.clone(),
+            query: Arc::new((**query).clone()),
             uses: self.locks.iter().map(|lock| lock.table.id).collect(),
         });
         let ddl = Ddl::CreateView {
@@ -99,7 +99,23 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
         at: usize,
     ) -> Result<FromItem, DbError> {
-        let query = self.view_query(view)?;
+        if self.views.contains(&table.id) {
+            // The server expands views only in a statement that runs.
+            reject_if(
+                !self.needs_rows,
+                "a view of a view that depends on itself",
+                at,
+            )?;
+            let message = format!(
+                "infinite recursion detected in rules for relation \"{}\"",
+                table.name
+            );
+            return Err(DbError::postgres("42P17", message));
+        }
+        self.views.push(table.id);
+        let query = self.view_query(view);
+        self.views.pop();
+        let query = query?;
         if query.columns.len() != table.columns.len() {
             return unsupported("a view whose tables changed after it was created", at);
         }
@@ -120,6 +136,7 @@ impl Binder<'_> {
     /// Binds the query of a view. It cannot see the enclosing statement and shares only its locks
     /// and its subquery and CTE numbering.
     pub(super) fn view_query(&mut self, view: &View) -> Result<Query, DbError> {
+        self.require_room()?;
         let variables = Variables::default();
         let mut inner = Binder::new(&view.text, 0, self.catalog, &[], &variables);
         inner.locks = std::mem::take(&mut self.locks);
@@ -127,6 +144,8 @@ impl Binder<'_> {
         inner.subplans = self.subplans;
         inner.cte_count = self.cte_count;
         inner.needs_rows = self.needs_rows;
+        (inner.depth, inner.has_room) = (self.depth, true);
+        inner.views.clone_from(&self.views);
         let query = inner.query(&view.query, &[]);
         self.dependencies
             .get_mut()
@@ -135,6 +154,7 @@ impl Binder<'_> {
         self.late_locks = inner.late_locks;
         self.subplans = inner.subplans;
         self.cte_count = inner.cte_count;
+        self.deepest = self.deepest.max(inner.deepest);
         query.map_err(|mut error| {
             // A position in the view's text is meaningless in the current statement.
             error.position = None;

@@ -5,10 +5,9 @@
 //! name that encodes its source range, and [`decode`] parses it from there.
 
 use sqlparser::ast::{Expr, Ident};
-use sqlparser::dialect::PostgreSqlDialect;
-use sqlparser::parser::Parser;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use super::dialect::with_parser;
 use super::tokens::{self, end_of, is_keyword, placeholder_token, start_of};
 
 const MARK: &str = "\u{1f}on conflict:";
@@ -77,8 +76,12 @@ pub fn decode(name: &Ident, text: &str) -> Option<Expr> {
     let (start, end): (usize, usize) = (start.parse().ok()?, end.parse().ok()?);
     let mut tokens = tokens::tokenize(text).ok()?;
     tokens.retain(|t| start <= start_of(t.span) && end_of(t.span) <= end);
-    let dialect = PostgreSqlDialect {};
-    let mut parser = Parser::new(&dialect).with_tokens_with_locations(tokens);
-    let expr = parser.parse_expr().ok()?;
-    (parser.peek_token().token == Token::EOF).then_some(expr)
+    let parsed = with_parser(tokens, |parser| {
+        let Ok(mut expr) = parser.parse_expr() else {
+            return Ok(None);
+        };
+        crate::nesting::limit_expr(&mut expr, start)?;
+        Ok((parser.peek_token().token == Token::EOF).then_some(expr))
+    });
+    parsed.ok()?
 }

@@ -11,14 +11,16 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, ErrorClass};
-use sqlparser::dialect::PostgreSqlDialect;
-use sqlparser::parser::{Parser, ParserError, ParserOptions};
+use sqlparser::ast;
+use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 pub mod arbiter;
 mod compat;
 pub mod control;
+mod dialect;
 mod doubt;
 pub mod like;
 pub mod locks;
@@ -30,6 +32,7 @@ pub mod schema;
 pub mod tokens;
 pub mod trigger;
 
+use crate::nesting::{self, too_deep};
 use tokens::{Tokens, start_of, syntax_error_at_end, syntax_error_near};
 
 /// One statement of a SQL string.
@@ -43,6 +46,8 @@ pub struct Statement {
     pub end: usize,
     /// The parsed statement.
     pub kind: StatementKind,
+    /// Whether the syntax tree needs additional stack space ([`nesting::with_room`]).
+    pub(crate) is_deep: bool,
 }
 
 /// The parsed form of a statement.
@@ -52,7 +57,7 @@ pub enum StatementKind {
     Control(control::Control),
     /// A query, DML or DDL statement, to be passed to [`crate::plan::bind()`]. Spans in the tree
     /// are byte offsets ([`tokens::start_of`]).
-    Data(Box<sqlparser::ast::Statement>),
+    Data(Box<ast::Statement>),
     /// `DO`.
     Do(DoBlock),
     /// A DDL statement that has no syntax tree in `sqlparser`.
@@ -81,6 +86,7 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, DbError> {
     let all = tokens::tokenize(&text)?;
     let mut statements = Vec::new();
     for (part, next) in schema::split(&all) {
+        interrupt::reserve(size_of_val(part))?;
         let significant = part
             .iter()
             .filter(|t| !matches!(t.token, Token::Whitespace(_)));
@@ -96,7 +102,8 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, DbError> {
             let outline = outline::outline(&text[offset..last]);
             outline.is_some_and(|outline| outline.verb != outline::Verb::Fill)
         };
-        let kind = match parse_one(&text, part, next) {
+        let mut depth = 0;
+        let kind = match parse_one(&text, part, next, &mut depth) {
             Err(error) if error.class == ErrorClass::Unsupported && is_recordable() => {
                 StatementKind::Schema(Box::new(schema::SchemaStatement::Unparsed(error)))
             }
@@ -107,8 +114,10 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, DbError> {
             offset,
             end: last,
             kind,
+            is_deep: depth > nesting::SHALLOW_DEPTH,
         });
     }
+    interrupt::pending()?;
     Ok(statements)
 }
 
@@ -138,16 +147,21 @@ const UNKNOWN_TO_PARSER: &[&str] = &[
     "TRIGGER",
 ];
 
+/// Parses one statement, and raises `depth` to that of its syntax tree.
 fn parse_one(
     text: &Arc<str>,
     part: &[TokenWithSpan],
     next: Option<&TokenWithSpan>,
+    depth: &mut u32,
 ) -> Result<StatementKind, DbError> {
+    *depth = dialect::bracket_depth(part)?;
     let mut tokens = Tokens::new(text, part, next);
     let word = tokens.peek_word().unwrap_or_default();
     if matches!(word.as_str(), "CREATE" | "ALTER" | "COMMENT" | "REFRESH")
         && let Some(statement) = schema::parse(text, part, next)?
     {
+        // These statements are rare, so the trees inside them are simply assumed to be deep.
+        *depth = nesting::MAX_DEPTH;
         return Ok(StatementKind::Schema(Box::new(statement)));
     }
     if let Some(control) = control::parse(&mut tokens, &word)? {
@@ -190,7 +204,8 @@ fn parse_one(
     compat::drop_planner_hints(&mut folded);
     compat::quote_row_stars(&mut folded);
     let folded = compat::end_select_lists(folded);
-    parse_data(text, folded, next).map_err(|e| gap.unwrap_or_else(|| doubt::classify_end(e, part)))
+    parse_data(text, folded, next, depth)
+        .map_err(|e| gap.unwrap_or_else(|| doubt::classify_end(e, part)))
 }
 
 /// Parses `DO [LANGUAGE plpgsql] 'body'`, with the clauses in either order.
@@ -237,27 +252,24 @@ fn parse_data(
     text: &str,
     mut tokens: Vec<TokenWithSpan>,
     next: Option<&TokenWithSpan>,
+    depth: &mut u32,
 ) -> Result<StatementKind, DbError> {
     tokens::rewrite_table_command(&mut tokens);
-    let options = ParserOptions::new().with_trailing_commas(false);
-    let mut parser = Parser::new(&PostgreSqlDialect {})
-        .with_options(options)
-        .with_tokens_with_locations(tokens);
+    let start = tokens.first().map_or(0, |t| start_of(t.span));
     let error_at = |token: Option<&TokenWithSpan>| match token {
         Some(t) if t.token != Token::EOF => syntax_error_near(text, t),
         _ => next.map_or_else(|| syntax_error_at_end(text), |t| syntax_error_near(text, t)),
     };
-    match parser.parse_statement() {
-        Ok(statement) => {
+    dialect::with_parser(tokens, |parser| match parser.parse_statement() {
+        Ok(mut statement) => {
             let rest = parser.peek_token();
             if rest.token != Token::EOF {
                 return Err(error_at(Some(&rest)));
             }
+            *depth = nesting::limit_statement(&mut statement, start)?.max(*depth);
             Ok(StatementKind::Data(Box::new(statement)))
         }
-        Err(ParserError::RecursionLimitExceeded) => {
-            Err(DbError::unsupported("a statement nested this deeply", None))
-        }
+        Err(ParserError::RecursionLimitExceeded) => Err(too_deep(start)),
         Err(ParserError::TokenizerError(message) | ParserError::ParserError(message)) => {
             let offset = tokens::offset_in_message(&message);
             let found = offset.and_then(|at| parser.token_at_byte(at));
@@ -267,7 +279,7 @@ fn parse_data(
                 None => error_at(Some(&parser.peek_token())),
             })
         }
-    }
+    })
 }
 
 /// Looks up a token by its starting byte offset.

@@ -168,7 +168,7 @@ fn create_table(
     tokens: Vec<TokenWithSpan>,
     at: usize,
 ) -> Result<Box<ast::CreateTable>, DbError> {
-    if let Ok(StatementKind::Data(tree)) = parse_data(text, tokens, None)
+    if let Ok(StatementKind::Data(tree)) = parse_data(text, tokens, None, &mut 0)
         && let ast::Statement::CreateTable(create) = *tree
     {
         return Ok(Box::new(create));

@@ -4,6 +4,7 @@
 //! line 1, with the byte offset plus one as the column. Every span in a parsed tree is therefore a
 //! byte offset.
 
+use rowlock_engine::interrupt;
 use rowlock_model::DbError;
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
@@ -45,15 +46,23 @@ pub fn syntax_error_at_end(text: &str) -> DbError {
 /// Tokenizes a SQL string, keeping whitespace and comments.
 ///
 /// # Errors
-/// Returns a syntax error (42601) for an unterminated string, identifier or comment.
+/// Returns a syntax error (42601) for an unterminated string, identifier or comment, or an
+/// interrupt.
 pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, DbError> {
-    let lines = Lines::new(text);
+    // The tokenizer cannot be interrupted. Most tokens contain or precede such a byte.
+    let separators = text
+        .bytes()
+        .filter(u8::is_ascii)
+        .filter(|b| !b.is_ascii_alphanumeric());
+    interrupt::reserve(text.len() + separators.count() * size_of::<TokenWithSpan>())?;
+    let mut lines = Lines::new(text);
     let mut tokens = Vec::new();
     Tokenizer::new(&PostgreSqlDialect {}, text)
         .tokenize_with_location_into_buf(&mut tokens)
         .map_err(|error| lexical_error(text, lines.byte_offset(error.location), &error.message))?;
     for token in &mut tokens {
-        let to_byte_location = |location| Location {
+        interrupt::check()?;
+        let mut to_byte_location = |location| Location {
             line: 1,
             column: lines.byte_offset(location) as u64 + 1,
         };
@@ -85,6 +94,8 @@ fn lexical_error(text: &str, at: usize, message: &str) -> DbError {
 struct Lines<'t> {
     text: &'t str,
     starts: Vec<usize>,
+    /// The line, column and byte offset that were converted last, so that a long line is read once.
+    last: (usize, usize, usize),
 }
 
 impl<'t> Lines<'t> {
@@ -93,21 +104,27 @@ impl<'t> Lines<'t> {
         Lines {
             text,
             starts: std::iter::once(0).chain(after).collect(),
+            last: (0, 0, 0),
         }
     }
 
     /// Converts a location, whose column counts characters from 1, to a byte offset.
-    fn byte_offset(&self, location: Location) -> usize {
+    fn byte_offset(&mut self, location: Location) -> usize {
         let line = (location.line as usize).saturating_sub(1);
         let Some(&start) = self.starts.get(line) else {
             return self.text.len();
         };
         let column = (location.column as usize).saturating_sub(1);
+        let (skipped, start) = match self.last {
+            (same, before, offset) if same == line && before <= column => (before, offset),
+            _ => (0, start),
+        };
         let rest = &self.text[start..];
         let within = rest
             .char_indices()
-            .nth(column)
+            .nth(column - skipped)
             .map_or(rest.len(), |(i, _)| i);
+        self.last = (line, column, start + within);
         start + within
     }
 }

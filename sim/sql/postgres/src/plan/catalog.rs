@@ -343,7 +343,7 @@ pub struct View {
     /// The text of the statement that created the view.
     pub text: Arc<str>,
     /// The query, parsed from that text.
-    pub query: Box<sqlparser::ast::Query>,
+    pub query: Arc<sqlparser::ast::Query>,
     /// The relations that it reads.
     pub uses: Vec<RelationId>,
 }

@@ -117,4 +117,6 @@ pub struct Plan {
     pub locks: Vec<TableLock>,
     /// The number of common table expressions. Every [`query::CteId`] is less than this.
     pub cte_count: u32,
+    /// Whether the plan needs additional stack space ([`crate::nesting::with_room`]).
+    pub is_deep: bool,
 }

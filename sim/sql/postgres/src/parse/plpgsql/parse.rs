@@ -2,15 +2,16 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::{interrupt, stack};
 use rowlock_model::DbError;
-use sqlparser::dialect::PostgreSqlDialect;
-use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::{
     Block, Condition, Declaration, DeclaredAs, Diagnostic, Fragment, Handler, Into, Raise,
     RaiseKind, RaiseOption, RowSource, Stmt, Target, condition_sqlstate,
 };
+use crate::nesting::{MAX_BLOCK_DEPTH, too_deep};
+use crate::parse::dialect::with_parser;
 use crate::parse::tokens::{self, Tokens, is_keyword};
 use crate::plan::qualified;
 
@@ -208,13 +209,11 @@ impl BodyParser<'_> {
                 }
             };
         }
-        let ty = Parser::new(&PostgreSqlDialect {})
-            .try_with_sql(&text)
-            .and_then(|mut parser| parser.parse_data_type())
-            .map_err(|_| {
-                DbError::postgres("42601", format!("invalid type name \"{text}\"")).at(at)
-            })?;
-        Ok(DeclaredAs::Type(Box::new(ty)))
+        let ty = with_parser(tokens::tokenize(&text)?, |parser| {
+            let invalid = |_| DbError::postgres("42601", format!("invalid type name \"{text}\""));
+            parser.parse_data_type().map_err(invalid)
+        });
+        Ok(DeclaredAs::Type(Box::new(ty.map_err(|e| e.at(at))?)))
     }
 
     fn handler(&mut self) -> Result<Handler, DbError> {
@@ -247,7 +246,9 @@ impl BodyParser<'_> {
             if self.tokens.is_end() {
                 return Err(self.tokens.syntax_error());
             }
-            steps.push(self.statement()?);
+            interrupt::check()?;
+            let step = stack::nested(MAX_BLOCK_DEPTH, || self.statement());
+            steps.push(step.ok_or_else(|| too_deep(self.tokens.position()))??);
         }
     }
 
@@ -568,7 +569,10 @@ impl BodyParser<'_> {
             })?;
             self.tokens.expect_word("THEN")?;
             let condition: Fragment = match &operand {
-                Some(operand) => format!("SELECT ({operand}) IN ({text})").into(),
+                Some(operand) => {
+                    interrupt::reserve(operand.len())?;
+                    format!("SELECT ({operand}) IN ({text})").into()
+                }
                 None => format!("SELECT {text}").into(),
             };
             branches.push((condition, self.statements(&["WHEN", "ELSE", "END"])?));

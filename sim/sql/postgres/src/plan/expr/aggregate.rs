@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
@@ -15,6 +16,8 @@ pub struct Accumulator {
     state: State,
     /// With `DISTINCT`, the buffered arguments, which are sorted and deduplicated at the end.
     distinct: Option<Vec<Vec<Value>>>,
+    /// The size of the inputs that are part of the result.
+    collected: interrupt::RunningTotal,
 }
 
 #[derive(Clone, Debug)]
@@ -48,6 +51,7 @@ impl Accumulator {
         Accumulator {
             state,
             distinct: aggregate.distinct.then(Vec::new),
+            collected: interrupt::RunningTotal::default(),
         }
     }
 
@@ -57,6 +61,9 @@ impl Accumulator {
     /// # Errors
     /// Returns 22003 on overflow, or any other error that the aggregate raises.
     pub fn add(&mut self, aggregate: &Aggregate, args: &[Value]) -> Result<(), DbError> {
+        if matches!(self.state, State::Text(_) | State::Items(_)) {
+            self.collected.add(2 * interrupt::size_of_row(args))?;
+        }
         match &mut self.distinct {
             Some(seen) => {
                 seen.push(args.to_vec());
@@ -73,10 +80,11 @@ impl Accumulator {
     pub fn finish(mut self, aggregate: &Aggregate) -> Result<Value, DbError> {
         if let Some(mut rows) = self.distinct.take() {
             if aggregate.sort.is_empty() {
-                rows.sort_by(|a, b| row_order(a, b, &aggregate.by));
+                interrupt::sort_by(&mut rows, |a, b| row_order(a, b, &aggregate.by))?;
             }
             rows.dedup_by(|a, b| row_order(a, b, &aggregate.by) == Ordering::Equal);
             for row in rows {
+                interrupt::check()?;
                 transition(&mut self.state, aggregate, &row)?;
             }
         }
@@ -148,7 +156,10 @@ fn transition(state: &mut State, aggregate: &Aggregate, args: &[Value]) -> Resul
                 panic!("an interval aggregate got {first:?}")
             };
             let (m, d, u) = sum.unwrap_or((0, 0, 0));
-            *sum = Some((m + months, d + days, u + micros));
+            *sum = Some(super::temporal::add_interval_parts(
+                (m, d, u),
+                (*months, *days, *micros),
+            )?);
         }
         State::MinMax(best) if function == AggregateFunction::AnyValue => {
             best.get_or_insert_with(|| first.clone());
@@ -224,25 +235,28 @@ fn finalize(state: State, aggregate: &Aggregate) -> Result<Value, DbError> {
         State::Text(joined) => joined.map_or(Value::Null, Value::text),
         State::Items(None) => Value::Null,
         State::Items(Some(items)) => match aggregate.function {
-            AggregateFunction::JsonAgg { binary, rows } => json_array(&items, binary, rows),
-            AggregateFunction::JsonObjectAgg { binary } => json_object(&items, binary),
+            AggregateFunction::JsonAgg { binary, rows } => {
+                json::checked(json_array(&items, binary, rows))?
+            }
+            AggregateFunction::JsonObjectAgg { binary } => json_object(&items, binary)?,
             _ => Value::Array(items.into()),
         },
     })
 }
 
 /// Builds a JSON object from alternating keys and already converted values.
-fn json_object(items: &[Value], binary: bool) -> Value {
+fn json_object(items: &[Value], binary: bool) -> Result<Value, DbError> {
     let member = |pair: &[Value]| {
         let name = json::Json::String(pair[0].as_str().unwrap_or_default().to_owned());
         format!("{name} : {}", pair[1].as_str().unwrap_or("null"))
     };
     let members: Vec<String> = items.chunks_exact(2).map(member).collect();
     let text = format!("{{ {} }}", members.join(", "));
-    match json::parse(&text).filter(|_| binary) {
+    json::admit(&text)?;
+    Ok(match json::parse(&text).filter(|_| binary) {
         Some(object) => Value::text(object.to_string()),
         None => Value::text(text),
-    }
+    })
 }
 
 /// Builds a JSON array from already converted values, as `jsonb` or in the text format of

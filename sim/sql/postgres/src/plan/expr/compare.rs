@@ -2,6 +2,7 @@
 
 use std::cmp::Ordering;
 
+use rowlock_engine::interrupt;
 use rowlock_model::Value;
 
 use super::{Compare, Comparison};
@@ -55,21 +56,24 @@ impl Compare {
 pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
     match (a, b) {
         (Value::Int(x), Value::Int(y)) => x.cmp(y),
-        (Value::Text(x), Value::Text(y)) => match by {
-            Comparison::Char => x.trim_end_matches(' ').cmp(y.trim_end_matches(' ')),
-            Comparison::Enum(ty) => {
-                let at = |s: &str| ty.labels.iter().position(|l| &**l == s);
-                at(x).cmp(&at(y))
+        (Value::Text(x), Value::Text(y)) => {
+            interrupt::charge(x.len() + y.len());
+            match by {
+                Comparison::Char => x.trim_end_matches(' ').cmp(y.trim_end_matches(' ')),
+                Comparison::Enum(ty) => {
+                    let at = |s: &str| ty.labels.iter().position(|l| &**l == s);
+                    at(x).cmp(&at(y))
+                }
+                Comparison::Plain => x.cmp(y),
+                Comparison::Citext => x.to_lowercase().cmp(&y.to_lowercase()),
+                Comparison::Row(fields) => order_rows(x, y, fields),
+                Comparison::Jsonb if x == y => Ordering::Equal,
+                Comparison::Jsonb => match (json::parse(x), json::parse(y)) {
+                    (Some(x), Some(y)) => x.order(&y),
+                    _ => panic!("compared {a:?} with {b:?} as jsonb"),
+                },
             }
-            Comparison::Plain => x.cmp(y),
-            Comparison::Citext => x.to_lowercase().cmp(&y.to_lowercase()),
-            Comparison::Row(fields) => order_rows(x, y, fields),
-            Comparison::Jsonb if x == y => Ordering::Equal,
-            Comparison::Jsonb => match (json::parse(x), json::parse(y)) {
-                (Some(x), Some(y)) => x.order(&y),
-                _ => panic!("compared {a:?} with {b:?} as jsonb"),
-            },
-        },
+        }
         (Value::Bool(x), Value::Bool(y)) => x.cmp(y),
         (Value::Decimal(x), Value::Decimal(y)) => x.cmp(y),
         (Value::Float(x), Value::Float(y)) => x
@@ -91,8 +95,12 @@ pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
                 micros: u2,
             },
         ) => interval_span(*m1, *d1, *u1).cmp(&interval_span(*m2, *d2, *u2)),
-        (Value::Bytes(x), Value::Bytes(y)) => x.cmp(y),
+        (Value::Bytes(x), Value::Bytes(y)) => {
+            interrupt::charge(x.len());
+            x.cmp(y)
+        }
         (Value::Array(x), Value::Array(y)) => {
+            interrupt::charge(size_of_val(&**x));
             for (a, b) in x.iter().zip(y.iter()) {
                 let each = match (a.is_null(), b.is_null()) {
                     (true, true) => Ordering::Equal,
@@ -128,7 +136,11 @@ pub fn compare(op: Compare, a: &Value, b: &Value, by: &Comparison) -> Option<boo
     match (a, b, by) {
         (Value::Int(a), Value::Int(b), _) => Some(op.holds(a.cmp(b))),
         // Fast path: equality can reject strings of different lengths without reading them.
-        (Value::Text(a), Value::Text(b), Comparison::Plain) if op == Compare::Eq => Some(a == b),
+        (Value::Text(a), Value::Text(b), Comparison::Plain)
+            if op == Compare::Eq && a.len() < 1024 =>
+        {
+            Some(a == b)
+        }
         (Value::Null, ..) | (_, Value::Null, _) => None,
         _ => Some(op.holds(order(a, b, by))),
     }

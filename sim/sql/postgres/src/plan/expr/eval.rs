@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Row, Value};
 
 use super::catalog::CatalogFunction;
@@ -72,6 +73,7 @@ pub fn eval<'a, H: Host + ?Sized>(
             branches,
             otherwise,
         } => {
+            charge_operands(branches.len());
             for (condition, result) in branches {
                 if test(condition, scope, host)? == Some(true) {
                     return eval(result, scope, host);
@@ -80,6 +82,7 @@ pub fn eval<'a, H: Host + ?Sized>(
             eval(otherwise, scope, host)?
         }
         Expr::Coalesce(args) => {
+            charge_operands(args.len());
             for arg in args {
                 let value = eval(arg, scope, host)?;
                 if !value.is_null() {
@@ -199,6 +202,12 @@ fn eval_record<'a, H: Host + ?Sized>(
     for (field, ty) in fields {
         values.push((eval(field, scope, host)?.into_owned(), *ty));
     }
+    // Quoting can double the text.
+    let bytes: usize = values
+        .iter()
+        .map(|(v, _)| interrupt::size_of_value(v))
+        .sum();
+    interrupt::reserve(4 * bytes)?;
     Ok(Value::text(output::record(&values)))
 }
 
@@ -224,6 +233,14 @@ pub fn too_many_rows() -> DbError {
     )
 }
 
+/// Accounts for evaluating a list, so that long lists bring the next interrupt check forward.
+#[inline]
+fn charge_operands(count: usize) {
+    if count > 8 {
+        interrupt::charge(count * 64);
+    }
+}
+
 fn truth_value(value: Option<bool>) -> Value {
     value.map_or(Value::Null, Value::Bool)
 }
@@ -241,6 +258,7 @@ fn eval_all<'a, H: Host + ?Sized>(
     scope: &'a Scope<'a>,
     host: &mut H,
 ) -> Result<Vec<Cow<'a, Value>>, H::Error> {
+    charge_operands(exprs.len());
     exprs.iter().map(|e| eval(e, scope, host)).collect()
 }
 
@@ -251,6 +269,7 @@ fn eval_min_max<'a, H: Host + ?Sized>(
     scope: &'a Scope<'a>,
     host: &mut H,
 ) -> Result<Cow<'a, Value>, H::Error> {
+    charge_operands(args.len());
     let mut best: Option<Cow<'a, Value>> = None;
     let preferred = if greatest {
         Ordering::Greater
@@ -356,6 +375,7 @@ fn eval_and_or<'a, H: Host + ?Sized>(
     host: &mut H,
 ) -> Result<Option<bool>, H::Error> {
     let mut unknown = false;
+    charge_operands(parts.len());
     for part in parts {
         match test(part, scope, host)? {
             Some(value) if value == stop => return Ok(Some(stop)),
@@ -378,6 +398,7 @@ fn any_of_array<'a, H: Host + ?Sized>(
     // An `IN` list is compared item by item, so that later items are not evaluated.
     if let Expr::Array(items) = &sides.1 {
         let mut unknown = false;
+        charge_operands(items.len());
         for item in items {
             let item = eval(item, scope, host)?;
             match compare(op, &left, &item, by) {
@@ -398,6 +419,7 @@ fn any_of_array<'a, H: Host + ?Sized>(
 /// Combines three-valued results with `ANY` or `ALL`.
 fn quantified(all: bool, results: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let mut unknown = false;
+    charge_operands(results.size_hint().0);
     for result in results {
         match result {
             Some(found) if found != all => return Some(found),

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::hash;
+use rowlock_engine::{hash, interrupt};
 use rowlock_model::{DbError, Value};
 
 use super::compare::{is_not_distinct, order};
@@ -320,6 +320,7 @@ impl Function {
         if self.is_strict() && args.iter().any(|a| a.is_null()) {
             return Ok(Value::Null);
         }
+        interrupt::reserve(self.working_memory(args)?)?;
         use Function as F;
         match self {
             F::Arithmetic(..)
@@ -404,6 +405,47 @@ impl Function {
             })),
             _ => self.call_text(args),
         }
+    }
+
+    /// Estimates the memory that a call needs, in bytes, or fails as the server does if the result
+    /// would be too large. JSON functions reserve their trees themselves.
+    fn working_memory(self, args: &[&Value]) -> Result<usize, DbError> {
+        use Function as F;
+        let length = |at: usize| args.get(at).and_then(|a| a.as_str()).map_or(0, str::len);
+        let count = |at: usize| usize::try_from(int(args[at])).unwrap_or(0);
+        let extra = match self {
+            F::Arithmetic(..)
+            | F::ArrayLength
+            | F::ArrayUpper
+            | F::Cardinality
+            | F::ArrayElement
+            | F::OctetLength
+            | F::ByteLength => return Ok(0),
+            F::Repeat => text::checked_length(length(0).saturating_mul(count(1)))?,
+            F::Pad(_) if args.len() == 3 && length(2) == 0 => 0,
+            // The server allocates four bytes for each character.
+            F::Pad(_) => {
+                text::checked_length(count(1).saturating_mul(4))? / 4 * length(2).clamp(1, 4)
+            }
+            F::Replace if length(2) > length(1) => {
+                string(args[0]).matches(string(args[1])).count() * length(2)
+            }
+            F::ConcatWs => args.len() * length(0),
+            F::ArrayToString(_) => {
+                items(args[0]).len() * (length(1) + length(2) + size_of::<Value>())
+            }
+            F::StringToArray | F::SplitPart => {
+                let pieces = match (args[0].as_str(), args[1].as_str()) {
+                    (Some(text), Some(separator)) => text.matches(separator).count(),
+                    _ => length(0),
+                };
+                pieces * size_of::<Value>()
+            }
+            _ => 0,
+        };
+        // A result is built and then copied into a shared value.
+        let arguments: usize = args.iter().map(|a| interrupt::size_of_value(a)).sum();
+        Ok(arguments.saturating_add(extra).saturating_mul(2))
     }
 
     fn call_text(self, args: &[&Value]) -> Result<Value, DbError> {
@@ -583,6 +625,7 @@ impl Function {
                 let list = items(args[0]);
                 Value::Bool(items(args[1]).iter().all(|v| {
                     !v.is_null()
+                        && interrupt::may_continue(size_of_val(list))
                         && list
                             .iter()
                             .any(|w| !w.is_null() && order(v, w, &by).is_eq())
@@ -592,6 +635,7 @@ impl Function {
                 let list = items(args[0]);
                 Value::Bool(items(args[1]).iter().any(|v| {
                     !v.is_null()
+                        && interrupt::may_continue(size_of_val(list))
                         && list
                             .iter()
                             .any(|w| !w.is_null() && order(v, w, &by).is_eq())

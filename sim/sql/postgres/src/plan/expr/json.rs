@@ -3,6 +3,7 @@
 //! A `json` value preserves its input text, so an extracted part is a substring of that text. A
 //! `jsonb` value is serialized again (manual, 8.14 and 9.16).
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Value};
 
 use super::Function;
@@ -12,6 +13,7 @@ use crate::plan::types::json::{self, Json};
 use crate::plan::types::{Type, input, output};
 
 fn parse_value(value: &Value) -> Result<Json, DbError> {
+    json::admit(string(value))?;
     json::parse(string(value))
         .ok_or_else(|| DbError::postgres("22P02", "invalid input syntax for type json"))
 }
@@ -25,6 +27,15 @@ fn invalid_parameter(message: impl Into<std::sync::Arc<str>>) -> DbError {
 /// # Errors
 /// Returns 22023 for an invalid argument and 22P02 for invalid input syntax.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
+    use Function as F;
+    let result = evaluate(function, args)?;
+    match function {
+        F::JsonbConcat | F::JsonbBuildObject | F::JsonbSet | F::ToJson(_) => json::checked(result),
+        _ => Ok(result),
+    }
+}
+
+fn evaluate(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     use Function as F;
     Ok(match function {
         F::JsonField(as_text, ty) => {
@@ -43,11 +54,12 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
         F::JsonbHasKey => Value::Bool(has_key(&parse_value(args[0])?, string(args[1]))),
         F::JsonbHasAny | F::JsonbHasAll => {
             let whole = parse_value(args[0])?;
+            let may_continue = || interrupt::may_continue(string(args[0]).len() * 16);
             let mut keys = items(args[1]).iter().filter(|k| !k.is_null());
             Value::Bool(if function == F::JsonbHasAny {
-                keys.any(|key| has_key(&whole, string(key)))
+                keys.any(|key| may_continue() && has_key(&whole, string(key)))
             } else {
-                keys.all(|key| has_key(&whole, string(key)))
+                keys.all(|key| may_continue() && has_key(&whole, string(key)))
             })
         }
         F::JsonTypeOf => Value::text(match parse_value(args[0])? {
@@ -60,6 +72,15 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
         }),
         F::ToJson(ty) => match args[0] {
             Value::Null => Value::Null,
+            Value::Text(text) if matches!(ty, Type::Json | Type::Jsonb) => {
+                json::admit(text)?;
+                Value::text(to_json(args[0], ty).to_string())
+            }
+            // `to_json` takes a document that it cannot parse for a string.
+            value if matches!(ty, Type::Array(_) | Type::Row(_)) => {
+                json::admit(&json_output(value, ty))?;
+                Value::text(to_json(value, ty).to_string())
+            }
             value => Value::text(to_json(value, ty).to_string()),
         },
         F::JsonOutput(ty) => match args[0] {
@@ -192,6 +213,7 @@ pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>
     };
     let mut records = Vec::with_capacity(objects.len());
     for object in objects {
+        interrupt::reserve(row.fields().count() * size_of::<Value>())?;
         let Json::Object(members) = object else {
             return Err(DbError::unsupported(
                 "converting this JSON value to rows",
@@ -310,6 +332,7 @@ enum PathElement<'a> {
 /// is sliced from the input text.
 fn descend(text: &str, ty: Type, step: &PathElement<'_>) -> Result<Option<String>, DbError> {
     if ty == Type::Json {
+        json::admit(text)?;
         let found = json::members(text).and_then(|members| match step {
             PathElement::Name(name) => members
                 .iter()
@@ -449,7 +472,9 @@ fn delete_keys(whole: Json, keys: &Value) -> Result<Value, DbError> {
             &one
         }
     };
-    let is_deleted = |name: &str| keys.iter().any(|k| k.as_str() == Some(name));
+    let is_deleted = |name: &str| {
+        interrupt::may_continue(size_of_val(keys)) && keys.iter().any(|k| k.as_str() == Some(name))
+    };
     let left = match whole {
         Json::Object(fields) => {
             Json::Object(fields.into_iter().filter(|(k, _)| !is_deleted(k)).collect())
@@ -644,10 +669,13 @@ fn to_json(value: &Value, ty: Type) -> Json {
 /// `jsonb @> jsonb`.
 fn contains(whole: &Json, part: &Json) -> bool {
     match (whole, part) {
-        (Json::Object(a), Json::Object(b)) => b
-            .iter()
-            .all(|(k, v)| a.iter().any(|(l, w)| k == l && contains(w, v))),
-        (Json::Array(a), Json::Array(b)) => b.iter().all(|v| a.iter().any(|w| contains(w, v))),
+        (Json::Object(a), Json::Object(b)) => b.iter().all(|(k, v)| {
+            interrupt::may_continue(size_of_val(&a[..]))
+                && a.iter().any(|(l, w)| k == l && contains(w, v))
+        }),
+        (Json::Array(a), Json::Array(b)) => b.iter().all(|v| {
+            interrupt::may_continue(size_of_val(&a[..])) && a.iter().any(|w| contains(w, v))
+        }),
         (
             Json::Array(a),
             scalar @ (Json::String(_) | Json::Number(_) | Json::Bool(_) | Json::Null),

@@ -8,6 +8,7 @@
 //! accepted.
 
 use regex::{Captures, Regex, RegexBuilder};
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Value};
 
 use super::Function;
@@ -29,12 +30,19 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
                 return Err(DbError::unsupported("this regular expression", None));
             }
             let regex = regex(pattern, options.contains('i'))?;
-            let limit = if options.contains('g') { 0 } else { 1 };
+            let limit = if options.contains('g') { usize::MAX } else { 1 };
             let replacement = string(args[2]);
-            let replaced = regex.replacen(text, limit, |found: &Captures<'_>| {
-                expand_replacement(replacement, found)
-            });
-            Ok(Value::text(&*replaced))
+            let (mut replaced, mut copied) = (String::new(), 0);
+            let mut total = interrupt::RunningTotal::default();
+            let references = replacement.matches('\\').count();
+            for found in regex.captures_iter(text).take(limit) {
+                let whole = found.get_match();
+                total.add(replacement.len() + references * whole.len())?;
+                replaced.push_str(&text[copied..whole.start()]);
+                replaced.push_str(&expand_replacement(replacement, &found));
+                copied = whole.end();
+            }
+            Ok(Value::text(replaced + &text[copied..]))
         }
         Function::RegexpSubstring | Function::RegexpCaptures => {
             let options = args.get(2).map_or("", |o| string(o));
@@ -61,6 +69,8 @@ fn regex(pattern: &str, ignore_case: bool) -> Result<Regex, DbError> {
     if !is_portable(pattern) {
         return Err(unsupported_pattern());
     }
+    // Compiling takes long enough to poll for an interrupt every few times.
+    interrupt::reserve((32 << 10) + pattern.len() * 512)?;
     // `.` matches a newline, `^` and `$` only at the ends, as without options in PostgreSQL.
     let built = RegexBuilder::new(&translate_escapes(pattern))
         .dot_matches_new_line(true)

@@ -9,16 +9,17 @@ use super::Function;
 use super::function::Arithmetic;
 use crate::plan::types::Type;
 use crate::plan::types::datetime::{
-    self, DAY, INFINITY, add_interval, days_in_month, difference, scale_interval, truncate,
+    self, DAY, INFINITY, add_interval, checked_date, days_in_month, difference, scale_interval,
+    truncate,
 };
 
 const SECOND: i64 = 1_000_000;
 
 /// Returns a timestamp or date in microseconds since 1970.
-fn timestamp_micros(value: &Value) -> i64 {
+fn timestamp_micros(value: &Value) -> Result<i64, DbError> {
     match value {
-        Value::Timestamp(t) | Value::TimestampTz(t) => *t,
-        Value::Date(d) => i64::from(*d) * DAY,
+        Value::Timestamp(t) | Value::TimestampTz(t) => Ok(*t),
+        Value::Date(d) => datetime::from_date(*d),
         other => panic!("a time function got {other:?}"),
     }
 }
@@ -26,7 +27,7 @@ fn timestamp_micros(value: &Value) -> i64 {
 /// Wraps microseconds in the same timestamp type as `like`.
 fn timestamp_like(like: &Value, t: i64) -> Value {
     match like {
-        Value::Timestamp(_) => Value::Timestamp(t),
+        Value::Timestamp(_) | Value::Date(_) => Value::Timestamp(t),
         _ => Value::TimestampTz(t),
     }
 }
@@ -62,11 +63,14 @@ fn negate_interval((m, d, u): (i32, i32, i64)) -> Result<(i32, i32, i64), DbErro
         .ok_or_else(overflow)
 }
 
-fn add_intervals(a: (i32, i32, i64), b: (i32, i32, i64)) -> Result<Value, DbError> {
+pub(super) fn add_interval_parts(
+    a: (i32, i32, i64),
+    b: (i32, i32, i64),
+) -> Result<(i32, i32, i64), DbError> {
     a.0.checked_add(b.0)
         .zip(a.1.checked_add(b.1))
         .zip(a.2.checked_add(b.2))
-        .map(|((m, d), u)| interval((m, d, u)))
+        .map(|((m, d), u)| (m, d, u))
         .ok_or_else(overflow)
 }
 
@@ -99,49 +103,61 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
     }
     Ok(match (function, args) {
         (F::TimestampPlusInterval, [t, i]) => {
-            timestamp_like(t, add_interval(timestamp_micros(t), interval_parts(i))?)
+            timestamp_like(t, add_interval(timestamp_micros(t)?, interval_parts(i))?)
         }
         (F::TimestampMinusInterval, [t, i]) => timestamp_like(
             t,
-            add_interval(timestamp_micros(t), negate_interval(interval_parts(i))?)?,
+            add_interval(timestamp_micros(t)?, negate_interval(interval_parts(i))?)?,
         ),
         (F::TimestampMinusTimestamp, [a, b]) => {
-            let (a, b) = (timestamp_micros(a), timestamp_micros(b));
+            let (a, b) = (timestamp_micros(a)?, timestamp_micros(b)?);
             if [a, b].iter().any(|t| *t == INFINITY || *t == i64::MIN) {
                 return Err(DbError::postgres(
                     "22008",
                     "cannot subtract infinite timestamps",
                 ));
             }
-            difference(a, b)
+            difference(a, b)?
         }
         (F::IntervalArithmetic(Arithmetic::Add), [a, b]) => {
-            add_intervals(interval_parts(a), interval_parts(b))?
+            interval(add_interval_parts(interval_parts(a), interval_parts(b))?)
         }
-        (F::IntervalArithmetic(_), [a, b]) => {
-            add_intervals(interval_parts(a), negate_interval(interval_parts(b))?)?
-        }
+        (F::IntervalArithmetic(_), [a, b]) => interval(add_interval_parts(
+            interval_parts(a),
+            negate_interval(interval_parts(b))?,
+        )?),
         (F::IntervalNegate, [a]) => interval(negate_interval(interval_parts(a))?),
         (F::IntervalTimes, [a, Value::Float(x)]) => scale_interval(interval_parts(a), *x)?,
         (F::IntervalDivide, [_, Value::Float(x)]) if *x == 0.0 => {
             return Err(DbError::postgres("22012", "division by zero"));
         }
         (F::IntervalDivide, [a, Value::Float(x)]) => scale_interval(interval_parts(a), 1.0 / x)?,
-        (F::DatePlusDays, [Value::Date(d), Value::Int(n)]) => date(i64::from(*d) + n)?,
-        (F::DateMinusDays, [Value::Date(d), Value::Int(n)]) => date(i64::from(*d) - n)?,
+        (F::DatePlusDays | F::DateMinusDays, [d @ Value::Date(i32::MAX | i32::MIN), _]) => {
+            (*d).clone()
+        }
+        (
+            F::DateMinusDate,
+            [Value::Date(i32::MAX | i32::MIN), _] | [_, Value::Date(i32::MAX | i32::MIN)],
+        ) => {
+            return Err(DbError::postgres("22008", "cannot subtract infinite dates"));
+        }
+        (F::DatePlusDays, [Value::Date(d), Value::Int(n)]) => checked_date(i64::from(*d) + n)?,
+        (F::DateMinusDays, [Value::Date(d), Value::Int(n)]) => checked_date(i64::from(*d) - n)?,
         (F::DateMinusDate, [Value::Date(a), Value::Date(b)]) => {
             Value::Int(i64::from(*a) - i64::from(*b))
         }
-        (F::DatePlusTime, [d, Value::Time(t)]) => Value::Timestamp(timestamp_micros(d) + t),
+        (F::DatePlusTime, [d, Value::Time(t)]) => {
+            Value::Timestamp(add_interval(timestamp_micros(d)?, (0, 0, *t))?)
+        }
         (F::TimePlusInterval, [Value::Time(t), i]) => {
-            Value::Time((t + interval_parts(i).2).rem_euclid(DAY))
+            Value::Time((t + interval_parts(i).2 % DAY).rem_euclid(DAY))
         }
         (F::TimeMinusInterval, [Value::Time(t), i]) => {
-            Value::Time((t - interval_parts(i).2).rem_euclid(DAY))
+            Value::Time((t - interval_parts(i).2 % DAY).rem_euclid(DAY))
         }
         (F::TimeMinusTime, [Value::Time(a), Value::Time(b)]) => interval((0, 0, a - b)),
         (F::Truncate(ty), [Value::Text(field), t]) => {
-            timestamp_like(t, truncate(field, timestamp_micros(t), ty)?)
+            timestamp_like(t, truncate(field, timestamp_micros(t)?, ty)?)
         }
         (F::Extract(ty), [Value::Text(field), v]) => Value::Decimal(extract(field, v, ty)?),
         (F::DatePart(ty), [Value::Text(field), v]) => {
@@ -155,28 +171,26 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             let offset = datetime::zone_offset(zone)? * SECOND;
             match t {
                 Value::TimestampTz(t) => Value::Timestamp(t + offset),
-                other => Value::TimestampTz(timestamp_micros(other) - offset),
+                other => Value::TimestampTz(timestamp_micros(other)? - offset),
             }
         }
         (F::IsFinite, [Value::Interval { .. }]) => Value::Bool(true),
         (F::IsFinite, [v]) => Value::Bool(match v {
             Value::Date(d) => *d != i32::MAX && *d != i32::MIN,
-            other => timestamp_micros(other) != INFINITY && timestamp_micros(other) != i64::MIN,
+            other => timestamp_micros(other)? != INFINITY && timestamp_micros(other)? != i64::MIN,
         }),
         (F::JustifyInterval, [a]) => {
             let (m, d, u) = interval_parts(a);
             let days = i64::from(d) + u / DAY;
             let months = i64::from(m) + days / 30;
-            interval((months as i32, (days % 30) as i32, u % DAY))
+            interval((
+                i32::try_from(months).map_err(|_| overflow())?,
+                (days % 30) as i32,
+                u % DAY,
+            ))
         }
         (function, args) => panic!("{function:?} got {args:?}"),
     })
-}
-
-fn date(day: i64) -> Result<Value, DbError> {
-    i32::try_from(day)
-        .map(Value::Date)
-        .map_err(|_| DbError::postgres("22008", "date out of range"))
 }
 
 fn to_timestamp(seconds: f64) -> Result<Value, DbError> {
@@ -187,7 +201,7 @@ fn to_timestamp(seconds: f64) -> Result<Value, DbError> {
             i64::MIN
         }));
     }
-    if seconds.is_nan() || seconds.abs() > 9.2e12 {
+    if !(-210_866_803_200.0..9.2e12).contains(&seconds) {
         return Err(DbError::postgres(
             "22008",
             format!("timestamp out of range: \"{seconds}\""),
@@ -209,7 +223,10 @@ fn make_interval(args: &[&Value]) -> Result<Value, DbError> {
     };
     let months = number(0) * 12 + number(1);
     let days = number(2) * 7 + number(3);
-    let micros = (number(4) * 3600 + number(5) * 60) * SECOND + seconds;
+    let micros = (number(4) * 3600 + number(5) * 60)
+        .checked_mul(SECOND)
+        .and_then(|micros| micros.checked_add(seconds))
+        .ok_or_else(overflow)?;
     let narrow = |n: i64| i32::try_from(n).map_err(|_| overflow());
     Ok(interval((narrow(months)?, narrow(days)?, micros)))
 }
@@ -222,7 +239,7 @@ fn make_date(y: i64, m: i64, d: i64) -> Result<Value, DbError> {
             format!("date field value out of range: {y}-{m:02}-{d:02}"),
         ));
     }
-    date(civil::days(y, m as u32, d as u32))
+    checked_date(civil::days(y, m as u32, d as u32))
 }
 
 /// Builds a decimal with `scale` fractional digits.
@@ -251,7 +268,13 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
             .or_else(|| (lower == "epoch").then(|| scaled(*t, 6)))
             .ok_or_else(unknown);
     }
-    let t = timestamp_micros(value);
+    if matches!(value, Value::Date(day) if *day != i32::MAX && i64::from(*day) >= INFINITY / DAY) {
+        return Err(DbError::unsupported(
+            "extract from a date after the year 294246",
+            None,
+        ));
+    }
+    let t = timestamp_micros(value)?;
     if t == INFINITY || t == i64::MIN {
         return Err(DbError::unsupported("extract from infinity", None));
     }
@@ -307,7 +330,10 @@ fn extract_interval(field: &str, (months, days, micros): (i32, i32, i64)) -> Opt
             let seconds = years * 31_557_600
                 + i64::from(months % 12) * 30 * 86_400
                 + i64::from(days) * 86_400;
-            scaled(seconds * SECOND + micros, 6)
+            Decimal::from_i128_with_scale(
+                i128::from(seconds) * i128::from(SECOND) + i128::from(micros),
+                6,
+            )
         }
         "year" => Decimal::from(years),
         "month" => Decimal::from(months % 12),

@@ -2,6 +2,7 @@
 
 use base64::engine::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use rowlock_engine::interrupt;
 use rowlock_engine::like::{self, TrailingEscape};
 use rowlock_model::{DbError, Value};
 
@@ -57,7 +58,7 @@ pub(super) fn pad(s: &str, length: i64, fill: &str, end: Side) -> String {
 
 /// `btrim`, `ltrim`, `rtrim`.
 pub(super) fn trim(s: &str, set: &str, end: Side) -> String {
-    let within = |c: char| set.contains(c);
+    let within = |c: char| interrupt::may_continue(set.len()) && set.contains(c);
     match end {
         Side::Start => s.trim_start_matches(within),
         Side::End => s.trim_end_matches(within),
@@ -84,6 +85,7 @@ pub(super) fn init_cap(s: &str) -> String {
 /// `translate`.
 pub(super) fn translate(s: &str, from: &str, to: &str) -> String {
     s.chars()
+        .take_while(|_| interrupt::may_continue(from.len() * 16))
         .filter_map(|c| match from.chars().position(|f| f == c) {
             Some(i) => to.chars().nth(i),
             None => Some(c),
@@ -143,6 +145,7 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
     };
     let too_few_arguments = || DbError::postgres("22023", "too few arguments for format()");
     let mut out = String::new();
+    let mut total = interrupt::RunningTotal::default();
     let mut next = 1;
     let mut chars = pattern.chars().peekable();
     while let Some(c) = chars.next() {
@@ -159,6 +162,10 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
             .ok_or_else(|| DbError::postgres("22023", "unterminated format() type specifier"))?;
         let kind = if kind == '$' {
             next = number.parse().map_err(|_| too_few_arguments())?;
+            if next == 0 {
+                let message = "format specifies argument 0, but arguments are numbered from 1";
+                return Err(DbError::postgres("22023", message));
+            }
             chars.next().unwrap_or('s')
         } else if number.is_empty() {
             kind
@@ -171,6 +178,7 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
         }
         let arg = args.get(next).ok_or_else(too_few_arguments)?;
         next += 1;
+        total.add(interrupt::size_of_value(arg))?;
         match (kind, arg.as_str()) {
             ('s', text) => out.push_str(text.unwrap_or("")),
             ('I', Some(text)) => out.push_str(&crate::plan::qualified::quote_identifier(text)),
@@ -314,5 +322,15 @@ fn from_base64(text: &str) -> Result<Vec<u8>, DbError> {
     match group.is_empty() {
         true => Ok(out),
         false => Err(invalid("invalid base64 end sequence".to_owned())),
+    }
+}
+
+/// Returns `bytes` if the server can allocate a string of that length (`MaxAllocSize`).
+pub(super) fn checked_length(bytes: usize) -> Result<usize, DbError> {
+    const MAX_BYTES: usize = (1 << 30) - 5;
+
+    match bytes <= MAX_BYTES {
+        true => Ok(bytes),
+        false => Err(DbError::postgres("54000", "requested length too large")),
     }
 }

@@ -44,7 +44,7 @@ pub fn fit(bits: &str, length: usize, explicit: bool) -> Result<String, DbError>
         return Err(DbError::postgres("22026", message));
     }
     let truncated = &bits[..bits.len().min(length)];
-    Ok(format!("{truncated:0<length$}"))
+    Ok(truncated.to_owned() + &"0".repeat(length - truncated.len()))
 }
 
 /// Converts bits to an integer in two's complement. A string that is shorter than the type is never
@@ -81,8 +81,8 @@ pub fn shift(bits: &str, by: i64) -> String {
         .unwrap_or(length)
         .min(length);
     match by >= 0 {
-        true => format!("{:0<length$}", &bits[shift..]),
-        false => format!("{:0>length$}", &bits[..length - shift]),
+        true => bits[shift..].to_owned() + &"0".repeat(shift),
+        false => "0".repeat(shift) + &bits[..length - shift],
     }
 }
 

@@ -10,6 +10,8 @@ use super::{Type, input, output};
 /// The name and the fields of a row type.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct RowDescriptor {
+    /// The nesting of composite types, and the number of fields at all levels.
+    extent: (usize, usize),
     name: String,
     fields: Vec<(String, Type)>,
 }
@@ -22,9 +24,17 @@ impl RowType {
     /// Returns the row type with the given name (`record` if it is anonymous) and fields.
     pub fn new<'a>(name: &str, fields: impl Iterator<Item = (&'a str, Type)>) -> RowType {
         static KEPT: Mutex<Vec<&'static RowDescriptor>> = Mutex::new(Vec::new());
+        let fields: Vec<_> = fields.map(|(name, ty)| (name.to_owned(), ty)).collect();
+        let extent = fields
+            .iter()
+            .fold((1, 0), |(depth, count): (usize, usize), (_, ty)| {
+                let inner = extent(*ty);
+                (depth.max(inner.0 + 1), count.saturating_add(inner.1.max(1)))
+            });
         let descriptor = RowDescriptor {
+            extent,
             name: name.to_owned(),
-            fields: fields.map(|(name, ty)| (name.to_owned(), ty)).collect(),
+            fields,
         };
         let mut interned = KEPT.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(candidate) = interned.iter().find(|candidate| ***candidate == descriptor) {
@@ -147,6 +157,15 @@ fn split(text: &str) -> Option<Vec<Option<String>>> {
         }
     }
     (!quoted).then_some(fields)
+}
+
+/// Returns the nesting of composite types in `ty`, and its number of scalar fields at all levels.
+pub(crate) fn extent(ty: Type) -> (usize, usize) {
+    match ty {
+        Type::Row(row) => row.0.extent,
+        Type::Array(element) => extent(*element),
+        _ => (0, 1),
+    }
 }
 
 #[cfg(test)]

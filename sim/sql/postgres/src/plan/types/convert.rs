@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::clock;
+use rowlock_engine::{clock, interrupt};
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
@@ -35,6 +35,11 @@ pub fn convert(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
     if value.is_null() {
         return Ok(Value::Null);
     }
+    let padding = match (conversion.to, conversion.modifier) {
+        (Type::Char | Type::Bit, Some(Modifier::Length(length))) => length as usize,
+        _ => 0,
+    };
+    interrupt::reserve(2 * (interrupt::size_of_value(value) + padding))?;
     let converted = if conversion.from == conversion.to {
         value.clone()
     } else {
@@ -102,8 +107,8 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
         (Value::Float(x), Type::Float4) => Value::Float(f64::from(*x as f32)),
         (Value::Float(x), Type::Float8) => Value::Float(*x),
         (Value::Float(x), Type::Numeric) => Value::Decimal(number::float_to_decimal(*x)?),
-        (Value::Date(d), Type::Timestamp) => Value::Timestamp(date_to_timestamp(*d)),
-        (Value::Date(d), Type::TimestampTz) => Value::TimestampTz(date_to_timestamp(*d)),
+        (Value::Date(d), Type::Timestamp) => Value::Timestamp(datetime::from_date(*d)?),
+        (Value::Date(d), Type::TimestampTz) => Value::TimestampTz(datetime::from_date(*d)?),
         (Value::Timestamp(t), Type::TimestampTz) => Value::TimestampTz(*t),
         (Value::TimestampTz(t), Type::Timestamp) => Value::Timestamp(*t),
         (Value::Timestamp(t) | Value::TimestampTz(t), Type::Date) => Value::Date(match *t {
@@ -181,17 +186,6 @@ fn from_jsonb(text: &str, conversion: Conversion<'_>) -> Result<Value, DbError> 
     };
     let message = format!("cannot cast jsonb {kind} to type {}", to.name());
     Err(DbError::postgres("22023", message))
-}
-
-fn date_to_timestamp(day: i32) -> i64 {
-    match day {
-        i32::MAX => datetime::INFINITY,
-        i32::MIN => i64::MIN,
-        day => {
-            clock::mark_observed();
-            i64::from(day) * datetime::DAY
-        }
-    }
 }
 
 fn from_text(s: &Arc<str>, conversion: Conversion<'_>) -> Result<Value, DbError> {
@@ -280,6 +274,7 @@ fn fit_text(s: Arc<str>, ty: Type, length: usize, explicit: bool) -> Result<Valu
         return Ok(Value::text(&s[..cut]));
     }
     if ty == Type::Char && count < length {
+        interrupt::reserve(length)?;
         return Ok(Value::text(format!("{s}{}", " ".repeat(length - count))));
     }
     Ok(Value::Text(s))
@@ -312,9 +307,5 @@ fn fit_fraction(micros: i64, digits: u32) -> i64 {
     }
     let unit = 10i64.pow(6 - digits);
     let half = unit / 2;
-    if micros >= 0 {
-        (micros + half) / unit * unit
-    } else {
-        -((-micros + half) / unit * unit)
-    }
+    micros.abs().saturating_add(half) / unit * unit * micros.signum()
 }

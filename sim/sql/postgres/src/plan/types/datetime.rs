@@ -1,7 +1,7 @@
 //! Parsing and arithmetic for dates, times and intervals. Assumes `TimeZone = UTC` and
 //! `DateStyle = ISO`.
 
-use rowlock_engine::clock;
+use rowlock_engine::{clock, interrupt};
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 
@@ -13,6 +13,57 @@ const SECOND: i64 = 1_000_000;
 
 /// The representation of `infinity` for dates and timestamps. `-infinity` is the minimum value.
 pub const INFINITY: i64 = i64::MAX;
+
+/// The valid dates, 4714-11-24 BC to 5874897-12-31, in days since 1970.
+const DATES: std::ops::RangeInclusive<i64> = -2_440_588..=2_145_042_905;
+
+/// The first day after the valid timestamps, 294277-01-01.
+const TIMESTAMP_END_DAY: i64 = 106_762_940;
+
+/// Returns the finite date that is `day` days after 1970-01-01.
+///
+/// # Errors
+/// Returns 22008 outside the range of the type.
+pub fn checked_date(day: i64) -> Result<Value, DbError> {
+    match DATES.contains(&day) {
+        true => Ok(Value::Date(day as i32)),
+        false => Err(DbError::postgres("22008", "date out of range")),
+    }
+}
+
+/// Returns the finite timestamp that is `micros` after the start of `day`.
+///
+/// # Errors
+/// Returns 22008 outside the range of the type, or `unsupported` near its end.
+pub fn checked_timestamp(day: i64, micros: i128) -> Result<i64, DbError> {
+    let timestamp = i128::from(day) * i128::from(DAY) + micros;
+    let day = timestamp.div_euclid(DAY.into());
+    if day < i128::from(*DATES.start()) || day >= i128::from(TIMESTAMP_END_DAY) {
+        clock::mark_observed();
+        return Err(DbError::postgres("22008", "timestamp out of range"));
+    }
+    // The server counts from 2000, so its range ends 30 years later.
+    i64::try_from(timestamp)
+        .ok()
+        .filter(|t| *t < INFINITY - DAY)
+        .ok_or_else(|| DbError::unsupported("timestamps after the year 294246", None))
+}
+
+/// Returns the timestamp at the start of a date, which may be infinite.
+pub(crate) fn from_date(day: i32) -> Result<i64, DbError> {
+    match day {
+        i32::MAX => Ok(INFINITY),
+        i32::MIN => Ok(i64::MIN),
+        _ if i64::from(day) >= TIMESTAMP_END_DAY => Err(DbError::postgres(
+            "22008",
+            "date out of range for timestamp",
+        )),
+        _ => {
+            clock::mark_observed();
+            checked_timestamp(day.into(), 0)
+        }
+    }
+}
 
 fn invalid(ty: Type, text: &str) -> DbError {
     DbError::postgres(
@@ -58,13 +109,17 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         }
     })?;
     let day = |p: &Parts| p.day.ok_or_else(|| invalid(ty, text));
-    Ok(match ty {
-        Type::Time => Value::Time(parts.time.ok_or_else(|| invalid(ty, text))?),
-        Type::Date => Value::Date(day(&parts)? as i32),
-        Type::Timestamp => Value::Timestamp(day(&parts)? * DAY + parts.time.unwrap_or(0)),
-        _ => Value::TimestampTz(
-            day(&parts)? * DAY + parts.time.unwrap_or(0) - parts.zone.unwrap_or(0) * SECOND,
-        ),
+    let time = i128::from(parts.time.unwrap_or(0));
+    let zone = i128::from(parts.zone.unwrap_or(0) * SECOND);
+    let value = match ty {
+        Type::Time => return Ok(Value::Time(parts.time.ok_or_else(|| invalid(ty, text))?)),
+        Type::Date => checked_date(day(&parts)?),
+        Type::Timestamp => checked_timestamp(day(&parts)?, time).map(Value::Timestamp),
+        _ => checked_timestamp(day(&parts)?, time - zone).map(Value::TimestampTz),
+    };
+    value.map_err(|error| match &*error.code {
+        "22008" => DbError::postgres("22008", format!("{}: \"{text}\"", error.message)),
+        _ => error,
     })
 }
 
@@ -136,7 +191,7 @@ fn read_date(s: &str) -> Option<(Option<i64>, &str)> {
         return None;
     }
     let (y, m, d) = (year.parse().ok()?, month.parse().ok()?, day.parse().ok()?);
-    let number = if (1..=12).contains(&m) && (1..=31).contains(&d) {
+    let number = if y <= i64::from(i32::MAX) && (1..=12).contains(&m) && (1..=31).contains(&d) {
         let number = civil::days(y, m, d);
         (civil::from_days(number) == (y, m, d)).then_some(number)
     } else {
@@ -162,15 +217,14 @@ fn read_time(s: &str) -> Option<(Option<i64>, &str)> {
         }
     }
     let (h, m): (i64, i64) = (hour.parse().ok()?, minute.parse().ok()?);
-    let total = ((h * 60 + m) * 60 + second) * SECOND + micros;
-    let fits = h <= 24 && m < 60 && second <= 60 && total <= DAY;
-    Some((fits.then_some(total), rest))
+    let total =
+        (h <= 24 && m < 60 && second <= 60).then(|| ((h * 60 + m) * 60 + second) * SECOND + micros);
+    Some((total.filter(|total| *total <= DAY), rest))
 }
 
 /// Parses the fraction of a second, rounded to microseconds.
 fn fraction_micros(digits: &str) -> i64 {
-    let padded = format!("{digits:0<7}");
-    let seven: i64 = padded[..7].parse().unwrap_or(0);
+    let seven: i64 = format!("{digits:0<7.7}").parse().unwrap_or(0);
     (seven + 5) / 10
 }
 
@@ -199,7 +253,7 @@ fn read_zone(s: &str) -> Option<i64> {
         return None;
     };
     let (h, m): (i64, i64) = (hours.parse().ok()?, minutes.parse().ok()?);
-    (h <= 15 && m < 60).then_some(sign * (h * 3600 + m * 60))
+    (h <= 15 && m < 60).then(|| sign * (h * 3600 + m * 60))
 }
 
 /// Returns the offset of a time zone, in seconds east of UTC.
@@ -262,25 +316,27 @@ fn unit(name: &str) -> Option<(i64, i64, i64)> {
 /// An interval that is being built.
 #[derive(Default)]
 struct IntervalBuilder {
-    months: i64,
-    days: i64,
-    micros: i64,
+    months: i128,
+    days: i128,
+    micros: i128,
 }
 
 impl IntervalBuilder {
     /// Adds `number` of a unit. Fractional months spill into days (30 per month), and fractional
     /// days into time.
     fn add(&mut self, number: f64, (months, days, micros): (i64, i64, i64)) {
+        // Large enough to be out of range in any unit, and small enough to add up.
+        let number = number.clamp(-1e19, 1e19);
         let (whole, fraction) = (number.trunc(), number.fract());
         if micros != 0 {
-            self.micros +=
-                whole as i64 * micros + (fraction * micros as f64).round_ties_even() as i64;
+            self.micros += whole as i128 * i128::from(micros)
+                + (fraction * micros as f64).round_ties_even() as i128;
         } else if days != 0 {
-            self.days += whole as i64 * days;
+            self.days += whole as i128 * i128::from(days);
             self.add_days(fraction * days as f64);
         } else {
             let total = number * months as f64;
-            self.months += total.trunc() as i64;
+            self.months += total.trunc() as i128;
             // Years and longer keep only whole months.
             if months == 1 {
                 self.add_days(total.fract() * 30.0);
@@ -289,23 +345,21 @@ impl IntervalBuilder {
     }
 
     fn add_days(&mut self, days: f64) {
-        self.days += days.trunc() as i64;
-        self.micros += (days.fract() * DAY as f64).round_ties_even() as i64;
+        self.days += days.trunc() as i128;
+        self.micros += (days.fract() * DAY as f64).round_ties_even() as i128;
     }
 
     fn finish(self, text: &str) -> Result<Value, DbError> {
-        let narrow = |n: i64| {
-            i32::try_from(n).map_err(|_| {
-                DbError::postgres(
-                    "22015",
-                    format!("interval field value out of range: \"{text}\""),
-                )
-            })
+        let overflow = |_| {
+            DbError::postgres(
+                "22015",
+                format!("interval field value out of range: \"{text}\""),
+            )
         };
         Ok(Value::Interval {
-            months: narrow(self.months)?,
-            days: narrow(self.days)?,
-            micros: self.micros,
+            months: self.months.try_into().map_err(overflow)?,
+            days: self.days.try_into().map_err(overflow)?,
+            micros: self.micros.try_into().map_err(overflow)?,
         })
     }
 }
@@ -424,7 +478,7 @@ fn split_interval(s: &str) -> Option<Vec<String>> {
 }
 
 /// Parses `[-]hh:mm[:ss[.f]]` in an interval as microseconds.
-fn parse_interval_time(word: &str) -> Option<i64> {
+fn parse_interval_time(word: &str) -> Option<i128> {
     let (sign, rest) = match word.strip_prefix('-') {
         Some(rest) => (-1, rest),
         None => (1, word.strip_prefix('+').unwrap_or(word)),
@@ -436,7 +490,7 @@ fn parse_interval_time(word: &str) -> Option<i64> {
     if let Some(seconds) = fields.next() {
         let (whole, fraction) = seconds.split_once('.').unwrap_or((seconds, ""));
         let whole: i64 = whole.parse().ok()?;
-        if whole > 59 {
+        if !(0..60).contains(&whole) {
             return None;
         }
         micros = whole * SECOND
@@ -449,7 +503,8 @@ fn parse_interval_time(word: &str) -> Option<i64> {
     if fields.next().is_some() || minutes > 59 {
         return None;
     }
-    Some(sign * ((hours * 60 + minutes) * 60 * SECOND + micros))
+    let minutes = i128::from(hours) * 60 + i128::from(minutes);
+    Some(sign * (minutes * i128::from(60 * SECOND) + i128::from(micros)))
 }
 
 /// Adds months, days and microseconds to a timestamp. The day is clamped to the end of the month.
@@ -463,7 +518,6 @@ pub fn add_interval(
     if timestamp == INFINITY || timestamp == i64::MIN {
         return Ok(timestamp);
     }
-    let overflow = || DbError::postgres("22008", "timestamp out of range");
     let mut result = timestamp;
     if months != 0 {
         // Months have different lengths.
@@ -473,16 +527,14 @@ pub fn add_interval(
         let (year, month) = (index.div_euclid(12), index.rem_euclid(12) as u32 + 1);
         let last = days_in_month(year, month);
         let day = civil::days(year, month, d.min(last));
-        result = day * DAY + result.rem_euclid(DAY);
+        result = checked_timestamp(day, result.rem_euclid(DAY).into())?;
     }
-    let moved = result
-        .checked_add(i64::from(days) * DAY)
-        .and_then(|r| r.checked_add(micros));
+    let moved = checked_timestamp(days.into(), i128::from(result) + i128::from(micros));
     // Near the end of the range, overflow depends on absolute time.
-    if moved.is_none_or(|t| t.unsigned_abs() > i64::MAX as u64 / 2) {
+    if !moved.as_ref().is_ok_and(|t| (0..i64::MAX / 2).contains(t)) {
         clock::mark_observed();
     }
-    moved.ok_or_else(overflow)
+    moved
 }
 
 /// Implements `generate_series(from, to, step)` for timestamps.
@@ -513,7 +565,9 @@ pub fn series(values: &[Value]) -> Result<Vec<Value>, DbError> {
         span => span > 0,
     };
     let mut series = Vec::new();
+    let mut total = interrupt::RunningTotal::default();
     while (forward && at <= to) || (!forward && at >= to) {
+        total.add(size_of::<Value>())?;
         series.push(match from {
             Value::Timestamp(_) => Value::Timestamp(at),
             _ => Value::TimestampTz(at),
@@ -539,13 +593,18 @@ pub fn interval_span(months: i32, days: i32, micros: i64) -> i128 {
 }
 
 /// Returns the difference of two timestamps as days and time.
-pub fn difference(a: i64, b: i64) -> Value {
-    let micros = a - b;
-    Value::Interval {
+///
+/// # Errors
+/// Returns 22008 if the difference does not fit in an interval.
+pub fn difference(a: i64, b: i64) -> Result<Value, DbError> {
+    let micros = a
+        .checked_sub(b)
+        .ok_or_else(|| DbError::postgres("22008", "interval out of range"))?;
+    Ok(Value::Interval {
         months: 0,
         days: (micros / DAY) as i32,
         micros: micros % DAY,
-    }
+    })
 }
 
 /// Multiplies an interval by a number. Fractions spill into smaller units, as on input.
@@ -563,6 +622,7 @@ pub fn scale_interval(
         || m.abs() > f64::from(i32::MAX)
         || !d.is_finite()
         || d.abs() > f64::from(i32::MAX)
+        || (micros as f64 * factor).abs() > i64::MAX as f64
     {
         return Err(overflow());
     }

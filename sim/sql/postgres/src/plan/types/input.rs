@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
@@ -37,11 +38,20 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         Type::Interval => datetime::parse_interval(text, "second")?,
         Type::Uuid => Value::text(uuid(text).ok_or_else(|| invalid(ty, text))?),
         Type::Json => {
-            json::parse(text).ok_or_else(|| json_error(text))?;
+            json::admit(text)?;
+            if json::parse(text).is_none() {
+                // The server's `json` type decodes escapes only when it extracts a value.
+                let without_surrogates = text.replace("\\ud", "\\u0").replace("\\uD", "\\u0");
+                return Err(match json::parse(&without_surrogates) {
+                    Some(_) => DbError::unsupported("an unpaired surrogate in json", None),
+                    None => json_error(),
+                });
+            }
             Value::text(text)
         }
         Type::Jsonb => {
-            let json = json::parse(text).ok_or_else(|| json_error(text))?;
+            json::admit(text)?;
+            let json = json::parse(text).ok_or_else(json_error)?;
             if json.contains_nul() {
                 return Err(DbError::postgres(
                     "22P05",
@@ -67,8 +77,7 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
     })
 }
 
-fn json_error(text: &str) -> DbError {
-    let _ = text;
+fn json_error() -> DbError {
     DbError::postgres("22P02", "invalid input syntax for type json")
 }
 
@@ -157,6 +166,9 @@ pub fn decimal(text: &str) -> Result<Decimal, DbError> {
         Some((m, e)) => (m, e.parse::<i32>().map_err(|_| bad())?),
         None => (unsigned, 0),
     };
+    if exponent.unsigned_abs() >= i32::MAX.unsigned_abs() / 2 {
+        return Err(DbError::postgres("22003", "value overflows numeric format"));
+    }
     let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
     let all_digits = |s: &str| s.bytes().all(|b| b.is_ascii_digit());
     if whole.len() + fraction.len() == 0 || !all_digits(whole) || !all_digits(fraction) {
@@ -171,6 +183,9 @@ pub fn decimal(text: &str) -> Result<Decimal, DbError> {
         }
     })?;
     let mut scale = fraction.len() as i32 - exponent;
+    if value == 0 {
+        scale = scale.max(0);
+    }
     while scale < 0 {
         value = value.checked_mul(10).ok_or_else(number::too_wide)?;
         scale += 1;
@@ -275,7 +290,9 @@ fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
     if inner.trim().is_empty() {
         return Ok(Value::Array(Arc::from(items)));
     }
+    let mut total = interrupt::RunningTotal::default();
     loop {
+        total.add(size_of::<Value>())?;
         let mut word = String::new();
         let mut quoted = false;
         while chars.peek().is_some_and(|c| c.is_ascii_whitespace()) {

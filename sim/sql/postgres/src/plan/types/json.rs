@@ -3,7 +3,18 @@
 use std::cmp::Ordering;
 use std::fmt;
 
+use rowlock_engine::interrupt;
 use rowlock_engine::json::{self, Surrogates};
+use rowlock_model::{DbError, Value};
+
+/// The deepest nesting of arrays and objects. The server's limit depends on its stack size.
+const MAX_DEPTH: usize = 200;
+
+/// The largest exponent of a number, which `jsonb` prints in full.
+const MAX_EXPONENT: u32 = 1_000;
+
+/// The memory that parsing needs for each value, in bytes.
+const NODE_BYTES: usize = 128;
 
 /// A JSON value. Numbers keep their text.
 #[derive(Clone, Debug, PartialEq)]
@@ -25,6 +36,7 @@ pub enum Json {
 
 /// Parses JSON text. Returns `None` if it is invalid.
 pub fn parse(text: &str) -> Option<Json> {
+    interrupt::charge(text.len() * 16);
     normalize(json::parse(text, Surrogates::Combine)?)
 }
 
@@ -58,10 +70,9 @@ fn normalize(value: json::Json) -> Option<Json> {
 /// Formats a number as `numeric` prints it: no exponent, and no sign on zero. Returns `None` if the
 /// exponent is unreasonably large.
 fn normalize_number(text: &str) -> Option<String> {
-    const EXPONENT_MAX: i32 = 1_000;
     let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((text, "0"));
     let exponent: i32 = exponent.parse().ok()?;
-    if exponent.abs() > EXPONENT_MAX {
+    if exponent.unsigned_abs() > MAX_EXPONENT {
         return None;
     }
     let (sign, mantissa) = match mantissa.strip_prefix('-') {
@@ -257,4 +268,45 @@ fn quote(s: &str, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         }
     }
     f.write_str("\"")
+}
+
+/// Checks that `text` is within the limits of [`parse`], and reserves the memory for its tree. Every
+/// stored document has passed this check.
+///
+/// # Errors
+/// Returns `unsupported` for deep nesting or a huge exponent, or an interrupt.
+pub fn admit(text: &str) -> Result<(), DbError> {
+    if json::depth(text) > MAX_DEPTH {
+        return Err(DbError::unsupported("JSON nested this deeply", None));
+    }
+    let mut bytes = 3 * text.len();
+    let (mut rest, mut in_string, mut previous) = (text.as_bytes().iter(), false, b' ');
+    while let Some(&byte) = rest.next() {
+        match byte {
+            b'"' => in_string = !in_string,
+            b'\\' => _ = rest.next(),
+            b',' | b':' | b'[' if !in_string => bytes += NODE_BYTES,
+            b'e' | b'E' if !in_string && previous.is_ascii_digit() => {
+                let digits = rest.clone().skip_while(|b| matches!(b, b'+' | b'-'));
+                let digits = digits.map_while(|b| char::from(*b).to_digit(10));
+                let exponent = digits.fold(0_u32, |n, d| n.saturating_mul(10).saturating_add(d));
+                if exponent > MAX_EXPONENT {
+                    return Err(DbError::unsupported(
+                        "a JSON number of this magnitude",
+                        None,
+                    ));
+                }
+                bytes += 3 * exponent as usize;
+            }
+            _ => {}
+        }
+        previous = byte;
+    }
+    interrupt::reserve(bytes)
+}
+
+/// Returns a document that was built from others, if it passes [`admit`].
+pub(crate) fn checked(document: Value) -> Result<Value, DbError> {
+    admit(document.as_str().unwrap_or_default())?;
+    Ok(document)
 }

@@ -102,7 +102,13 @@ pub fn interval(months: i32, days: i32, micros: i64) -> String {
         } else if negative_before {
             out.push('+');
         }
-        out.push_str(&civil::time(micros.unsigned_abs() as i64));
+        // Split first, because the smallest value has no positive counterpart.
+        let (hours, rest) = (micros / 3_600_000_000, micros % 3_600_000_000);
+        out.push_str(&format!(
+            "{:02}{}",
+            hours.abs(),
+            &civil::time(rest.abs())[2..]
+        ));
     }
     out
 }

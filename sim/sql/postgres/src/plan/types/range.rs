@@ -44,10 +44,10 @@ impl Span {
         includes = (includes.0 && lower.is_some(), includes.1 && upper.is_some());
         if matches!(element, Type::Int4 | Type::Int8 | Type::Date) {
             if let Some(at) = lower.filter(|_| !includes.0) {
-                (lower, includes.0) = (Some(at + 1), true);
+                (lower, includes.0) = (Some(at.saturating_add(1)), true);
             }
             if let Some(at) = upper.filter(|_| includes.1) {
-                (upper, includes.1) = (Some(at + 1), false);
+                (upper, includes.1) = (Some(at.saturating_add(1)), false);
             }
         }
         if let (Some(from), Some(to)) = (lower, upper)
@@ -154,6 +154,13 @@ pub fn make(lower: &Value, upper: &Value, bounds: &str, element: Type) -> Result
     {
         let message = "range lower bound must be less than or equal to range upper bound";
         return Err(DbError::postgres("22000", message));
+    }
+    // The canonical form moves these bounds to the next value.
+    let moved = [lower.filter(|_| !includes.0), upper.filter(|_| includes.1)];
+    if matches!(element, Type::Int4 | Type::Int8) && (lower != upper || includes == (true, true)) {
+        for bound in moved.into_iter().flatten() {
+            super::number::checked(bound.checked_add(1), element)?;
+        }
     }
     let span = Span {
         lower,
