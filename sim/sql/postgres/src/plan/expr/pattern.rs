@@ -14,12 +14,22 @@ use rowlock_model::{DbError, Value};
 use super::Function;
 use super::function::string;
 
+/// The largest product of the lengths of the text and the pattern, which bounds the time of a match.
+const MAX_STEPS: usize = 1 << 26;
+
 /// Evaluates a regular expression function. The first two arguments are the text and the pattern.
 ///
 /// # Errors
 /// Returns `unsupported` for a pattern that is not modeled.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     let (text, pattern) = (string(args[0]), string(args[1]));
+    // A match cannot be interrupted.
+    if expanded_length(pattern).saturating_mul(text.len()) > MAX_STEPS {
+        return Err(DbError::unsupported(
+            "this regular expression on a string this long",
+            None,
+        ));
+    }
     match function {
         Function::RegexpMatch { ignore_case } => {
             Ok(Value::Bool(regex(pattern, ignore_case)?.is_match(text)))
@@ -77,6 +87,26 @@ fn regex(pattern: &str, ignore_case: bool) -> Result<Regex, DbError> {
         .case_insensitive(ignore_case)
         .build();
     built.map_err(|_| unsupported_pattern())
+}
+
+/// Returns an upper bound for the length of a pattern with its counted repetitions written out.
+fn expanded_length(pattern: &str) -> usize {
+    pattern
+        .match_indices('{')
+        .fold(pattern.len(), |length, (at, _)| {
+            let bounds = pattern[at + 1..]
+                .split(['{', '}'])
+                .next()
+                .unwrap_or_default();
+            let count = bounds
+                .split(',')
+                .filter_map(|n| n.parse().ok())
+                .fold(1, usize::max);
+            match pattern[..at].ends_with([')', '}']) {
+                true => length.saturating_mul(count),
+                false => length.saturating_add(count),
+            }
+        })
 }
 
 /// Rewrites the escapes that the `regex` crate spells differently.
