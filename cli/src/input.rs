@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use rowlock::internals::scenarios::files::{self, VisitedDirectories};
 use rowlock::internals::scenarios::scenario::default_isolation;
 use rowlock::internals::scenarios::setup::{self, Setup};
 use rowlock::internals::scenarios::spec::Spec;
@@ -185,7 +186,9 @@ fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, 
             continue;
         }
         let before = out.len();
-        collect_files(path, extensions, &mut out).map_err(|e| unreadable(path, &e))?;
+        let mut visited = VisitedDirectories::default();
+        collect_files(path, extensions, &mut visited, &mut out)
+            .map_err(|e| unreadable(path, &e))?;
         if out.len() == before {
             let message = format!(
                 "no *.{} files found in this directory",
@@ -203,8 +206,12 @@ fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, 
 fn collect_files(
     directory: &Path,
     extensions: &[&str],
+    visited: &mut VisitedDirectories,
     out: &mut Vec<PathBuf>,
 ) -> std::io::Result<()> {
+    if !visited.enter(directory) {
+        return Ok(());
+    }
     let entries: std::io::Result<Vec<PathBuf>> = fs::read_dir(directory)?
         .map(|entry| Ok(entry?.path()))
         .collect();
@@ -214,13 +221,18 @@ fn collect_files(
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() {
             if !name.starts_with('.') && name != "target" {
-                collect_files(&path, extensions, out)?;
+                collect_files(&path, extensions, visited, out)?;
             }
         } else if !["Cargo.toml", "migration_lock.toml"].contains(&&*name)
             && path
                 .extension()
                 .is_some_and(|e| extensions.iter().any(|x| *x == e))
         {
+            // A link that leads nowhere is reported when it is read.
+            if path.exists() && !path.is_file() {
+                let message = format!("{}: not a regular file", path.display());
+                return Err(std::io::Error::other(message));
+            }
             out.push(path);
         }
     }
@@ -230,7 +242,8 @@ fn collect_files(
 /// Reads one file.
 pub(crate) fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
     let path = file.display().to_string();
-    match fs::read_to_string(file) {
+    let bytes = files::read_named(file);
+    match bytes.and_then(|bytes| std::io::read_to_string(&bytes[..])) {
         Ok(text) => Ok(Source::new(path, text)),
         Err(error) => Err(Box::new(Diagnostic::file(path, error.to_string()))),
     }

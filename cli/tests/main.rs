@@ -2,6 +2,7 @@
 
 mod cmd;
 mod formats;
+mod hostile;
 mod html_option;
 mod plans;
 mod programs;

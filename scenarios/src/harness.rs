@@ -334,6 +334,14 @@ pub trait Harness {
     /// Runs a query on the committed state, outside the scheduled sessions.
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError>;
 
+    /// Lets a caller that loops without sending a statement notice a limit.
+    ///
+    /// # Errors
+    /// Fails if the simulator has reached its time or memory limit, or was interrupted.
+    fn check_limits(&self) -> Result<(), HarnessError> {
+        Ok(())
+    }
+
     /// Starts recording a [`Trace`] of the next run. A live harness ignores this.
     fn start_trace(&mut self) {}
 

@@ -6,6 +6,7 @@
 pub mod actor;
 pub mod binding;
 pub mod expr;
+pub mod files;
 pub mod harness;
 pub mod monitor;
 pub mod mysqltest;
@@ -21,3 +22,7 @@ pub mod versions;
 
 pub use scenario::{Case, Scenario};
 pub use source::{FileError, Source};
+
+/// The maximum number of processes, and of sessions, in a case or a schedule. Their ids have 8
+/// bits, and the setup and the queries of properties also need some.
+pub const SESSIONS_MAX: usize = 200;

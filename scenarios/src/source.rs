@@ -81,7 +81,10 @@ impl Problem {
     }
 }
 
-/// The error for an invalid file. Holds every problem found, in file order.
+/// The number of problems that are reported for one file.
+const PROBLEMS_MAX: usize = 100;
+
+/// The error for an invalid file. Holds the first 100 problems, in file order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileError {
     /// The invalid file.
@@ -96,6 +99,7 @@ impl FileError {
         debug_assert!(!problems.is_empty());
         problems.sort_by_key(|problem| (problem.span.start, problem.span.end));
         problems.dedup();
+        problems.truncate(PROBLEMS_MAX);
         FileError { source, problems }
     }
 

@@ -19,9 +19,6 @@ use rowlock_scenarios::harness::{
     Blocked, Completion, Decision, Harness, HarnessError, Paused, StatementResult,
 };
 
-/// The largest number of sessions. Their ids have 8 bits, and the setup and queries also need some.
-const SESSIONS_MAX: usize = 200;
-
 /// A session opened through the harness.
 #[derive(Clone, Debug)]
 struct SessionSlot {
@@ -76,7 +73,7 @@ fn failure(message: impl Into<String>) -> HarnessError {
 
 /// Fails if a limit has been reached, which invalidates the state of the database.
 pub(crate) fn check_limits() -> Result<(), HarnessError> {
-    interrupt::step().map_err(|error| failure(&*error.message))
+    interrupt::poll_now().map_err(|error| failure(&*error.message))
 }
 
 fn convert_response(response: database::Response) -> StatementResult {
@@ -321,10 +318,6 @@ impl Harness for SimHarness {
         label: &str,
         isolation: Option<Isolation>,
     ) -> Result<SessionId, HarnessError> {
-        if self.sessions.len() >= SESSIONS_MAX {
-            let feature = format!("more than {SESSIONS_MAX} sessions");
-            return Err(HarnessError::setup(DbError::unsupported(feature, None)));
-        }
         let id = self.db.connect_client(isolation, label);
         if let Some(server) = self.db.protocol() {
             server.keep_notifications(id);
@@ -561,6 +554,10 @@ impl Harness for SimHarness {
         let activity = || interrupt::describe_statement("the query of a property", sql);
         let result = interrupt::during(activity, || self.run_query(sql));
         check_limits().map(|()| result)
+    }
+
+    fn check_limits(&self) -> Result<(), HarnessError> {
+        check_limits()
     }
 
     fn start_trace(&mut self) {

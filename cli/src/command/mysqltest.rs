@@ -1,10 +1,10 @@
 //! `rowlock mysqltest`: runs scripts from the MySQL and MariaDB test suites.
 
-use std::fs;
 use std::path::Path;
 use std::sync::Arc;
 
 use rowlock::internals::real::server::MySqlServer;
+use rowlock::internals::scenarios::files;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::mysqltest::{self, TestError};
 use rowlock::live::{LiveHarness, Target as LiveTarget};
@@ -75,7 +75,7 @@ fn compare(script: &Path, actual: &str, output: &Output) -> Result<Exit, Failure
         )));
     };
     let expected =
-        fs::read(&result).map_err(|e| Failure::Io(format!("{}: {e}", result.display())))?;
+        files::read(&result).map_err(|e| Failure::Io(format!("{}: {e}", result.display())))?;
     match mysqltest::first_difference(&String::from_utf8_lossy(&expected), actual) {
         None => {
             output.line(&format!("ok      {name}"))?;

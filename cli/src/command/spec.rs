@@ -1,9 +1,9 @@
 //! `rowlock spec`: runs specs written for PostgreSQL's isolation tester.
 
-use std::fs;
 use std::path::Path;
 
 use rowlock::internals::engine::interrupt as limits;
+use rowlock::internals::scenarios::files;
 use rowlock::internals::scenarios::spec::{
     Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,
     run as run_spec,
@@ -256,7 +256,7 @@ fn compare_with_server(
 
 /// Reads a spec's expected output, `NAME.out`, and its alternatives `NAME_0.out` to `NAME_9.out`.
 fn read_expected(directory: &Path, name: &str) -> Result<Expected, Failure> {
-    let read = |file: String| fs::read_to_string(directory.join(file)).ok();
+    let read = |file: String| files::read_text(&directory.join(file)).ok();
     let outputs: Vec<String> = std::iter::once(format!("{name}.out"))
         .chain((0..10).map(|n| format!("{name}_{n}.out")))
         .filter_map(read)

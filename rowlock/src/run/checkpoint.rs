@@ -6,7 +6,7 @@ use std::{fs, io};
 
 use rowlock_explorer::{Checkpoints, ExploreError, Explorer, OnProgress};
 use rowlock_model::verdict::{Exploration, Verdict};
-use rowlock_scenarios::{Case, Scenario};
+use rowlock_scenarios::{Case, Scenario, files};
 
 use crate::run::ExploreOptions;
 
@@ -60,7 +60,7 @@ pub(crate) fn explore(
         "{header}plans {}\n",
         explorer.plan_mode().unwrap_or_default()
     );
-    let saved = match fs::read(file) {
+    let saved = match files::require_regular(file).and_then(|()| fs::read(file)) {
         Ok(bytes) => Some(bytes),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         Err(error) => return Err(error.to_string()),

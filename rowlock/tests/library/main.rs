@@ -4,6 +4,7 @@
 mod clients;
 mod effects;
 mod language;
+mod limits;
 mod production;
 mod shutdown;
 mod traces;

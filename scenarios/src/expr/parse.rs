@@ -77,6 +77,9 @@ const COMPARISON_PRECEDENCE: u8 = 3;
 /// The maximum nesting depth, which bounds the parser's recursion.
 const MAX_DEPTH: usize = 64;
 
+/// The maximum number of tokens, which bounds the height of the tree of a chain of operators.
+const MAX_TOKENS: usize = 1_000;
+
 fn tokenize(text: &Text) -> Result<Vec<(Token, Range<usize>)>, Problem> {
     let source = &*text.text;
     let mut tokens = Vec::new();
@@ -222,6 +225,7 @@ impl Parser<'_> {
             if precedence < level {
                 break;
             }
+            self.check_length()?;
             let (_, span) = self.take();
             if precedence == COMPARISON_PRECEDENCE && left.0.is_comparison() {
                 let message = "comparisons cannot be chained";
@@ -231,10 +235,19 @@ impl Parser<'_> {
             left = self.combine(operator, left, right)?;
         }
         while level <= 3 && self.at_word("is") {
+            self.check_length()?;
             left = self.parse_is_null(left)?;
         }
         self.depth -= 1;
         Ok(left)
+    }
+
+    fn check_length(&self) -> Result<(), Problem> {
+        if self.next < MAX_TOKENS {
+            return Ok(());
+        }
+        let message = format!("expression is too long; the limit is {MAX_TOKENS} tokens");
+        Err(self.problem(self.peek().1, message))
     }
 
     fn operator(&self) -> Option<(Operator, u8)> {

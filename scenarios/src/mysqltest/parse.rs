@@ -1,5 +1,7 @@
 //! Parses a mysqltest script into commands and blocks.
 
+use std::cell::Cell;
+
 use super::TestError;
 
 /// A command or a block of commands.
@@ -32,6 +34,9 @@ pub(super) struct Block {
     pub(super) condition: String,
     pub(super) body: Vec<Node>,
 }
+
+/// The maximum nesting depth of blocks, which is that of mysqltest.
+const DEPTH_MAX: usize = 32;
 
 /// The supported commands, implemented in [`mod@super::run`].
 const COMMANDS: &[&str] = &[
@@ -133,6 +138,8 @@ const UNSUPPORTED_COMMANDS: &[&str] = &[
 struct Parser<'a> {
     text: &'a str,
     at: usize,
+    /// An offset and its line number, from which counting continues.
+    counted: Cell<(usize, usize)>,
     delimiter: String,
 }
 
@@ -141,9 +148,10 @@ pub(super) fn parse(text: &str) -> Result<Vec<Node>, TestError> {
     let mut parser = Parser {
         text,
         at: 0,
+        counted: Cell::new((0, 1)),
         delimiter: ";".to_owned(),
     };
-    let nodes = parser.nodes(false)?;
+    let nodes = parser.nodes(0)?;
     Ok(nodes)
 }
 
@@ -153,7 +161,12 @@ impl Parser<'_> {
     }
 
     fn line(&self) -> usize {
-        self.text[..self.at].matches('\n').count() + 1
+        let (at, line) = Some(self.counted.get())
+            .filter(|(at, _)| *at <= self.at)
+            .unwrap_or((0, 1));
+        let line = line + self.text[at..self.at].matches('\n').count();
+        self.counted.set((self.at, line));
+        line
     }
 
     fn error(&self, message: impl Into<String>) -> TestError {
@@ -169,7 +182,11 @@ impl Parser<'_> {
         self.at += whitespace;
     }
 
-    fn nodes(&mut self, in_block: bool) -> Result<Vec<Node>, TestError> {
+    fn nodes(&mut self, depth: usize) -> Result<Vec<Node>, TestError> {
+        if depth > DEPTH_MAX {
+            return Err(self.error("blocks are nested too deeply"));
+        }
+        let in_block = depth > 0;
         let mut nodes = Vec::new();
         loop {
             self.skip_whitespace();
@@ -197,7 +214,7 @@ impl Parser<'_> {
             }
             let word = self.word();
             if word == "if" || word == "while" {
-                nodes.push(self.block(&word, line)?);
+                nodes.push(self.block(&word, line, depth)?);
             } else if is_dashed {
                 let end = self.rest().find('\n').unwrap_or(self.rest().len());
                 let text = self.rest()[..end].trim_end_matches('\r').to_owned();
@@ -230,7 +247,7 @@ impl Parser<'_> {
         word.collect::<String>().to_lowercase()
     }
 
-    fn block(&mut self, word: &str, line: usize) -> Result<Node, TestError> {
+    fn block(&mut self, word: &str, line: usize, outer: usize) -> Result<Node, TestError> {
         self.at += word.len();
         self.skip_whitespace();
         if !self.rest().starts_with('(') {
@@ -262,7 +279,7 @@ impl Parser<'_> {
             return Err(self.error(format!("expected a block after the `{word}` condition")));
         }
         self.at += 1;
-        let body = self.nodes(true)?;
+        let body = self.nodes(outer + 1)?;
         Ok(Node::Block(Block {
             line,
             is_loop: word == "while",

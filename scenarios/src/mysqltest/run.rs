@@ -11,6 +11,7 @@ use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult};
 use super::TestError;
 use super::parse::{Block, Command, Node, parse};
 use super::print::{ResultFormat, text};
+use crate::SESSIONS_MAX;
 use crate::harness::{Harness, StatementResult};
 
 /// The maximum time to wait for a statement's result.
@@ -18,6 +19,12 @@ const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The interval at which to poll for a statement's result.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// The maximum nesting depth of `source` commands, which is that of mysqltest.
+const SOURCE_DEPTH_MAX: usize = 16;
+
+/// The maximum size of a command after its variables are expanded, in bytes.
+const EXPANDED_MAX: usize = 16 << 20;
 
 /// The results of a statement, and the error that terminated it, if any.
 #[derive(Clone, Debug, Default)]
@@ -66,6 +73,8 @@ pub(super) struct Tester<'a> {
     /// Whether the next statement is sent without waiting for its result.
     send_only: bool,
     ended: bool,
+    /// The number of `source` commands that are running.
+    source_depth: usize,
 }
 
 impl<'a> Tester<'a> {
@@ -95,6 +104,7 @@ impl<'a> Tester<'a> {
             expected_errors: Vec::new(),
             send_only: false,
             ended: false,
+            source_depth: 0,
         }
     }
 
@@ -109,7 +119,7 @@ impl<'a> Tester<'a> {
     }
 
     fn run_file(&mut self, path: &Path) -> Result<(), TestError> {
-        let bytes = std::fs::read(path)
+        let bytes = crate::files::read_named(path)
             .map_err(|error| TestError::File(format!("{}: {error}", path.display())))?;
         let nodes = parse(&String::from_utf8_lossy(&bytes))?;
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();
@@ -122,11 +132,28 @@ impl<'a> Tester<'a> {
                 break;
             }
             match node {
-                Node::Command(command) => self.run_command(command, directory)?,
+                Node::Command(command) => {
+                    self.check_limits(&command.text, command.line)?;
+                    self.run_command(command, directory)?;
+                }
                 Node::Block(block) => self.run_block(block, directory)?,
             }
         }
         Ok(())
+    }
+
+    /// Fails if a limit has been reached, or if `text` is too large to expand.
+    fn check_limits(&mut self, text: &str, line: usize) -> Result<(), TestError> {
+        self.harness.check_limits()?;
+        let sizes = text.split('$').skip(1).map(|rest| {
+            let mut names = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+            let value = names.next().and_then(|name| self.variables.get(name));
+            value.map_or(0, String::len)
+        });
+        match sizes.sum::<usize>() > EXPANDED_MAX {
+            true => Err(TestError::script(line, "the variables are too large")),
+            false => Ok(()),
+        }
     }
 
     fn run_block(&mut self, block: &Block, directory: &Path) -> Result<(), TestError> {
@@ -141,6 +168,7 @@ impl<'a> Tester<'a> {
 
     /// Evaluates a condition: `$x`, `!$x`, `` `query` `` or `$x == text`.
     fn eval_condition(&mut self, condition: &str, line: usize) -> Result<bool, TestError> {
+        self.check_limits(condition, line)?;
         let (negated, condition) = match condition.strip_prefix('!') {
             Some(rest) => (true, rest.trim()),
             None => (false, condition),
@@ -278,7 +306,12 @@ impl<'a> Tester<'a> {
                 let found = candidates.into_iter().find(|candidate| candidate.is_file());
                 let path = found
                     .ok_or_else(|| TestError::script(line, format!("file `{name}` not found")))?;
+                if self.source_depth == SOURCE_DEPTH_MAX {
+                    return Err(TestError::script(line, "`source` is nested too deeply"));
+                }
+                self.source_depth += 1;
                 self.run_file(&path)?;
+                self.source_depth -= 1;
             }
             "error" => {
                 let names = rest.split(',').map(|name| name.trim().to_owned());
@@ -292,7 +325,8 @@ impl<'a> Tester<'a> {
             "disconnect" | "dirty_close" => self.disconnect(&command.word, rest, line)?,
             "sleep" | "real_sleep" => {
                 let seconds: f64 = self.expand_variables(rest).trim().parse().unwrap_or(0.0);
-                self.sleep(Duration::from_secs_f64(seconds))?;
+                let time = Duration::try_from_secs_f64(seconds);
+                self.sleep(time.map_err(|_| TestError::script(line, "invalid time to sleep"))?)?;
             }
             "replace_result" => {
                 let words = words(&self.expand_variables(rest));
@@ -399,11 +433,16 @@ impl<'a> Tester<'a> {
             .get(&name)
             .and_then(|v| v.trim().parse().ok())
             .unwrap_or(0);
-        self.variables.insert(name, (value + by).to_string());
+        self.variables
+            .insert(name, value.wrapping_add(by).to_string());
     }
 
     fn open(&mut self, name: &str) -> Result<(), TestError> {
         let id = self.harness.connect(name, None)?;
+        if usize::from(id.0) >= SESSIONS_MAX {
+            let feature = format!("more than {SESSIONS_MAX} connections in one script");
+            return Err(TestError::Unsupported(feature));
+        }
         self.connections.push(Connection {
             name: name.to_owned(),
             id,

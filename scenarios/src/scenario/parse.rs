@@ -9,7 +9,7 @@ use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::Granularity;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, ServerVersion};
-use toml::de::DeTable;
+use toml::de::{DeTable, DeValue};
 
 use super::coordination;
 use super::external::command_line;
@@ -18,6 +18,7 @@ use super::process::{Context, check_results, processes};
 use super::property::{Groups, property};
 use super::reader::{Reader, Table, nearest};
 use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When, pinned};
+use crate::SESSIONS_MAX;
 use crate::source::{FileError, Problem, Source, Text};
 
 /// The keys that a variant may override.
@@ -44,6 +45,9 @@ const VARIANT_KEYS: [&str; 20] = [
     "expect",
 ];
 
+/// The maximum [`size`] of the copies of the top level that the variants inherit.
+const INHERITED_MAX: usize = 200_000;
+
 pub(super) fn scenario(source: Source, defaults: DefaultVersions) -> Result<Scenario, FileError> {
     let text = source.text.clone();
     let (mut document, errors) = DeTable::parse_recoverable(&text);
@@ -54,16 +58,45 @@ pub(super) fn scenario(source: Source, defaults: DefaultVersions) -> Result<Scen
         });
         return Err(FileError::new(source, problems.collect()));
     }
-    let mut reader = Reader {
-        source,
-        problems: Vec::new(),
-    };
+    if let Err(problem) = check_expansion(document.get_ref()) {
+        return Err(FileError::new(source, vec![problem]));
+    }
+    let mut reader = Reader::new(source);
     super::step_override::expand(document.get_mut(), &mut reader);
     let top = Table::new("a scenario", document.get_ref(), 0..0);
     let scenario = parse_file(top, defaults, &mut reader);
     match scenario {
         Some(scenario) if reader.problems.is_empty() => Ok(scenario),
         _ => Err(FileError::new(reader.source, reader.problems)),
+    }
+}
+
+/// Rejects a file whose variants would take much more memory than the file itself.
+fn check_expansion(document: &DeTable<'_>) -> Result<(), Problem> {
+    let Some(variants) = document.get("variant").and_then(|v| v.get_ref().as_array()) else {
+        return Ok(());
+    };
+    let inherited = document
+        .iter()
+        .filter(|(key, _)| key.get_ref() != "variant");
+    let inherited: usize = inherited.map(|(_, value)| size(value.get_ref())).sum();
+    let allowed = INHERITED_MAX / inherited.max(INHERITED_MAX / 1_000);
+    match variants.iter().nth(allowed.max(1)) {
+        None => Ok(()),
+        Some(variant) => {
+            let problem = Problem::new(variant.span(), "too many variants for a file of this size");
+            Err(problem.help("split the file"))
+        }
+    }
+}
+
+/// Returns the number of values in `value`. A string counts once more for every 64 bytes.
+fn size(value: &DeValue<'_>) -> usize {
+    1 + match value {
+        DeValue::String(text) => text.len() / 64,
+        DeValue::Array(items) => items.iter().map(|item| size(item.get_ref())).sum(),
+        DeValue::Table(table) => table.values().map(|item| size(item.get_ref())).sum(),
+        _ => 0,
     }
 }
 
@@ -190,10 +223,7 @@ fn case(
     };
     let problems_before = reader.problems.len();
     let tables = table.tables(reader, "process", "a process");
-    let mut processes: Vec<Process> = tables
-        .into_iter()
-        .flat_map(|table| processes(table, context, reader))
-        .collect();
+    let mut processes = all_processes(tables, context, reader);
     check_labels(&processes, &mut table, reader);
     if pooler > 0 {
         check_pooled(&processes, database, isolation, &mut table, reader);
@@ -246,6 +276,21 @@ fn case(
         pinned,
         expect,
     })
+}
+
+/// Parses the `[[process]]` tables, up to the one that has too many sessions.
+fn all_processes(tables: Vec<Table<'_>>, context: Context, reader: &mut Reader) -> Vec<Process> {
+    let mut all = Vec::new();
+    for table in tables {
+        let span = table.span.clone();
+        all.extend(processes(table, context, reader));
+        if all.iter().map(|p| usize::from(p.sessions)).sum::<usize>() > SESSIONS_MAX {
+            let message = format!("a case can have at most {SESSIONS_MAX} sessions");
+            reader.problem(span, message);
+            break;
+        }
+    }
+    all
 }
 
 /// Parses the `granularity` key.

@@ -39,6 +39,9 @@ pub(super) struct Context {
     pub(super) granularity: Granularity,
 }
 
+/// The maximum number of steps of a process.
+const STEPS_MAX: usize = 1_000;
+
 /// Parses a `[[process]]` table into `count` processes.
 pub(super) fn processes(
     mut table: Table<'_>,
@@ -170,6 +173,11 @@ fn body(
     }
     if steps.is_empty() {
         reader.problem(span, "a process must have steps, a `command` or an `actor`");
+        return None;
+    }
+    if let Some(step) = steps.get(STEPS_MAX) {
+        let message = format!("a process can have at most {STEPS_MAX} steps");
+        reader.problem(step.span.clone(), message);
         return None;
     }
     if until.is_some() && !repeat {

@@ -14,9 +14,19 @@ use crate::source::{Problem, Source, Text};
 pub(super) struct Reader {
     pub(super) source: Source,
     pub(super) problems: Vec<Problem>,
+    /// The total size of the setup files that the cases have read, in bytes.
+    pub(super) setup_bytes: usize,
 }
 
 impl Reader {
+    pub(super) fn new(source: Source) -> Reader {
+        Reader {
+            source,
+            problems: Vec::new(),
+            setup_bytes: 0,
+        }
+    }
+
     pub(super) fn problem(&mut self, span: Range<usize>, message: impl Into<String>) {
         self.problems.push(Problem::new(span, message));
     }
@@ -444,6 +454,8 @@ pub(crate) fn nearest<'a>(name: &str, candidates: &[&'a str]) -> Option<&'a str>
     let allowed = (name.chars().count() / 3).max(1);
     candidates
         .iter()
+        // The distance takes quadratic time, and nobody types a longer name.
+        .filter(|candidate| candidate.len().max(name.len()) <= 200)
         .map(|candidate| (strsim::levenshtein(name, candidate), *candidate))
         .filter(|(d, _)| *d <= allowed)
         .min()

@@ -5,7 +5,11 @@ use std::path::Path;
 use rowlock_model::Dialect;
 
 use super::reader::{Reader, Table};
+use crate::files;
 use crate::setup::{self, Setup};
+
+/// The maximum size of the setup files of all cases together, in bytes.
+const SETUP_BYTES_MAX: usize = 256 << 20;
 
 /// Reads the files that `setup_file` names, and appends `setup`.
 pub(super) fn setup(
@@ -20,14 +24,31 @@ pub(super) fn setup(
     };
     let source = reader.source.clone();
     let base = Path::new(&*source.path).parent().unwrap_or(Path::new(""));
-    let mut files = Vec::new();
+    let mut sources = Vec::new();
     for path in paths {
-        match setup::read(&base.join(&*path.text)) {
-            Ok(found) => files.extend(found),
+        let full = base.join(&*path.text);
+        if reader.setup_bytes > SETUP_BYTES_MAX {
+            let limit = SETUP_BYTES_MAX >> 20;
+            let message = format!("the setup files of all cases together exceed {limit} MiB");
+            reader.problem(path.span, message);
+            return None;
+        }
+        if let Err(error) = files::require_regular(&full)
+            && full.exists()
+            && !full.is_dir()
+        {
+            reader.problem(path.span, format!("{}: {error}", full.display()));
+            continue;
+        }
+        match setup::read(&full) {
+            Ok(found) => {
+                reader.setup_bytes += found.iter().map(|file| file.text.len()).sum::<usize>();
+                sources.extend(found);
+            }
             Err(error) => reader.problem(path.span, error.to_string()),
         }
     }
     let inline = table.text_for_database(reader, "setup", database);
     let inline = inline.map(|text| Setup::inline(&source, text));
-    Setup::concatenate(&files, base, inline, database)
+    Setup::concatenate(&sources, base, inline, database)
 }

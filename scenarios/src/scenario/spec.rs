@@ -44,10 +44,7 @@ pub(super) fn scenario(
     version: ServerVersion,
 ) -> Result<Scenario, FileError> {
     let spec = Spec::parse_unexpanded(&source)?;
-    let mut reader = Reader {
-        source,
-        problems: Vec::new(),
-    };
+    let mut reader = Reader::new(source);
     let mut cases = Vec::new();
     for variant in variants(&spec) {
         let processes = processes(&spec, &variant, &mut reader);

@@ -104,14 +104,23 @@ fn format_timestamp(micros: i64) -> String {
 pub(super) struct Cursor<'a> {
     pub(super) line: &'a str,
     pub(super) at: usize,
+    /// The number of arrays that are open.
+    depth: usize,
 }
+
+/// The maximum nesting depth of an array.
+const DEPTH_MAX: usize = 64;
 
 /// A parse error message for the current cursor position.
 pub(super) type ParseMessage = String;
 
 impl<'a> Cursor<'a> {
     pub(super) fn new(line: &'a str) -> Cursor<'a> {
-        Cursor { line, at: 0 }
+        Cursor {
+            line,
+            at: 0,
+            depth: 0,
+        }
     }
 
     pub(super) fn rest(&self) -> &'a str {
@@ -240,7 +249,13 @@ impl<'a> Cursor<'a> {
             return self.quoted().map(Value::text);
         }
         if self.take("[") {
-            return Ok(Value::Array(self.values(Some("]"))?.into()));
+            if self.depth == DEPTH_MAX {
+                return Err("the array is nested too deeply".into());
+            }
+            self.depth += 1;
+            let items = self.values(Some("]"));
+            self.depth -= 1;
+            return Ok(Value::Array(items?.into()));
         }
         let start = self.at;
         let word = self.plain();

@@ -16,6 +16,7 @@ use rowlock_model::{
 use super::literal::{Cursor, ParseMessage};
 use super::write::default_tag;
 use super::{HEADER, ID_HEADERS, ScheduleFile, ScheduleProcess, verb};
+use crate::SESSIONS_MAX;
 use crate::source::{Problem, Source};
 
 /// Parses a complete schedule file.
@@ -250,9 +251,17 @@ fn header<'a>(
             file.server_ids
                 .extend(numbers.into_iter().map(|n| (*kind, n)));
         }
-        "process" => file
-            .processes
-            .push(parse_to_end(line, &mut cursor, process)?),
+        "process" => {
+            let sessions = |p: &ScheduleProcess| usize::from(p.sessions.max(1));
+            let before: usize = file.processes.iter().map(sessions).sum();
+            let parsed = parse_to_end(line, &mut cursor, |cursor| match process(cursor)? {
+                parsed if before + sessions(&parsed) <= SESSIONS_MAX => Ok(parsed),
+                _ => Err(format!(
+                    "a schedule can have at most {SESSIONS_MAX} sessions"
+                )),
+            });
+            file.processes.push(parsed?);
+        }
         "connect" => {
             let label = parse_prefix(line, &mut cursor, |c| {
                 c.skip_spaces();

@@ -73,6 +73,9 @@ pub struct ScriptState {
     first_row_uses: Vec<FirstRowUse>,
 }
 
+/// The number of steps that a process may skip in a row. A long condition counts as several.
+const SKIPPED_MAX: usize = 100_000;
+
 /// A read of a column that ignored all rows but the first, without `first = true`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct FirstRowUse {
@@ -244,6 +247,7 @@ impl Script {
         state: &mut ScriptState,
         context: &Context<'_>,
     ) -> Result<NextAction, EvalError> {
+        let mut skipped = 0;
         loop {
             match state.mode {
                 Mode::Ended => return Ok(NextAction::plain("end", 0, Action::End)),
@@ -279,6 +283,13 @@ impl Script {
                     };
                     if runs {
                         return self.action_for(step, state, &env);
+                    }
+                    skipped += 1 + step.when_text.as_ref().map_or(0, |text| text.len() / 64);
+                    if skipped > SKIPPED_MAX {
+                        return Err(EvalError {
+                            message: "the process repeats without running any step".to_owned(),
+                            span: step.span.clone(),
+                        });
                     }
                     self.advance(state);
                 }

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::LoadError;
+use crate::files::VisitedDirectories;
 
 /// The extensions of migrations that are programs.
 const PROGRAM_EXTENSIONS: [&str; 13] = [
@@ -16,7 +17,7 @@ const DOWN_MARKERS: [&str; 3] = ["-- migrate:down", "-- +goose down", "-- +migra
 
 /// Returns the files to run.
 pub(super) fn in_order(directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
-    let all = descendants(directory)?;
+    let all = descendants(directory, &mut VisitedDirectories::default())?;
     let flyway: Vec<(Flyway, &PathBuf)> = (all.iter())
         .filter_map(|path| Some((Flyway::from_name(stem(path))?, path)))
         .filter(|(_, path)| is_sql(path) || is_program(path))
@@ -172,11 +173,17 @@ fn children(directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
 }
 
 /// Returns the files in a directory and its subdirectories.
-fn descendants(directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
+fn descendants(
+    directory: &Path,
+    visited: &mut VisitedDirectories,
+) -> Result<Vec<PathBuf>, LoadError> {
     let mut files = Vec::new();
+    if !visited.enter(directory) {
+        return Ok(files);
+    }
     for path in children(directory)? {
         match path.is_dir() {
-            true => files.extend(descendants(&path)?),
+            true => files.extend(descendants(&path, visited)?),
             false => files.push(path),
         }
     }

@@ -4,7 +4,6 @@
 
 mod migrations;
 
-use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -61,7 +60,11 @@ pub fn read(path: &Path) -> Result<Vec<Source>, LoadError> {
         false => vec![path.to_owned()],
     };
     let read_file = |file: &PathBuf| {
-        let bytes = fs::read(file).map_err(|error| LoadError::new(file, error))?;
+        let bytes = match file == path {
+            true => crate::files::read_named(file),
+            false => crate::files::read(file),
+        };
+        let bytes = bytes.map_err(|error| LoadError::new(file, error))?;
         if bytes.starts_with(b"PGDMP") {
             let message = "this is an archive of pg_dump; convert it to SQL with `pg_restore -f`";
             return Err(LoadError::new(file, message));

@@ -5,6 +5,15 @@ use std::ops::Range;
 use super::{Entry, Marker, Permutation, Spec, SpecSession, Step, StepId};
 use crate::source::{FileError, Problem, Source, Text};
 
+/// The maximum number of sessions.
+const SESSIONS_MAX: usize = 100;
+
+/// The maximum number of steps in a spec, and in one permutation.
+const STEPS_MAX: usize = 1_000;
+
+/// The maximum number of steps in all generated permutations together.
+const INTERLEAVED_STEPS_MAX: usize = 1_000_000;
+
 const KEYWORDS: [&str; 6] = [
     "notices",
     "permutation",
@@ -237,6 +246,10 @@ impl Parser<'_> {
     fn permutation(&mut self) -> Result<Vec<UnresolvedEntry>, Problem> {
         let mut entries = Vec::new();
         while matches!(self.token, Token::Name(_)) {
+            if entries.len() == STEPS_MAX {
+                let message = format!("a permutation can have at most {STEPS_MAX} steps");
+                return Err(Problem::new(self.span.clone(), message));
+            }
             let name = self.name("a step name")?;
             let mut markers = Vec::new();
             if self.token == Token::Punctuation('(') {
@@ -285,6 +298,7 @@ impl Parser<'_> {
 pub(super) fn parse(source: &Source) -> Result<Spec, FileError> {
     let mut spec = parse_unexpanded(source)?;
     if !spec.is_explicit {
+        check_interleavings(&spec).map_err(|p| FileError::new(source.clone(), vec![p]))?;
         spec.permutations = all_permutations(&spec.sessions);
     }
     Ok(spec)
@@ -324,6 +338,7 @@ fn read(text: &str) -> Result<Spec, Problem> {
         permutations: Vec::new(),
         is_explicit: false,
     };
+    check_size(&spec)?;
     check_unique_names(&spec)?;
     while parser.eat_keyword("permutation")? {
         let unresolved = parser.permutation()?;
@@ -334,6 +349,34 @@ fn read(text: &str) -> Result<Spec, Problem> {
         return parser.expected("`session`, `step`, `permutation` or the end of the file");
     }
     Ok(spec)
+}
+
+fn check_size(spec: &Spec) -> Result<(), Problem> {
+    if let Some(session) = spec.sessions.get(SESSIONS_MAX) {
+        let message = format!("a spec can have at most {SESSIONS_MAX} sessions");
+        return Err(Problem::new(session.span.clone(), message));
+    }
+    if let Some((_, step)) = spec.steps().nth(STEPS_MAX) {
+        let message = format!("a spec can have at most {STEPS_MAX} steps");
+        return Err(Problem::new(step.span.clone(), message));
+    }
+    Ok(())
+}
+
+/// Rejects a spec with too many interleavings to list, at the step that makes them too many.
+fn check_interleavings(spec: &Spec) -> Result<(), Problem> {
+    // The multinomial coefficient of the steps so far.
+    let mut count = 1;
+    for ((id, step), steps) in spec.steps().zip(1..) {
+        count = count * steps / (id.index + 1);
+        if count * steps > INTERLEAVED_STEPS_MAX {
+            let message =
+                "the spec lists no permutation, and its steps have too many interleavings";
+            let help = "list the permutations, or explore all of them with `rowlock check`";
+            return Err(Problem::new(step.span.clone(), message).help(help));
+        }
+    }
+    Ok(())
 }
 
 fn check_unique_names(spec: &Spec) -> Result<(), Problem> {

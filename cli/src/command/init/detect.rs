@@ -1,9 +1,9 @@
 //! Determines the database for which a schema was written.
 
-use std::fs;
 use std::path::Path;
 
 use rowlock::internals::model::sql_text::{follows_word, skip_quoted_or_comment};
+use rowlock::internals::scenarios::files;
 use rowlock::run::Source;
 use rowlock::{DatabaseName, Dialect, ServerVersion};
 
@@ -58,7 +58,7 @@ fn dumped_from(script: &str) -> Option<DatabaseName> {
 }
 
 fn prisma_provider(directory: &Path) -> Option<Dialect> {
-    let text = fs::read_to_string(directory.join("migration_lock.toml")).ok()?;
+    let text = files::read_text(&directory.join("migration_lock.toml")).ok()?;
     let lock: toml::Table = text.parse().ok()?;
     match lock.get("provider")?.as_str()? {
         "postgresql" => Some(Dialect::Postgres),
