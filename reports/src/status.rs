@@ -10,9 +10,10 @@ use crate::terminal::RenderOptions;
 pub(crate) const INDENT: usize = 7;
 
 /// How a result compares with its expectation. Statuses are ordered by increasing severity.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Status {
     /// No violation was found, and none was expected.
+    #[default]
     Pass,
     /// The file expects a violation or an inconclusive verdict, and got it.
     XFail,

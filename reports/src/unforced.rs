@@ -29,6 +29,14 @@ impl UnforcedReport {
     pub fn is_reproduced(&self) -> bool {
         self.reproduction.reproduced > 0
     }
+
+    /// Returns whether the schedule was reproduced, or the result is inconclusive.
+    pub fn status(&self) -> Status {
+        match self.is_reproduced() {
+            true => Status::Pass,
+            false => Status::Inconclusive,
+        }
+    }
 }
 
 /// Renders a summary line, followed by the reason and by what was run.
@@ -38,9 +46,10 @@ pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) 
         rounds,
         evidence,
     } = report.reproduction;
-    let (status, result) = match report.is_reproduced() {
-        true => (Status::Pass, format!("reproduced {reproduced} of {rounds}")),
-        false => (Status::Inconclusive, "not reproduced".to_owned()),
+    let status = report.status();
+    let result = match report.is_reproduced() {
+        true => format!("reproduced {reproduced} of {rounds}"),
+        false => "not reproduced".to_owned(),
     };
     let method = match evidence {
         Evidence::Property => "the scenario's processes ran freely, and the property was checked",

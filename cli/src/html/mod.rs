@@ -6,14 +6,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock::Verdict;
-use rowlock::internals::reports::html::{self, RealRun, Report, Status};
-use rowlock::internals::reports::real::{ConfirmationReport, NoViolationReport};
-use rowlock::internals::reports::replay::{ReplayReport, Summary};
+use rowlock::internals::reports::check::{CaseReport, Finding};
+use rowlock::internals::reports::html::{self, RealRun, Report};
+use rowlock::internals::reports::real::ConfirmationReport;
+use rowlock::internals::reports::replay::ReplayReport;
+use rowlock::internals::reports::status::Status;
 use rowlock::internals::reports::unforced::UnforcedReport;
 use rowlock::internals::scenarios::replay::{Confirmation, ObservedOutcome};
 use rowlock::internals::write_html_report;
-use rowlock::report::{Case as ReportCase, CaseResult, Diagnostic};
+use rowlock::report::{Case as ReportCase, Diagnostic};
 use rowlock::run::{Case, Scenario};
 
 use crate::exit::{Exit, Failure};
@@ -124,37 +125,42 @@ impl HtmlReport {
         self.update(|draft| add_diagnostic(draft.entry(case), problem));
     }
 
-    /// Adds the result of an exploration, with its counterexamples.
-    pub(crate) fn add_result(&self, scenario: &Scenario, case: &Case, result: &CaseResult) {
+    /// Adds the result of a case's search, with its counterexamples.
+    pub(crate) fn add_finding(&self, scenario: &Scenario, case: &Case, report: &CaseReport) {
+        let Some(finding) = &report.finding else {
+            return;
+        };
         self.update(|draft| {
-            let entry = draft.entry(&result.case);
-            let exploration = result.exploration.as_ref();
-            let is_conclusive = exploration
-                .is_some_and(|e| matches!(e.verdict, Verdict::Holds | Verdict::Violated(_)));
-            entry.status = entry.status.min(match result.as_expected {
-                true if result.expected == Verdict::Holds.to_string() => Status::Pass,
-                true => Status::ExpectedFailure,
-                false if is_conclusive => Status::Fail,
-                false => Status::Inconclusive,
-            });
-            entry.verdict.clone_from(&result.found);
-            entry.expected = Some(result.expected.clone());
-            entry.scope = exploration.map(|e| e.scope.to_string());
-            entry.counts = exploration.map(|e| e.counts.clone());
-            (entry.notes).extend(result.reason.iter().chain(&result.notes).cloned());
-            entry.runs = runs::counterexamples(scenario, case, result);
+            let entry = draft.entry(&report.case);
+            entry.status = report.status();
+            match finding {
+                Finding::Verdict(result) => {
+                    let exploration = result.exploration.as_ref();
+                    entry.verdict.clone_from(&result.found);
+                    entry.expected = Some(result.expected.clone());
+                    entry.scope = exploration.map(|e| e.scope.to_string());
+                    entry.counts = exploration.map(|e| e.counts.clone());
+                    (entry.notes).extend(result.reason.iter().chain(&result.notes).cloned());
+                    entry.runs = runs::counterexamples(scenario, case, result);
+                }
+                Finding::NoViolation(result) => {
+                    entry.verdict = result.found();
+                    entry.expected = Some(result.expected.clone());
+                    entry.scope = Some(result.scope());
+                    entry.counts = Some(result.counts.clone());
+                }
+            }
         });
     }
 
-    /// Adds a search on a real server that found no violation.
-    pub(crate) fn add_no_violation(&self, result: &NoViolationReport) {
+    /// Adds the problems of a case that has been checked, and sets its final status.
+    pub(crate) fn finish_case(&self, report: &CaseReport) {
         self.update(|draft| {
-            let entry = draft.entry(&result.case);
-            entry.status = pass_if(result.as_expected);
-            entry.verdict = result.found();
-            entry.expected = Some(result.expected.clone());
-            entry.scope = Some(result.scope());
-            entry.counts = Some(result.counts.clone());
+            let entry = draft.entry(&report.case);
+            for problem in &report.problems {
+                add_diagnostic(entry, &problem.diagnostic);
+            }
+            entry.status = report.status();
         });
     }
 
@@ -167,15 +173,8 @@ impl HtmlReport {
     ) {
         self.update(|draft| {
             let entry = draft.entry(&result.case);
-            let is_confirmed = matches!(
-                result.confirmation,
-                Confirmation::Confirmed(_)
-                    | Confirmation::Unforced {
-                        reproduced: 1..,
-                        ..
-                    }
-            );
-            entry.status = entry.status.min(pass_if(is_confirmed));
+            let is_confirmed = result.status() == Status::Pass;
+            entry.status = entry.status.max(result.status());
             if !matches!(result.confirmation, Confirmation::Confirmed(_)) {
                 entry.notes.push(result.message());
             }
@@ -205,8 +204,11 @@ impl HtmlReport {
                     "{name}: {summary}: expected {expected}, got {actual}"
                 ));
             }
-            let summary = result.summary();
-            add_schedule(entry, run, summary == Summary::Confirmed, summary.name());
+            let status = match is_real {
+                true => result.status(),
+                false => result.simulator_status(),
+            };
+            add_schedule(entry, run, status, result.summary().name());
         });
     }
 
@@ -224,7 +226,7 @@ impl HtmlReport {
             let entry = draft.entry(&item.case);
             let (name, reason) = (&item.name, &result.reason);
             (entry.notes).push(format!("{name}: the order cannot be forced: {reason}"));
-            add_schedule(entry, run, result.is_reproduced(), &summary);
+            add_schedule(entry, run, result.status(), &summary);
         });
     }
 }
@@ -293,10 +295,6 @@ impl Draft {
     }
 }
 
-fn pass_if(passed: bool) -> Status {
-    if passed { Status::Pass } else { Status::Fail }
-}
-
 fn add_diagnostic(entry: &mut html::Case, problem: &Diagnostic) {
     let text = problem.render(false, DIAGNOSTIC_WIDTH);
     entry.error = Some(match entry.error.take() {
@@ -311,11 +309,12 @@ fn add_diagnostic(entry: &mut html::Case, problem: &Diagnostic) {
 
 /// Adds the run of a schedule to its case. A case that was not explored takes the verdict of its
 /// first failing schedule, or else of its first schedule.
-fn add_schedule(entry: &mut html::Case, run: html::Run, passed: bool, verdict: &str) {
-    let is_first_failure = !passed && entry.expected.is_none() && entry.status == Status::Pass;
+fn add_schedule(entry: &mut html::Case, run: html::Run, status: Status, verdict: &str) {
+    let is_first_failure =
+        !status.is_success() && entry.expected.is_none() && entry.status == Status::Pass;
     if entry.verdict.is_empty() || is_first_failure {
         verdict.clone_into(&mut entry.verdict);
     }
-    entry.status = entry.status.min(pass_if(passed));
+    entry.status = entry.status.max(status);
     entry.runs.push(run);
 }

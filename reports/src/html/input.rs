@@ -5,6 +5,7 @@ use rowlock_model::schedule::Event;
 use rowlock_model::verdict::{Counts, Violation};
 
 use crate::frame::{Frame, OutcomeText};
+use crate::status::Status;
 
 /// Everything that one command or test has checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,22 +43,6 @@ pub struct Case {
     pub error: Option<String>,
     /// The schedules to step through.
     pub runs: Vec<Run>,
-}
-
-/// The result of a [`Case`] in the terms of a test runner.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Status {
-    /// The case could not be loaded or checked.
-    Error,
-    /// The verdict is not the expected one.
-    Fail,
-    /// There is no result, for example because the search reached a limit.
-    Inconclusive,
-    /// The case does not hold, as the file expects.
-    ExpectedFailure,
-    /// The case holds, or the replay matched.
-    #[default]
-    Pass,
 }
 
 /// One schedule with its results.

@@ -20,7 +20,7 @@ use base64::Engine;
 use maud::{DOCTYPE, PreEscaped, html};
 use sha2::{Digest, Sha256};
 
-pub use input::{Action, Case, Finding, RealOutcome, RealRun, Report, Run, RunKind, Status, Step};
+pub use input::{Action, Case, Finding, RealOutcome, RealRun, Report, Run, RunKind, Step};
 
 const STYLE: &str = include_str!("report.css");
 const SCRIPT: &str = include_str!("player.js");

@@ -2,21 +2,20 @@
 
 use maud::{Markup, html};
 
-use super::{Case, Report, Status, run};
+use super::{Case, Report, run};
 use crate::layout::pluralize;
+use crate::status::Status;
 
-const STATUSES: [(Status, &str, &str, &str); 5] = [
-    (Status::Error, "ERROR", "bad", "could not be checked"),
-    (Status::Fail, "FAIL", "bad", "failed"),
-    (Status::Inconclusive, "INCONCLUSIVE", "warn", "inconclusive"),
-    (
-        Status::ExpectedFailure,
-        "XFAIL",
-        "warn",
-        "failed as expected",
-    ),
-    (Status::Pass, "PASS", "good", "passed"),
-];
+/// Returns the class of a status's badge, and the words that follow the number of its cases.
+fn badge(status: Status) -> (&'static str, &'static str) {
+    match status {
+        Status::Error => ("bad", "could not be checked"),
+        Status::Fail => ("bad", "failed"),
+        Status::Inconclusive => ("warn", "inconclusive"),
+        Status::XFail => ("warn", "failed as expected"),
+        Status::Pass => ("good", "passed"),
+    }
+}
 
 pub(super) fn render(report: &Report) -> Markup {
     let mut next_run = 1;
@@ -26,20 +25,16 @@ pub(super) fn render(report: &Report) -> Markup {
         next_run += case.runs.len();
     }
     let mut files: Vec<_> = cases.chunk_by(|a, b| a.0.file == b.0.file).collect();
-    files.sort_by_key(|cases| {
-        !cases
-            .iter()
-            .any(|(case, _)| case.status <= Status::Inconclusive)
-    });
+    files.sort_by_key(|cases| cases.iter().all(|(case, _)| case.status.is_success()));
+    let mut statuses: Vec<Status> = report.cases.iter().map(|case| case.status).collect();
+    statuses.sort_unstable();
     html! {
         section #cases {
             h1 tabindex="-1" { (pluralize(cases.len() as u64, "case")) }
             ul.totals {
-                @for (status, _, tone, words) in STATUSES {
-                    @let count = cases.iter().filter(|(case, _)| case.status == status).count();
-                    @if count > 0 {
-                        li class={ "badge " (tone) } { (count) " " (words) }
-                    }
+                @for same in statuses.chunk_by(Status::eq).rev() {
+                    @let (tone, words) = badge(same[0]);
+                    li class={ "badge " (tone) } { (same.len()) " " (words) }
                 }
             }
             @for cases in files {
@@ -59,9 +54,7 @@ pub(super) fn render(report: &Report) -> Markup {
 fn entry(case: &Case, first_run: usize) -> Markup {
     html! {
         div.case {
-            @for (status, word, tone, _) in STATUSES {
-                @if status == case.status { span class={ "badge " (tone) } { (word) } }
-            }
+            span class={ "badge " (badge(case.status).0) } { (case.status.word()) }
             div {
                 @if let Some(variant) = &case.variant { b { (variant) } br; }
                 span.muted { (target(case)) }
@@ -69,7 +62,7 @@ fn entry(case: &Case, first_run: usize) -> Markup {
             div.verdict {
                 b { (case.verdict) }
                 @if let Some(expected) = &case.expected {
-                    @if case.status <= Status::Inconclusive { " (expected: " (expected) ")" }
+                    @if !case.status.is_success() { " (expected: " (expected) ")" }
                 }
                 @if let Some(error) = &case.error { pre { (error) } }
                 @if let Some(counts) = case.counts.as_ref().filter(|c| c.statements > 0) {

@@ -66,9 +66,7 @@ impl<'a> Checker<'a> {
         if let Err(failure) = completed.flatten() {
             add_failure(&mut report, failure);
         }
-        for problem in &report.problems {
-            (self.config.html).add_error(&report.case, &problem.diagnostic);
-        }
+        self.config.html.finish_case(&report);
         report
     }
 
@@ -171,8 +169,8 @@ impl<'a> Checker<'a> {
             }
         }
         report.elapsed = self.config.timings.then_some(elapsed);
-        (self.config.html).add_result(selected.scenario, selected.case, &result);
         report.finding = Some(Finding::Verdict(Box::new(result)));
+        (self.config.html).add_finding(selected.scenario, selected.case, report);
     }
 
     /// Replays a pinned schedule on the simulator. The simulator is deterministic, so it is retried

@@ -122,8 +122,8 @@ impl Checker<'_> {
                     orders,
                     counts,
                 };
-                config.html.add_no_violation(&result);
                 report.finding = Some(Finding::NoViolation(Box::new(result)));
+                (config.html).add_finding(selected.scenario, selected.case, report);
                 return Ok(());
             }
             Ok(Search::Other(exploration)) => {
