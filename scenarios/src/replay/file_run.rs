@@ -20,7 +20,7 @@ use super::timestamps::TimestampMap;
 use super::{FinalQuery, Replay, ReplayError, ReplaySource, Step, StepVerdict};
 use crate::harness::Harness;
 use crate::scenario::default_isolation;
-use crate::schedule::ScheduleFile;
+use crate::schedule::{ScheduleFile, process_of};
 
 /// Runs a schedule file.
 pub(super) fn run_file(
@@ -149,7 +149,7 @@ impl FileRun<'_, '_> {
         {
             return found;
         }
-        let base = actor.rsplit_once('/').map_or(actor, |(base, _)| base);
+        let base = process_of(actor);
         let by_label = || self.file.processes.iter().position(|p| *p.label == *base);
         let process = process.or_else(by_label).unwrap_or(usize::MAX);
         let part = session_config(self.file, process, actor.to_owned());

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use rowlock_model::schedule::Event;
 use rowlock_model::{Outcome, Value};
 
+use crate::schedule::process_of;
+
 /// The timestamps that the results of a replay have contained so far.
 #[derive(Debug, Default)]
 pub(super) struct TimestampMap(Vec<Reading>);
@@ -22,12 +24,6 @@ struct Reading {
     actual: Value,
 }
 
-/// Returns the label of the event's process, whose sessions share the values that they read.
-fn process_of(event: &Event) -> &str {
-    let actor: &str = &event.actor;
-    actor.rsplit_once('/').map_or(actor, |(base, _)| base)
-}
-
 impl TimestampMap {
     /// Records the timestamps in `actual`, an outcome that matches that of `event`.
     pub(super) fn record(&mut self, event: &Event, actual: &Outcome) {
@@ -35,7 +31,7 @@ impl TimestampMap {
         else {
             return;
         };
-        let process = process_of(event);
+        let process = process_of(&event.actor);
         let mut readings = Vec::new();
         for (expected, actual) in expected.rows.iter().zip(actual.rows.iter()) {
             for (expected, actual) in expected.iter().zip(actual.iter()) {
@@ -70,7 +66,7 @@ impl TimestampMap {
             let items: Result<Vec<Value>, String> = items.collect();
             return Ok(Value::Array(items?.into()));
         }
-        let process = process_of(event);
+        let process = process_of(&event.actor);
         let readings = self.0.iter();
         let mut readings = readings.filter(|r| r.process == process && r.expected == *value);
         let Some(first) = readings.next() else {

@@ -78,6 +78,11 @@ pub struct ScheduleProcess {
     pub connect: Option<Arc<str>>,
 }
 
+/// Returns the label of a session's process, such as `worker` for `worker/2`.
+pub(crate) fn process_of(session: &str) -> &str {
+    session.rsplit_once('/').map_or(session, |(base, _)| base)
+}
+
 impl ScheduleFile {
     /// Returns the name of the database, with its version if the file records one.
     pub fn database_name(&self) -> DatabaseName {
@@ -110,7 +115,7 @@ impl ScheduleFile {
     /// Returns the index of the process that a process label or session label belongs to.
     fn process_index(&self, actor: &str) -> Option<usize> {
         let find = |label: &str| self.processes.iter().position(|p| *p.label == *label);
-        find(actor).or_else(|| find(actor.rsplit_once('/')?.0))
+        find(actor).or_else(|| find(process_of(actor)))
     }
 }
 
