@@ -66,7 +66,7 @@ impl ThreadId {
     }
 }
 
-/// The fields of `/proc/PID/stat` that place a process in a tree.
+/// Selected fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Stat {
     /// Whether all threads have exited.
@@ -75,18 +75,28 @@ pub(crate) struct Stat {
     pub(crate) group: i32,
     /// Distinguishes processes that had the same ID.
     pub(crate) start_ticks: u64,
+    /// The size of the environment in bytes, or `None` while `execve` replaces it.
+    environment_size: Option<u64>,
 }
 
 pub(crate) fn stat(pid: i32) -> Option<Stat> {
     let text = read(&format!("/proc/{pid}/stat"))?;
     // The name is in parentheses and may contain any character.
-    let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').take(20).collect();
-    let threads: u32 = fields.get(17)?.parse().ok()?;
+    let fields: Vec<&str> = text.rsplit_once(") ")?.1.split(' ').collect();
+    // proc(5) numbers the fields from 1, and the third is the first after the name.
+    let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
     Some(Stat {
-        is_dead: matches!(fields[0], "Z" | "X") && threads <= 1,
-        parent: fields[1].parse().ok()?,
-        group: fields[2].parse().ok()?,
-        start_ticks: fields.get(19)?.parse().ok()?,
+        is_dead: matches!(fields[0], "Z" | "X") && field(20)? <= 1,
+        parent: fields.get(1)?.parse().ok()?,
+        group: fields.get(2)?.parse().ok()?,
+        start_ticks: field(22)?,
+        environment_size: match (field(23), field(27), field(50), field(51)) {
+            // `execve` sets the end of the code after it has set up the environment.
+            (Some(1..), Some(0), ..) => None,
+            (Some(1..), _, Some(start), Some(end)) => Some(end.saturating_sub(start)),
+            // Kernel threads and processes that have exited have no memory.
+            _ => Some(0),
+        },
     })
 }
 
@@ -100,27 +110,13 @@ pub(crate) fn has_in_environment(pid: i32, entry: &str) -> bool {
         if bytes.split(|&b| b == 0).any(|e| e == entry.as_bytes()) {
             return true;
         }
-        if bytes.ends_with(&[0]) || environment_size(pid) == Some(bytes.len() as u64) {
+        let is_complete = |stat: Stat| stat.environment_size == Some(bytes.len() as u64);
+        if bytes.ends_with(&[0]) || stat(pid).is_none_or(is_complete) {
             break;
         }
         thread::sleep(Duration::from_millis(1));
     }
     false
-}
-
-/// Returns the size of a process's environment in bytes, or `None` while `execve` replaces it.
-fn environment_size(pid: i32) -> Option<u64> {
-    let text = read(&format!("/proc/{pid}/stat")).unwrap_or_default();
-    let fields = text.rsplit_once(") ").unwrap_or_default().1;
-    // proc(5) numbers the fields from 1, and the third is the first after the name.
-    let field = |number: usize| fields.split(' ').nth(number - 3)?.parse::<u64>().ok();
-    match (field(23), field(27), field(50), field(51)) {
-        // `execve` sets the end of the code after it has set up the environment.
-        (Some(1..), Some(0), ..) => None,
-        (Some(1..), _, Some(start), Some(end)) => Some(end.saturating_sub(start)),
-        // Kernel threads and processes that have exited have no memory.
-        _ => Some(0),
-    }
 }
 
 /// Returns the IDs of all processes in ascending order.
