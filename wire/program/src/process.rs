@@ -66,22 +66,13 @@ impl Process {
         command
             .args(arguments)
             .envs(DEFAULT_VARIABLES.into_iter().filter(is_unset))
-            .process_group(0)
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)
             .stderr(writer);
-        let (child, tree) = watchdog::register(|name, value| {
-            let executable = executable.clone();
-            match command.env(name, value).spawn() {
-                Ok(child) => {
-                    let pid = Pid::from_child(&child);
-                    Ok((child, pid))
-                }
-                Err(e) if e.kind() == ErrorKind::NotFound => {
-                    Err(ProgramError::NotFound(executable))
-                }
-                Err(error) => Err(ProgramError::Spawn { executable, error }),
-            }
+        let executable = executable.clone();
+        let (child, tree) = spawn_group(&mut command, |error| match error.kind() {
+            ErrorKind::NotFound => ProgramError::NotFound(executable),
+            _ => ProgramError::Spawn { executable, error },
         })?;
         Process::new(Leader::Child(child), tree, reader.into())
     }
@@ -168,12 +159,37 @@ impl Drop for Process {
         if self.has_ended {
             return;
         }
-        self.tree.kill();
-        watchdog::unregister(self.tree.leader());
-        if let Leader::Child(child) = &mut self.leader {
-            let _ = child.kill();
-            let _ = child.wait();
-        }
+        let child = match &mut self.leader {
+            Leader::Child(child) => Some(child),
+            Leader::Forked(_) => None,
+        };
+        kill_group(&mut self.tree, child);
+    }
+}
+
+/// Starts `command` as the leader of a new process group that the watchdog protects.
+pub(crate) fn spawn_group(
+    command: &mut Command,
+    on_error: impl FnOnce(io::Error) -> ProgramError,
+) -> Result<(Child, Tree), ProgramError> {
+    watchdog::register(|name, value| {
+        let child = command
+            .process_group(0)
+            .env(name, value)
+            .spawn()
+            .map_err(on_error)?;
+        let pid = Pid::from_child(&child);
+        Ok((child, pid))
+    })
+}
+
+/// Kills a process tree, and reaps its leader if that is a child of this process.
+pub(crate) fn kill_group(tree: &mut Tree, leader: Option<&mut Child>) {
+    tree.kill();
+    watchdog::unregister(tree.leader());
+    if let Some(child) = leader {
+        let _ = child.kill();
+        let _ = child.wait();
     }
 }
 

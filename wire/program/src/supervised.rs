@@ -1,13 +1,11 @@
 //! A command that is not observed, but must not outlive its supervisor.
 
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, ExitStatus};
 
-use rustix::process::Pid;
-
+use crate::ProgramError;
+use crate::process::{kill_group, spawn_group};
 use crate::tree::Tree;
-use crate::{ProgramError, watchdog};
 
 /// A child process that is killed with its descendants when it is dropped, or when this process
 /// ends.
@@ -23,12 +21,7 @@ impl Supervised {
     /// # Errors
     /// Fails as [`Command::spawn`] does.
     pub fn spawn(command: &mut Command) -> io::Result<Supervised> {
-        let started = watchdog::register(|name, value| {
-            let child = command.process_group(0).env(name, value).spawn()?;
-            let pid = Pid::from_child(&child);
-            Ok((child, pid))
-        });
-        match started {
+        match spawn_group(command, ProgramError::Io) {
             Ok((child, tree)) => Ok(Supervised { child, tree }),
             Err(ProgramError::Io(error)) => Err(error),
             Err(error) => Err(io::Error::other(error)),
@@ -46,9 +39,6 @@ impl Supervised {
 
 impl Drop for Supervised {
     fn drop(&mut self) {
-        self.tree.kill();
-        watchdog::unregister(self.tree.leader());
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        kill_group(&mut self.tree, Some(&mut self.child));
     }
 }
