@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rowlock_model::DbError;
 
-use super::redact::Secrets;
+use super::Secrets;
 
 /// An error from acquiring, verifying or releasing a guard.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,10 +7,10 @@ use rowlock_model::{DbError, ErrorClass, Host, QueryResult, Session, Value};
 use tracing::{Instrument, debug, debug_span, warn};
 
 use super::Mutation;
+use super::Secrets;
 use super::deadline::Deadline;
 use super::error::{Cause, GuardError};
 use super::key::Key;
-use super::redact::Secrets;
 
 const TIMEOUT: &str = "SELECT set_config('lock_timeout', $1, false)";
 const LOCK: &str = "SELECT pg_advisory_lock($1)";

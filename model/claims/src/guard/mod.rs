@@ -25,7 +25,6 @@ mod lock;
 #[cfg(any(test, feature = "mutations"))]
 mod mutation;
 mod plan;
-mod redact;
 mod run;
 
 pub use deadline::Deadline;
@@ -35,7 +34,7 @@ pub use lock::{Guard, GuardOptions, GuardedError, GuardedWork, guarded};
 #[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
 pub use plan::{Operation, OperationKind, Plan};
-pub use redact::Secrets;
+pub use rowlock_model::redact::Secrets;
 pub use run::{
     Confirmation, Destination, Execution, Journal, Outcome, Ownership, Report, RunError, RunPhase,
     Workspace, apply, sync,

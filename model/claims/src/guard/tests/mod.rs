@@ -297,7 +297,7 @@ fn errors_have_fixed_texts_and_causes_without_secrets() {
     assert_eq!(
         error_chain(&error),
         "the write guard is not available: 53300: too many connections for ***: \
-         host=db password=*** token ***"
+         host=db password='***' token ***"
     );
 }
 

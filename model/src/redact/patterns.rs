@@ -1,0 +1,273 @@
+//! The contexts that identify a password. Where text is ambiguous, the rules mask too much, except
+//! that SQL without a literal password stays readable.
+//!
+//! The text can be hostile, so every rule takes linear time.
+
+use std::ops::Range;
+
+/// The words that end the name of a password, or that precede one in SQL.
+const KEYWORDS: [&str; 4] = ["password", "passwd", "pwd", "identified by"];
+
+/// The SQL keywords after which `password = x` refers to a column.
+const SQL_KEYWORDS: [&str; 10] = [
+    "and", "having", "if", "not", "on", "or", "select", "set", "when", "where",
+];
+
+/// The opening and closing quotes of a value. Inside another string, they are escaped or doubled.
+const QUOTES: [(&str, &str); 7] = [
+    ("\\'", "\\'"),
+    ("\\\"", "\\\""),
+    ("''", "''"),
+    ("'", "'"),
+    ("E'", "'"),
+    ("\"", "\""),
+    ("{", "}"),
+];
+
+/// The characters that belong to the surrounding text if they end an unquoted value.
+const CLOSING: [char; 9] = ['\'', '"', '`', ')', ']', ',', ';', ':', '.'];
+
+/// How many characters are examined to tell the password of a URL from its port.
+const MAX_LOOKAHEAD: usize = 64;
+
+/// Returns the byte ranges of the passwords in `text`, in order and without overlaps.
+pub(super) fn find(text: &str) -> Vec<Range<usize>> {
+    let mut found = Vec::new();
+    let mut from = 0;
+    while let Some(at) = text[from..].find("://") {
+        let start = from + at;
+        from = (start..text.len())
+            .find(|&at| ends_word(text, at))
+            .unwrap_or(text.len());
+        found.extend(url_password(text, start..from));
+    }
+    let lower = text.to_ascii_lowercase();
+    for keyword in KEYWORDS {
+        let mut from = 0;
+        while let Some(at) = lower[from..].find(keyword) {
+            let key = from + at..from + at + keyword.len();
+            let value = keyword_value(text, key.clone());
+            from = value.as_ref().map_or(key.end, |value| value.end);
+            found.extend(value);
+        }
+    }
+    super::merge(found)
+}
+
+/// Returns whether an environment variable or an option with this name holds a password.
+pub(super) fn is_password_name(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    ["password", "passwd", "_pwd"]
+        .iter()
+        .any(|end| name.ends_with(end))
+}
+
+/// Returns the password of a whole argument, between the text that precedes and follows it when the
+/// command is printed. A URL may lack its scheme here.
+pub(super) fn in_argument<'a>(
+    previous: &str,
+    argument: &'a str,
+) -> Option<(&'static str, &'a str, &'static str)> {
+    let takes_password = |name: &str| is_option(name) && is_password_name(name);
+    if takes_password(previous) && !argument.starts_with('-') {
+        return Some(("password ", argument, ""));
+    }
+    if let Some((_, value)) = argument
+        .split_once('=')
+        .filter(|(name, _)| takes_password(name))
+    {
+        return Some(("password=", value, ""));
+    }
+    let (scheme, rest) = argument.split_once("://").unwrap_or(("", argument));
+    let (user, password) = rest.rsplit_once('@')?.0.split_once(':')?;
+    let is_sql = scheme.contains(' ') || scheme.is_empty() && password.contains(' ');
+    let is_url = !is_sql && !user.contains([' ', '/', '[']);
+    (is_url && !has_port(scheme, password)).then_some((":", password, "@"))
+}
+
+/// Returns whether byte `at` is unescaped whitespace, or the closing quote of a string in a list.
+fn ends_word(text: &str, at: usize) -> bool {
+    let (before, rest) = text.as_bytes().split_at(at);
+    match rest {
+        [b' ', ..] => before.last() != Some(&b'\\'),
+        [b'"' | b'\'', b',', b' ' | b'"' | b'\'', ..] => true,
+        _ => rest[0].is_ascii_whitespace(),
+    }
+}
+
+/// Returns the password of the first URL in a word that has one. It extends to the last `@`,
+/// because people do not always percent-encode `@`, `/`, `?` and `#`.
+fn url_password(text: &str, word: Range<usize>) -> Option<Range<usize>> {
+    let last_at = text[word.clone()].rfind('@').map(|at| word.start + at);
+    let ahead = text[word.end..].bytes().take(MAX_LOOKAHEAD);
+    let next_at = ahead.take_while(|&b| b != b'\n').position(|b| b == b'@');
+    text[word.clone()].match_indices("://").find_map(|(at, _)| {
+        let user = word.start + at + "://".len();
+        let colon = user + text[user..word.end].find([':', '/', '?', '['])?;
+        let rest = text[colon..word.end].strip_prefix(':')?;
+        let start = colon + 1;
+        if let Some(end) = last_at.filter(|&end| end > colon) {
+            return (!has_port(&text[..word.start + at], &text[start..end])).then_some(start..end);
+        }
+        // Without `@`, this is a port, or a password that has a space or that was truncated.
+        let after_digits = rest.trim_start_matches(|c: char| c.is_ascii_digit());
+        if colon == user || !after_digits.starts_with(char::is_alphabetic) {
+            return None;
+        }
+        match next_at {
+            Some(at) => Some(start..word.end + at),
+            None if rest.bytes().take(MAX_LOOKAHEAD).any(|b| b == b'/') => None,
+            None => Some(start..start + rest.trim_end_matches(CLOSING).len()),
+        }
+    })
+}
+
+/// Returns whether the text between `:` and `@` is a port with a path or a query, as in
+/// `http://host:80/@user`, and not a password.
+fn has_port(scheme: &str, text: &str) -> bool {
+    let path = text.trim_start_matches(|c: char| c.is_ascii_digit());
+    let is_web = scheme.ends_with("http") || scheme.ends_with("https");
+    let head = || path.bytes().take(MAX_LOOKAHEAD);
+    let has_query = || head().skip_while(|&b| b != b'?').any(|b| b == b'=');
+    path.len() < text.len() && path.starts_with(['/', '?']) && (is_web || has_query())
+}
+
+/// Returns the password that follows the keyword at `key`, if there is one.
+fn keyword_value(text: &str, key: Range<usize>) -> Option<Range<usize>> {
+    let after = &text[key.end..];
+    if !after.starts_with([' ', '\t', '=', '"', '\'', '`']) {
+        return None;
+    }
+    let before = text[..key.start].trim_end_matches(|c| is_name_char(c) || c == '-');
+    let name = &text[before.len()..key.end];
+    if name == "PWD" && !before.ends_with(';') || name == "OLDPWD" {
+        return None;
+    }
+    let offset = |rest: &str| text.len() - rest.len();
+    let quoted = |rest: &str| quoted_value(text, offset(rest.trim_start()));
+
+    // A quoted name, as in `"password": "x"`, `"password" = 'x'` and `["--password", "x"]`.
+    if let Some(rest) = after.strip_prefix(['"', '\'', '`']) {
+        let separators = if name.starts_with("--") {
+            [',', ',']
+        } else {
+            [':', '=']
+        };
+        let value = quoted(skip_spaces(rest).strip_prefix(separators)?)?;
+        let is_next_option = name.starts_with("--") && text[value.clone()].starts_with('-');
+        return (!is_next_option && !text[..value.start].ends_with('{')).then_some(value);
+    }
+    let rest = skip_spaces(after);
+    let Some(value) = rest.strip_prefix('=') else {
+        return match rest.chars().next()? {
+            _ if rest.len() == after.len() => None,
+            '\'' => quoted(rest),
+            '-' | '\n' => None,
+            _ if is_option(name) => {
+                quoted(rest).or_else(|| Some(unquoted_value(text, offset(rest))))
+            }
+            _ => None,
+        };
+    };
+    let is_spaced = rest.len() < after.len();
+    let value = skip_spaces(value);
+    match value.chars().next()? {
+        '=' if is_spaced => None,
+        '>' if is_spaced => quoted(&value[1..]),
+        '\r' | '\n' => quoted(value),
+        _ => quoted(value).or_else(|| {
+            let is_sql = is_parameter(value) || is_spaced && is_expression(before, value);
+            (!is_sql).then(|| unquoted_value(text, offset(value)))
+        }),
+    }
+}
+
+fn is_option(name: &str) -> bool {
+    name.starts_with("--") && !name.starts_with("--no-")
+}
+
+fn is_name_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || c == '_' || c == '.'
+}
+
+fn skip_spaces(text: &str) -> &str {
+    text.trim_start_matches([' ', '\t'])
+}
+
+/// Returns the content of the quotes at `start`. Unclosed quotes extend to the end of the line.
+fn quoted_value(text: &str, start: usize) -> Option<Range<usize>> {
+    let (open, close) = QUOTES
+        .iter()
+        .find(|(open, _)| text[start..].starts_with(open))?;
+    let start = start + open.len();
+    let is_value = |c: char| !c.is_whitespace() && !CLOSING.contains(&c);
+    if *open == "''" && !text[start..].starts_with(is_value) {
+        return Some(start..start);
+    }
+    let (bytes, close) = (text.as_bytes(), close.as_bytes());
+    let mut at = start;
+    while at < bytes.len() && bytes[at] != b'\n' {
+        at += match &bytes[at..] {
+            [first, second, ..] if close == [*first] && first == second => 2,
+            rest if rest.starts_with(close) => break,
+            [b'\\', b'\\' | b'\'' | b'"', ..] => 2,
+            _ => 1,
+        };
+    }
+    Some(start..at)
+}
+
+/// Returns the value at `start`, which ends with its word or at the next parameter of a URL.
+fn unquoted_value(text: &str, start: usize) -> Range<usize> {
+    let rest = &text[start..];
+    let starts_parameter = |at: usize| {
+        matches!(rest.as_bytes()[at], b'&' | b';') && {
+            let after_name = rest[at + 1..].trim_start_matches(is_name_char);
+            after_name.starts_with('=') && rest.len() - after_name.len() > at + 3
+        }
+    };
+    let end = (0..rest.len()).find(|&at| ends_word(rest, at) || starts_parameter(at));
+    start
+        ..start
+            + rest[..end.unwrap_or(rest.len())]
+                .trim_end_matches(CLOSING)
+                .len()
+}
+
+/// Returns whether `value` starts with a bind parameter, such as `$1`, `?`, `:name` or `%s`, with
+/// a constant such as `NULL`, or with the ellipsis of a shortened statement.
+fn is_parameter(value: &str) -> bool {
+    let digits = |text| str::trim_start_matches(text, |c: char| c.is_ascii_digit());
+    let name = |text| str::trim_start_matches(text, is_name_char);
+    let rest = match value.as_bytes() {
+        [b'$', b'0'..=b'9', ..] | [b'?', ..] => digits(&value[1..]),
+        [b':', b'a'..=b'z' | b'A'..=b'Z' | b'_', ..] => name(&value[1..]),
+        [b'%', b's', ..] => &value[2..],
+        [b'%', b'(', ..] => name(&value[2..]).strip_prefix(")s").unwrap_or(value),
+        _ => {
+            let word = &value[..value.len() - name(value).len()];
+            let constants = ["", "null", "default", "true", "false"];
+            match constants.iter().any(|c| c.eq_ignore_ascii_case(word)) {
+                true => name(value),
+                false => value,
+            }
+        }
+    };
+    let is_end = |c: char| c.is_whitespace() || CLOSING.contains(&c) || c == '…';
+    rest.starts_with('…') || rest.len() < value.len() && rest.chars().next().is_none_or(is_end)
+}
+
+/// Returns whether the unquoted `value` of `password = value` is an SQL expression. `before` is the
+/// text before the name.
+fn is_expression(before: &str, value: &str) -> bool {
+    let before = before.trim_end();
+    let previous = &before[before.trim_end_matches(is_name_char).len()..];
+    let after_name = value.trim_start_matches(is_name_char);
+    let name = &value[..value.len() - after_name.len()];
+    SQL_KEYWORDS
+        .iter()
+        .any(|k| k.eq_ignore_ascii_case(previous))
+        || before.ends_with([',', '('])
+        || after_name.starts_with('(')
+        || name.contains('.') && is_password_name(name)
+}
