@@ -180,6 +180,10 @@ pub(crate) struct Check {
     /// Scenario files, PostgreSQL isolation specs (`*.spec`), or directories
     #[arg(required = true, value_name = "PATH")]
     pub(crate) paths: Vec<PathBuf>,
+    /// Run the programs that the files name with `command` or `setup_command`; use this only for
+    /// files that you trust
+    #[arg(long)]
+    pub(crate) allow_programs: bool,
     #[command(flatten)]
     pub(crate) options: CheckOptions,
 }
@@ -408,7 +412,7 @@ Examples:
   rowlock replay out/job.schedule --on postgres
   rowlock replay scenarios/bugs --on postgres
   rowlock replay job.schedule --on sim
-  ROWLOCK_ON=postgres://me:secret@db/scratch rowlock replay job.schedule")]
+  ROWLOCK_ON=postgres://me@db/scratch rowlock replay job.schedule")]
 pub(crate) struct Replay {
     /// Schedule files, scenario files, or directories of scenarios
     #[arg(required = true, value_name = "FILE")]

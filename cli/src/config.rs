@@ -26,6 +26,8 @@ pub(crate) struct Check {
     pub(crate) confirm: bool,
     pub(crate) limits: Limits,
     pub(crate) programs: ProgramLimits,
+    /// Whether scenarios may run external programs.
+    pub(crate) allow_programs: bool,
     pub(crate) reductions: Reductions,
     pub(crate) seed: u64,
     /// The number of seeds to run each case with. If set, each result is labeled with its seed.
@@ -94,6 +96,7 @@ impl Check {
             real,
             limits: parse_limits(&args.limits)?,
             programs: parse_program_limits(&args.limits)?,
+            allow_programs: false,
             reductions: parse_reductions(&args.reduce)?,
             seed: args.seed,
             seeds: args.seeds,

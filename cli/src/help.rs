@@ -1,6 +1,7 @@
 //! The layout of `rowlock --help`, which lists the commands in sections.
 
 use clap::{Command, CommandFactory, FromArgMatches};
+use rowlock::internals::output::secrets;
 use rowlock::internals::reports::layout::wrap;
 
 use crate::args::Args;
@@ -20,10 +21,23 @@ const SECTIONS: [(&str, &[&str]); 4] = [
 
 /// Parses the command line. Prints the help or an error and exits if that is what it calls for.
 pub(crate) fn parse_args() -> Args {
-    let command = Args::command();
+    let command = hide_passwords(Args::command());
     let template = template(&command);
-    let matches = command.help_template(template).get_matches();
-    Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit())
+    let matches = command.help_template(template).try_get_matches();
+    let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
+    args.unwrap_or_else(|error| output::exit_with(&error))
+}
+
+/// Hides the values of environment variables that contain a password, which the help could wrap.
+fn hide_passwords(command: Command) -> Command {
+    let command = command.mut_args(|arg| {
+        let value = arg.get_env().and_then(std::env::var_os);
+        match value.is_some_and(|value| !secrets().find(&value.to_string_lossy()).is_empty()) {
+            true => arg.hide_env_values(true),
+            false => arg,
+        }
+    });
+    command.mut_subcommands(hide_passwords)
 }
 
 /// Returns clap's default template with sections in place of its single list of commands.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use rowlock::internals::output::remember_passwords;
 use rowlock::internals::scenarios::files::{self, VisitedDirectories};
 use rowlock::internals::scenarios::scenario::default_isolation;
 use rowlock::internals::scenarios::setup::{self, Setup};
@@ -244,7 +245,10 @@ pub(crate) fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
     let path = file.display().to_string();
     let bytes = files::read_named(file);
     match bytes.and_then(|bytes| std::io::read_to_string(&bytes[..])) {
-        Ok(text) => Ok(Source::new(path, text)),
+        Ok(text) => {
+            remember_passwords(&text);
+            Ok(Source::new(path, text))
+        }
         Err(error) => Err(Box::new(Diagnostic::file(path, error.to_string()))),
     }
 }

@@ -1,5 +1,7 @@
 //! The entry point of the `rowlock` command-line tool.
 
+#![deny(clippy::print_stdout, clippy::print_stderr)]
+
 use std::process::ExitCode;
 
 mod args;

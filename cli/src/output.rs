@@ -1,10 +1,18 @@
-//! Terminal output: width and color detection, and broken pipes.
+//! The only code that writes to standard output and standard error. Everything passes through
+//! [`sanitize`], which masks passwords and neutralizes control characters.
+
+#![expect(
+    clippy::disallowed_methods,
+    reason = "other modules write through this one"
+)]
 
 use std::io::{self, IsTerminal, Write};
+use std::process;
 
 use anstream::{AutoStream, ColorChoice};
-use rowlock::claims::guard::Secrets;
+use rowlock::internals::output::secrets;
 use rowlock::internals::reports::check::github;
+use rowlock::internals::reports::sanitize;
 use rowlock::internals::reports::style::paint;
 use rowlock::report::{Palette, RenderOptions};
 
@@ -44,12 +52,29 @@ impl Output {
         }
     }
 
-    /// Writes text verbatim to standard output and flushes it.
+    /// Writes text to standard output.
     pub(crate) fn write(&self, text: &str) -> Result<(), Failure> {
-        let mut stdout = io::stdout().lock();
-        stdout.write_all(text.as_bytes())?;
-        stdout.flush()?;
-        Ok(())
+        let has_color = self.render_options.palette != Palette::plain();
+        write_stdout(&sanitize::text(text, &secrets(), has_color))
+    }
+
+    /// Writes JSON values to standard output, one per line.
+    pub(crate) fn json(&self, lines: &str) -> Result<(), Failure> {
+        let secrets = secrets();
+        let lines = lines
+            .lines()
+            .map(|line| sanitize::json(line, &secrets) + "\n");
+        write_stdout(&lines.collect::<String>())
+    }
+
+    /// Writes an XML document to standard output.
+    pub(crate) fn xml(&self, document: &str) -> Result<(), Failure> {
+        write_stdout(&github::disarm(&sanitize::markup(document, &secrets())))
+    }
+
+    /// Writes a workflow command for GitHub Actions. The other methods cannot produce one.
+    pub(crate) fn annotation(&self, annotation: &github::Annotation) -> Result<(), Failure> {
+        write_stdout(&format!("{}\n", annotation.sanitized(&secrets())))
     }
 
     /// Writes one line.
@@ -63,9 +88,7 @@ impl Output {
             Failure::BrokenPipe => {}
             Failure::Files(problems) => {
                 for problem in problems {
-                    // A diagnostic can quote a program, and GitHub reads commands from both streams.
-                    let text = problem.render(self.color_errors, self.render_options.width);
-                    self.error_line(&github::disarm(&text));
+                    self.error_line(&problem.render(self.color_errors, self.render_options.width));
                 }
             }
             other => {
@@ -81,13 +104,40 @@ impl Output {
 
     /// Writes a line to standard error. Write errors are ignored, because they cannot be reported.
     pub(crate) fn error_line(&self, text: &str) {
-        // A message repeats a URL that was given in place of a file name.
-        let text = match text.contains("://") {
-            true => Secrets::none().mask(text),
-            false => text.to_owned(),
-        };
-        let _ = writeln!(io::stderr().lock(), "{text}");
+        write_stderr(&format!("{text}\n"), self.color_errors);
     }
+}
+
+/// Prints the help, the version or the error that parsing the command line resulted in, and exits.
+pub(crate) fn exit_with(error: &clap::Error) -> ! {
+    let render = |choice| match choice {
+        ColorChoice::Never => (error.render().to_string(), false),
+        _ => (error.render().ansi().to_string(), true),
+    };
+    if error.use_stderr() {
+        let (text, has_color) = render(AutoStream::choice(&io::stderr()));
+        write_stderr(&text, has_color);
+    } else {
+        let (text, has_color) = render(AutoStream::choice(&io::stdout()));
+        let _ = write_stdout(&sanitize::text(&text, &secrets(), has_color));
+    }
+    process::exit(error.exit_code())
+}
+
+/// Sanitizes text that a library will draw on standard error.
+pub(crate) fn status_line(text: &str) -> String {
+    sanitize::text(text, &secrets(), false).replace('\n', " ")
+}
+
+fn write_stdout(sanitized: &str) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(sanitized.as_bytes())?;
+    stdout.flush()?;
+    Ok(())
+}
+
+fn write_stderr(text: &str, has_color: bool) {
+    let _ = io::stderr().write_all(sanitize::text(text, &secrets(), has_color).as_bytes());
 }
 
 /// Returns the number of columns that standard output may use.

@@ -8,7 +8,7 @@ use rowlock::Progress;
 use rowlock::internals::reports::layout::{pluralize, with_separators};
 use rowlock::report::Case;
 
-use crate::output::Output;
+use crate::output::{self, Output};
 
 /// How long a command runs before the bar appears.
 const DELAY: Duration = Duration::from_millis(500);
@@ -49,7 +49,7 @@ impl ProgressBar {
     }
 
     fn show(&self, message: String) {
-        self.bar.set_message(message);
+        self.bar.set_message(output::status_line(&message));
         self.shown.call_once(|| {
             self.bar.set_draw_target(ProgressDrawTarget::stderr());
             self.bar.enable_steady_tick(TICK);

@@ -89,7 +89,7 @@ pub(crate) fn report(
     output.error_line(&message);
     if format == Format::Json {
         let is_internal = failure.exit() == Exit::Internal;
-        output.line(&json::stopped(case, is_internal, &message))?;
+        output.json(&json::stopped(case, is_internal, &message))?;
     }
     Ok(failure.exit())
 }

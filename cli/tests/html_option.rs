@@ -205,7 +205,7 @@ process = [{ name = 'idle', command = ['true'] }]
         ("b.toml", interrupts),
         ("c.toml", CLAIM),
     ]);
-    let page = page(&directory, "check .", 3);
+    let page = page(&directory, "check . --allow-programs", 3);
     assert_contains(&page, &["one row", "cases were not checked"]);
     assert!(!page.contains("a job runs once"));
 }

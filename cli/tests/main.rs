@@ -1,9 +1,15 @@
 //! Tests of the `rowlock` command that need no database server.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "tests write their own input files"
+)]
+
 mod cmd;
 mod formats;
 mod hostile;
 mod html_option;
+mod output_safety;
 mod plans;
 mod programs;
 mod search_modes;

@@ -206,7 +206,10 @@ fn a_scenario_mixes_a_setup_command_a_program_and_steps() {
          at_end = [{{ name = 'no update is lost', sql = 'SELECT n FROM counter WHERE n <> 2' }}]"
     );
     fs::write(directory.path().join("mixed.toml"), scenario).unwrap();
-    let checked = rowlock(directory.path(), &["check", "mixed.toml"]);
+    let checked = rowlock(
+        directory.path(),
+        &["check", "--allow-programs", "mixed.toml"],
+    );
     assert_reports(
         &checked,
         1,

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
+use rowlock_model::redact::{MASK, Secrets};
+use rowlock_scenarios::Source;
 
 /// An error message with an optional source location.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,8 +37,58 @@ impl Diagnostic {
         }
     }
 
-    /// Renders the diagnostic, without a trailing newline.
+    /// Renders the diagnostic, without a trailing newline. Passwords are masked, but the line and
+    /// column are those of the file.
     pub fn render(&self, color: bool, width: usize) -> String {
+        let masked = self.masked();
+        let text = masked.render_verbatim(color, width);
+        match (masked.location(), self.location()) {
+            (Some(moved), Some(original)) => text.replacen(&moved, &original, 1),
+            _ => text,
+        }
+    }
+
+    /// Returns the end of the line that names the file, such as `:3:1` and a newline.
+    fn location(&self) -> Option<String> {
+        let position = Source::new("", &*self.source).position(self.span.as_ref()?.start);
+        Some(format!(":{position}\n"))
+    }
+
+    /// Masks the passwords in the messages and in the lines that are shown, and moves the span with
+    /// its text.
+    fn masked(&self) -> Diagnostic {
+        let mut span = self.clamp(self.span.as_ref().unwrap_or(&(0..0)));
+        // The name of a password can be on the line before it.
+        let start = self.source[..span.start]
+            .rmatch_indices('\n')
+            .nth(1)
+            .map_or(0, |(at, _)| at);
+        let end = self.source[span.end..]
+            .find('\n')
+            .map_or(self.source.len(), |at| span.end + at);
+        let secrets = Secrets::none().with_passwords_in(&self.source[start..end]);
+        let mut source = self.source.clone();
+        source.replace_range(start..end, &secrets.mask(&self.source[start..end]));
+        for password in secrets.find(&self.source[start..end]).into_iter().rev() {
+            let (from, to) = (start + password.start, start + password.end);
+            let moved = |at: usize, inside: usize| match at {
+                _ if at <= from => at,
+                _ if at < to => inside,
+                _ => at - to + from + MASK.len(),
+            };
+            span = moved(span.start, from)..moved(span.end, from + MASK.len());
+        }
+        Diagnostic {
+            path: secrets.mask(&self.path),
+            source,
+            title: secrets.mask(&self.title),
+            span: self.span.as_ref().map(|_| span),
+            label: secrets.mask(&self.label),
+            help: self.help.as_deref().map(|help| secrets.mask(help)),
+        }
+    }
+
+    fn render_verbatim(&self, color: bool, width: usize) -> String {
         let mut report = vec![self.primary()];
         if let Some(help) = &self.help {
             report.push(Group::with_title(Level::HELP.secondary_title(help)));
@@ -110,6 +162,23 @@ mod tests {
               | ^^^^^ expected a statement
               |
             help: write SELECT"#]]
+        .assert_eq(&diagnostic.render(false, 80));
+    }
+
+    #[test]
+    fn the_marker_stays_aligned_after_a_password() {
+        let source = "url = 'postgres://me:long-s3cret@db' oops";
+        let diagnostic = Diagnostic {
+            source: source.into(),
+            span: Some(37..41),
+            ..Diagnostic::file("a.toml", "unexpected text after long-s3cret")
+        };
+        expect![[r#"
+            error: unexpected text after ***
+             --> a.toml:1:38
+              |
+            1 | url = 'postgres://me:***@db' oops
+              |                              ^^^^"#]]
         .assert_eq(&diagnostic.render(false, 80));
     }
 

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use rowlock_model::redact::Secrets;
 use rowlock_model::schedule::{Choice, Event, Statement};
 use rowlock_model::verdict::{Bounds, Interleavings, Verdict};
 use rowlock_model::{Outcome, ServerVersion, Value};
@@ -19,7 +20,8 @@ pub const SCHEMA: u32 = 1;
 /// Serializes an object as one line, without a trailing newline.
 pub(crate) fn line(object: &impl Serialize) -> String {
     // Serializing strings, numbers, lists and maps with string keys cannot fail.
-    serde_json::to_string(object).unwrap_or_default()
+    let line = serde_json::to_string(object).unwrap_or_default();
+    crate::sanitize::json(&line, &Secrets::none())
 }
 
 #[derive(Serialize)]
@@ -461,6 +463,7 @@ mod tests {
     use std::time::Duration;
 
     use expect_test::expect;
+    use rowlock_model::redact::Secrets;
     use rowlock_model::schedule::{Loss, ProcessId, RequestId, Schedule};
     use rowlock_model::scope::Scope;
     use rowlock_model::verdict::{Exploration, Violation};

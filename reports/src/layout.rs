@@ -1,5 +1,8 @@
 //! Helpers for terminal display widths and for formatting numbers and durations.
+//!
+//! The functions that cut text mask its passwords first, since a part of one is not recognizable.
 
+use rowlock_model::redact::mask;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 /// Returns the display width of `text`, in terminal columns.
@@ -9,6 +12,7 @@ pub fn width(text: &str) -> usize {
 
 /// Truncates `text` to at most `limit` columns, ending with `…` if anything was removed.
 pub fn truncate(text: &str, limit: usize) -> String {
+    let text = &mask(text);
     if width(text) <= limit {
         return text.to_owned();
     }
@@ -31,6 +35,7 @@ pub fn truncate(text: &str, limit: usize) -> String {
 
 /// Like [`truncate`], but removes the start of `text`, which matters least in a path.
 pub fn truncate_start(text: &str, limit: usize) -> String {
+    let text = &mask(text);
     if width(text) <= limit {
         return text.to_owned();
     }
@@ -64,7 +69,7 @@ pub fn wrap(text: &str, limit: usize, hang: usize) -> Vec<String> {
             false => by_phrase,
         }
     };
-    text.lines().flat_map(wrap_line).collect()
+    mask(text).lines().flat_map(wrap_line).collect()
 }
 
 /// Concatenates `pieces` into lines. A piece that is longer than a line is split at its spaces.

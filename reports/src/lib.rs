@@ -11,6 +11,7 @@
 //! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`plans`]: the findings under alternative query plans.
 //! * [`diagnose`]: rustc-style errors that point into a file.
+//! * [`sanitize`]: any of these without passwords and control characters.
 
 pub mod check;
 pub mod diagnose;
@@ -23,6 +24,7 @@ pub mod pinned;
 pub mod plans;
 pub mod real;
 pub mod replay;
+pub mod sanitize;
 pub mod shorten;
 pub mod status;
 pub mod style;

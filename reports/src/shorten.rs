@@ -1,6 +1,8 @@
 //! Abbreviates SQL statements for display, keeping the parts that distinguish them: the verb, the
 //! table and the predicate. Reports list the full statement separately.
 
+use rowlock_model::redact::mask;
+
 use crate::layout::{truncate, width};
 
 /// Abbreviates `sql` to one line of at most `limit` columns.
@@ -8,7 +10,7 @@ use crate::layout::{truncate, width};
 /// The least informative parts are elided first: CTE and subquery bodies, then `SELECT` and
 /// `RETURNING` lists, then `SET` and `VALUES` lists. If that is not enough, the end is truncated.
 pub fn shorten(sql: &str, limit: usize) -> String {
-    let mut text = one_line(sql);
+    let mut text = mask(&one_line(sql));
     let steps: [fn(&str) -> String; 4] = [
         without_subqueries,
         |t| without_clause(t, &["SELECT", "RETURNING"]),

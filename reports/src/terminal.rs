@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rowlock_model::redact::Secrets;
 use rowlock_model::schedule::{Event, Schedule};
 use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
@@ -9,6 +10,7 @@ use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 use crate::frame::Frame;
 use crate::layout::{padding, width};
 use crate::plans;
+use crate::sanitize;
 use crate::status::{Status, StatusLine};
 use crate::style::{Palette, paint};
 use crate::timeline::Timeline;
@@ -178,7 +180,7 @@ pub fn violation(
     if !replay.is_empty() {
         out.push_str(&format!("\nreplay it: {}\n", paint(palette.strong, replay)));
     }
-    out
+    sanitize::text(&out, &Secrets::none(), *palette != Palette::plain())
 }
 
 /// Renders the timeline of a counterexample with its legend, and the output of its programs.

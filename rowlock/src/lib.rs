@@ -240,7 +240,7 @@
 mod client;
 mod database;
 mod effects;
-mod html;
+mod output;
 mod plans;
 pub mod run;
 mod setup;
@@ -344,7 +344,13 @@ pub mod report {
 /// The workspace's own crates, for the command-line tool, tests and benchmarks. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
-    pub use crate::html::write_html_report;
+    /// The secrets of this process, and the writing of files.
+    pub mod output {
+        pub use crate::output::{
+            file, remember_passwords, secrets, write_html_report, write_markup, write_schedule,
+        };
+    }
+    pub use crate::run::permission::refuse_programs;
     pub use rowlock_claims as claims;
     pub use rowlock_engine as engine;
     pub use rowlock_explorer as explorer;

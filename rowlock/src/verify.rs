@@ -2,8 +2,8 @@
 //! commands that replay it.
 
 use std::fs;
-use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::io::{self, Write as _};
+use std::path::PathBuf;
 
 use rowlock_engine::server_ids::server_ids_in;
 use rowlock_explorer::Explorer;
@@ -12,11 +12,11 @@ use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_reports::html::{self, Report, Run};
 use rowlock_reports::status::Status;
-use rowlock_reports::{Palette, RenderOptions, plans, terminal};
+use rowlock_reports::{Palette, RenderOptions, plans, sanitize, terminal};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
 
-use crate::html::write_html_report;
+use crate::output::{file, secrets, write_html_report, write_schedule};
 
 /// The environment variable that names a schedule file. The test that wrote the file replays it
 /// instead of exploring.
@@ -65,11 +65,11 @@ impl Verify for Explorer {
         }
         let exploration = match with_default_plan_mode(self).record_traces().run() {
             Ok(exploration) => exploration,
-            Err(error) => panic!("could not run the exploration: {error}"),
+            Err(error) => fail(&format!("could not run the exploration: {error}")),
         };
         match &exploration.verdict {
             Verdict::Holds => {
-                println!("{exploration}");
+                println!("{}", sanitized(&exploration.to_string()));
                 metadata.print_plan_findings(&exploration.plans, &test);
                 exploration
             }
@@ -78,9 +78,9 @@ impl Verify for Explorer {
                 let notes: String = notes.map(|note| ["note: ", note, "\n"].concat()).collect();
                 let report = html_report(&metadata.file, violation, Some(&exploration), &test);
                 let message = metadata.failure_message(violation, &test);
-                panic!("{message}{notes}{report}")
+                fail(&format!("{message}{notes}{report}"))
             }
-            _ => panic!("the result is inconclusive: {exploration}"),
+            _ => fail(&format!("the result is inconclusive: {exploration}")),
         }
     }
 
@@ -88,12 +88,12 @@ impl Verify for Explorer {
         match with_default_plan_mode(self).run() {
             Ok(exploration) => match exploration.verdict {
                 Verdict::Violated(violation) if violation.property == name => *violation,
-                other => panic!(
+                other => fail(&format!(
                     "expected `violated: {name}`, found `{other}`\nscope: {}",
                     exploration.scope
-                ),
+                )),
             },
-            Err(error) => panic!("could not run the exploration: {error}"),
+            Err(error) => fail(&format!("could not run the exploration: {error}")),
         }
     }
 }
@@ -102,7 +102,7 @@ impl Verify for Explorer {
 fn with_default_plan_mode(explorer: Explorer) -> Explorer {
     match crate::plans::with_default_mode(explorer) {
         Ok(explorer) => explorer,
-        Err(message) => panic!("{message}"),
+        Err(message) => fail(&message),
     }
 }
 
@@ -181,14 +181,13 @@ impl ScheduleMetadata {
         let files = warnings.map_while(|(warning, number)| {
             self.set_violation(warning);
             let name = TestName(format!("{}-plan-{number}", test.0));
-            let path = schedule_directory().join(name.file_name());
-            write(&path, &self.file.to_string()).ok()?;
+            let path = save(&self.file, &name).ok()?;
             Some(path.display().to_string())
         });
         let lines = plans::findings(coverage, &files.collect::<Vec<_>>(), &Palette::plain());
         if !lines.is_empty() {
             // Unlike `eprintln!`, this is not captured, so a passing test still shows it.
-            let _ = writeln!(std::io::stderr(), "{}: {}", test.0, lines.join("\n"));
+            let _ = writeln!(io::stderr(), "{}: {}", test.0, sanitized(&lines.join("\n")));
         }
     }
 
@@ -206,16 +205,15 @@ impl ScheduleMetadata {
     /// Saves the schedule file and returns the panic message, which refers to it.
     fn failure_message(mut self, violation: &Violation, test: &TestName) -> String {
         self.set_violation(violation);
-        let path = schedule_directory().join(test.file_name());
-        let replay = match write(&path, &self.file.to_string()) {
-            Ok(()) => format!(
+        let replay = match save(&self.file, test) {
+            Ok(path) => format!(
                 "{REPLAY_VARIABLE}={path} cargo test {test}\non a server: rowlock replay \
                  {path} --on {database}",
                 path = path.display(),
                 test = test.0,
                 database = self.file.database,
             ),
-            Err(error) => format!("could not save the schedule to {}: {error}", path.display()),
+            Err(error) => format!("could not save the schedule: {error}"),
         };
         let target = self.file.database.to_string();
         let text = terminal::violation(&test.0, &target, violation, &replay, &render_options());
@@ -231,7 +229,10 @@ fn html_report(
     exploration: Option<&Exploration>,
     test: &TestName,
 ) -> String {
-    let schedule = schedule_directory().join(test.file_name());
+    let schedule = match schedule_directory() {
+        Ok(directory) => directory.join(test.file_name()),
+        Err(error) => return format!("could not write the HTML report: {error}\n"),
+    };
     let command = format!(
         "rowlock replay {} --on {}",
         schedule.display(),
@@ -252,7 +253,7 @@ fn html_report(
         ..html::Case::default()
     };
     let path = schedule.with_extension("html");
-    match write_html_report(&path, Report { cases: vec![case] }) {
+    match write_html_report(&path, &Report { cases: vec![case] }) {
         Ok(()) => format!("HTML report: {}\n", path.display()),
         Err(error) => format!("could not write {}: {error}\n", path.display()),
     }
@@ -266,24 +267,35 @@ fn render_options() -> RenderOptions {
     }
 }
 
-fn write(path: &Path, text: &str) -> std::io::Result<()> {
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)?;
-    }
-    fs::write(path, text)
+/// Fails the test with a message that is safe to show.
+#[track_caller]
+fn fail(message: &str) -> ! {
+    panic!("{}", sanitized(message))
+}
+
+fn sanitized(text: &str) -> String {
+    sanitize::text(text, &secrets(), false)
+}
+
+/// Saves a schedule under the name of its test. `ROWLOCK_REPLAY` runs the code again, which sends
+/// the original SQL, so that is not masked.
+fn save(file: &ScheduleFile, test: &TestName) -> io::Result<PathBuf> {
+    let path = schedule_directory()?.join(test.file_name());
+    write_schedule(&path, file, |_| false)?;
+    Ok(path)
 }
 
 /// Returns `target/rowlock`, or a temporary directory if the test binary is not in a Cargo target
 /// directory.
-fn schedule_directory() -> PathBuf {
+fn schedule_directory() -> io::Result<PathBuf> {
     let program = std::env::current_exe().unwrap_or_default();
     let target = program
         .parent()
         .filter(|deps| deps.ends_with("deps"))
         .and_then(|deps| deps.parent()?.parent());
     match target {
-        Some(target) => target.join("rowlock"),
-        None => std::env::temp_dir().join("rowlock"),
+        Some(target) => Ok(target.join("rowlock")),
+        None => file::default_directory(),
     }
 }
 
@@ -292,11 +304,11 @@ fn replay_file(test: &TestName) -> Option<ScheduleFile> {
     let path = std::env::var(REPLAY_VARIABLE).ok()?;
     let text = match fs::read_to_string(&path) {
         Ok(text) => text,
-        Err(error) => panic!("{REPLAY_VARIABLE}={path}: {error}"),
+        Err(error) => fail(&format!("{REPLAY_VARIABLE}={path}: {error}")),
     };
     match ScheduleFile::parse(Source::new(path, text)) {
         Ok(file) => (*file.title == *test.0).then_some(file),
-        Err(error) => panic!("{REPLAY_VARIABLE}: {error}"),
+        Err(error) => fail(&format!("{REPLAY_VARIABLE}: {error}")),
     }
 }
 
@@ -305,11 +317,14 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
     let scope = explorer.scope();
     let replayed = match explorer.replay(&file.schedule) {
         Ok(replayed) => replayed,
-        Err(error) => panic!("the run diverged from the schedule: {error}"),
+        Err(error) => fail(&format!("the run diverged from the schedule: {error}")),
     };
     let Some((property, detail)) = replayed.violation else {
         let timeline = terminal::timeline(&replayed.schedule, &[], &render_options());
-        println!("{timeline}\nthe schedule no longer violates any property");
+        println!(
+            "{}\nthe schedule no longer violates any property",
+            sanitized(&timeline)
+        );
         let verdict = Verdict::Incomplete("only one schedule was run".to_owned());
         return Exploration::new(verdict, scope);
     };
@@ -328,5 +343,8 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
         "",
         &render_options(),
     );
-    panic!("\n{text}{}", html_report(file, &violation, None, test));
+    fail(&format!(
+        "\n{text}{}",
+        html_report(file, &violation, None, test)
+    ));
 }

@@ -32,7 +32,10 @@ use reporter::Reporter;
 
 /// Checks every selected case.
 pub(crate) fn run(args: args::Check, output: &Output) -> Result<Exit, Failure> {
-    let config = config::Check::from_args(args.options)?;
+    let config = config::Check {
+        allow_programs: args.allow_programs,
+        ..config::Check::from_args(args.options)?
+    };
     config.html.write_after(output, || {
         let files = input::load_each_scenario(&args.paths, &config.filter)?;
         check_scenarios(&files, Origin::Files, &config, output)
@@ -202,6 +205,7 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         checkpoint: config.checkpoint.clone(),
         plans: config.plans,
         record_traces: config.html.is_requested(),
+        allow_programs: config.allow_programs,
         programs: config.programs.clone(),
     }
 }

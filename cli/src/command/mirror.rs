@@ -73,7 +73,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
         }
         Format::Json => {
             let same = same + fallback.reproduced;
-            output.line(&json::replay_summary(all, same, exit.number()))?;
+            output.json(&json::replay_summary(all, same, exit.number()))?;
         }
     }
     Ok(exit)
@@ -86,7 +86,7 @@ fn print_result(
     output: &Output,
 ) -> Result<(), Failure> {
     if config.report.format == Format::Json {
-        return output.line(&report::mirror_json(mirrored));
+        return output.json(&report::mirror_json(mirrored));
     }
     let options = &output.render_options;
     output.line(&report::mirror_line(mirrored, columns, options))?;

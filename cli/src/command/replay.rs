@@ -98,7 +98,7 @@ fn replay_all(config: &config::Replay, output: &Output) -> Result<Exit, Failure>
         }
         Format::Json => {
             let same = confirmed + fallback.reproduced;
-            output.line(&json::replay_summary(all, same, exit.number()))?;
+            output.json(&json::replay_summary(all, same, exit.number()))?;
         }
     }
     Ok(exit)
@@ -204,9 +204,9 @@ fn print_result(
 ) -> Result<(), Failure> {
     let steps = config.report.steps;
     if config.report.format == Format::Json {
-        output.line(&report::json(replayed))?;
+        output.json(&report::json(replayed))?;
         return if steps {
-            output.write(&report::json_steps(replayed))
+            output.json(&report::json_steps(replayed))
         } else {
             Ok(())
         };

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use rowlock::Dialect;
+use rowlock::internals::output::secrets;
 use rowlock::internals::scenarios::scenario::Test;
 use rowlock::internals::scenarios::setup::Setup;
 use rowlock::internals::scenarios::source::Text;
@@ -22,7 +23,10 @@ pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
     let source = Source::new("the command line", scenario_table(&args).to_string());
     let setup = input::read_setup(&args.setup, Dialect::Postgres);
     let name = report_name(&args);
-    let config = config::Check::from_args(args.options)?;
+    let config = config::Check {
+        allow_programs: true,
+        ..config::Check::from_args(args.options)?
+    };
     config.html.write_after(output, || {
         let parse = |defaults| Scenario::parse_with(source.clone(), defaults);
         let mut scenario =
@@ -35,7 +39,10 @@ pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
 
 /// Returns the scenario file that is equivalent to the command line, apart from `--setup`.
 fn scenario_table(args: &args::Run) -> Table {
-    let (title, command) = (args.command.join(" "), args.command.clone());
+    let (title, command) = (
+        secrets().mask(&args.command.join(" ")),
+        args.command.clone(),
+    );
     let name = process_name(&args.command);
     let (count, may_fail) = (args.count, args.may_fail);
     let (crashes, losses, clock) = (args.crashes, args.drops, args.clock);

@@ -45,7 +45,7 @@ pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failur
         (None, None) => "",
     };
     if config.format == Format::Json {
-        output.line(&json::spec_summary(
+        output.json(&json::spec_summary(
             total.total,
             total.passed,
             exit.number(),
@@ -186,7 +186,7 @@ fn run_file(
             _ => Exit::Failed,
         });
         match config.format {
-            Format::Json => output.line(&json_line(config, &name, run, difference.as_ref()))?,
+            Format::Json => output.json(&json_line(config, &name, run, difference.as_ref()))?,
             Format::Human => print_failure(&name, run, difference.as_ref(), output)?,
         }
     }

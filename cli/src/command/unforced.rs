@@ -75,10 +75,15 @@ impl<'a> Fallback<'a> {
             reproduction,
         };
         self.config.html.add_unforced(item, &unforced);
-        self.output.line(&match self.config.report.format {
-            Format::Human => report::text(&unforced, self.columns, &self.output.render_options),
-            Format::Json => report::json(&unforced, self.command),
-        })?;
+        let output = self.output;
+        match self.config.report.format {
+            Format::Human => output.line(&report::text(
+                &unforced,
+                self.columns,
+                &output.render_options,
+            ))?,
+            Format::Json => output.json(&report::json(&unforced, self.command))?,
+        }
         if unforced.is_reproduced() {
             self.reproduced += 1;
             return Ok(Exit::Passed);

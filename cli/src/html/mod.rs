@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use rowlock::internals::output::{file, write_html_report};
 use rowlock::internals::reports::check::{CaseReport, Finding};
 use rowlock::internals::reports::html::{self, RealRun, Report};
 use rowlock::internals::reports::real::ConfirmationReport;
@@ -13,7 +14,6 @@ use rowlock::internals::reports::replay::ReplayReport;
 use rowlock::internals::reports::status::Status;
 use rowlock::internals::reports::unforced::UnforcedReport;
 use rowlock::internals::scenarios::replay::{Confirmation, ObservedOutcome};
-use rowlock::internals::write_html_report;
 use rowlock::report::{Case as ReportCase, Diagnostic};
 use rowlock::run::{Case, Scenario};
 
@@ -244,12 +244,15 @@ impl Draft {
     }
 
     fn save(&self) -> Result<(), Failure> {
-        write_html_report(&self.path, self.report.clone())
+        write_html_report(&self.path, &self.report)
             .map_err(|error| Failure::Io(format!("{}: {error}", self.path.display())))
     }
 
     /// Saves the results so far with an error, so that they are not mistaken for all results.
     fn save_unfinished(&self) -> Result<(), Failure> {
+        if file::is_stream(&self.path) {
+            return Ok(());
+        }
         let message = "the command has not finished, so this report is incomplete";
         let mut copy = self.clone();
         copy.add_failure(&Failure::Environment(message.to_owned()));

@@ -3,6 +3,11 @@
 //! The tests for a server that is not installed are listed as ignored. With
 //! `ROWLOCK_REQUIRE_LIVE=1` they fail instead.
 
+#![expect(
+    clippy::disallowed_methods,
+    reason = "tests write their own input files"
+)]
+
 mod commands;
 mod differential;
 mod language;

@@ -157,9 +157,18 @@ fn finds_a_race_and_passes_its_fix(client: &Client) -> TestResult {
 }
 
 fn mixes_programs_and_steps(client: &Client) -> TestResult {
-    let lines = client.rowlock(&["check", "mixed.toml", "--confirm"], 0)?;
+    let lines = client.rowlock(&["check", "--allow-programs", "mixed.toml", "--confirm"], 0)?;
     assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
-    let lines = client.rowlock(&["check", "mixed.toml", "--on", "postgres"], 0)?;
+    let lines = client.rowlock(
+        &[
+            "check",
+            "--allow-programs",
+            "mixed.toml",
+            "--on",
+            "postgres",
+        ],
+        0,
+    )?;
     assert_eq!(lines[0]["property"], "no deadlock");
     Ok(())
 }

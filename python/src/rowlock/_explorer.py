@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
-import shutil
 import sys
 import tempfile
 import warnings
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from rowlock import _child, _django, _toml
+from rowlock import _child, _django, _files, _toml
 from rowlock._binary import find_binary
 from rowlock._fork_server import ForkServer
 from rowlock._result import Result, RowlockError, make_result, parse_objects
@@ -34,7 +34,7 @@ class Explorer:
 
     def __init__(self, title: str = "scenario") -> None:
         self._title = title
-        self._html = Path(tempfile.gettempdir(), "rowlock", file_stem(title) + ".html")
+        self._html: Path | None = None
         self._setup: list[str] = []
         self._setup_command: Command | _child.Function | None = None
         self._processes: dict[str, tuple[Command | _child.Function, dict[str, object]]] = {}
@@ -185,7 +185,7 @@ class Explorer:
             report = Path(temporary, "report.html")
             file.write_text(self._scenario(socket), encoding="utf-8")
             command = [str(binary), "check", file.name, *self._arguments]
-            command += ["--draw", f"--html={report}"]
+            command += ["--allow-programs", "--draw", f"--html={report}"]
             command += [f"{option}={value}" for option, value in self._options.items()]
             with ForkServer(socket, functions, self._hooks) as server:
                 confirm = ["--confirm"] if self._confirms else []
@@ -196,7 +196,7 @@ class Explorer:
             if run.returncode not in _VERDICT_EXIT_CODES or "case" not in objects:
                 raise RowlockError(f"rowlock exited with status {run.returncode}\n{stderr}")
             is_violated = objects["case"]["verdict"] == "violated"
-            html_report = _keep(report, self._html) if is_violated else None
+            html_report = _keep(report, self._html, self._title) if is_violated else None
         return make_result(objects, stderr, html_report)
 
     def assert_holds(self) -> Result:
@@ -268,14 +268,18 @@ class Explorer:
 
 def file_stem(title: str) -> str:
     """Returns a file name without an extension that identifies a check."""
+    # The parameters of a test can include a connection string, whose password must not be a part
+    # of the name.
+    if found := re.search("://|=", title):
+        title = f"{title[: found.start()]}_{hashlib.sha256(title.encode()).hexdigest()[:4]}"
     return re.sub(r"\W+", "_", title)[-100:]
 
 
-def _keep(report: Path, destination: Path) -> Path | None:
+def _keep(report: Path, destination: Path | None, title: str) -> Path | None:
     """Copies the HTML report out of the temporary directory, and returns its new path."""
     try:
-        destination.parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(report, destination)
+        destination = destination or _files.default_directory() / f"{file_stem(title)}.html"
+        _files.replace(destination, report.read_bytes())
     except OSError as error:
         # The verdict matters more than the report.
         warnings.warn(f"could not save the HTML report: {error}", stacklevel=3)

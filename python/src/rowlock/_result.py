@@ -1,12 +1,15 @@
 """The result of a check."""
 
 import json
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Literal
 
 Verdict = Literal["holds", "no violation", "violated", "vacuous", "incomplete", "unsupported"]
+
+_CONTROL_CHARACTER = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 class RowlockError(Exception):
@@ -77,7 +80,7 @@ def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path 
         program_runs=case.get("program_runs"),
         counts={name: int(count) for name, count in counts.items() if str(count).isdigit()},
         notes=tuple(case.get("notes", ())),
-        report="\n\n".join(filter(None, parts)),
+        report=_CONTROL_CHARACTER.sub("\ufffd", "\n\n".join(filter(None, parts))),
         html_report=html_report,
     )
 

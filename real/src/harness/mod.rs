@@ -486,7 +486,7 @@ fn error_location(script: &str, position: Option<usize>) -> String {
         return String::new();
     };
     let line = rest.lines().next().unwrap_or("");
-    let start: String = line.chars().take(60).collect();
+    let start: String = rowlock_model::redact::mask(line).chars().take(60).collect();
     format!(", at `{start}`")
 }
 

@@ -127,9 +127,9 @@ impl Execution<'_> {
                 (Body::External(external), _) => {
                     let program = match &external.launch {
                         Launch::Command(command) => program(command),
-                        Launch::Fork { socket, function } => {
-                            Program::forked(socket.clone(), function.clone())
-                        }
+                        Launch::Fork {
+                            socket, function, ..
+                        } => Program::forked(socket.clone(), function.clone()),
                     };
                     let group = self.policy.reuses_histories.then_some(&process.group);
                     Client::Program {

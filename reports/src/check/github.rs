@@ -4,10 +4,12 @@
 
 use std::fmt;
 
+use rowlock_model::redact::Secrets;
 use rowlock_scenarios::Source;
 
 use super::{CaseReport, FileReport, detail};
 use crate::diagnose::Diagnostic;
+use crate::sanitize;
 
 /// A message that GitHub shows beside a line of a file. It is displayed as a workflow command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,6 +24,20 @@ pub struct Annotation {
     pub title: String,
     /// The text, which may have several lines.
     pub message: String,
+}
+
+impl Annotation {
+    /// Returns the annotation without passwords and control characters.
+    #[must_use]
+    pub fn sanitized(&self, secrets: &Secrets) -> Annotation {
+        let sanitize = |text: &str| sanitize::text(text, secrets, false);
+        Annotation {
+            file: self.file.as_deref().map(sanitize),
+            title: sanitize(&self.title),
+            message: sanitize(&self.message),
+            ..*self
+        }
+    }
 }
 
 impl fmt::Display for Annotation {

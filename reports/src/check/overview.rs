@@ -54,6 +54,7 @@ pub fn file_line(file: &FileReport, path_width: usize, options: &RenderOptions) 
 
 /// Drops leading directories if that makes `path` fit in `limit` columns.
 fn shorten_path(path: &str, limit: usize) -> String {
+    let path = &rowlock_model::redact::mask(path);
     let tails = (path.match_indices('/')).map(|(at, _)| format!("…{}", &path[at..]));
     let mut candidates = std::iter::once(path.to_owned()).chain(tails);
     let fitting = candidates.find(|candidate| width(candidate) <= limit);

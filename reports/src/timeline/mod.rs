@@ -18,6 +18,8 @@ use std::collections::BTreeMap;
 use anstyle::Style;
 use rowlock_model::schedule::{Loss, Statement};
 
+use rowlock_model::redact::mask;
+
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{duration, padding, truncate, width, wrap};
 use crate::shorten::{one_line, shorten};
@@ -238,7 +240,7 @@ impl<'a> Renderer<'a> {
         self.push_line(&format!("{number}{line}"));
         if let Some(statement) = &frame.statement {
             let text = truncate(&one_line(&statement.sql), total.max(MIN_COLUMN_WIDTH));
-            self.shortened[index] = text != one_line(&statement.sql);
+            self.shortened[index] = text != mask(&one_line(&statement.sql));
             self.push_line(&format!("{:gutter$}{text}", "", gutter = self.gutter));
         }
         self.note(index, 0);

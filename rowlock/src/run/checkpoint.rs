@@ -8,6 +8,7 @@ use rowlock_explorer::{Checkpoints, ExploreError, Explorer, OnProgress};
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_scenarios::{Case, Scenario, files};
 
+use crate::output::file::{Access, replace};
 use crate::run::ExploreOptions;
 
 /// The checkpoint file and the interval between saves.
@@ -34,7 +35,7 @@ pub(crate) fn header(scenario: &Scenario, case: &Case, mode: &ExploreOptions) ->
     format!(
         "rowlock {version}, {hash:016x} of {} bytes, {} {} on {}, {guarantees:?}, symmetry {symmetry}\n",
         text.len(),
-        case.variant,
+        rowlock_model::redact::mask(&case.variant),
         case.key(),
         case.version
     )
@@ -86,11 +87,7 @@ pub(crate) fn explore(
         due
     };
     let mut save = |bytes: &[u8]| -> Result<(), String> {
-        // Write and rename, so that a crash during the write leaves the old checkpoint intact.
-        let new = file.with_extension("new");
-        let written = fs::write(&new, [header.as_bytes(), bytes].concat());
-        written
-            .and_then(|()| fs::rename(&new, file))
+        replace(file, &[header.as_bytes(), bytes].concat(), Access::Owner)
             .map_err(|error| format!("cannot write the checkpoint: {error}"))
     };
     let mut checkpoints = Checkpoints {

@@ -31,6 +31,7 @@
 mod checkpoint;
 mod coverage;
 mod hints;
+pub(crate) mod permission;
 #[cfg(feature = "postgres")]
 mod programs;
 mod schedule;
@@ -95,6 +96,9 @@ pub struct ExploreOptions {
     /// Whether to record the server's state at each step of a counterexample. See
     /// [`Explorer::record_traces`].
     pub record_traces: bool,
+    /// Whether a case may run the programs that its file names with `command`, `setup_command` or
+    /// `fork`. They run with the privileges of this process. If not, such a case is invalid.
+    pub allow_programs: bool,
     /// When to stop following an external program.
     #[cfg(feature = "postgres")]
     pub programs: ProgramLimits,
@@ -142,6 +146,11 @@ fn check_on_simulator(
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> CaseOutcome {
+    if !options.allow_programs
+        && let Some(refusal) = permission::refuse_programs(scenario, case)
+    {
+        return CaseOutcome::Invalid(refusal);
+    }
     let pool_size = (case.pooler > 0).then_some(case.pooler);
     let Some(db) = database::simulator(case.version, pool_size) else {
         let message = format!(

@@ -87,7 +87,9 @@ fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client
 fn program(launch: &Launch) -> Program {
     match launch {
         Launch::Command(line) => Program::command(line.argv.clone(), line.directory.clone()),
-        Launch::Fork { socket, function } => Program::forked(socket.clone(), function.clone()),
+        Launch::Fork {
+            socket, function, ..
+        } => Program::forked(socket.clone(), function.clone()),
     }
 }
 

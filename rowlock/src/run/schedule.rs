@@ -57,6 +57,9 @@ pub fn schedule_file_name(case: &ReportCase) -> String {
     parts.push(case.database_name().to_string());
     parts.push(case.isolation.to_string());
     parts.extend(case.seed.map(|seed| format!("seed-{seed}")));
+    // A password could not be recognized once its punctuation is replaced.
+    let secrets = crate::output::secrets();
+    let parts: Vec<String> = parts.iter().map(|part| secrets.mask(part)).collect();
     let name = parts.join("-");
     let safe = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
     format!("{}.schedule", name.chars().map(safe).collect::<String>())

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use rowlock_model::Dialect;
+use rowlock_model::redact::Secrets;
 
 use super::reader::{Reader, Table};
 
@@ -28,6 +29,8 @@ pub enum Launch {
         socket: PathBuf,
         /// The name under which the server knows the function.
         function: String,
+        /// The location of the key in the file.
+        span: Range<usize>,
     },
 }
 
@@ -38,11 +41,15 @@ pub struct CommandLine {
     pub argv: Vec<String>,
     /// The working directory, which is that of the scenario file. `None` for the current directory.
     pub directory: Option<PathBuf>,
+    /// The location of the key in the file.
+    pub span: Range<usize>,
 }
 
+/// Separates the words with spaces, and masks passwords.
 impl fmt::Display for CommandLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.argv.join(" "))
+        let secrets = Secrets::none().with_arguments(&self.argv);
+        f.write_str(&secrets.mask(&self.argv.join(" ")))
     }
 }
 
@@ -62,6 +69,7 @@ pub(super) fn external(
         Some(Launch::Fork {
             socket: PathBuf::from(&*socket?.text),
             function: function?.text.to_string(),
+            span: fork_span.clone(),
         })
     });
     if command.is_some() && fork.is_some() {
@@ -92,13 +100,14 @@ pub(super) fn command_line(
         reader.problem(span, format!("`{key}` must name a program"));
         return None;
     }
-    check_database(database, span, reader);
+    check_database(database, span.clone(), reader);
     let directory = Path::new(&*reader.source.path).parent();
     Some(CommandLine {
         argv: argv.iter().map(|word| word.text.to_string()).collect(),
         directory: directory
             .filter(|path| !path.as_os_str().is_empty())
             .map(Path::to_path_buf),
+        span,
     })
 }
 

@@ -260,10 +260,12 @@ impl Output {
 
     pub(crate) fn text(&self) -> String {
         let (front, back) = self.tail.as_slices();
-        let notice: &[u8] = match self.is_truncated {
-            true => b"[earlier output omitted]\n",
-            false => b"",
-        };
-        String::from_utf8_lossy(&[notice, front, back].concat()).into_owned()
+        let text = String::from_utf8_lossy(&[front, back].concat()).into_owned();
+        if !self.is_truncated {
+            return text;
+        }
+        // The first word may be the end of a password, which could no longer be recognized.
+        let (_, rest) = text.split_once(char::is_whitespace).unwrap_or_default();
+        format!("[earlier output omitted]\n{rest}")
     }
 }

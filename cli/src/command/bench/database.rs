@@ -1,11 +1,11 @@
 //! Starts a temporary database server, with durable commits, for the claim benchmark.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use rowlock::internals::real::server::{Flavor, MySqlServer, PostgresServer};
 use rowlock::live::{LiveHost, LiveSession, SqliteTarget};
 use rowlock::{Dialect, Host, QueryResult, Session, Value};
+use tempfile::TempDir;
 
 /// The number of rows inserted per `INSERT` statement.
 const ROWS_PER_INSERT: u32 = 500;
@@ -14,15 +14,7 @@ const ROWS_PER_INSERT: u32 = 500;
 enum Server {
     Postgres(PostgresServer),
     MySql(MySqlServer),
-    Sqlite(PathBuf),
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        if let Server::Sqlite(file) = self {
-            let _ = std::fs::remove_file(file);
-        }
-    }
+    Sqlite(TempDir),
 }
 
 /// The database that a benchmark runs against.
@@ -48,10 +40,9 @@ impl BenchDatabase {
                     .map(Server::MySql)
                     .map_err(|e| e.to_string())?
             }
-            Dialect::Sqlite => {
-                let name = format!("rowlock-bench-{}.db", std::process::id());
-                Server::Sqlite(std::env::temp_dir().join(name))
-            }
+            Dialect::Sqlite => TempDir::with_prefix("rowlock-bench-")
+                .map(Server::Sqlite)
+                .map_err(|e| e.to_string())?,
         };
         let mut database = BenchDatabase {
             dialect,
@@ -107,7 +98,8 @@ impl BenchDatabase {
         match &self.server {
             Server::Postgres(server) => LiveHost::new(name, server.target("postgres")),
             Server::MySql(server) => LiveHost::new(name, server.target().with_database("bench")),
-            Server::Sqlite(file) => {
+            Server::Sqlite(directory) => {
+                let file = directory.path().join("bench.db");
                 let target = SqliteTarget::file(file);
                 LiveHost::new(name, target.with_busy_timeout(Duration::from_secs(30)))
             }

@@ -103,16 +103,16 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
                 .block_on(measure(&server, *load, args.repeat))
                 .map_err(environment)?;
             for (strategy, runs) in &measured.strategies {
-                output.line(&match args.format {
-                    BenchFormat::Table => row(&measured, *strategy, runs),
-                    BenchFormat::Json => json(&measured, *strategy, runs),
-                })?;
+                match args.format {
+                    BenchFormat::Table => output.line(&row(&measured, *strategy, runs))?,
+                    BenchFormat::Json => output.json(&json(&measured, *strategy, runs))?,
+                }
             }
             results.push(measured);
         }
     }
     if let Some(path) = &args.svg {
-        std::fs::write(path, plot::svg(&results))
+        rowlock::internals::output::write_markup(path, &plot::svg(&results))
             .map_err(|error| Failure::Environment(format!("{}: {error}", path.display())))?;
     }
     Ok(Exit::Passed)

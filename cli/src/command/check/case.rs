@@ -1,20 +1,22 @@
 //! Turns the search of one case into its report: compares the verdict with the expectation, saves
 //! and confirms the counterexample, and runs the pinned schedules.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rowlock::internals::engine::interrupt;
+use rowlock::internals::output::{file, write_schedule};
 use rowlock::internals::reports::check::{CaseReport, Finding, Problem, ProblemKind};
 use rowlock::internals::reports::replay::ReplayReport;
 use rowlock::internals::reports::status::Status;
 use rowlock::internals::reports::terminal::highlighted_events;
-use rowlock::internals::scenarios::replay::{replay, replay_with_any_plans};
+use rowlock::internals::scenarios::replay::{
+    Conclusion, ReplaySource, replay, replay_with_any_plans,
+};
 use rowlock::internals::scenarios::scenario::{Expectation, StepAction, Test};
 use rowlock::internals::scenarios::source::Text;
 use rowlock::report::{CaseResult, Diagnostic};
-use rowlock::run::{Case, CaseOutcome, schedule_file, schedule_file_name};
+use rowlock::run::{Case, CaseOutcome, ScheduleFile, schedule_file, schedule_file_name};
 use rowlock::{Event, Exploration, Limits, PlanMode, Random, Verdict, Violation};
 
 use super::{Origin, Search, SelectedCase, hints, real};
@@ -156,7 +158,13 @@ impl<'a> Checker<'a> {
                 result.as_expected = meets_expectation(expect, &exploration.verdict);
                 result.notes = notes;
                 if let Some(directory) = &self.config.write_schedules
-                    && let Err(failure) = save_all(selected, &exploration, directory, &mut result)
+                    && let Err(failure) = save_all(
+                        selected,
+                        &exploration,
+                        directory,
+                        &self.config.limits,
+                        &mut result,
+                    )
                 {
                     add_failure(report, failure);
                 }
@@ -222,10 +230,16 @@ impl<'a> Checker<'a> {
         let file = match &report.result()?.schedule_file {
             Some(file) => Ok(file.clone()),
             None if is_confirmed => return None,
-            None => {
-                let directory = std::env::temp_dir().join("rowlock");
-                save(selected, violation, &schedule_path(selected, &directory))
-            }
+            None => file::default_directory()
+                .map_err(|error| Failure::Io(error.to_string()))
+                .and_then(|directory| {
+                    save(
+                        selected,
+                        violation,
+                        &schedule_path(selected, &directory),
+                        &self.config.limits,
+                    )
+                }),
         };
         let scenario = &selected.named.file;
         Some(match file {
@@ -276,15 +290,18 @@ fn save_all(
     selected: &SelectedCase<'_>,
     exploration: &Exploration,
     directory: &Path,
+    limits: &Limits,
     result: &mut CaseResult,
 ) -> Result<(), Failure> {
     let path = schedule_path(selected, directory);
     if let Verdict::Violated(violation) = &exploration.verdict {
-        result.schedule_file = Some(save(selected, violation, &path)?);
+        result.schedule_file = Some(save(selected, violation, &path, limits)?);
     }
     for (warning, number) in exploration.plans.warnings.iter().zip(1..) {
         let path = path.with_extension(format!("plan-{number}.schedule"));
-        result.warning_files.push(save(selected, warning, &path)?);
+        result
+            .warning_files
+            .push(save(selected, warning, &path, limits)?);
     }
     Ok(())
 }
@@ -298,10 +315,15 @@ fn save(
     selected: &SelectedCase<'_>,
     violation: &Violation,
     path: &Path,
+    limits: &Limits,
 ) -> Result<String, Failure> {
-    let text = schedule_file(selected.scenario, selected.case, violation).to_string();
-    (path.parent().map_or(Ok(()), fs::create_dir_all))
-        .and_then(|()| fs::write(path, text))
+    let schedule = schedule_file(selected.scenario, selected.case, violation);
+    let still_replays = |masked: &ScheduleFile| {
+        let mut harness = harnesses::simulated(selected.case.version);
+        let replay = supervise::run(limits, || replay(&mut *harness, ReplaySource::File(masked)));
+        matches!(replay, Ok(Ok(replay)) if replay.conclusion == Conclusion::Confirmed)
+    };
+    write_schedule(path, &schedule, still_replays)
         .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))?;
     Ok(path.display().to_string())
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rowlock::internals::real::proxy::{Proxy, ProxyError, Search, SearchLimits};
 use rowlock::internals::real::server;
+use rowlock::internals::refuse_programs;
 use rowlock::internals::reports::check::{CaseReport, Finding};
 use rowlock::internals::reports::real::{ConfirmationReport, NoViolationReport};
 use rowlock::internals::reports::replay::{ReplayReport, Summary};
@@ -85,6 +86,11 @@ impl Checker<'_> {
         selected: &SelectedCase<'_>,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
+        if !self.config.allow_programs
+            && let Some(refusal) = refuse_programs(selected.scenario, selected.case)
+        {
+            return Err(Failure::Files(vec![refusal]));
+        }
         self.progress.announce("starting a server");
         let (config, start) = (self.config, Instant::now());
         let target = target_for(selected.case, config.real.as_ref())?;

@@ -197,10 +197,6 @@ fn run(
             },
             Ok(output) => String::from_utf8_lossy(&output.stderr).trim().to_owned(),
         };
-        let reason = match password.filter(|password| !password.is_empty()) {
-            Some(password) => reason.replace(&password, "***"),
-            None => reason,
-        };
         return Err(Failure::Environment(format!("{program} failed: {reason}")));
     }
     Err(Failure::Environment(format!(

@@ -6,11 +6,12 @@ mod draft;
 mod dump;
 mod rows;
 
-use std::fs;
-use std::io::Write as _;
+use std::convert::Infallible;
 use std::path::{Component, Path, PathBuf};
 
 use rowlock::internals::engine;
+use rowlock::internals::model::redact::mask;
+use rowlock::internals::output::file::{self, Access};
 use rowlock::internals::scenarios::scenario::json_schema;
 use rowlock::internals::scenarios::setup::Setup;
 use rowlock::run::{Scenario, Source};
@@ -55,16 +56,16 @@ pub(crate) struct Args {
     database: Option<DatabaseName>,
     /// Statement that each process sends, as `SQL` or `NAME: SQL`; a later statement can use a
     /// result as `:NAME.column` (repeatable)
-    #[arg(long, value_name = "SQL")]
+    #[arg(long, value_name = "SQL", value_parser = parse_sql)]
     step: Vec<String>,
     /// Statement that inserts initial rows (repeatable) [default: generated rows]
-    #[arg(long, value_name = "SQL", requires = "step")]
+    #[arg(long, value_name = "SQL", value_parser = parse_sql, requires = "step")]
     rows: Vec<String>,
     /// Query that must never return a row (repeatable)
-    #[arg(long, value_name = "SQL", requires = "step")]
+    #[arg(long, value_name = "SQL", value_parser = parse_sql, requires = "step")]
     never: Vec<String>,
     /// Query that must return no row once all processes have ended (repeatable)
-    #[arg(long, value_name = "SQL", requires = "step")]
+    #[arg(long, value_name = "SQL", value_parser = parse_sql, requires = "step")]
     at_end: Vec<String>,
     /// Number of concurrent processes
     #[arg(long, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(2..=16))]
@@ -123,7 +124,7 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let source = Source::new(args.output.display().to_string(), draft.render(args, None));
     Scenario::parse(source).map_err(|error| Failure::Files(input::diagnostics(&error)))?;
 
-    fs::create_dir_all(directory).map_err(|error| io_failure(directory, &error))?;
+    file::create_directory(directory).map_err(|error| io_failure(directory, &error))?;
     let setup_file = relative_path(directory, &path).map_err(|error| io_failure(&path, &error))?;
     create(&args.output, &draft.render(args, Some(&setup_file)))?;
     let editor_schema = directory.join(JSON_SCHEMA_FILE);
@@ -155,12 +156,30 @@ fn refuse_existing(path: &Path) -> Result<(), Failure> {
     }
 }
 
-/// Writes a file that must not exist yet.
+/// Writes a file that must not exist yet. If its SQL contains a password, only the owner can read it.
 fn create(path: &Path, text: &str) -> Result<(), Failure> {
-    fs::create_dir_all(path.parent().unwrap_or(Path::new("")))
-        .and_then(|()| fs::File::create_new(path))
-        .and_then(|mut file| file.write_all(text.as_bytes()))
-        .map_err(|error| io_failure(path, &error))
+    let access = match mask(text) == text {
+        true => Access::Default,
+        false => Access::Owner,
+    };
+    file::create(path, text.as_bytes(), access).map_err(|error| io_failure(path, &error))
+}
+
+/// Masks the passwords of the connection strings in a statement. A literal that is itself a
+/// password remains, because the verdict can depend on its value.
+fn parse_sql(text: &str) -> Result<String, Infallible> {
+    let first_word = text.split_whitespace().next().unwrap_or_default();
+    if first_word.contains('=') || first_word.contains("://") {
+        return Ok(mask(text));
+    }
+    // Every second piece is the content of a string literal.
+    let pieces = text.split('\'').enumerate().map(|(at, piece)| {
+        match at % 2 == 1 || piece.contains("://") {
+            true => mask(piece),
+            false => piece.to_owned(),
+        }
+    });
+    Ok(pieces.collect::<Vec<_>>().join("'"))
 }
 
 fn io_failure(path: &Path, error: &std::io::Error) -> Failure {

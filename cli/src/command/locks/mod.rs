@@ -101,7 +101,7 @@ fn print_locks(args: &Args, output: &Output) -> Result<Exit, Failure> {
             isolation,
             &output.render_options,
         ))?,
-        Format::Json => output.line(&render::json(&found, version, isolation))?,
+        Format::Json => output.json(&render::json(&found, version, isolation))?,
     }
     Ok(Exit::Passed)
 }

@@ -36,7 +36,7 @@ impl Reporter for Junit<'_> {
 
     /// Also prints the summary to standard error, so that the log of a job explains its exit code.
     fn finish(&mut self, report: &RunReport, _: Exit) -> Result<(), Failure> {
-        self.output.write(&junit::render(report))?;
+        self.output.xml(&junit::render(report))?;
         let options = RenderOptions {
             palette: Palette::plain(),
             ..self.output.render_options
@@ -53,8 +53,7 @@ pub(super) struct Github<'a> {
 }
 
 impl<'a> Github<'a> {
-    pub(super) fn new(mut log: Human<'a>, output: &'a Output) -> Github<'a> {
-        log.escape = github::disarm;
+    pub(super) fn new(log: Human<'a>, output: &'a Output) -> Github<'a> {
         Github { log, output }
     }
 }
@@ -77,7 +76,7 @@ impl Reporter for Github<'_> {
         self.log.file(report)?;
         for mut annotation in github::annotations(report) {
             annotation.file = annotation.file.as_deref().and_then(repository_path);
-            self.output.line(&annotation.to_string())?;
+            self.output.annotation(&annotation)?;
         }
         Ok(())
     }

@@ -18,8 +18,6 @@ pub(super) struct Human<'a> {
     /// succeed are shown.
     shows_cases: bool,
     path_width: usize,
-    /// Is applied to all text on standard output.
-    pub(super) escape: fn(&str) -> String,
     ends_with_empty_line: bool,
 }
 
@@ -39,14 +37,13 @@ impl<'a> Human<'a> {
             is_single_file: files.len() == 1,
             shows_cases: files.len() == 1 || options.verbose || config.report.steps,
             path_width: longest_path.unwrap_or(0).min(options.width / 2),
-            escape: str::to_owned,
             ends_with_empty_line: false,
         }
     }
 
     fn write(&mut self, text: &str) -> Result<(), Failure> {
         self.ends_with_empty_line = text == "\n" || text.ends_with("\n\n");
-        self.output.write(&(self.escape)(text))
+        self.output.write(text)
     }
 
     fn start_paragraph(&mut self) -> Result<(), Failure> {

@@ -25,7 +25,7 @@ impl Json<'_> {
         for (name, violation) in violation.into_iter().chain(warnings) {
             let (events, relevant) = (&violation.schedule.events, &violation.relevant_events);
             let steps = json::steps(Some(&report.case), &name, events, relevant);
-            self.output.write(&steps)?;
+            self.output.json(&steps)?;
         }
         Ok(())
     }
@@ -34,7 +34,7 @@ impl Json<'_> {
 impl Reporter for Json<'_> {
     fn start(&mut self) -> Result<(), Failure> {
         let version = env!("CARGO_PKG_VERSION");
-        self.output.line(&json::start(version, self.config.seed))
+        self.output.json(&json::start(version, self.config.seed))
     }
 
     fn case(
@@ -48,25 +48,25 @@ impl Reporter for Json<'_> {
             let is_internal = problem.kind == ProblemKind::Internal;
             if is_internal || problem.kind == ProblemKind::Incomplete {
                 let message = &problem.diagnostic.title;
-                (self.output).line(&json::stopped(Some(&report.case), is_internal, message))?;
+                (self.output).json(&json::stopped(Some(&report.case), is_internal, message))?;
             }
         }
         match &report.finding {
-            Some(Finding::Verdict(result)) => self.output.line(&json::case(result))?,
-            Some(Finding::NoViolation(result)) => self.output.line(&result.json())?,
+            Some(Finding::Verdict(result)) => self.output.json(&json::case(result))?,
+            Some(Finding::NoViolation(result)) => self.output.json(&result.json())?,
             None => {}
         }
         if let Some(violation) = report.violation().filter(|_| self.config.draw) {
             let options = &self.output.render_options;
-            (self.output).line(&json::counterexample(&report.case, violation, options))?;
+            (self.output).json(&json::counterexample(&report.case, violation, options))?;
         }
         if self.config.report.steps {
             self.steps(report)?;
         }
         if let Some(confirmation) = &report.confirmation {
-            self.output.line(&confirmation.json())?;
+            self.output.json(&confirmation.json())?;
         }
-        (report.pinned.iter()).try_for_each(|pinned| self.output.line(&replay::json(pinned)))
+        (report.pinned.iter()).try_for_each(|pinned| self.output.json(&replay::json(pinned)))
     }
 
     fn file(&mut self, report: &FileReport) -> Result<(), Failure> {
@@ -79,7 +79,7 @@ impl Reporter for Json<'_> {
         for case in report.files.iter().flat_map(|file| &file.cases) {
             count(case, &mut tally);
         }
-        self.output.line(&json::summary(&tally, exit.number()))
+        self.output.json(&json::summary(&tally, exit.number()))
     }
 }
 
