@@ -234,9 +234,9 @@ def check_toml(block, sandbox):
     if block.directive("not run"):
         sandbox.succeed("rowlock list example.toml")
     elif "expect" in table:
-        sandbox.succeed("rowlock check example.toml")
+        sandbox.succeed("rowlock check --allow-programs example.toml")
     else:
-        sandbox.run("rowlock check example.toml")
+        sandbox.run("rowlock check --allow-programs example.toml")
 
 
 def check_python(block):
