@@ -8,6 +8,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{QueryResult, Row};
 
 use super::serializability::{LoggedStatement, NAME, Transaction};
+use crate::error::ExploreError;
 use crate::state::global::PathAbort;
 
 /// The maximum number of order prefixes to try. There are exponentially many.
@@ -103,6 +104,7 @@ impl SerialOrderSearch<'_> {
     /// Returns whether the remaining transactions have an equivalent serial order from the current
     /// state.
     pub(crate) fn search(&mut self, done: &mut Vec<usize>) -> Result<bool, PathAbort> {
+        ExploreError::count_step()?;
         let is_complete = done.iter().zip(self.logs).all(|(n, log)| *n == log.len());
         if is_complete {
             let rows = table_contents(self.db)?;

@@ -32,6 +32,7 @@ use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
 
 use super::serial_order::{LoggedTransaction, SerialOrderSearch, table_contents};
+use crate::error::ExploreError;
 use crate::state::global::{GlobalState, PathAbort, open_session};
 use crate::state::hash::mix;
 
@@ -529,9 +530,14 @@ impl GlobalState {
             UndoEntry::Process(process, _) => Some(*process),
             UndoEntry::Session(..) => None,
         });
-        let found = orders.try_order(commits)? || orders.search(&mut vec![0; logs.len()])?;
+        let found = match orders.try_order(commits) {
+            Ok(false) => orders.search(&mut vec![0; logs.len()]),
+            found => found,
+        };
         let (row_mismatch, last) = (orders.row_mismatch.take(), orders.response_mismatch.take());
         serial.initial_db.undo_to(mark);
+        ExploreError::check_interrupt()?;
+        let found = found?;
         if !found && logs.iter().flatten().any(|(t, _)| t.is_inexact) {
             return Err(unsupported(INEXACT));
         }
