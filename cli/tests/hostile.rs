@@ -310,7 +310,7 @@ fn hostile_scenario_files_are_rejected_with_a_position() {
         (top("") + &numbered(100, processes), "at most 200 sessions"),
         (
             top(&numbered(2_000, |n| format!("x{n} = 1\n"))),
-            "unknown key",
+            "does not accept the key",
         ),
         (top("setup_file = '/dev/zero'"), "not a regular file"),
         (idle, "repeats without running any step"),

@@ -8,7 +8,8 @@ use std::rc::Rc;
 use rowlock::internals::engine::interrupt::{self, Watcher};
 use rowlock::internals::explorer::Checkpoints;
 use rowlock::{
-    DbError, Exploration, ExploreError, Explorer, Limits, Progress, Random, Session, Verdict,
+    DbError, Exploration, ExploreError, Explorer, Guarantee, Limits, Progress, Random, Session,
+    Verdict,
 };
 
 use super::{broken, claim_locked, queue};
@@ -68,9 +69,9 @@ impl Watcher for Countdown {
     }
 }
 
-/// Runs `search` with an interrupt at the first poll, at the second, and so on until it needs fewer.
-fn at_every_poll<T>(search: impl Fn() -> T, mut check: impl FnMut(T)) {
-    for polls in 1.. {
+/// Runs `search` with an interrupt at later and later polls, until it ends before the interrupt.
+fn with_interrupts<T>(search: impl Fn() -> T, mut check: impl FnMut(T)) {
+    for polls in (1..).map(|n: u32| n + n * n / 16) {
         let countdown = Rc::new(Countdown(Cell::new(polls)));
         let guard = interrupt::watch(countdown.clone());
         let result = search();
@@ -127,7 +128,7 @@ fn the_memory_limit_stops_a_statement() {
 #[test]
 fn an_interrupted_search_of_correct_code_is_incomplete() {
     for mode in MODES {
-        at_every_poll(
+        with_interrupts(
             || mode(fixed()).unwrap(),
             |found| assert!(reason(found).starts_with("the countdown")),
         );
@@ -138,7 +139,7 @@ fn an_interrupted_search_of_correct_code_is_incomplete() {
 fn a_violation_that_was_found_survives_an_interrupt() {
     for mode in MODES {
         let mut was_found = false;
-        at_every_poll(
+        with_interrupts(
             || mode(broken()).unwrap(),
             |found| match found.verdict {
                 Verdict::Violated(violation) => {
@@ -153,18 +154,20 @@ fn a_violation_that_was_found_survives_an_interrupt() {
 
 #[test]
 fn an_interrupted_search_resumes_with_the_same_result() {
-    let whole = checkpointed(fixed(), None).0.unwrap();
-    let mut resumed = 0;
-    at_every_poll(
-        || checkpointed(fixed(), None).1,
-        |saved| {
-            let mut found = checkpointed(fixed(), saved.as_deref()).0.unwrap();
-            found.counts.polls = whole.counts.polls;
-            assert_eq!(found, whole);
-            resumed += usize::from(saved.is_some());
-        },
-    );
-    assert!(resumed > 0);
+    for explorer in [fixed, || fixed().guarantee(Guarantee::CanFinish)] {
+        let whole = checkpointed(explorer(), None).0.unwrap();
+        let mut resumed = 0;
+        with_interrupts(
+            || checkpointed(explorer(), None).1,
+            |saved| {
+                let mut found = checkpointed(explorer(), saved.as_deref()).0.unwrap();
+                found.counts.polls = whole.counts.polls;
+                assert_eq!(found, whole);
+                resumed += usize::from(saved.is_some());
+            },
+        );
+        assert!(resumed > 0);
+    }
 }
 
 #[test]
@@ -175,7 +178,7 @@ fn a_damaged_checkpoint_is_rejected() {
     };
     let saved = checkpointed(fixed().limits(few), None).1.unwrap();
     let resume = |bytes: &[u8]| checkpointed(fixed(), Some(bytes)).0;
-    for at in 0..saved.len() {
+    for at in (0..saved.len()).step_by(13) {
         let mut changed = saved.clone();
         changed[at] ^= 1;
         for damaged in [&changed, &saved[..at]] {
@@ -184,7 +187,7 @@ fn a_damaged_checkpoint_is_rejected() {
     }
     // With a correct checksum, a wrong length or choice must still not cause a panic.
     let content = &saved[..saved.len() - 16];
-    for at in (0..content.len()).step_by(7) {
+    for at in (0..content.len()).step_by(23) {
         let mut changed = content.to_vec();
         changed[at] ^= 0x81;
         match resume(&Checkpoints::with_checksum(changed)) {

@@ -97,7 +97,8 @@ pub(crate) struct CheckpointedSearch<'a> {
     use_symmetry: bool,
     visited: HashSet<StateKey, BuildIdentityHasher>,
     stack: Vec<Frame>,
-    discovery_paths: Vec<Vec<Choice>>,
+    /// Includes those of earlier passes, whose ids remain assigned.
+    discovery_paths: &'a mut Vec<Vec<Choice>>,
     id_counts: IdCounts,
     rules: u64,
     result: CheckpointedResult,
@@ -122,6 +123,7 @@ impl<'a> CheckpointedSearch<'a> {
         checks: &'a mut PropertyChecker,
         limits: &'a Limits,
         use_symmetry: bool,
+        discovery_paths: &'a mut Vec<Vec<Choice>>,
     ) -> CheckpointedSearch<'a> {
         CheckpointedSearch {
             global,
@@ -131,7 +133,7 @@ impl<'a> CheckpointedSearch<'a> {
             use_symmetry,
             visited: HashSet::default(),
             stack: Vec::new(),
-            discovery_paths: Vec::new(),
+            discovery_paths,
             id_counts: IdCounts::default(),
             rules: 0,
             result: CheckpointedResult::default(),
@@ -401,7 +403,7 @@ impl<'a> CheckpointedSearch<'a> {
     fn serialize(&self) -> Vec<u8> {
         let mut out = Writer(Vec::new());
         out.number(self.discovery_paths.len() as u64);
-        for discovery_path in &self.discovery_paths {
+        for discovery_path in self.discovery_paths.iter() {
             out.choices(discovery_path);
         }
         out.number(u64::from(self.global.contention.found));
@@ -443,6 +445,7 @@ impl<'a> CheckpointedSearch<'a> {
     fn resume(&mut self, bytes: &[u8], start: GlobalMark) -> Result<(), Stop> {
         let corrupt = || PathAbort::Error(unusable("it does not describe this exploration"));
         let mut reader = Reader(bytes);
+        self.discovery_paths.clear();
         let count = reader.number().ok_or_else(corrupt)?;
         for _ in 0..count {
             let discovery_path = reader.choices().ok_or_else(corrupt)?;

@@ -22,6 +22,10 @@ use crate::state::global::{Budget, PathAbort};
 /// The state limit of the search that minimizes a counterexample found by another mode.
 const MINIMIZE_STATES_MAX: u64 = 50_000;
 
+fn is_liveness(guarantee: &Guarantee) -> bool {
+    matches!(guarantee, Guarantee::CanFinish | Guarantee::NoStarvation)
+}
+
 impl Explorer {
     /// Like [`run_with`](Self::run_with), but explores schedules with few delays first. This finds
     /// shallow bugs early in state spaces that are too large to exhaust.
@@ -51,22 +55,39 @@ impl Explorer {
         checkpoints: &mut Checkpoints<'_>,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        let (first, mut from) = match from.map(checkpointed::unseal).transpose()? {
+        let (saved_bound, mut from) = match from.map(checkpointed::unseal).transpose()? {
             None => (0, None),
             Some((bound, state)) => (bound, Some(state)),
         };
         self.run_limited(identity, |run, limits| {
-            if first > run.bounds.preemptions {
+            if saved_bound > run.bounds.preemptions {
                 let reason = "it has a different preemption bound";
                 return Err(ExploreError::Checkpoint(reason.to_owned()));
             }
+            // The liveness check of a pass assigns ids that no discovery path records, so the
+            // earlier passes must be repeated.
+            let first = match run.guarantees.iter().any(is_liveness) {
+                true => 0,
+                false => saved_bound,
+            };
+            let mut discovery_paths = Vec::new();
             run.in_passes_and_plans(first, limits, progress, |run, progress| {
                 let bound = run.global.budget.preemptions;
                 let mut checkpoints = Checkpoints {
                     due: &mut *checkpoints.due,
-                    save: &mut |state| (checkpoints.save)(&checkpointed::seal(bound, state)),
+                    save: &mut |state| match bound < saved_bound {
+                        true => Ok(()),
+                        false => (checkpoints.save)(&checkpointed::seal(bound, state)),
+                    },
                 };
-                run.checkpointed_pass(limits, from.take(), &mut checkpoints, progress)
+                let from = from.take_if(|_| bound == saved_bound);
+                run.checkpointed_pass(
+                    limits,
+                    from,
+                    &mut discovery_paths,
+                    &mut checkpoints,
+                    progress,
+                )
             })
         })
     }
@@ -126,11 +147,18 @@ impl ActiveExploration {
         &mut self,
         limits: &Limits,
         from: Option<&[u8]>,
+        discovery_paths: &mut Vec<Vec<Choice>>,
         checkpoints: &mut Checkpoints<'_>,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
         let symmetry = self.reductions.symmetry;
-        let search = CheckpointedSearch::new(&mut self.global, &mut self.checks, limits, symmetry);
+        let search = CheckpointedSearch::new(
+            &mut self.global,
+            &mut self.checks,
+            limits,
+            symmetry,
+            discovery_paths,
+        );
         let found = search.run(from, checkpoints, progress)?;
         let mut counts = self.counts();
         counts.states = found.states;
@@ -303,13 +331,10 @@ impl ActiveExploration {
         limits: &rowlock_model::verdict::Limits,
         progress: &mut OnProgress<'_>,
     ) -> Result<Option<Verdict>, ExploreError> {
-        let is_liveness = |requested: &&Guarantee| {
-            matches!(requested, Guarantee::CanFinish | Guarantee::NoStarvation)
-        };
         let requested: Vec<Guarantee> = self
             .guarantees
             .iter()
-            .filter(is_liveness)
+            .filter(|guarantee| is_liveness(guarantee))
             .copied()
             .collect();
         if requested.is_empty() {
