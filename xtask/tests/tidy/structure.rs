@@ -35,6 +35,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ),
     ("cli", "rowlock"),
     ("examples", "rowlock"),
+    ("worker-example", "claims"),
     ("benches", "rowlock"),
     ("xtask", ""),
 ];

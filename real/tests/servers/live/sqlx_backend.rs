@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use libtest_mimic::Trial;
 use rowlock_claims::claim::{
-    Advisory, AdvisoryOptions, ClaimError, Lease, LeaseOptions, RowLock, RowLockOptions,
-    Settlement, Table, advisory_round, row_lock_round,
+    Advisory, AdvisoryOptions, ClaimError, Lease, LeaseDelivery, LeaseOptions, RowLock,
+    RowLockOptions, Settlement, Table, advisory_round, row_lock_round,
 };
 use rowlock_claims::query::query;
 use rowlock_claims::sqlx::{Driver, SqlxHost, SqlxSession, TransactionSession};
@@ -21,12 +21,13 @@ use sqlx::{Connection, MySql, Postgres, Sqlite};
 
 use super::{TestResult, block_on, mariadb, shared_server};
 
-const TESTS: [&str; 5] = [
+const TESTS: [&str; 6] = [
     "portable_checks",
     "ack_in_a_transaction",
     "clean_connections_only",
     "cancellation",
     "lock_strategies",
+    "batch_ack",
 ];
 
 pub(super) fn trials(dialect: Dialect) -> Vec<Trial> {
@@ -94,6 +95,7 @@ async fn run<DB: Driver>(
         "ack_in_a_transaction" => tokio::spawn(ack_in(host, pool.clone())).await??,
         "clean_connections_only" => clean_connections_only(&host).await?,
         "cancellation" => cancellation(&host).await?,
+        "batch_ack" => batch_ack(&host).await?,
         _ => lock_strategies(&host).await?,
     }
     // This would hang if the library had kept a connection.
@@ -138,6 +140,21 @@ async fn ack_in<DB: Driver>(host: SqlxHost<DB>, pool: sqlx::Pool<DB>) -> TestRes
         let entries = scalar(&host, COUNT).await;
         assert_eq!(entries, Some(Value::Int(is_current.into())));
     }
+    Ok(())
+}
+
+async fn batch_ack<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
+    for last_digit in ["1", "2", "3"] {
+        scalar(host, &NEW_JOB.replace('1', last_digit)).await;
+    }
+    let table = Table::new("typed", "id").uuid_id().attempt("attempt");
+    let (table, options) = (table.locked_until("lease"), LeaseOptions::default());
+    let queue = Lease::open(host.claim_pool(), host.dialect(), table, options)?;
+    let mut deliveries = queue.claim(3).await?;
+    let results = LeaseDelivery::ack_batch(&mut deliveries).await;
+    assert_eq!(results, [Ok(()), Ok(()), Ok(())]);
+    let jobs = scalar(host, "SELECT count(*) FROM typed").await;
+    assert_eq!(jobs, Some(Value::Int(0)));
     Ok(())
 }
 
