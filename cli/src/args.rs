@@ -251,6 +251,8 @@ pub(crate) struct CheckOptions {
     /// case's database, or ROWLOCK_POSTGRES_URL if it is set
     #[arg(long, help_heading = "Counterexamples")]
     pub(crate) confirm: bool,
+    #[command(flatten)]
+    pub(crate) sandbox: SandboxOption,
     /// State-space reductions to apply: `all` (everything except `relative-times`), `none`, or a
     /// comma-separated list of `sleep-sets`, `invisible-steps`, `symmetry`, `row-order`,
     /// `repeated-statements` and `relative-times`
@@ -539,6 +541,25 @@ pub(crate) struct Target {
         hide_env_values = true
     )]
     pub(crate) postgres_url: Option<String>,
+    #[command(flatten)]
+    pub(crate) sandbox: SandboxOption,
+}
+
+/// The option that turns the sandbox off.
+#[derive(Clone, Copy, Debug, Default, clap::Args)]
+pub(crate) struct SandboxOption {
+    /// Run SQL as the superuser of a temporary server, which can run programs and access files
+    #[arg(long)]
+    no_sandbox: bool,
+}
+
+impl From<SandboxOption> for rowlock::live::Sandbox {
+    fn from(option: SandboxOption) -> Self {
+        match option.no_sandbox {
+            true => Self::Off,
+            false => Self::On,
+        }
+    }
 }
 
 /// Omits all fields, because URLs can contain passwords.

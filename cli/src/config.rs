@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use rowlock::internals::scenarios::versions;
-use rowlock::live::Target as LiveTarget;
+use rowlock::live::{Sandbox, Target as LiveTarget};
 use rowlock::run::{Checkpoint, ProgramLimits, ScheduleFile};
 use rowlock::{
     DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, Limits, PlanMode, Reductions,
@@ -24,6 +24,7 @@ pub(crate) struct Check {
     pub(crate) real: Option<LiveTarget>,
     /// Whether to rerun the simulator's counterexamples on a real server.
     pub(crate) confirm: bool,
+    pub(crate) sandbox: Sandbox,
     pub(crate) limits: Limits,
     pub(crate) programs: ProgramLimits,
     /// Whether scenarios may run external programs.
@@ -94,6 +95,7 @@ impl Check {
             filter,
             confirm: args.confirm && real.is_none(),
             real,
+            sandbox: args.sandbox.into(),
             limits: parse_limits(&args.limits)?,
             programs: parse_program_limits(&args.limits)?,
             allow_programs: false,
@@ -246,6 +248,7 @@ pub(crate) fn default_versions() -> Result<DefaultVersions, Failure> {
 pub(crate) struct Replay {
     pub(crate) paths: Vec<PathBuf>,
     pub(crate) target: Target,
+    pub(crate) sandbox: Sandbox,
     pub(crate) filter: CaseFilter,
     pub(crate) pinned: Vec<String>,
     pub(crate) tries: u32,
@@ -268,6 +271,7 @@ impl Replay {
         Ok(Replay {
             paths: args.paths,
             target,
+            sandbox: args.target.sandbox.into(),
             filter,
             pinned: args.pinned,
             tries: args.tries.max(1),
@@ -287,6 +291,7 @@ impl Replay {
 pub(crate) struct Spec {
     pub(crate) paths: Vec<PathBuf>,
     pub(crate) target: Target,
+    pub(crate) sandbox: Sandbox,
     pub(crate) isolation: Option<Isolation>,
     pub(crate) expected: Option<PathBuf>,
     /// The server to compare with.
@@ -306,11 +311,12 @@ impl Spec {
         let isolation = args.isolation.as_ref().map(level).transpose();
         let against = args.against.map(|on| args::Target {
             on,
-            postgres_url: args.target.postgres_url.clone(),
+            ..args.target.clone()
         });
         Ok(Spec {
             paths: args.paths,
             target: Target::from_args(&args.target)?,
+            sandbox: args.target.sandbox.into(),
             isolation: isolation.map_err(|e| Failure::Usage(format!("--isolation: {e}")))?,
             expected: args.expected,
             against: against.map(|args| Target::from_args(&args)).transpose()?,
@@ -343,6 +349,7 @@ pub(crate) fn live_target(on: &str) -> Result<LiveTarget, Failure> {
     let args = args::Target {
         on: on.to_owned(),
         postgres_url: postgres_url.filter(|url| !url.is_empty()),
+        sandbox: args::SandboxOption::default(),
     };
     match Target::from_args(&args)? {
         Target::Live(target) => Ok(target),
@@ -573,12 +580,14 @@ mod tests {
             "postgres://me:s3cret@:x",
         ] {
             let args = args::Target {
+                sandbox: args::SandboxOption::default(),
                 on: on.to_owned(),
                 postgres_url: None,
             };
             let message = format!("{:?}", Target::from_args(&args).unwrap_err());
             assert!(!message.contains("s3cret"), "{message}");
             let args = args::Target {
+                sandbox: args::SandboxOption::default(),
                 on: "postgres".to_owned(),
                 postgres_url: Some(on.to_owned()),
             };

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use rowlock::internals::real::server;
 use rowlock::internals::scenarios::harness::{Harness, HarnessError};
 use rowlock::internals::sim::harness::SimHarness;
-use rowlock::live::{LiveHarness, Target as LiveTarget};
+use rowlock::live::{LiveHarness, Sandbox, Target as LiveTarget};
 use rowlock::servers::{MySql, Pooler};
 use rowlock::{BoxedEngine, DbError, ServerVersion};
 
@@ -84,6 +84,7 @@ struct OpenHarness {
 /// version.
 pub(crate) struct HarnessCache<'a> {
     target: &'a Target,
+    sandbox: Sandbox,
     output: &'a Output,
     /// The harnesses, by the version that was asked for when they were opened. The key `None`
     /// stands for the server that the target names.
@@ -96,9 +97,10 @@ pub(crate) struct HarnessCache<'a> {
 
 impl<'a> HarnessCache<'a> {
     /// Creates an empty cache that prints its warnings to `output`.
-    pub(crate) fn new(target: &'a Target, output: &'a Output) -> HarnessCache<'a> {
+    pub(crate) fn new(config: &'a config::Replay, output: &'a Output) -> HarnessCache<'a> {
         HarnessCache {
-            target,
+            target: &config.target,
+            sandbox: config.sandbox,
             output,
             open: BTreeMap::new(),
             installed: BTreeMap::new(),
@@ -193,7 +195,7 @@ impl<'a> HarnessCache<'a> {
         let mut harness: Box<dyn Harness> = match (self.target, key) {
             (Target::Live(target), _) => {
                 let target = key.map_or_else(|| target.clone(), LiveTarget::from);
-                Box::new(LiveHarness::open(&target).map_err(environment)?)
+                Box::new(LiveHarness::open_with(&target, self.sandbox).map_err(environment)?)
             }
             (Target::Simulator(_), Some(version)) => simulated(version),
             (Target::Simulator(_), None) => unreachable!("a simulator always has a version"),

@@ -27,7 +27,7 @@ fn main() -> ExitCode {
     std::panic::set_hook(Box::new(move |panic| {
         hook_output.report_failure(&supervise::internal_error(panic));
     }));
-    match supervise::catch(|| run(args, &output)).flatten() {
+    let code = match supervise::catch(|| run(args, &output)).flatten() {
         Ok(exit) => exit.code(),
         // A truncated listing is harmless, but a truncated check has no known result.
         Err(exit::Failure::BrokenPipe) if has_verdict => exit::Exit::Inconclusive.code(),
@@ -35,7 +35,14 @@ fn main() -> ExitCode {
             output.report_failure(&failure);
             failure.exit().code()
         }
+    };
+    if code != ExitCode::SUCCESS && rowlock::internals::real::sandbox_has_denied() {
+        output.error_line(
+            "note: the server denied a privilege. SQL runs in a sandbox, without a superuser's \
+             rights; if it needs them and you trust it, use --no-sandbox",
+        );
     }
+    code
 }
 
 /// Runs one subcommand.

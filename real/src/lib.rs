@@ -9,7 +9,7 @@
 //! * [`proxy`] schedules the requests of unmodified programs on PostgreSQL.
 //!
 //! The harnesses only use databases that this crate created or that are marked as disposable (see
-//! [`Target`]). No error message contains a password.
+//! [`Target`]). On the former, SQL runs in a [`Sandbox`]. No error message contains a password.
 
 mod busy;
 mod directory;
@@ -19,19 +19,21 @@ mod host;
 mod mysql;
 mod postgres;
 pub mod proxy;
+mod sandbox;
 pub mod server;
 mod session;
 mod spec_harness;
 mod sqlite;
-mod statement;
 mod tap;
 mod target;
 
+pub use directory::private_directory;
 pub use error::UrlError;
 pub use harness::{DeadlockTimeouts, LiveHarness};
 pub use host::{LiveHost, LiveTask};
 pub use mysql::MySqlTarget;
 pub use postgres::PostgresTarget;
+pub use sandbox::{Sandbox, sandbox_has_denied};
 pub use session::LiveSession;
 pub use spec_harness::LiveSpecHarness;
 pub use sqlite::{Journal, SqliteTarget};

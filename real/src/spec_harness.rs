@@ -4,7 +4,6 @@
 //! ([`crate::tap`]) in arrival order, so that notices are reported before the result that they
 //! precede.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::{Isolation, Notice};
@@ -15,9 +14,9 @@ use rowlock_scenarios::spec::{
 use tokio::runtime::Runtime;
 
 use crate::harness::postgres::PostgresHarness;
-use crate::harness::{DeadlockTimeouts, harness_error, runtime, with_context};
+use crate::harness::{DeadlockTimeouts, harness_error, runtime, start_postgres, with_context};
 use crate::postgres::{PostgresConn, RawConn, message};
-use crate::server::PostgresServer;
+use crate::sandbox::{self, Sandbox};
 use crate::target::Target;
 
 /// The maximum run time of a query that is not blocked by another session of the spec.
@@ -62,18 +61,14 @@ impl LiveSpecHarness {
     pub fn open(
         target: &Target,
         isolation: Option<Isolation>,
+        sandbox: Sandbox,
     ) -> Result<LiveSpecHarness, HarnessError> {
         let runtime = runtime()?;
         let timeouts = DeadlockTimeouts::default();
         let harness = match target {
-            Target::Postgres => {
-                let server = PostgresServer::start().map_err(|e| harness_error(e.to_string()))?;
-                runtime.block_on(PostgresHarness::on_server(Arc::new(server), timeouts))?
-            }
-            Target::PostgresVersion(version) => {
-                let server = PostgresServer::start_version(version)
-                    .map_err(|e| harness_error(e.to_string()))?;
-                runtime.block_on(PostgresHarness::on_server(Arc::new(server), timeouts))?
+            Target::Postgres | Target::PostgresVersion(_) => {
+                let server = start_postgres(target, sandbox)?;
+                runtime.block_on(PostgresHarness::on_server(server, timeouts))?
             }
             Target::PostgresUrl(target) => {
                 runtime.block_on(PostgresHarness::on_url(target, timeouts))?
@@ -98,6 +93,9 @@ impl LiveSpecHarness {
         // seen as closed.
         let ended = state.link.ended();
         for message in state.link.take() {
+            if self.harness.target().sandbox == Sandbox::On {
+                sandbox::postgres::observe(&message);
+            }
             state.handle_message(&message);
         }
         if ended && state.busy && !state.done {

@@ -58,9 +58,9 @@ pub enum TargetError {
 
 impl Target {
     /// The database comment that allows Rowlock to empty a database and terminate its sessions:
-    /// `COMMENT ON DATABASE scratch IS 'rowlock:
-    /// disposable'`. A database whose name ends with `_rowlock` needs no comment. MySQL has no
-    /// database comments, so only the name can be used there.
+    /// `COMMENT ON DATABASE scratch IS 'rowlock: disposable'`. It must be the whole comment. A
+    /// database whose name ends with `_rowlock` needs none. MySQL has no database comments, so only
+    /// the name can be used there.
     pub const DISPOSABLE: &'static str = "rowlock: disposable";
 
     /// Returns the dialect of the target.

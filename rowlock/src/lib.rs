@@ -329,7 +329,7 @@ pub mod claims {
 pub mod live {
     pub use rowlock_real::{
         Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
-        PostgresTarget, SqliteTarget, Target, TargetError, UrlError,
+        PostgresTarget, Sandbox, SqliteTarget, Target, TargetError, UrlError,
     };
 }
 

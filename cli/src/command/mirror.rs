@@ -28,7 +28,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
              {server}"
         )));
     }
-    let mut live = HarnessCache::new(&config.target, output);
+    let mut live = HarnessCache::new(&config, output);
     let loaded = live.load_schedules(&config)?;
     let items = select_items(&loaded, &config.filter, &config.pinned);
     if items.is_empty() {

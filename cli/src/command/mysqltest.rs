@@ -7,7 +7,7 @@ use rowlock::internals::real::server::MySqlServer;
 use rowlock::internals::scenarios::files;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::mysqltest::{self, TestError};
-use rowlock::live::{LiveHarness, Target as LiveTarget};
+use rowlock::live::{LiveHarness, Sandbox, Target as LiveTarget};
 use rowlock::{DatabaseName, Dialect};
 
 use crate::config::{self, Target};
@@ -25,7 +25,7 @@ pub(crate) fn run(args: args::Mysqltest, output: &Output) -> Result<Exit, Failur
     let mut exit = Exit::Passed;
     let mut equal = 0;
     for script in &args.paths {
-        let mut harness = open_harness(&target, script)?;
+        let mut harness = open_harness(&target, args.target.sandbox.into(), script)?;
         let script_root = mysqltest::test_root(script);
         let root = args
             .root
@@ -91,7 +91,11 @@ fn compare(script: &Path, actual: &str, output: &Output) -> Result<Exit, Failure
 }
 
 /// Creates the harness for a script, applying the script's server options.
-fn open_harness(target: &Target, script: &Path) -> Result<Box<dyn Harness>, Failure> {
+fn open_harness(
+    target: &Target,
+    sandbox: Sandbox,
+    script: &Path,
+) -> Result<Box<dyn Harness>, Failure> {
     let environment = |message: String| Failure::Environment(message);
     match target {
         Target::Simulator(name) => {
@@ -103,14 +107,14 @@ fn open_harness(target: &Target, script: &Path) -> Result<Box<dyn Harness>, Fail
         }
         Target::Live(LiveTarget::MySql(flavor, version)) => {
             let options = mysqltest::server_options(script);
-            let server = MySqlServer::start_with(*flavor, version.as_deref(), &options)
+            let server = MySqlServer::start_with(*flavor, version.as_deref(), &options, sandbox)
                 .map_err(|error| environment(error.to_string()))?;
             let harness = LiveHarness::on_mysql_server(Arc::new(server));
             harness
                 .map(|harness| Box::new(harness) as Box<dyn Harness>)
                 .map_err(|error| environment(error.message))
         }
-        Target::Live(live) => LiveHarness::open(live)
+        Target::Live(live) => LiveHarness::open_with(live, sandbox)
             .map(|harness| Box::new(harness) as Box<dyn Harness>)
             .map_err(|error| environment(error.message)),
     }

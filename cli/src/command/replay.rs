@@ -30,7 +30,7 @@ pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failu
 }
 
 fn replay_all(config: &config::Replay, output: &Output) -> Result<Exit, Failure> {
-    let mut harnesses = HarnessCache::new(&config.target, output);
+    let mut harnesses = HarnessCache::new(config, output);
     let loaded = harnesses.load_schedules(config)?;
     let items = select_items(&loaded, &config.filter, &config.pinned);
     if items.is_empty() {

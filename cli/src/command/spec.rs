@@ -72,11 +72,13 @@ fn open_harness(target: &Target, config: &config::Spec) -> Result<Box<dyn SpecHa
             let version = target.default_versions()?.postgres;
             Ok(Box::new(SimSpecHarness::new(version, config.isolation)))
         }
-        Target::Live(target) => {
-            rowlock::internals::real::LiveSpecHarness::open(target, config.isolation)
-                .map(|harness| Box::new(harness) as Box<dyn SpecHarness>)
-                .map_err(|error| Failure::Environment(error.message))
-        }
+        Target::Live(target) => rowlock::internals::real::LiveSpecHarness::open(
+            target,
+            config.isolation,
+            config.sandbox,
+        )
+        .map(|harness| Box::new(harness) as Box<dyn SpecHarness>)
+        .map_err(|error| Failure::Environment(error.message)),
     }
 }
 

@@ -13,6 +13,7 @@ mod differential;
 mod language;
 mod mysqltest;
 mod proxy;
+mod sandbox;
 mod unforced;
 
 use libtest_mimic::Arguments;
@@ -31,6 +32,7 @@ fn main() {
     trials.extend(differential::trials(&installed));
     trials.extend(unforced::trials(&installed));
     trials.extend(language::trials(&installed));
+    trials.extend(sandbox::trials(&installed));
     trials.extend(proxy::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));
     libtest_mimic::run(&arguments, trials).exit();

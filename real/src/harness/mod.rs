@@ -30,6 +30,7 @@ use rowlock_scenarios::harness::{
 use rowlock_scenarios::replay::free::FreeHarness;
 use tokio::runtime::Runtime;
 
+use crate::sandbox::Sandbox;
 use crate::server::{MySqlServer, PostgresServer};
 use crate::session::{DriverConnection, LiveSession, Pending, session_closed_error};
 use crate::target::Target;
@@ -167,34 +168,41 @@ pub(crate) fn with_context(context: &str) -> impl Fn(DbError) -> HarnessError {
     move |error| harness_error(format!("{context}: {error}"))
 }
 
+/// Starts a throwaway PostgreSQL server, of the version that `target` names if it names one.
+pub(crate) fn start_postgres(
+    target: &Target,
+    sandbox: Sandbox,
+) -> Result<Arc<PostgresServer>, HarnessError> {
+    let version = match target {
+        Target::PostgresVersion(version) => Some(version.as_str()),
+        _ => None,
+    };
+    let server = PostgresServer::start_with(version, sandbox);
+    server
+        .map(Arc::new)
+        .map_err(|e| harness_error(e.to_string()))
+}
+
 impl LiveHarness {
-    /// Opens a harness on `target`. Starts a throwaway server, or checks that the database named by
-    /// a URL is marked as disposable.
+    /// Opens a harness on `target`. Starts a throwaway server in a [`Sandbox`], or checks that the
+    /// database named by a URL is marked as disposable.
     ///
     /// # Errors
     /// Fails if the server is not installed, does not start or is unreachable, or if the database
     /// is not marked as disposable.
     pub fn open(target: &Target) -> Result<LiveHarness, HarnessError> {
-        LiveHarness::open_with(target, DeadlockTimeouts::default())
+        LiveHarness::open_with(target, Sandbox::On)
     }
 
-    /// Like [`open`](Self::open), with custom deadlock timeouts.
+    /// Like [`open`](Self::open), with a choice of whether a throwaway server is sandboxed.
     ///
     /// # Errors
     /// See [`open`](Self::open).
-    pub fn open_with(
-        target: &Target,
-        timeouts: DeadlockTimeouts,
-    ) -> Result<LiveHarness, HarnessError> {
+    pub fn open_with(target: &Target, sandbox: Sandbox) -> Result<LiveHarness, HarnessError> {
+        let timeouts = DeadlockTimeouts::default();
         match target {
-            Target::Postgres => {
-                let server = PostgresServer::start().map_err(|e| harness_error(e.to_string()))?;
-                LiveHarness::on_server(Arc::new(server), timeouts)
-            }
-            Target::PostgresVersion(version) => {
-                let server = PostgresServer::start_version(version)
-                    .map_err(|e| harness_error(e.to_string()))?;
-                LiveHarness::on_server(Arc::new(server), timeouts)
+            Target::Postgres | Target::PostgresVersion(_) => {
+                LiveHarness::on_server(start_postgres(target, sandbox)?, timeouts)
             }
             Target::PostgresUrl(target) => {
                 let runtime = runtime()?;
@@ -205,7 +213,7 @@ impl LiveHarness {
                 ))
             }
             Target::MySql(flavour, version) => {
-                let server = MySqlServer::start_version(*flavour, version.as_deref())
+                let server = MySqlServer::start_with(*flavour, version.as_deref(), &[], sandbox)
                     .map_err(|e| harness_error(e.to_string()))?;
                 LiveHarness::on_mysql_server(Arc::new(server))
             }
@@ -219,7 +227,7 @@ impl LiveHarness {
             }
             Target::Sqlite(journal) => {
                 let runtime = runtime()?;
-                let server = runtime.block_on(SqliteHarness::open(*journal))?;
+                let server = runtime.block_on(SqliteHarness::open(*journal, sandbox))?;
                 Ok(LiveHarness::from_parts(Server::Sqlite(server), runtime))
             }
         }

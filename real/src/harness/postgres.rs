@@ -45,8 +45,8 @@ pub(crate) struct PostgresHarness {
     ownership: Ownership,
     target: PostgresTarget,
     timeouts: DeadlockTimeouts,
-    /// Whether the user is a superuser, which is required to set `deadlock_timeout`.
-    is_superuser: bool,
+    /// Whether the user may set `deadlock_timeout`.
+    may_set_timeout: bool,
     victims: Vec<SessionId>,
     version: String,
     /// The number of server connections in the pool, or 0 for no pooler.
@@ -61,8 +61,7 @@ impl PostgresHarness {
         timeouts: DeadlockTimeouts,
     ) -> Result<PostgresHarness, HarnessError> {
         let admin = server
-            .target("postgres")
-            .with_application_name("rowlock admin")
+            .admin_target("postgres")
             .connect()
             .await
             .map_err(with_context("cannot connect to the throwaway server"))?;
@@ -77,7 +76,7 @@ impl PostgresHarness {
                 admin: Box::new(admin),
             },
             timeouts,
-            is_superuser: true,
+            may_set_timeout: true,
             victims: Vec::new(),
             version,
             pool_size: 0,
@@ -111,7 +110,7 @@ impl PostgresHarness {
             .ok_or_else(|| harness_error("cannot look up the database"))?;
         let comment = row[0].as_str().unwrap_or("");
         let name = row[2].as_str().unwrap_or("").to_owned();
-        if !comment.contains(Target::DISPOSABLE) && !name.ends_with("_rowlock") {
+        if comment != Target::DISPOSABLE && !name.ends_with("_rowlock") {
             return Err(harness_error(format!(
                 "database `{name}` is not marked as disposable: a run drops everything in \
                  it and terminates other sessions; to allow that: COMMENT ON DATABASE {} IS \
@@ -128,7 +127,7 @@ impl PostgresHarness {
             ownership: Ownership::Database,
             target: target.clone(),
             timeouts,
-            is_superuser: row[1].as_bool().unwrap_or(false),
+            may_set_timeout: row[1].as_bool().unwrap_or(false),
             victims: Vec::new(),
             pool_size: 0,
             pooled: None,
@@ -153,22 +152,21 @@ impl PostgresHarness {
         self.pool_size = 0;
         self.pooled = None;
         match &mut self.ownership {
-            Ownership::Server { admin, .. } => {
+            Ownership::Server { server, admin } => {
                 self.observer = None;
                 let name = quote_identifier(self.target.database());
-                if !query_strings(admin, "SELECT gid FROM pg_prepared_xacts")
-                    .await?
-                    .is_empty()
-                {
-                    let inside = self.target.with_application_name("rowlock admin");
-                    let inside = inside.connect().await;
+                let database = self.target.database();
+                let prepared = list_prepared(admin, &format!("'{database}'")).await?;
+                if !prepared.is_empty() {
+                    // These statements run no code of the database, so the superuser may send them.
+                    let inside = server.admin_target(database).connect().await;
                     let mut inside =
                         inside.map_err(with_context("cannot connect to the database"))?;
-                    roll_back_prepared(&mut inside).await?;
+                    roll_back_prepared(&mut inside, &prepared).await?;
                 }
                 let mut script = vec![format!("DROP DATABASE IF EXISTS {name} WITH (FORCE)")];
                 script.extend(query_strings(admin, DROP_ROLES).await?);
-                script.push(format!("CREATE DATABASE {name}"));
+                script.push(format!("CREATE DATABASE {name} OWNER postgres"));
                 for sql in script {
                     admin
                         .execute(&sql, &[])
@@ -197,7 +195,8 @@ impl PostgresHarness {
     /// Terminates all other sessions of the database and drops everything in it.
     async fn empty_database(&mut self) -> Result<(), HarnessError> {
         let observer = self.observer()?;
-        roll_back_prepared(observer).await?;
+        let prepared = list_prepared(observer, "current_database()").await?;
+        roll_back_prepared(observer, &prepared).await?;
         observer
             .execute(
                 "SELECT pg_terminate_backend(pid, 10000) FROM pg_stat_activity \
@@ -267,7 +266,7 @@ impl PostgresHarness {
         if let Some(isolation) = isolation {
             target = target.with_isolation(isolation);
         }
-        if self.is_superuser {
+        if self.may_set_timeout {
             target = target.with_setting("deadlock_timeout", &self.deadlock_timeout(id));
         }
         let link = target
@@ -424,7 +423,7 @@ impl PostgresHarness {
             };
         }
         let before = std::mem::replace(&mut self.victims, victims.to_vec());
-        if !self.is_superuser {
+        if !self.may_set_timeout {
             return match victims.is_empty() {
                 true => Ok(()),
                 false => Err(HarnessError::cannot_force(
@@ -651,8 +650,8 @@ fn describe_lock(row: &[Value], holder: Option<&str>) -> String {
 
 /// A query that generates statements to drop the roles created by earlier runs on a throwaway
 /// server.
-const DROP_ROLES: &str =
-    "SELECT format('DROP ROLE %I', rolname) FROM pg_roles WHERE oid >= 16384 ORDER BY oid";
+const DROP_ROLES: &str = "SELECT format('DROP ROLE %I', rolname) FROM pg_roles \
+     WHERE oid >= 16384 AND rolname <> 'postgres' ORDER BY oid";
 
 /// Runs a query and returns its first column as strings.
 async fn query_strings(link: &mut PostgresConn, sql: &str) -> Result<Vec<String>, HarnessError> {
@@ -662,13 +661,21 @@ async fn query_strings(link: &mut PostgresConn, sql: &str) -> Result<Vec<String>
     Ok(texts.map(str::to_owned).collect())
 }
 
+/// Returns the quoted IDs of the prepared transactions in the database that an expression names.
+async fn list_prepared(
+    link: &mut PostgresConn,
+    database: &str,
+) -> Result<Vec<String>, HarnessError> {
+    let sql =
+        format!("SELECT quote_literal(gid) FROM pg_prepared_xacts WHERE database = {database}");
+    query_strings(link, &sql).await
+}
+
 /// Rolls back the prepared transactions of earlier runs, which would otherwise hold their locks
 /// forever.
-async fn roll_back_prepared(link: &mut PostgresConn) -> Result<(), HarnessError> {
-    let sql = "SELECT format('ROLLBACK PREPARED %L', gid) FROM pg_prepared_xacts \
-         WHERE database = current_database()";
-    for statement in query_strings(link, sql).await? {
-        let done = link.execute(&statement, &[]).await;
+async fn roll_back_prepared(link: &mut PostgresConn, ids: &[String]) -> Result<(), HarnessError> {
+    for id in ids {
+        let done = link.execute(&format!("ROLLBACK PREPARED {id}"), &[]).await;
         done.map_err(with_context("cannot roll back a prepared transaction"))?;
     }
     Ok(())

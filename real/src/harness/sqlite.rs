@@ -15,6 +15,7 @@ use tempfile::TempDir;
 use super::{harness_error, with_context};
 use crate::busy::{self, BusyControl, FileState};
 use crate::directory::private_directory;
+use crate::sandbox::Sandbox;
 use crate::session::{DriverConnection, LiveSession};
 use crate::sqlite::{Journal, SqliteTarget};
 
@@ -32,6 +33,7 @@ const CLOCK_FUNCTIONS: [&str; 6] = [
 pub(super) struct SqliteHarness {
     directory: TempDir,
     journal: Journal,
+    sandbox: Sandbox,
     /// The number of the current run. Each run uses its own file.
     run: u64,
     version: String,
@@ -47,13 +49,17 @@ pub(super) struct SqliteHarness {
 }
 
 impl SqliteHarness {
-    pub(super) async fn open(journal: Journal) -> Result<SqliteHarness, HarnessError> {
+    pub(super) async fn open(
+        journal: Journal,
+        sandbox: Sandbox,
+    ) -> Result<SqliteHarness, HarnessError> {
         let directory = private_directory("sqlite").map_err(|cause| {
             harness_error(format!("cannot create a temporary directory: {cause}"))
         })?;
         let mut harness = SqliteHarness {
             directory,
             journal,
+            sandbox,
             run: 0,
             version: String::new(),
             file: None,
@@ -81,7 +87,9 @@ impl SqliteHarness {
 
     fn target(&self) -> SqliteTarget {
         let file = self.directory.path().join(format!("run-{}.db", self.run));
-        SqliteTarget::file(file).throwaway()
+        SqliteTarget::file(file)
+            .throwaway()
+            .with_sandbox(self.sandbox)
     }
 
     pub(super) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {

@@ -21,6 +21,7 @@ use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Executor};
 
 use crate::directory::private_directory;
 use crate::error::{self, UrlError};
+use crate::sandbox::{self, Sandbox};
 use crate::session::{DriverConnection, debug_target, with_connect_timeout};
 use crate::tap::{Endpoint, Tap};
 use decode::Format;
@@ -33,6 +34,8 @@ pub struct MySqlTarget {
     endpoint: Endpoint,
     isolation: Option<Isolation>,
     found_rows: bool,
+    /// Whether the server is sandboxed.
+    pub(crate) sandbox: Sandbox,
 }
 
 impl std::fmt::Debug for MySqlTarget {
@@ -84,6 +87,7 @@ impl MySqlTarget {
             endpoint,
             isolation: None,
             found_rows: false,
+            sandbox: Sandbox::Off,
         }
     }
 
@@ -132,6 +136,7 @@ pub(crate) struct MySqlConn {
     dialect: Dialect,
     status: TransactionStatus,
     broken: bool,
+    sandbox: Sandbox,
 }
 
 impl MySqlConn {
@@ -171,6 +176,7 @@ impl MySqlConn {
             dialect,
             status: TransactionStatus::Idle,
             broken: false,
+            sandbox: target.sandbox,
         };
         if let Some(isolation) = target.isolation {
             let level = isolation.name();
@@ -206,7 +212,10 @@ impl MySqlConn {
         // Discard packets left over from sqlx's own requests. A fatal error among them would
         // already have closed the connection.
         self.tap.take();
-        let text = AssertSqlSafe(sql.to_owned());
+        let text = AssertSqlSafe(match self.sandbox {
+            Sandbox::On => sandbox::mysql::delegate(sql, self.dialect).into_owned(),
+            Sandbox::Off => sql.to_owned(),
+        });
         let result = match args {
             None => self.connection.execute(sqlx::raw_sql(text)).await,
             Some(args) => {
@@ -254,6 +263,9 @@ impl MySqlConn {
             self.status,
         );
         self.status = batch.status;
+        if let (Sandbox::On, Some(error)) = (self.sandbox, &batch.error) {
+            sandbox::mysql::observe(error);
+        }
         batch
     }
 }

@@ -18,7 +18,7 @@ impl Message {
     }
 
     /// Returns whether this is an `ErrorResponse`.
-    pub(super) fn is_error(&self) -> bool {
+    pub(crate) fn is_error(&self) -> bool {
         self.kind == ERROR
     }
 }

@@ -4,6 +4,7 @@
 pub(crate) mod message;
 mod prepared;
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -18,6 +19,7 @@ use sqlx::{Arguments, AssertSqlSafe, ConnectOptions, Connection, Executor, Row};
 
 use crate::directory::private_directory;
 use crate::error::{self, UrlError};
+use crate::sandbox::{self, Sandbox};
 use crate::session::{DriverConnection, debug_target, with_connect_timeout};
 use crate::tap::{Endpoint, Tap};
 use decode::Format;
@@ -40,6 +42,8 @@ pub struct PostgresTarget {
     options: PgConnectOptions,
     endpoint: Endpoint,
     types: TypeNames,
+    /// Whether the server is sandboxed.
+    pub(crate) sandbox: Sandbox,
 }
 
 impl std::fmt::Debug for PostgresTarget {
@@ -97,6 +101,7 @@ impl PostgresTarget {
             options: options.disable_statement_logging(),
             endpoint,
             types: TypeNames::default(),
+            sandbox: Sandbox::Off,
         }
     }
 
@@ -138,8 +143,8 @@ impl PostgresTarget {
     pub fn with_database(&self, database: &str) -> PostgresTarget {
         PostgresTarget {
             options: self.options.clone().database(database),
-            endpoint: self.endpoint.clone(),
             types: TypeNames::default(),
+            ..self.clone()
         }
     }
 
@@ -164,6 +169,14 @@ impl PostgresTarget {
         let mut target = self.clone();
         target.options = target.options.application_name(name);
         target
+    }
+
+    /// Returns the text to send to this server for `sql`.
+    pub(crate) fn adapt<'a>(&self, sql: &'a str) -> Cow<'a, str> {
+        match self.sandbox {
+            Sandbox::On => sandbox::postgres::delegate(sql),
+            Sandbox::Off => Cow::Borrowed(sql),
+        }
     }
 
     /// Opens a connection.
@@ -258,6 +271,7 @@ impl PostgresConn {
         let (tap, pid) = (Arc::clone(&self.tap), self.pid);
         tokio::spawn(async move {
             while let Some(sql) = queue.recv().await {
+                let sql = self.target.adapt(&sql).into_owned();
                 // Errors are read from the tap.
                 let _ = self
                     .connection
@@ -283,7 +297,7 @@ impl PostgresConn {
         if self.broken || self.tap.is_closed() {
             return Err(self.connection_lost_error(sql));
         }
-        let text = AssertSqlSafe(sql.to_owned());
+        let text = AssertSqlSafe(self.target.adapt(sql).into_owned());
         let is_extended = args.is_some();
         let result = match args {
             None => self.connection.execute(sqlx::raw_sql(text)).await,
@@ -320,6 +334,9 @@ impl PostgresConn {
         }
         let mut messages = self.tap.messages();
         messages.retain(|m| m.kind != message::NOTIFICATION);
+        if self.target.sandbox == Sandbox::On {
+            messages.iter().for_each(sandbox::postgres::observe);
+        }
         if !message::is_complete(&messages) {
             self.broken = true;
             return Err(self.connection_lost_error(sql));

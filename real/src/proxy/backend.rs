@@ -19,6 +19,7 @@ use crate::postgres::PostgresTarget;
 use crate::postgres::decode::Format;
 use crate::postgres::message::{self, Message, Reader, Splitter};
 use crate::postgres::types::TypeNames;
+use crate::sandbox::{self, Sandbox};
 use crate::tap::{Endpoint, Framing};
 
 /// The maximum time that the server may take to answer a request of the proxy itself.
@@ -30,6 +31,7 @@ pub(super) struct Backend {
     socket: File,
     splitter: Splitter,
     unsent: Vec<u8>,
+    sandbox: Sandbox,
     /// The process ID of the backend.
     pub(super) pid: i32,
     /// The messages from the end of the authentication to the first `ReadyForQuery`.
@@ -61,6 +63,7 @@ impl Backend {
             socket: connect_socket(target.endpoint()).map_err(from_io)?,
             splitter: Splitter::default(),
             unsent: Vec::new(),
+            sandbox: target.sandbox,
             pid: 0,
             greeting: Vec::new(),
             is_closed: false,
@@ -167,6 +170,9 @@ impl Backend {
         self.send(&[]);
         loop {
             let received = self.splitter.next();
+            if let (Sandbox::On, Some(received)) = (self.sandbox, &received) {
+                sandbox::postgres::observe(received);
+            }
             if received.is_some() || self.is_closed {
                 return received;
             }

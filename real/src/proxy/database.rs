@@ -1,6 +1,5 @@
 //! Creates the initial state of the database, and restores it between runs.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::{DbError, ErrorClass, psql_script};
@@ -11,9 +10,9 @@ use super::backend::Backend;
 use super::execution::Execution;
 use super::{Halt, Interrupt, ProxyError};
 use crate::harness::postgres::PostgresHarness;
-use crate::harness::{DeadlockTimeouts, runtime};
+use crate::harness::{DeadlockTimeouts, runtime, start_postgres};
 use crate::postgres::PostgresTarget;
-use crate::server::PostgresServer;
+use crate::sandbox::Sandbox;
 use crate::target::Target;
 
 /// The database that holds a copy of the initial state on a throwaway server.
@@ -30,11 +29,10 @@ pub(super) struct Database {
 }
 
 impl Database {
-    pub(super) fn open(target: &Target) -> Result<Database, ProxyError> {
+    pub(super) fn open(target: &Target, sandbox: Sandbox) -> Result<Database, ProxyError> {
         let (runtime, timeouts) = (runtime()?, DeadlockTimeouts::default());
         let server = match target {
-            Target::Postgres => PostgresServer::start(),
-            Target::PostgresVersion(version) => PostgresServer::start_version(version),
+            Target::Postgres | Target::PostgresVersion(_) => start_postgres(target, sandbox)?,
             Target::PostgresUrl(url) => {
                 return Ok(Database {
                     admin: None,
@@ -48,8 +46,7 @@ impl Database {
                 return Err(ProxyError::Unsupported(message.to_owned()));
             }
         };
-        let server = Arc::new(server.map_err(|error| ProxyError::Server(error.to_string()))?);
-        let admin = Backend::connect(&server.target("postgres"), "admin");
+        let admin = Backend::connect(&server.admin_target("postgres"), "admin");
         Ok(Database {
             admin: Some(admin.map_err(|error| ProxyError::Server(error.to_string()))?),
             harness: runtime.block_on(PostgresHarness::on_server(server, timeouts))?,
@@ -105,7 +102,8 @@ impl Database {
             let result = match script.problems.first() {
                 Some(problem) => Err(problem.clone()),
                 None => (script.messages().into_iter())
-                    .try_for_each(|message| session.query(&script.sql[message], &[]).map(drop)),
+                    .map(|message| self.target().adapt(&script.sql[message]))
+                    .try_for_each(|sql| session.query(&sql, &[]).map(drop)),
             };
             result.map_err(|error| match error.class {
                 ErrorClass::ConnectionLost => Halt::server("the setup failed")(error),
@@ -129,7 +127,7 @@ fn copy_database(admin: &mut Backend, from: &str, to: &str) -> Result<(), DbErro
     let statements = [
         format!("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{from}'"),
         format!("DROP DATABASE IF EXISTS {to} WITH (FORCE)"),
-        format!("CREATE DATABASE {to} TEMPLATE {from}"),
+        format!("CREATE DATABASE {to} TEMPLATE {from} OWNER postgres"),
         // A template does not pass on the settings of `ALTER DATABASE ... SET`.
         format!(
             "INSERT INTO pg_db_role_setting SELECT {}, setrole, setconfig \

@@ -27,6 +27,7 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::HarnessError;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
+use crate::sandbox::Sandbox;
 use crate::target::Target;
 use database::Database;
 
@@ -127,8 +128,8 @@ impl Proxy {
     /// # Errors
     /// Fails if the target is not PostgreSQL, if the server is not installed or is unreachable, or
     /// if the database is not marked as disposable.
-    pub fn open(target: &Target) -> Result<Proxy, ProxyError> {
-        let database = Database::open(target)?;
+    pub fn open(target: &Target, sandbox: Sandbox) -> Result<Proxy, ProxyError> {
+        let database = Database::open(target, sandbox)?;
         Ok(Proxy { database })
     }
 

@@ -2,27 +2,25 @@
 //!
 //! Each server gets its own directory under the system's temporary directory, and listens only on a
 //! Unix socket there. It never runs as root: when started by root, it runs as `postgres`, `mysql`
-//! or `nobody`. A supervisor shell reads from a pipe that this process holds open. However this
-//! process exits, even by `kill -9`, the pipe closes, and the shell stops the server and removes
-//! its directory.
+//! or `nobody`. It does not inherit the environment, and it is stopped however this process ends,
+//! even by `kill -9`.
 
 mod mysql;
 mod pgbouncer;
 mod postgres;
+mod process;
 mod user;
 
 use std::ffi::OsStr;
-use std::fs::File;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
-use rowlock_model::{Dialect, ServerVersion};
-use tempfile::TempDir;
+use rowlock_model::{DbError, Dialect, ServerVersion};
 
 use crate::directory::CleanupGuard;
+use crate::session::DriverConnection;
+use process::{SupervisedProcess, run_tool};
 use user::User;
 
 pub use mysql::{Flavor, MySqlServer};
@@ -52,6 +50,11 @@ pub enum ServerError {
         /// The last lines of its log.
         log: String,
     },
+    /// A server option is not allowed in the sandbox.
+    #[error(
+        "the server option `{0}` is not allowed in the sandbox; if you trust it, use --no-sandbox"
+    )]
+    ForbiddenOption(String),
 }
 
 impl ServerError {
@@ -154,115 +157,32 @@ pub fn test_suite_root(name: &str) -> Option<PathBuf> {
         .find(|top| top.is_dir())
 }
 
-/// A server process managed by a supervisor shell.
-#[derive(Debug)]
-struct SupervisedProcess {
-    /// The supervisor shell. Closing its standard input makes it stop the server.
-    shell: Child,
-    log: PathBuf,
-    directory: TempDir,
-}
-
-/// A shell script that starts `$@`, waits for standard input to close, stops the server with
-/// `$signal` and removes `$directory`. It runs in its own process group, so that Ctrl-C in a
-/// terminal reaches only Rowlock, and the script then shuts the server down.
-const SUPERVISOR: &str = r#"
-trap '' INT HUP TERM
-"$@" </dev/null >>"$log" 2>&1 &
-server=$!
-read -r _
-kill -s "$signal" "$server" 2>/dev/null
-wait "$server"
-cd / && rm -rf "$directory"
-"#;
-
-impl SupervisedProcess {
-    /// Starts `program` as `user`, and takes ownership of `directory`.
-    fn start(
-        program: &Path,
-        arguments: &[&OsStr],
-        signal: &str,
-        user: &User,
-        directory: TempDir,
-    ) -> Result<SupervisedProcess, ServerError> {
-        let log = directory.path().join("log");
-        let mut command = Command::new("/bin/sh");
-        command
-            .args(["-c", SUPERVISOR, "rowlock-server"])
-            .arg(program)
-            .args(arguments)
-            .env("log", &log)
-            .env("signal", signal)
-            .env("directory", directory.path())
-            .current_dir(directory.path())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .process_group(0);
-        user.apply(&mut command);
-        let shell = command
-            .spawn()
-            .map_err(ServerError::system("start a server"))?;
-        Ok(SupervisedProcess {
-            shell,
-            log,
-            directory,
-        })
-    }
-
-    /// Returns the last lines of the server's log.
-    fn log_tail(&self) -> String {
-        let text = std::fs::read_to_string(&self.log).unwrap_or_default();
-        let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(8)..].join("\n")
-    }
-}
-
-impl Drop for SupervisedProcess {
-    fn drop(&mut self) {
-        drop(self.shell.stdin.take());
-        let _ = self.shell.wait();
-    }
-}
-
-/// Runs a server utility to completion, writing its output to `log`.
-fn run_tool(mut command: Command, user: &User, log: &Path) -> Result<(), ServerError> {
-    let program = command.get_program().to_string_lossy().into_owned();
-    let output = File::create(log).map_err(ServerError::system("write a log file"))?;
-    let errors = output
-        .try_clone()
-        .map_err(ServerError::system("write a log file"))?;
-    command.stdin(Stdio::null()).stdout(output).stderr(errors);
-    user.apply(&mut command);
-    let status = command
-        .status()
-        .map_err(ServerError::system(format!("run {program}")))?;
-    if status.success() {
-        return Ok(());
-    }
-    let log = std::fs::read_to_string(log).unwrap_or_default();
-    Err(ServerError::Failed { program, log })
+/// Creates the sandbox of a new server by running `scripts` on a privileged connection.
+fn create_sandbox<C: DriverConnection>(
+    connect: impl Future<Output = Result<C, DbError>>,
+    scripts: &[String],
+) -> Result<(), ServerError> {
+    let run = async {
+        let mut connection = connect.await?;
+        for script in scripts {
+            if let Some(error) = connection.batch_execute(script).await?.error {
+                return Err(error);
+            }
+        }
+        connection.close().await
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build();
+    runtime
+        .and_then(|runtime| runtime.block_on(run).map_err(io::Error::other))
+        .map_err(ServerError::system(
+            "create the sandbox (--no-sandbox runs without it)",
+        ))
 }
 
 /// Populates a data directory by copying a cached template, or by calling `make` if there is none.
 fn from_template(
-    name: &str,
-    data: &Path,
-    user: &User,
-    make: impl FnOnce() -> Result<(), ServerError>,
-) -> Result<(), ServerError> {
-    // The supervisor shell, which would remove the directory, is not running yet.
-    let directory = data.parent().unwrap_or(data);
-    let guard = CleanupGuard::new(directory).map_err(ServerError::system(
-        "set up cleanup of a temporary directory",
-    ))?;
-    populate(name, data, user, make)?;
-    guard
-        .keep()
-        .map_err(ServerError::system("keep a temporary directory"))
-}
-
-fn populate(
     name: &str,
     data: &Path,
     user: &User,

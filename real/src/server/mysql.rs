@@ -12,11 +12,12 @@ use tempfile::TempDir;
 
 use super::user::User;
 use super::{
-    Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name,
-    version_matches,
+    Installed, ServerError, SupervisedProcess, create_sandbox, from_template, run_tool,
+    template_name, version_matches,
 };
 use crate::directory::private_directory;
 use crate::mysql::MySqlTarget;
+use crate::sandbox::{self, Sandbox};
 
 /// The maximum time to wait for the server to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -93,39 +94,37 @@ impl Flavor {
 #[derive(Debug)]
 pub struct MySqlServer {
     process: SupervisedProcess,
+    sandbox: Sandbox,
 }
 
 impl MySqlServer {
-    /// Starts the preferred installed version.
+    /// Starts the preferred installed version, without a sandbox.
     ///
     /// # Errors
     /// Fails if the server is not installed or does not start.
     pub fn start(flavor: Flavor) -> Result<MySqlServer, ServerError> {
-        MySqlServer::start_version(flavor, None)
+        MySqlServer::start_with(flavor, None, &[], Sandbox::Off)
     }
 
-    /// Starts an installed version that matches `version`. For example, `11.8` matches any 11.8
-    /// release.
-    ///
-    /// # Errors
-    /// Fails if no such version is installed or it does not start.
-    pub fn start_version(
-        flavor: Flavor,
-        version: Option<&str>,
-    ) -> Result<MySqlServer, ServerError> {
-        MySqlServer::start_with(flavor, version, &[])
-    }
-
-    /// Starts an installed version with additional server options, such as
+    /// Starts an installed version that matches `version`, or the preferred one. For example, `11.8`
+    /// matches any 11.8 release. `options` are passed to the server, such as
     /// `--innodb-lock-wait-timeout=1`.
     ///
     /// # Errors
-    /// Fails if no such version is installed or it does not start.
+    /// Fails if no such version is installed, it does not start, or the sandbox forbids an option.
+    ///
+    /// # Panics
+    /// Panics if it creates a sandbox from within an async runtime.
     pub fn start_with(
         flavor: Flavor,
         version: Option<&str>,
         options: &[String],
+        sandbox: Sandbox,
     ) -> Result<MySqlServer, ServerError> {
+        let forbidden = options.iter().find(|o| !sandbox::mysql::allows_option(o));
+        if let (Sandbox::On, Some(option)) = (sandbox, forbidden) {
+            return Err(ServerError::ForbiddenOption(option.clone()));
+        }
         let found = programs(flavor)
             .into_iter()
             .find(|(_, found)| version.is_none_or(|requested| version_matches(found, requested)));
@@ -152,8 +151,16 @@ impl MySqlServer {
             option("socket", &directory.path().join("s")),
             option("pid-file", &directory.path().join("pid")),
             option("tmpdir", directory.path()),
-            option("secure-file-priv", Path::new("")),
         ]);
+        match sandbox {
+            Sandbox::On => arguments.extend([
+                option("secure-file-priv", directory.path()),
+                "--local-infile=0".into(),
+                // Makes MariaDB ignore `DATA DIRECTORY`.
+                "--loose-skip-symbolic-links".into(),
+            ]),
+            Sandbox::Off => arguments.push("--secure-file-priv=".into()),
+        }
         for fixed in [
             "--skip-networking",
             "--skip-log-bin",
@@ -173,9 +180,14 @@ impl MySqlServer {
         arguments.extend(options.iter().map(OsString::from));
         let arguments: Vec<_> = arguments.iter().map(OsString::as_os_str).collect();
         // Use SIGKILL, because a clean shutdown takes seconds and the data is disposable.
-        let process = SupervisedProcess::start(&program, &arguments, "KILL", &user, directory)?;
-        let server = MySqlServer { process };
+        let process =
+            SupervisedProcess::start(&program, &arguments, "KILL", &user, directory, sandbox)?;
+        let server = MySqlServer { process, sandbox };
         server.wait_until_ready(flavor)?;
+        if sandbox == Sandbox::On {
+            let root = MySqlTarget::on_socket(server.socket(), "root");
+            create_sandbox(root.connect(), &sandbox::mysql::statements(flavor))?;
+        }
         Ok(server)
     }
 
@@ -200,9 +212,11 @@ impl MySqlServer {
         self.process.directory.path().join("s")
     }
 
-    /// Returns a target that connects as the superuser, with no default database.
+    /// Returns a target that connects as `root`, with no default database.
     pub fn target(&self) -> MySqlTarget {
-        MySqlTarget::on_socket(self.socket(), "root")
+        let mut target = MySqlTarget::on_socket(self.socket(), "root");
+        target.sandbox = self.sandbox;
+        target
     }
 
     /// Returns the directory that holds the server's socket and log. It is removed with the server.
@@ -243,18 +257,19 @@ fn initialize(
             command
         }
     };
-    command
-        .arg(format!("--datadir={}", data.display()))
-        .current_dir(directory.path());
-    run_tool(command, user, &directory.path().join("init.log"))
+    command.arg(format!("--datadir={}", data.display()));
+    run_tool(&command, user, directory.path())
 }
 
 /// Finds `mariadb-install-db` near the server binary, or falls back to `PATH`.
 fn install_script(program: &Path) -> PathBuf {
     let directory = program.parent().unwrap_or(Path::new(""));
+    let path = std::env::var_os("PATH").unwrap_or_default();
     ["", "../bin", "../scripts"]
         .iter()
-        .map(|relative| directory.join(relative).join("mariadb-install-db"))
+        .map(|relative| directory.join(relative))
+        .chain(std::env::split_paths(&path))
+        .map(|directory| directory.join("mariadb-install-db"))
         .find(|script| script.is_file())
         .and_then(|script| script.canonicalize().ok())
         .unwrap_or_else(|| PathBuf::from("mariadb-install-db"))

@@ -11,6 +11,7 @@ use super::user::User;
 use super::{PostgresServer, ServerError, SupervisedProcess, provisioned};
 use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
+use crate::sandbox::Sandbox;
 
 /// The environment variable that names the binary to try first.
 const PROGRAM_VARIABLE: &str = "ROWLOCK_PGBOUNCER";
@@ -51,7 +52,9 @@ impl PgBouncer {
         user.chown(&file)
             .map_err(ServerError::system("change the owner of a file"))?;
         let arguments: [&OsStr; 1] = [file.as_os_str()];
-        let process = SupervisedProcess::start(&program, &arguments, "INT", &user, directory)?;
+        // Any other signal makes PgBouncer wait for its clients.
+        let process =
+            SupervisedProcess::start(&program, &arguments, "KILL", &user, directory, Sandbox::On)?;
         let pooler = PgBouncer { process, server };
         pooler.wait_until_ready()?;
         Ok(pooler)
@@ -73,9 +76,10 @@ impl PgBouncer {
         Ok(())
     }
 
-    /// Returns a target that connects to `database` through the pooler, as the superuser.
+    /// Returns a target that connects to `database` through the pooler, as the role `postgres`.
     pub fn target(&self, database: &str) -> PostgresTarget {
-        PostgresTarget::on_socket(self.process.directory.path(), "postgres", database)
+        self.server
+            .target_at(self.process.directory.path(), database)
     }
 
     /// Returns the server behind the pooler.

@@ -8,21 +8,21 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use rowlock_model::Dialect;
-use tempfile::TempDir;
 
 use super::user::User;
 use super::{
-    Installed, ServerError, SupervisedProcess, from_template, run_tool, template_name,
-    version_matches,
+    Installed, ServerError, SupervisedProcess, create_sandbox, from_template, run_tool,
+    template_name, version_matches,
 };
 use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
+use crate::sandbox::{self, Sandbox};
 
 /// The environment variable that names the first directory to search for `postgres` and `initdb`.
 pub(super) const DIRECTORY_VARIABLE: &str = "ROWLOCK_POSTGRES_BIN";
 
-/// The name of the superuser on temporary servers.
-const SUPERUSER: &str = "postgres";
+/// The role that sessions connect as. It is the superuser unless the server is sandboxed.
+const ROLE: &str = "postgres";
 
 /// The maximum time to wait for the server to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -47,6 +47,8 @@ const SETTINGS: &[&str] = &[
     "TimeZone=UTC",
     "log_timezone=UTC",
     "logging_collector=off",
+    // Keeps these segments in the data directory, which is removed even if the server is killed.
+    "dynamic_shared_memory_type=mmap",
 ];
 
 /// Additional settings for tests, which disable durability and autovacuum. They are passed on the
@@ -58,35 +60,31 @@ const TEST_SETTINGS: &[&str] = &["fsync=off", "full_page_writes=off", "autovacuu
 pub struct PostgresServer {
     process: SupervisedProcess,
     databases: AtomicU32,
+    sandbox: Sandbox,
 }
 
 impl PostgresServer {
-    /// Starts the preferred installed version.
+    /// Starts the preferred installed version, without a sandbox.
     ///
     /// # Errors
     /// Fails if PostgreSQL is not installed or does not start.
     pub fn start() -> Result<PostgresServer, ServerError> {
-        let binaries = directories().into_iter().next().ok_or_else(not_installed)?;
-        PostgresServer::start_from(&binaries)
+        PostgresServer::start_with(None, Sandbox::Off)
     }
 
-    /// Starts an installed version that matches `requested`. For example, `18` matches any release
-    /// of PostgreSQL 18.
+    /// Starts an installed version that matches `requested`, or the preferred one. For example, `18`
+    /// matches any release of PostgreSQL 18.
     ///
     /// # Errors
     /// Fails if no such version is installed or it does not start.
-    pub fn start_version(requested: &str) -> Result<PostgresServer, ServerError> {
-        let matches = |binaries: &PathBuf| {
-            version(binaries).is_some_and(|found| version_matches(&found, requested))
-        };
-        let binaries = directories().into_iter().find(matches).ok_or_else(|| {
-            ServerError::NotInstalled(format!(
-                "PostgreSQL {requested} is not installed: no matching `postgres` found on the \
-                 PATH, under /usr/lib/postgresql, in ${DIRECTORY_VARIABLE} or in the download \
-                 directory; ./provision can download versions 15 to 18"
-            ))
-        })?;
-        PostgresServer::start_from(&binaries)
+    ///
+    /// # Panics
+    /// Panics if it creates a sandbox from within an async runtime.
+    pub fn start_with(
+        requested: Option<&str>,
+        sandbox: Sandbox,
+    ) -> Result<PostgresServer, ServerError> {
+        PostgresServer::launch(&find(requested)?, TEST_SETTINGS, sandbox)
     }
 
     /// Starts the preferred installed version with durable commits and autovacuum, as in
@@ -95,19 +93,14 @@ impl PostgresServer {
     /// # Errors
     /// Fails if PostgreSQL is not installed or does not start.
     pub fn start_durable() -> Result<PostgresServer, ServerError> {
-        let binaries = directories().into_iter().next().ok_or_else(not_installed)?;
-        PostgresServer::start_with(&binaries, &[])
+        PostgresServer::launch(&find(None)?, &[], Sandbox::Off)
     }
 
-    /// Starts the version whose binaries are in `binaries`.
-    ///
-    /// # Errors
-    /// Fails if the server does not start.
-    pub fn start_from(binaries: &Path) -> Result<PostgresServer, ServerError> {
-        PostgresServer::start_with(binaries, TEST_SETTINGS)
-    }
-
-    fn start_with(binaries: &Path, settings: &[&str]) -> Result<PostgresServer, ServerError> {
+    fn launch(
+        binaries: &Path,
+        settings: &[&str],
+        sandbox: Sandbox,
+    ) -> Result<PostgresServer, ServerError> {
         let directory =
             private_directory("pg").map_err(ServerError::system("create a temporary directory"))?;
         let user = User::for_server(directory.path(), &["postgres"])
@@ -115,9 +108,10 @@ impl PostgresServer {
         user.chown(directory.path())
             .map_err(ServerError::system("change the owner of a directory"))?;
         let data = directory.path().join("data");
-        let name = template_name("postgres", &(binaries, version(binaries), SUPERUSER));
+        let superuser = superuser(sandbox);
+        let name = template_name("postgres", &(binaries, version(binaries), superuser));
         from_template(&name, &data, &user, || {
-            initdb(binaries, &data, &directory, &user)
+            initdb(binaries, directory.path(), superuser, &user)
         })?;
         let socket_setting = format!("unix_socket_directories={}", directory.path().display());
         let mut arguments = vec![OsStr::new("-D"), data.as_os_str()];
@@ -127,12 +121,18 @@ impl PostgresServer {
         }
         let program = binaries.join("postgres");
         // SIGQUIT requests an immediate shutdown, which is fine because the data is disposable.
-        let process = SupervisedProcess::start(&program, &arguments, "QUIT", &user, directory)?;
+        let process =
+            SupervisedProcess::start(&program, &arguments, "QUIT", &user, directory, sandbox)?;
         let server = PostgresServer {
             process,
             databases: AtomicU32::new(0),
+            sandbox,
         };
         server.wait_until_ready()?;
+        if sandbox == Sandbox::On {
+            let admin = server.admin_target("template1");
+            create_sandbox(admin.connect(), &[sandbox::postgres::script()])?;
+        }
         Ok(server)
     }
 
@@ -157,9 +157,25 @@ impl PostgresServer {
         }
     }
 
-    /// Returns a target that connects to `database` as the superuser.
+    /// Returns a target that connects to `database` as the role `postgres`.
     pub fn target(&self, database: &str) -> PostgresTarget {
-        PostgresTarget::on_socket(self.process.directory.path(), SUPERUSER, database)
+        self.target_at(self.directory(), database)
+    }
+
+    /// Like [`target`](Self::target), through the socket in `directory`.
+    pub(super) fn target_at(&self, directory: &Path, database: &str) -> PostgresTarget {
+        let mut target = PostgresTarget::on_socket(directory, ROLE, database);
+        target.sandbox = self.sandbox;
+        target
+    }
+
+    /// Returns a target that connects to `database` as the superuser. Untrusted SQL must never run
+    /// on it. Its `search_path` overrides one that the owner of the database has set.
+    pub(crate) fn admin_target(&self, database: &str) -> PostgresTarget {
+        PostgresTarget::on_socket(self.directory(), superuser(self.sandbox), database)
+            .with_setting("search_path", "pg_catalog")
+            .with_setting("role", "none")
+            .with_application_name("rowlock admin")
     }
 
     /// Returns a database name that no other harness on this server uses: `rowlock`, `rowlock_2`,
@@ -177,6 +193,30 @@ impl PostgresServer {
     }
 }
 
+fn superuser(sandbox: Sandbox) -> &'static str {
+    match sandbox {
+        Sandbox::On => sandbox::postgres::ADMIN,
+        Sandbox::Off => ROLE,
+    }
+}
+
+/// Returns the directory of the binaries whose version matches `requested`, or the preferred one.
+fn find(requested: Option<&str>) -> Result<PathBuf, ServerError> {
+    let Some(requested) = requested else {
+        return directories().into_iter().next().ok_or_else(not_installed);
+    };
+    let matches = |binaries: &PathBuf| {
+        version(binaries).is_some_and(|found| version_matches(&found, requested))
+    };
+    directories().into_iter().find(matches).ok_or_else(|| {
+        ServerError::NotInstalled(format!(
+            "PostgreSQL {requested} is not installed: no matching `postgres` found on the PATH, \
+             under /usr/lib/postgresql, in ${DIRECTORY_VARIABLE} or in the download directory; \
+             ./provision can download versions 15 to 18"
+        ))
+    })
+}
+
 fn not_installed() -> ServerError {
     ServerError::NotInstalled(format!(
         "PostgreSQL is not installed: `postgres` and `initdb` not found on the PATH, under \
@@ -185,21 +225,19 @@ fn not_installed() -> ServerError {
     ))
 }
 
-/// Initializes a data directory.
+/// Initializes the data directory of the server in `directory`. Connections need no password,
+/// because other users cannot access the socket.
 fn initdb(
     binaries: &Path,
-    data: &Path,
-    directory: &TempDir,
+    directory: &Path,
+    superuser: &str,
     user: &User,
 ) -> Result<(), ServerError> {
     let mut initdb = Command::new(binaries.join("initdb"));
     initdb
-        .arg("-D")
-        .arg(data)
-        .args(["-A", "trust", "-U", SUPERUSER, "-N", "-E", "UTF8"])
-        .arg("--locale=C")
-        .current_dir(directory.path());
-    run_tool(initdb, user, &directory.path().join("initdb.log"))
+        .args(["-D", "data", "-A", "trust", "-U", superuser])
+        .args(["-N", "-E", "UTF8", "--locale=C"]);
+    run_tool(&initdb, user, directory)
 }
 
 /// Extracts a version such as `15.18` from `postgres (PostgreSQL) 15.18 (Debian ...)`.

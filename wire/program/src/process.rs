@@ -172,12 +172,16 @@ pub(crate) fn spawn_group(
     command: &mut Command,
     on_error: impl FnOnce(io::Error) -> ProgramError,
 ) -> Result<(Child, Tree), ProgramError> {
+    spawn_watched(command.process_group(0), on_error)
+}
+
+/// Starts `command` under the watchdog's protection.
+pub(crate) fn spawn_watched(
+    command: &mut Command,
+    on_error: impl FnOnce(io::Error) -> ProgramError,
+) -> Result<(Child, Tree), ProgramError> {
     watchdog::register(|name, value| {
-        let child = command
-            .process_group(0)
-            .env(name, value)
-            .spawn()
-            .map_err(on_error)?;
+        let child = command.env(name, value).spawn().map_err(on_error)?;
         let pid = Pid::from_child(&child);
         Ok((child, pid))
     })

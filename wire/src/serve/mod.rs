@@ -223,17 +223,14 @@ impl<'a> Server<'a> {
         let name = command.get_program().to_string_lossy().into_owned();
         let failed = |error| ServeError::Command(name.clone(), error);
         self.listener.configure(command);
-        let mut child = command.spawn().map_err(failed)?;
+        let mut child = Supervised::spawn_in_foreground(command).map_err(failed)?;
         let outcome = self.run(|| !matches!(child.try_wait(), Ok(None)));
         // Give the command time to print the error that it has received.
         let stopped = Instant::now();
-        while matches!(child.try_wait(), Ok(None)) {
-            if stopped.elapsed().as_secs() >= 1 {
-                child.kill().map_err(failed)?;
-            }
+        while matches!(child.try_wait(), Ok(None)) && stopped.elapsed().as_secs() < 1 {
             std::thread::sleep(std::time::Duration::from_micros(TICK_MICROS as u64));
         }
-        outcome.and(child.wait().map_err(failed))
+        outcome.and(child.stop().map_err(failed))
     }
 
     fn protocol(&mut self) -> &mut dyn Protocol {

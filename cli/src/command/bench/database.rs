@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rowlock::internals::real::private_directory;
 use rowlock::internals::real::server::{Flavor, MySqlServer, PostgresServer};
 use rowlock::live::{LiveHost, LiveSession, SqliteTarget};
 use rowlock::{Dialect, Host, QueryResult, Session, Value};
@@ -40,7 +41,7 @@ impl BenchDatabase {
                     .map(Server::MySql)
                     .map_err(|e| e.to_string())?
             }
-            Dialect::Sqlite => TempDir::with_prefix("rowlock-bench-")
+            Dialect::Sqlite => private_directory("bench")
                 .map(Server::Sqlite)
                 .map_err(|e| e.to_string())?,
         };
@@ -99,8 +100,7 @@ impl BenchDatabase {
             Server::Postgres(server) => LiveHost::new(name, server.target("postgres")),
             Server::MySql(server) => LiveHost::new(name, server.target().with_database("bench")),
             Server::Sqlite(directory) => {
-                let file = directory.path().join("bench.db");
-                let target = SqliteTarget::file(file);
+                let target = SqliteTarget::file(directory.path().join("bench.db"));
                 LiveHost::new(name, target.with_busy_timeout(Duration::from_secs(30)))
             }
         }

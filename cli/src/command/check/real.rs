@@ -94,7 +94,9 @@ impl Checker<'_> {
         self.progress.announce("starting a server");
         let (config, start) = (self.config, Instant::now());
         let target = target_for(selected.case, config.real.as_ref())?;
-        let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
+        let proxy = get_or_open(&mut self.servers.proxies, &target, |target| {
+            Proxy::open(target, config.sandbox)
+        })?;
         let mut case = selected.case.clone();
         case.guarantees.extend(&config.guarantees);
         let limits = SearchLimits {
@@ -149,11 +151,13 @@ impl Checker<'_> {
         selected: &SelectedCase<'_>,
         violation: &Violation,
     ) -> Result<ConfirmationReport, Failure> {
-        let case = selected.case;
+        let (case, sandbox) = (selected.case, self.config.sandbox);
         (self.progress).announce(&format!("confirming on {}", case.database));
         let target = target_for(case, None)?;
         let (server, (confirmation, outcomes)) = if case.has_programs() {
-            let proxy = get_or_open(&mut self.servers.proxies, &target, Proxy::open)?;
+            let proxy = get_or_open(&mut self.servers.proxies, &target, |target| {
+                Proxy::open(target, sandbox)
+            })?;
             let confirmation = match proxy.confirm(case, violation, &interruption(Duration::ZERO)) {
                 Ok(confirmation) => confirmation,
                 Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
@@ -161,7 +165,9 @@ impl Checker<'_> {
             };
             (proxy.version(), confirmation)
         } else {
-            let harness = get_or_open(&mut self.servers.harnesses, &target, LiveHarness::open)?;
+            let harness = get_or_open(&mut self.servers.harnesses, &target, |target| {
+                LiveHarness::open_with(target, sandbox)
+            })?;
             let confirmation = match replay_violation(harness, selected, violation) {
                 Ok(confirmation) => confirmation,
                 Err(ReplayError::Harness(error)) => {

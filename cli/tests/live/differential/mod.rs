@@ -36,7 +36,7 @@ use rowlock::internals::model::Dialect;
 use rowlock::internals::mysql::{MySql, flavor};
 use rowlock::internals::postgres::Postgres;
 use rowlock::internals::real::server::{Flavor, Installed};
-use rowlock::internals::real::{Journal, LiveHarness, Target};
+use rowlock::internals::real::{Journal, LiveHarness, Sandbox, Target};
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::internals::sqlite::Sqlite;
 
@@ -102,13 +102,15 @@ impl Server {
     /// Starts the real database.
     fn real(self) -> Result<LiveHarness, Failed> {
         let version = self.version().map(str::to_owned);
-        Ok(LiveHarness::open(&match self {
+        let target = match self {
             Server::Postgres => Target::PostgresVersion("15".to_owned()),
             Server::MySql => Target::MySql(Flavor::MySql, version),
             Server::MariaDb | Server::MariaDb11 => Target::MySql(Flavor::MariaDb, version),
             Server::Sqlite => Target::Sqlite(Journal::Rollback),
             Server::SqliteWal => Target::Sqlite(Journal::Wal),
-        })?)
+        };
+        // The simulator models a superuser.
+        Ok(LiveHarness::open_with(&target, Sandbox::Off)?)
     }
 
     fn simulated(self) -> SimHarness {

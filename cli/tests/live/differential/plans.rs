@@ -178,7 +178,7 @@ async fn explain(session: &mut LiveSession, sql: &str) -> Result<Vec<String>, Fa
 
 /// Compares the plans of `count` statements.
 pub(super) fn compare(_: Server, seed: u64, count: u64) -> Result<Report, Failed> {
-    let server = PostgresServer::start_version("15")?;
+    let server = PostgresServer::start_with(Some("15"), rowlock::live::Sandbox::Off)?;
     let host = LiveHost::new("plans", server.target("postgres"));
     let runtime = tokio::runtime::Runtime::new()?;
     let mut live = runtime.block_on(host.connect())?;

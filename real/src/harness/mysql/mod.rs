@@ -344,12 +344,13 @@ async fn is_disposable(observer: &mut MySqlConn, database: &str) -> Result<bool,
         return Ok(false);
     }
     let sql = format!(
-        "SELECT schema_comment FROM information_schema.schemata WHERE schema_name = {}",
+        "SELECT schema_comment FROM information_schema.schemata \
+         WHERE BINARY schema_name = {}",
         quote_text(database)
     );
     let result = observer_query(observer, &sql).await?;
     let comment = result.scalar().and_then(Value::as_str).unwrap_or("");
-    Ok(comment.contains(Target::DISPOSABLE))
+    Ok(comment == Target::DISPOSABLE)
 }
 
 /// Runs one of the harness's own queries.

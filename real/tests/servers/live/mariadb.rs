@@ -29,7 +29,7 @@ pub(crate) fn stop_servers() {
 }
 
 /// Returns the shared server of a flavor, starting it if necessary.
-fn server(flavor: Flavor) -> Arc<MySqlServer> {
+pub(super) fn server(flavor: Flavor) -> Arc<MySqlServer> {
     let mut servers = SERVERS.lock().unwrap_or_else(|e| e.into_inner());
     if let Some((_, server)) = servers.iter().find(|(f, _)| *f == flavor) {
         return Arc::clone(server);

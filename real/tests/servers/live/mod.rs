@@ -9,6 +9,7 @@ mod guard;
 mod mariadb;
 mod mysql_harness;
 mod pooler;
+mod sandbox;
 mod servers;
 mod session_traits;
 mod soak;
@@ -58,7 +59,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         specs::TESTS,
         guard::TESTS,
     ];
-    let mut trials = Vec::new();
+    let mut trials = sandbox::trials(found);
     for (name, test) in on_postgres.concat() {
         let trial = Trial::test(format!("live::postgres::{name}"), test);
         trials.push(needs(trial, Dialect::Postgres, found));

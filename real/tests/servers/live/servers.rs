@@ -160,10 +160,18 @@ fn only_disposable() -> TestResult {
     block_on(async {
         let mut session = LiveHost::new("owner", precious.clone()).connect().await?;
         run(&mut session, "SELECT * FROM kept").await;
-        let mark = "COMMENT ON DATABASE precious IS 'rowlock: disposable'";
-        run(&mut session, mark).await;
         Ok::<_, rowlock_model::DbError>(())
     })?;
+    let mark = |comment: &str| {
+        let sql = format!("COMMENT ON DATABASE precious IS '{comment}'");
+        block_on(async { run(&mut session().await, &sql).await });
+    };
+    for comment in super::sandbox::INEXACT_MARKERS {
+        mark(comment);
+        let error = LiveHarness::open(&target).expect_err(comment);
+        assert!(error.message.contains("not marked"), "{error}");
+    }
+    mark(Target::DISPOSABLE);
     for database in ["precious", "scratch_rowlock"] {
         let mut harness = LiveHarness::open(&url("postgres", database).parse()?)?;
         for _ in 0..2 {

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use rowlock_real::{LiveSpecHarness, Target};
+use rowlock_real::{LiveSpecHarness, Sandbox, Target};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::spec::{self, Expected, PermutationStatus, Spec};
 
@@ -24,7 +24,8 @@ fn own_specs() -> TestResult {
         };
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
         let mut runs = Vec::new();
-        let mut harness = LiveSpecHarness::open(&Target::PostgresVersion("15".to_owned()), None)?;
+        let mut harness =
+            LiveSpecHarness::open(&Target::PostgresVersion("15".to_owned()), None, Sandbox::On)?;
         spec::run(&spec, &name, &mut harness, |_| true, |run| runs.push(run))?;
         let outputs: Vec<(usize, &str)> =
             runs.iter().map(|r| (r.number, r.output.as_str())).collect();

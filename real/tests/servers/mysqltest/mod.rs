@@ -10,8 +10,8 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use libtest_mimic::{Arguments, Failed, Trial};
-use rowlock_real::LiveHarness;
 use rowlock_real::server::{self, Flavor, Installed, MySqlServer};
+use rowlock_real::{LiveHarness, Sandbox};
 use rowlock_scenarios::mysqltest;
 use rowlock_testing::is_live_required;
 
@@ -89,7 +89,7 @@ fn run_test_file(
     let mut harness = match idle {
         Some(harness) => harness,
         None => {
-            let server = MySqlServer::start_with(flavor, version, &options)?;
+            let server = MySqlServer::start_with(flavor, version, &options, Sandbox::On)?;
             LiveHarness::on_mysql_server(Arc::new(server))?
         }
     };

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rowlock::{Dialect, Isolation, PostgresVersion, ServerVersion, SessionId};
 use rowlock_real::server::Flavor;
-use rowlock_real::{LiveHarness, Target};
+use rowlock_real::{LiveHarness, Sandbox, Target};
 use rowlock_scenarios::harness::{Completion, Harness};
 
 use super::{COMPLETION_TIMEOUT, innodb};
@@ -19,7 +19,8 @@ pub(super) fn start(dialect: Dialect, newer: Option<PostgresVersion>) -> Result<
         Dialect::MariaDb => Target::MySql(Flavor::MariaDb, Some("10.11".to_owned())),
         _ => ServerVersion::Postgres(newer.unwrap_or(PostgresVersion::V15)).into(),
     };
-    Ok(LiveHarness::open(&target)?)
+    // The scripts record what a superuser sees.
+    Ok(LiveHarness::open_with(&target, Sandbox::Off)?)
 }
 
 /// Returns the sessions that PostgreSQL aborts because of a deadlock.

@@ -1,29 +1,20 @@
-//! Live sessions on an embedded SQLite database, using `sqlx`.
+//! Live sessions on an embedded SQLite database. They use `rusqlite`, because sqlx gives no access
+//! to the authorizer that the sandbox needs.
+
+mod worker;
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use futures_util::TryStreamExt;
 use rowlock_codec::command::{command_tag, has_command};
 use rowlock_model::sql_text;
-use rowlock_model::{
-    BatchResult, Column, DbError, Dialect, ErrorClass, QueryResult, Row, TransactionStatus, Value,
-};
-use sqlx::sqlite::{
-    SqliteArguments, SqliteConnectOptions, SqliteConnection, SqliteError, SqliteJournalMode,
-    SqliteRow, SqliteSynchronous,
-};
-use sqlx::{
-    AssertSqlSafe, Column as _, ConnectOptions, Connection, Either, Executor, Row as _, SqlSafeStr,
-    Statement, TypeInfo, ValueRef,
-};
+use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, TransactionStatus, Value};
+use rusqlite::{Connection, OpenFlags};
 
 use crate::busy::{BusyHandler, Wake};
-use crate::error;
+use crate::sandbox::{self, Sandbox};
 use crate::session::{DriverConnection, session_closed_error};
-use crate::statement::TransactionTracker;
+use worker::{Worker, convert_error};
 
 /// The bounds on the first busy timeout that tests whether a statement calls the busy handler.
 const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
@@ -44,7 +35,8 @@ pub enum Journal {
 pub struct SqliteTarget {
     file: PathBuf,
     busy_timeout: Duration,
-    synchronous: SqliteSynchronous,
+    is_durable: bool,
+    sandbox: Sandbox,
     is_read_only: bool,
 }
 
@@ -55,7 +47,8 @@ impl SqliteTarget {
         SqliteTarget {
             file: file.as_ref().to_owned(),
             busy_timeout: Duration::ZERO,
-            synchronous: SqliteSynchronous::Full,
+            is_durable: true,
+            sandbox: Sandbox::Off,
             is_read_only: false,
         }
     }
@@ -63,7 +56,7 @@ impl SqliteTarget {
     /// Disables syncing to disk, for a file that need not survive a system crash.
     #[must_use]
     pub fn throwaway(mut self) -> SqliteTarget {
-        self.synchronous = SqliteSynchronous::Off;
+        self.is_durable = false;
         self
     }
 
@@ -81,72 +74,55 @@ impl SqliteTarget {
         self
     }
 
+    /// Sets whether SQL is kept from accessing other files. By default, it is not.
+    pub(crate) fn with_sandbox(mut self, sandbox: Sandbox) -> SqliteTarget {
+        self.sandbox = sandbox;
+        self
+    }
+
     /// Opens a connection to the file.
     pub(crate) async fn connect(&self) -> Result<SqliteConn, DbError> {
-        let options = self.options();
-        let mut connection = SqliteConnection::connect_with(&options)
-            .await
-            .map_err(|failure| convert_error(&failure))?;
-        let rolled_back = Arc::new(AtomicBool::new(false));
-        let flag = Arc::clone(&rolled_back);
-        connection
-            .lock_handle()
-            .await
-            .map_err(|failure| convert_error(&failure))?
-            .set_rollback_hook(move || flag.store(true, Ordering::Relaxed));
-        let version = connection
-            .fetch_one("SELECT sqlite_version()")
-            .await
-            .and_then(|row| row.try_get::<String, _>(0))
-            .map_err(|failure| convert_error(&failure))?;
-        Ok(SqliteConn {
-            connection,
-            rolled_back,
-            transaction: TransactionTracker::default(),
-            version,
+        let access = match self.is_read_only {
+            true => OpenFlags::SQLITE_OPEN_READ_ONLY,
+            false => OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
+        };
+        let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let connection = Connection::open_with_flags(&self.file, flags).map_err(convert_error)?;
+        if self.sandbox == Sandbox::On {
+            sandbox::sqlite::confine(&connection).map_err(convert_error)?;
+        }
+        let mut link = SqliteConn {
+            worker: Worker::start(connection)?,
+            status: TransactionStatus::Idle,
             busy_handler: None,
-        })
+        };
+        link.set_native_timeout(self.busy_timeout).await?;
+        // This is SQLite's default, which the bundled build changes.
+        link.run_internal("PRAGMA foreign_keys = OFF").await?;
+        if !self.is_durable {
+            link.run_internal("PRAGMA synchronous = OFF").await?;
+        }
+        Ok(link)
     }
 
     /// Sets the journal mode of the file for all later connections.
     pub(crate) async fn set_journal(&self, journal: Journal) -> Result<(), DbError> {
-        let mode = match journal {
-            Journal::Rollback => SqliteJournalMode::Delete,
-            Journal::Wal => SqliteJournalMode::Wal,
+        let sql = match journal {
+            Journal::Rollback => "PRAGMA journal_mode = DELETE",
+            Journal::Wal => "PRAGMA journal_mode = WAL",
         };
-        let options = self.options().journal_mode(mode);
-        let connection = SqliteConnection::connect_with(&options)
-            .await
-            .map_err(|failure| convert_error(&failure))?;
-        connection
-            .close()
-            .await
-            .map_err(|failure| convert_error(&failure))
-    }
-
-    fn options(&self) -> SqliteConnectOptions {
-        SqliteConnectOptions::new()
-            .filename(&self.file)
-            .create_if_missing(!self.is_read_only)
-            .read_only(self.is_read_only)
-            .busy_timeout(self.busy_timeout)
-            // This is SQLite's default; sqlx would enable foreign keys.
-            .foreign_keys(false)
-            .synchronous(self.synchronous)
-            // A cached statement would keep its old columns after a schema change.
-            .statement_cache_capacity(0)
-            .disable_statement_logging()
+        let mut link = self.connect().await?;
+        link.run_internal(sql).await?;
+        link.close().await
     }
 }
 
 /// An open SQLite connection.
 #[derive(Debug)]
 pub(crate) struct SqliteConn {
-    connection: SqliteConnection,
-    /// Set by the rollback hook. Some errors make SQLite roll back automatically.
-    rolled_back: Arc<AtomicBool>,
-    transaction: TransactionTracker,
-    version: String,
+    worker: Worker,
+    /// The status after the last statement. SQLite has no aborted transaction state.
+    status: TransactionStatus,
     /// Replaces SQLite's busy handler in the sessions of a harness.
     busy_handler: Option<BusyHandler>,
 }
@@ -154,23 +130,7 @@ pub(crate) struct SqliteConn {
 impl SqliteConn {
     /// Returns the version, such as `SQLite 3.46.0`.
     pub(crate) fn version(&self) -> String {
-        format!("SQLite {}", self.version)
-    }
-
-    async fn columns(&mut self, sql: &str) -> Result<Arc<[Column]>, DbError> {
-        let text = AssertSqlSafe(sql.to_owned()).into_sql_str();
-        let statement = (&mut self.connection)
-            .prepare(text)
-            .await
-            .map_err(|failure| convert_error(&failure))?;
-        Ok(statement
-            .columns()
-            .iter()
-            .map(|column| Column {
-                name: column.name().into(),
-                type_name: column.type_info().name().to_lowercase().into(),
-            })
-            .collect())
+        format!("SQLite {}", rusqlite::version())
     }
 
     pub(crate) fn set_busy_handler(&mut self, handler: BusyHandler) {
@@ -252,7 +212,7 @@ impl SqliteConn {
     /// If the write lock is available, the statement is waiting for readers. A checkpoint holds the
     /// write lock meanwhile. A writer also holds `PENDING`, as after a `COMMIT` that was busy.
     async fn take_waiter_locks(&mut self, sql: &str) -> bool {
-        self.transaction.status() == TransactionStatus::Idle
+        self.status == TransactionStatus::Idle
             && self.run_internal("BEGIN IMMEDIATE").await.is_ok()
             && (is_pragma(sql, "wal_checkpoint") || self.run_internal("COMMIT").await.is_err())
     }
@@ -264,61 +224,22 @@ impl SqliteConn {
 
     /// Runs a statement that the client did not send.
     async fn run_internal(&mut self, sql: &str) -> Result<(), DbError> {
-        let text = AssertSqlSafe(sql.to_owned());
-        match (&mut self.connection).execute(text).await {
-            Ok(_) => Ok(()),
-            Err(failure) => Err(convert_error(&failure)),
-        }
+        self.attempt(sql, &[]).await.map(drop)
     }
 
     /// Executes a statement once.
     async fn attempt(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        let tag = command_tag(sql, Dialect::Sqlite);
-        let changes = matches!(&*tag, "INSERT" | "UPDATE" | "DELETE" | "REPLACE");
-        // A read before a write would turn it into a lock upgrade, which never waits.
-        if sql.contains('*') && !changes {
-            // SQLite notices another connection's schema change only when it executes a statement,
-            // but the columns are fetched before execution.
-            let look = AssertSqlSafe("SELECT 1 FROM sqlite_schema LIMIT 0".to_owned());
-            let _ = (&mut self.connection).execute(look).await;
-        }
-        let mut columns = self.columns(sql).await?;
-        let mut arguments = SqliteArguments::default();
-        for value in args {
-            bind(&mut arguments, value)?;
-        }
-        self.rolled_back.store(false, Ordering::Relaxed);
-        let text = AssertSqlSafe(sql.to_owned());
-        let query = sqlx::query_with(text, arguments).persistent(false);
-        let mut rows: Vec<Row> = Vec::new();
-        let mut affected = 0;
-        let result = async {
-            let mut stream = (&mut self.connection).fetch_many(query);
-            while let Some(item) = stream.try_next().await? {
-                match item {
-                    Either::Left(done) => affected = done.rows_affected(),
-                    Either::Right(row) => rows.push(decode(&row)?),
-                }
-            }
-            Ok::<(), sqlx::Error>(())
-        }
-        .await;
-        let rolled_back = self.rolled_back.load(Ordering::Relaxed);
-        self.transaction
-            .record_statement(sql, result.is_ok(), rolled_back);
-        result.map_err(|failure| convert_error(&failure))?;
-        if sql.contains('*') && changes {
-            columns = self.columns(sql).await?;
-        }
-        Ok(QueryResult {
-            columns,
-            rows: rows.into(),
-            // SQLite reports the row count of the most recent write, even if that was an earlier
-            // statement.
-            affected: if changes { affected } else { 0 },
-            tag,
-            notices: Arc::default(),
-        })
+        let (sql, args) = (sql.to_owned(), args.to_vec());
+        let call = self.worker.call(move |connection| {
+            let result = worker::execute(connection, &sql, &args);
+            (result, connection.is_autocommit())
+        });
+        let (result, is_idle) = call.await?;
+        self.status = match is_idle {
+            true => TransactionStatus::Idle,
+            false => TransactionStatus::InTransaction,
+        };
+        result
     }
 }
 
@@ -332,43 +253,6 @@ fn is_busy(sql: &str, result: &Result<QueryResult, DbError>) -> bool {
         Ok(result) => is_pragma(sql, "wal_checkpoint") && result.scalar() == Some(&Value::Int(1)),
         Err(error) => &*error.code == "5",
     }
-}
-
-fn bind(arguments: &mut SqliteArguments, value: &Value) -> Result<(), DbError> {
-    let unsupported = "SQLite has neither intervals nor arrays";
-    rowlock_codec::arguments::add(arguments, value, "20", unsupported)
-}
-
-/// Decodes a row according to the storage class of each value.
-fn decode(row: &SqliteRow) -> Result<Row, sqlx::Error> {
-    (0..row.len())
-        .map(|i| {
-            let raw = row.try_get_raw(i)?;
-            if raw.is_null() {
-                return Ok(Value::Null);
-            }
-            let class = raw.type_info().name().to_owned();
-            Ok(match class.as_str() {
-                "INTEGER" => Value::Int(row.try_get_unchecked(i)?),
-                "REAL" => Value::Float(row.try_get_unchecked(i)?),
-                "BLOB" => Value::Bytes(row.try_get_unchecked::<Vec<u8>, _>(i)?.into()),
-                _ => Value::text(row.try_get_unchecked::<String, _>(i)?),
-            })
-        })
-        .collect()
-}
-
-fn convert_error(failure: &sqlx::Error) -> DbError {
-    let sqlx::Error::Database(database) = failure else {
-        return error::from_sqlx(failure);
-    };
-    let code = database.code().unwrap_or_default();
-    let class = ErrorClass::from_sqlite_code(code.parse().unwrap_or(0));
-    let message = match database.try_downcast_ref::<SqliteError>() {
-        Some(sqlite) => sqlx::error::DatabaseError::message(sqlite).to_owned(),
-        None => database.message().to_owned(),
-    };
-    DbError::new(class, &code, message)
 }
 
 impl DriverConnection for SqliteConn {
@@ -394,14 +278,11 @@ impl DriverConnection for SqliteConn {
                 }
             }
         }
-        batch.status = self.transaction.status();
+        batch.status = self.status;
         Ok(batch)
     }
 
     async fn close(self) -> Result<(), DbError> {
-        self.connection
-            .close()
-            .await
-            .map_err(|failure| convert_error(&failure))
+        self.worker.close().await
     }
 }

@@ -1,0 +1,118 @@
+//! Keeps untrusted SQL from running programs and from reaching files outside a throwaway server.
+//!
+//! The server enforces this: PostgreSQL and MySQL through privileges, SQLite through an authorizer.
+//! A few harmless statements need a privilege that would also allow an escape. Those are recognized
+//! by their text and *delegated* to a routine that checks its arguments and runs with the privilege.
+//! Text that is not recognized is sent as it is, so a mistake in the recognition grants nothing.
+
+pub(crate) mod mysql;
+pub(crate) mod postgres;
+pub(crate) mod sqlite;
+
+use std::borrow::Cow;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rowlock_model::{Dialect, sql_text};
+
+/// Whether SQL on a throwaway server is restricted. It has no effect on a database given by a URL,
+/// where SQL has the privileges of the URL's user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Sandbox {
+    /// SQL cannot run programs or access files outside the server's directory.
+    #[default]
+    On,
+    /// SQL runs as the superuser. Use this only for files that you trust.
+    Off,
+}
+
+static HAS_DENIED: AtomicBool = AtomicBool::new(false);
+
+/// Returns whether any statement of this process has failed in a sandbox for lack of a privilege.
+///
+/// The error itself cannot mention the sandbox, because it is compared with expected results.
+pub fn sandbox_has_denied() -> bool {
+    HAS_DENIED.load(Ordering::Relaxed)
+}
+
+fn record_denial() {
+    HAS_DENIED.store(true, Ordering::Relaxed);
+}
+
+/// Replaces each statement of `sql` for which `replacement` returns a text.
+fn replace_statements(
+    sql: &str,
+    dialect: Dialect,
+    replacement: impl Fn(&mut Cursor<'_>) -> Option<String>,
+) -> Cow<'_, str> {
+    let (mut replaced, mut copied) = (String::new(), 0);
+    for range in sql_text::statements(sql, dialect) {
+        let mut cursor = Cursor {
+            sql: &sql[range.clone()],
+            at: 0,
+            dialect,
+        };
+        if let Some(text) = replacement(&mut cursor) {
+            replaced += &sql[copied..range.start];
+            replaced += &text;
+            copied = range.end;
+        }
+    }
+    match copied {
+        0 => Cow::Borrowed(sql),
+        _ => Cow::Owned(replaced + &sql[copied..]),
+    }
+}
+
+/// Iterates over the words, quoted texts and symbols of one statement.
+#[derive(Clone)]
+struct Cursor<'a> {
+    sql: &'a str,
+    /// The end of the last token.
+    at: usize,
+    dialect: Dialect,
+}
+
+impl Cursor<'_> {
+    /// Consumes the tokens of `phrase`, which are separated by spaces, if they come next.
+    fn eat(&mut self, phrase: &str) -> bool {
+        let mut ahead = self.clone();
+        let matches = (phrase.split(' '))
+            .all(|word| ahead.next().is_some_and(|t| t.eq_ignore_ascii_case(word)));
+        if matches {
+            *self = ahead;
+        }
+        matches
+    }
+}
+
+impl<'a> Iterator for Cursor<'a> {
+    type Item = &'a str;
+
+    fn next(&mut self) -> Option<&'a str> {
+        let is_word = |c: char| c.is_alphanumeric() || c == '_';
+        let mut start = self.at;
+        loop {
+            let rest = &self.sql[start..];
+            let first = rest.chars().next()?;
+            let (end, is_token) =
+                match sql_text::skip_quoted_or_comment(self.sql, start, self.dialect) {
+                    Some(end) => (end, !matches!(first, '-' | '/' | '#')),
+                    None if is_word(first) => {
+                        let length = rest.find(|c| !is_word(c)).unwrap_or(rest.len());
+                        (start + length, true)
+                    }
+                    None => (start + first.len_utf8(), !first.is_whitespace()),
+                };
+            if is_token {
+                self.at = end;
+                return Some(&self.sql[start..end]);
+            }
+            start = end;
+        }
+    }
+}
+
+/// Formats constant names as a list of SQL strings.
+fn sql_list(names: &[&str]) -> String {
+    format!("'{}'", names.join("', '"))
+}

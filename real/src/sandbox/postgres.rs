@@ -1,0 +1,132 @@
+//! The sandbox of PostgreSQL, in which `postgres` is an ordinary role.
+//!
+//! The role keeps that name because dumps and the simulator use it. The superuser, [`ADMIN`], never
+//! evaluates an expression in a database that untrusted SQL can change.
+
+use std::borrow::Cow;
+
+use rowlock_model::Dialect;
+
+use super::{Cursor, record_denial, replace_statements, sql_list};
+use crate::postgres::message::{self, Message};
+
+/// The name of the superuser of a sandboxed server.
+pub(crate) const ADMIN: &str = "rowlock_admin";
+
+/// The extensions that require a superuser although they give no access to files or programs. Their
+/// scripts call no function, so objects in the target schema cannot take control of them.
+const EXTENSIONS: &[&str] = &[
+    "bloom",
+    "insert_username",
+    "moddatetime",
+    "pg_buffercache",
+    "pg_stat_statements",
+    "pgrowlocks",
+    "pgstattuple",
+];
+
+/// Returns the script that creates the sandbox, to be run by [`ADMIN`] in `template1`.
+pub(crate) fn script() -> String {
+    let extensions = sql_list(EXTENSIONS);
+    format!(
+        r"
+-- Before version 16, CREATEROLE allows granting any role that is not a superuser.
+DELETE FROM pg_authid WHERE rolname IN ('pg_execute_server_program', 'pg_read_server_files',
+    'pg_write_server_files');
+
+CREATE ROLE postgres LOGIN CREATEROLE BYPASSRLS
+    IN ROLE pg_monitor, pg_signal_backend, pg_checkpoint, pg_read_all_data, pg_write_all_data;
+
+DO $$
+DECLARE parameter text;
+BEGIN
+    FOR parameter IN SELECT name FROM pg_settings WHERE context = 'superuser' AND name ~
+        '^(deadlock_timeout|session_replication_role|lc_messages|temp_file_limit|commit_delay|log_|track_)'
+    LOOP
+        EXECUTE format('GRANT SET ON PARAMETER %I TO postgres', parameter);
+    END LOOP;
+    IF current_setting('server_version_num')::int >= 160000 THEN
+        ALTER ROLE postgres SET createrole_self_grant = 'set, inherit';
+    END IF;
+END $$;
+
+-- Only a superuser can give an object to a role that could not have created it.
+GRANT CREATE ON SCHEMA public TO PUBLIC;
+ALTER DEFAULT PRIVILEGES FOR ROLE postgres GRANT CREATE ON SCHEMAS TO PUBLIC;
+
+CREATE FUNCTION pg_catalog.rowlock_create_extension(extension text, target text, may_exist boolean)
+RETURNS void LANGUAGE plpgsql STRICT SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF extension NOT IN ({extensions}) THEN
+        RAISE insufficient_privilege;
+    END IF;
+    EXECUTE format('CREATE EXTENSION %s %I SCHEMA %I',
+        CASE WHEN may_exist THEN 'IF NOT EXISTS' END, extension, target);
+    -- As for a trusted extension, the caller owns the extension but not its objects.
+    UPDATE pg_extension SET extowner = 'postgres'::regrole WHERE extname = extension;
+END $$;
+"
+    )
+}
+
+/// Records a message of the server if it is an error that the sandbox may have caused.
+pub(crate) fn observe(received: &Message) {
+    if received.is_error() && &*message::error(&received.body, "").code == "42501" {
+        record_denial();
+    }
+}
+
+/// Rewrites the statements of `sql` that work differently without a superuser.
+pub(crate) fn delegate(sql: &str) -> Cow<'_, str> {
+    replace_statements(sql, Dialect::Postgres, |cursor| {
+        if cursor.eat("CREATE EXTENSION") {
+            create_extension(cursor)
+        } else if cursor.eat("CREATE ROLE") || cursor.eat("CREATE USER") {
+            create_role(cursor)
+        } else {
+            None
+        }
+    })
+}
+
+fn create_extension(cursor: &mut Cursor<'_>) -> Option<String> {
+    let may_exist = cursor.eat("IF NOT EXISTS");
+    let name = identifier(cursor.next()?);
+    cursor.eat("WITH");
+    let schema = match cursor.eat("SCHEMA") {
+        true => format!("'{}'", identifier(cursor.next()?).replace('\'', "''")),
+        false => "coalesce(current_schema, '')".to_owned(),
+    };
+    cursor.eat("CASCADE");
+    (EXTENSIONS.contains(&&*name) && cursor.next().is_none()).then(|| {
+        format!(
+            "DO $rowlock$ BEGIN PERFORM pg_catalog.rowlock_create_extension('{name}', {schema}, \
+             {may_exist}); END $rowlock$"
+        )
+    })
+}
+
+/// Makes `postgres` a member of a new role, which `SET ROLE` and `OWNER TO` require. From version
+/// 16, `createrole_self_grant` does this too, and also covers statements inside functions.
+fn create_role(cursor: &mut Cursor<'_>) -> Option<String> {
+    if cursor.eat("MAPPING") {
+        return None;
+    }
+    cursor.next()?;
+    loop {
+        if cursor.eat("ROLE") || cursor.eat("USER") {
+            let (head, members) = cursor.sql.split_at(cursor.at);
+            return Some(format!("{head} postgres,{members}"));
+        }
+        if !cursor.eat("IN ROLE") && cursor.next().is_none() {
+            return Some(format!("{} ROLE postgres", &cursor.sql[..cursor.at]));
+        }
+    }
+}
+
+fn identifier(token: &str) -> String {
+    match token.strip_prefix('"').and_then(|t| t.strip_suffix('"')) {
+        Some(quoted) => quoted.to_owned(),
+        None => token.to_ascii_lowercase(),
+    }
+}
