@@ -1,7 +1,8 @@
 //! Starts private, temporary database servers from installed binaries.
 //!
 //! Each server gets its own directory under the system's temporary directory, and listens only on a
-//! Unix socket there. It never runs as root: when started by root, it runs as `postgres`, `mysql`
+//! Unix socket there, unless it is a [`TlsServer`].
+//! It never runs as root: when started by root, it runs as `postgres`, `mysql`
 //! or `nobody`. It does not inherit the environment, and it is stopped however this process ends,
 //! even by `kill -9`.
 
@@ -9,6 +10,7 @@ mod mysql;
 mod pgbouncer;
 mod postgres;
 mod process;
+mod tls;
 mod user;
 
 use std::ffi::OsStr;
@@ -26,6 +28,7 @@ use user::User;
 pub use mysql::{Flavor, MySqlServer};
 pub use pgbouncer::{PgBouncer, pgbouncer_installed};
 pub use postgres::PostgresServer;
+pub use tls::TlsServer;
 
 /// An error starting a server.
 #[derive(Debug, thiserror::Error)]

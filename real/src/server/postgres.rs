@@ -96,6 +96,12 @@ impl PostgresServer {
         PostgresServer::launch(&find(None)?, &[], Sandbox::Off)
     }
 
+    /// Like [`start`](Self::start), with `settings` that override the usual ones.
+    pub(super) fn start_with_settings(settings: &[&str]) -> Result<PostgresServer, ServerError> {
+        let settings = [TEST_SETTINGS, settings].concat();
+        PostgresServer::launch(&find(None)?, &settings, Sandbox::Off)
+    }
+
     fn launch(
         binaries: &Path,
         settings: &[&str],
