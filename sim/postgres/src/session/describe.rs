@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_engine::protocol::{ColumnDescription, Description, Oid, TypeInfo, TypeKind};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError};
+use rowlock_sql_postgres::nesting::with_room;
 use rowlock_sql_postgres::parse::StatementKind;
 use rowlock_sql_postgres::parse::control::Control;
 use rowlock_sql_postgres::plan::catalog::Table;
@@ -165,11 +166,13 @@ impl Planned {
 
     fn describe_column(&self, at: usize, schema: &Schema) -> ColumnDescription {
         let column = &self.plan.columns[at];
-        let source = match &self.plan.kind {
+        // The trace follows common table expressions, whose number is not limited.
+        let is_deep = self.plan.is_deep || self.plan.cte_count > 16;
+        let source = with_room(is_deep, || match &self.plan.kind {
             PlanKind::Query(query) => trace_query(query, at, &self.info),
             PlanKind::Write(write) => trace_write(write, at, &self.info),
             _ => None,
-        };
+        });
         // A cast that needs no conversion leaves no trace in the plan, except for the type.
         let source = source.filter(|source| source.declared.ty == column.ty);
         ColumnDescription {

@@ -244,6 +244,24 @@ impl Store {
         }
     }
 
+    /// Removes the entries of `versions`, which are sorted, in one pass over each index.
+    pub(crate) fn remove_entries(&mut self, versions: &[VersionId]) {
+        let mut tables: Vec<RelId> = versions.iter().map(|v| self.version(*v).table).collect();
+        tables.sort_unstable();
+        tables.dedup();
+        let is_removed = |entry: &IndexEntry| versions.binary_search(&entry.version).is_ok();
+        for table in tables {
+            for at in 0..self.heap(table).indexes.len() {
+                let rel = self.heap(table).indexes[at];
+                if self.index(rel).entries.iter().any(is_removed) {
+                    self.index_mut(rel)
+                        .entries
+                        .retain(|entry| !is_removed(entry));
+                }
+            }
+        }
+    }
+
     pub(crate) fn remove_index(&mut self, rel: RelId) {
         let Some(slot) = self.world.find(ObjectKey::Index(rel)) else {
             return;

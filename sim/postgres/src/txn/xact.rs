@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::hash::Hash;
 
+use rowlock_engine::interrupt;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::DbError;
@@ -15,6 +16,9 @@ use crate::lock::{LockMode, Tag, WaitRecord};
 use crate::storage::object::{Key, name};
 use crate::storage::version::{Creation, Deletion, Hold};
 use crate::{Object, RelId, Store, VersionId, Xid};
+
+/// The number of versions above which ending a transaction handles them in bulk.
+const MANY_VERSIONS: usize = 64;
 
 /// The owner of a change or lock: a session and a nesting level of its transaction. Level 0 is the
 /// top-level transaction, and each open savepoint adds one. A savepoint's work passes to its parent
@@ -475,15 +479,22 @@ impl Store {
                 self.set_row(version, row);
             }
         }
+        let is_undone = |store: &Store, version: VersionId| {
+            matches!(store.version(version).creation, Creation::InProgress { owner, .. }
+                if owner.session == session && owner.level >= depth)
+        };
+        if held.len() > MANY_VERSIONS {
+            let undone: Vec<VersionId> = held
+                .iter()
+                .copied()
+                .filter(|v| is_undone(self, *v))
+                .collect();
+            self.remove_entries(&undone);
+        }
         for version in held {
-            let created = self.version(version).creation;
-            match created {
-                Creation::InProgress { owner, .. }
-                    if owner.session == session && owner.level >= depth =>
-                {
-                    self.remove_version(version);
-                }
-                _ => self.drop_holds(version, session, depth),
+            match is_undone(self, version) {
+                true => self.remove_version(version),
+                false => self.drop_holds(version, session, depth),
             }
         }
         let emptied = relation_changes(&levels).flat_map(|r| &r.truncated);
@@ -531,11 +542,21 @@ impl Store {
     pub(crate) fn held_versions(&self, session: SessionId, depth: u8) -> SmallVec<[VersionId; 8]> {
         let levels = &self.xact(session).levels[usize::from(depth)..];
         let mut held = SmallVec::new();
+        // A walk can stop at a version that starts its own. Otherwise, many updates of one row take
+        // quadratic time.
+        let mut starts: Vec<VersionId> = Vec::new();
+        for level in levels
+            .iter()
+            .filter(|level| level.touched.len() > MANY_VERSIONS)
+        {
+            starts.extend(level.touched.iter());
+        }
+        starts.sort_unstable();
         for level in levels {
             for version in &level.touched {
                 held.push(*version);
                 let mut next = self.version(*version).next;
-                while let Some(newer) = next {
+                while let Some(newer) = next.filter(|newer| starts.binary_search(newer).is_err()) {
                     let version = self.version(newer);
                     if version.holders.iter().any(|h| h.owner.session == session) {
                         held.push(newer);
@@ -775,6 +796,10 @@ impl Store {
             }
             self.world.footprint.write(name::version(rel, position));
             self.world.footprint.write(name::table(rel));
+            // This scans the indexes for each version, and an interrupted search needs no footprint.
+            if held.len() > MANY_VERSIONS && interrupt::is_pending() {
+                continue;
+            }
             for name in self.key_names(*id) {
                 self.world.footprint.write(name);
             }
