@@ -669,7 +669,7 @@ pub(crate) fn is_valid(text: &str) -> bool {
 }
 
 fn parse(text: &str) -> Option<Json> {
-    json::parse(text, Surrogates::Reject)
+    json::parse(text, Surrogates::Combine)
 }
 
 /// Returns the document in MySQL's normalized form, or `None` if it is invalid.
