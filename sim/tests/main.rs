@@ -11,6 +11,7 @@ mod explore_innodb;
 mod explore_plans;
 mod explore_toy;
 mod guarantees;
+mod hostile;
 mod innodb;
 mod innodb_experiments;
 mod innodb_footprints;

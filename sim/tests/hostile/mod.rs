@@ -1,0 +1,4 @@
+//! Statements that are built to overflow the stack, to exhaust memory, or never to end.
+
+mod postgres;
+mod runner;
