@@ -9,6 +9,9 @@ use std::ops::Range;
 use crate::Dialect;
 use crate::sql_text::{self, follows_word, skip_quoted_or_comment};
 
+/// The length of the longest delimiter that the clients keep.
+const MAX_DELIMITER_BYTES: usize = 15;
+
 /// A translated script.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Translation {
@@ -58,12 +61,15 @@ fn next_delimiter_command(script: &str, from: usize) -> Option<(Range<usize>, &s
         if !word.eq_ignore_ascii_case("DELIMITER ") {
             return None;
         }
-        let before = script[..at].rsplit('\n').next()?;
+        let before = script[..at].trim_end_matches(|c: char| c != '\n' && c.is_whitespace());
+        if !(before.is_empty() || before.ends_with('\n')) {
+            return None;
+        }
         let line = script[at..].lines().next()?;
         // A column definition such as `delimiter text` is not a command.
         let delimiter = line[word.len()..].trim();
         let is_symbol = !delimiter.contains(|c: char| c.is_alphabetic() || c.is_whitespace());
-        (before.trim().is_empty() && is_symbol && !delimiter.is_empty())
+        (is_symbol && (1..=MAX_DELIMITER_BYTES).contains(&delimiter.len()))
             .then_some((at..at + line.len(), delimiter))
     })
 }

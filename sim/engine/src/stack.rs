@@ -39,6 +39,23 @@ pub fn with_headroom<T>(bytes: usize, body: impl FnOnce() -> T) -> T {
     grow(body)
 }
 
+/// Returns the stack space that [`grow`] currently guarantees on this thread, in bytes.
+#[inline]
+pub fn headroom() -> usize {
+    HEADROOM.get()
+}
+
+/// Like [`with_headroom`], but for all later calls of [`grow`] on this thread, which suits a tree
+/// that is kept. Returns whether `bytes` is more than before.
+#[inline]
+pub fn raise_headroom(bytes: usize) -> bool {
+    let is_more = bytes > headroom();
+    if is_more {
+        HEADROOM.set(bytes);
+    }
+    is_more
+}
+
 /// Runs `body` one level deeper, like [`grow`]. Returns `None` instead if `max_depth` calls of
 /// this function are already in progress on this thread.
 #[inline]

@@ -9,6 +9,7 @@ use rowlock_engine::database::{
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
     query_committed,
 };
+use rowlock_engine::interrupt;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
@@ -205,7 +206,9 @@ impl MySql {
             .into_iter()
             .map(|parsed| parsed.map(|tree| Rc::new(ParsedStatement::new(tree))))
             .collect();
-        self.scripts.insert(text.into(), Rc::clone(&script));
+        if interrupt::reason().is_none() {
+            self.scripts.insert(text.into(), Rc::clone(&script));
+        }
         script
     }
 

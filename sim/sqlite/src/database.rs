@@ -9,6 +9,7 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
+use rowlock_engine::{interrupt, stack};
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::PauseAt;
@@ -47,7 +48,9 @@ impl Sqlite {
         }
         let parsed = rowlock_sql_mysql_sqlite::parse(text, Dialect::Sqlite);
         let script: Script = parsed.into_iter().map(|p| p.map(Rc::new)).collect();
-        self.scripts.insert(text.into(), Rc::clone(&script));
+        if interrupt::reason().is_none() {
+            self.scripts.insert(text.into(), Rc::clone(&script));
+        }
         script
     }
 
@@ -127,7 +130,7 @@ impl Sqlite {
             Some(query_result) => self
                 .autocommit(session, query_result.clone())
                 .map(|()| query_result),
-            None => self.run_statement(session, statement, args),
+            None => stack::grow(|| self.run_statement(session, statement, args)),
         };
         match result {
             Ok(query_result) => Ok(Ok(query_result)),

@@ -20,7 +20,9 @@ use rowlock_sql_mysql_sqlite::exec::storage::{
     AccessPath, AccessPlan, Candidate, Host, InsertOutcome, NewRow, Scan, SourcePlan, Stop,
     Storage, StoredRow,
 };
+use rowlock_sql_mysql_sqlite::functions::size::reserve_sqlite_value;
 use rowlock_sql_mysql_sqlite::functions::table_function::TableFunction;
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::plan::expr::{Comparison, Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time};
 use rowlock_sql_mysql_sqlite::plan::{Upsert, UpsertTarget};
@@ -111,15 +113,13 @@ impl<'a> Exec<'a> {
     }
 
     fn random_blob(&mut self, args: &[Value]) -> Result<Value, Stop> {
-        // `SQLITE_MAX_LENGTH`. A length below 1 is treated as 1.
-        const LONGEST: i64 = 1_000_000_000;
+        // A length below 1 is treated as 1.
         let length = args.first().map_or(0, as_int_truncated).max(1);
-        if length > LONGEST {
-            return Err(errors::sqlite(18, "string or blob too big").into());
-        }
-        let length = usize::try_from(length).expect("checked above");
+        let length = usize::try_from(length).unwrap_or(usize::MAX);
+        reserve_sqlite_value(length)?;
         let mut bytes = Vec::new();
         while bytes.len() < length {
+            limits::work(0)?;
             bytes.extend(self.random().to_be_bytes());
         }
         bytes.truncate(length);
@@ -171,6 +171,7 @@ impl<'a> Exec<'a> {
             .iter()
             .map(|(rowid, row)| (*rowid, Arc::clone(row)))
             .collect();
+        limits::work(rows.len())?;
         let index = match access.index {
             Some(index) => Some(&table.indexes[index]),
             None if table.without_rowid => table.indexes.first(),
@@ -189,7 +190,9 @@ impl<'a> Exec<'a> {
                 entries.push((keys, *rowid));
             }
         }
-        entries.sort_by(|(a, x), (b, y)| compare_keys(index, a, b).then(x.cmp(y)));
+        limits::sort_by(&mut entries, &|(a, x), (b, y)| {
+            compare_keys(index, a, b).then(x.cmp(y))
+        })?;
         if access.reverse {
             entries.reverse();
         }
@@ -229,6 +232,7 @@ impl<'a> Exec<'a> {
             .map(|(rowid, row)| (*rowid, Arc::clone(row)))
             .collect();
         for (other, row) in rows {
+            limits::work(0)?;
             if let Some(theirs) = self.index_keys(index, &row, other)?
                 && compare_keys(index, &keys, &theirs) == Ordering::Equal
             {
@@ -490,7 +494,7 @@ impl Storage for Exec<'_> {
     ) -> Result<InsertOutcome<i64>, Stop> {
         self.check_parent_keys(table)?;
         let explicit_rowid = row.rowid.filter(|_| !table.without_rowid);
-        let rowid = match explicit_rowid {
+        let mut rowid = match explicit_rowid {
             Some(rowid) => rowid,
             None => self.next_rowid(table)?,
         };
@@ -510,6 +514,13 @@ impl Storage for Exec<'_> {
             };
             if !self.fire(table, &firing)? {
                 return Ok(InsertOutcome::Skipped);
+            }
+            if explicit_rowid.is_none() {
+                // A trigger may have inserted into this table.
+                rowid = self.next_rowid(table)?;
+                if let Some(alias) = table.rowid_alias {
+                    values[alias] = Value::Int(rowid);
+                }
             }
         }
         let values: Row = values.into();

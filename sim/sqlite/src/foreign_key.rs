@@ -10,6 +10,7 @@ use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, Table};
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::plan::expr::Comparison;
 use rowlock_sql_mysql_sqlite::value::compare;
 
@@ -105,7 +106,7 @@ pub(super) fn matches_parent(
 }
 
 /// Counts the child rows that have no parent.
-pub(super) fn count_violations(image: &Image, timing: CheckTiming, settings: Settings) -> usize {
+fn count_violations(image: &Image, timing: CheckTiming, settings: Settings) -> usize {
     let mut count = 0;
     for child in image.schema.tables.values() {
         for key in &child.foreign_keys {
@@ -117,6 +118,18 @@ pub(super) fn count_violations(image: &Image, timing: CheckTiming, settings: Set
         }
     }
     count
+}
+
+/// Returns whether `after` violates more constraints of the given timing than `before`.
+pub(super) fn adds_violations(
+    before: &Image,
+    after: &Image,
+    timing: CheckTiming,
+    settings: Settings,
+) -> Result<bool, DbError> {
+    let adds =
+        count_violations(after, timing, settings) > count_violations(before, timing, settings);
+    limits::work(0).map(|()| adds)
 }
 
 /// Returns the rowids of the child rows that have no parent for one foreign key.
@@ -140,7 +153,9 @@ fn orphan_rowids<'i>(
         let mut parents = image.data(parent.id).rows.values();
         !parents.any(|row| matches_parent(parent, &columns, &values, row))
     };
-    rows.filter(move |(_, row)| dangling(row))
+    let steps = parent.map_or(0, |parent| image.data(parent.id).rows.len());
+    rows.take_while(move |_| limits::work(steps).is_ok())
+        .filter(move |(_, row)| dangling(row))
         .map(|(rowid, _)| *rowid)
 }
 
@@ -175,5 +190,6 @@ pub(super) fn foreign_key_check(image: &Image, table_name: Option<&str>) -> Resu
             }
         }
     }
+    limits::work(0)?;
     Ok(rows)
 }

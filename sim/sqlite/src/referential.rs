@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::stack;
 use rowlock_model::{Dialect, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, ForeignKey, ReferentialAction, Table};
 use rowlock_sql_mysql_sqlite::errors;
@@ -10,6 +11,7 @@ use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::eval::{Frame, eval};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, Storage};
+use rowlock_sql_mysql_sqlite::limits;
 
 use crate::exec::{ChildReference, Exec};
 use crate::foreign_key;
@@ -40,9 +42,6 @@ impl Exec<'_> {
         old: &Row,
         new: Option<&Row>,
     ) -> Result<(), Stop> {
-        if self.depth > 900 {
-            return Err(errors::sqlite(1, "too many levels of trigger recursion").into());
-        }
         for (child, key, columns) in self.referencing_keys(table)? {
             let values: Vec<Value> = columns.iter().map(|c| old[*c].clone()).collect();
             let same = |new: &Row| columns.iter().all(|c| new[*c] == old[*c]);
@@ -56,6 +55,8 @@ impl Exec<'_> {
             if action == ReferentialAction::NoAction {
                 continue;
             }
+            self.check_trigger_depth()?;
+            limits::work(self.image.data(child.id).rows.len())?;
             let children: Vec<i64> = self
                 .image
                 .data(child.id)
@@ -78,15 +79,18 @@ impl Exec<'_> {
                 ));
             }
             self.depth += 1;
-            for rowid in children {
-                match (action, new) {
-                    (ReferentialAction::Cascade, None) => {
-                        self.delete_with_triggers(&child, rowid).map(|_| ())?
-                    }
-                    _ => self.update_child(&child, rowid, &key, action, &columns, new)?,
-                }
-            }
+            let result = stack::grow(|| {
+                children
+                    .into_iter()
+                    .try_for_each(|rowid| match (action, new) {
+                        (ReferentialAction::Cascade, None) => {
+                            self.delete_with_triggers(&child, rowid).map(|_| ())
+                        }
+                        _ => self.update_child(&child, rowid, &key, action, &columns, new),
+                    })
+            });
             self.depth -= 1;
+            result?;
         }
         Ok(())
     }

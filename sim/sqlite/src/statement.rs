@@ -11,6 +11,7 @@ use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
 use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::exec::{Executor, Outcome};
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::parse::ast::{Control, Statement};
 use rowlock_sql_mysql_sqlite::plan::{Ddl, Plan, PlanKind, TableUse};
@@ -54,6 +55,7 @@ impl Sqlite {
         parsed: &Rc<Parsed>,
         args: &[Value],
     ) -> Result<QueryResult, Interrupt> {
+        limits::work(16).map_err(Interrupt::error)?;
         if let Statement::Control(control) = &parsed.tree {
             if let Some(query) = self.pragma_query(control) {
                 return self.run_statement(session, &query, &[]);
@@ -208,8 +210,12 @@ impl Sqlite {
         let result = result.and_then(|query_result| {
             let rejected = settings.foreign_keys
                 && !exec.writes.is_empty()
-                && foreign_key::count_violations(&exec.image, CheckTiming::Immediate, settings)
-                    > foreign_key::count_violations(&image, CheckTiming::Immediate, settings);
+                && foreign_key::adds_violations(
+                    &image,
+                    &exec.image,
+                    CheckTiming::Immediate,
+                    settings,
+                )?;
             match rejected {
                 true => Err(foreign_key::violation_error()),
                 false => Ok(query_result),

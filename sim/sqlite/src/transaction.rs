@@ -91,15 +91,13 @@ impl Sqlite {
         let dirty = state.dirty;
         if state.settings.foreign_keys
             && let (Some(private_image), Some((start, _))) = (&state.private_image, &state.snapshot)
-            && foreign_key::count_violations(
+            && foreign_key::adds_violations(
+                start,
                 private_image,
                 foreign_key::CheckTiming::Deferred,
                 state.settings,
-            ) > foreign_key::count_violations(
-                start,
-                foreign_key::CheckTiming::Deferred,
-                state.settings,
             )
+            .map_err(Interrupt::error)?
         {
             return Err(Interrupt::error(foreign_key::violation_error()));
         }

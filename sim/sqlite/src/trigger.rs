@@ -4,11 +4,14 @@ use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::stack;
 use rowlock_model::{Dialect, Row, Value};
 use rowlock_sql_mysql_sqlite::bind_in_trigger;
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
+use rowlock_sql_mysql_sqlite::errors;
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop, StoredRow};
 use rowlock_sql_mysql_sqlite::exec::{Executor, Outcome};
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::trigger::{Event, Time, Trigger};
 use rowlock_sql_mysql_sqlite::plan::{Plan, PlanKind};
@@ -30,6 +33,16 @@ pub(super) struct TriggerContext<'r> {
 }
 
 impl Exec<'_> {
+    /// Checks that another trigger can start. SQLite runs a foreign key action as a trigger.
+    pub(super) fn check_trigger_depth(&self) -> Result<(), Stop> {
+        /// `SQLITE_MAX_TRIGGER_DEPTH`.
+        const MAX_DEPTH: usize = 1_000;
+        if self.depth as usize + self.firing.len() >= MAX_DEPTH {
+            return Err(errors::sqlite(1, "too many levels of trigger recursion").into());
+        }
+        Ok(limits::work(self.image.schema.triggers.len())?)
+    }
+
     /// Fires the matching triggers of a table. Returns `false` if one skips the row with
     /// `RAISE(IGNORE)`.
     pub(super) fn fire(
@@ -65,6 +78,7 @@ impl Exec<'_> {
         trigger: &Trigger,
         firing: &TriggerContext<'_>,
     ) -> Result<bool, Stop> {
+        self.check_trigger_depth()?;
         let mut rows = Vec::new();
         for side in [firing.new, firing.old] {
             match side {
@@ -78,7 +92,7 @@ impl Exec<'_> {
         let args = std::mem::replace(&mut self.args, Cow::Owned(rows));
         let counts = self.counts;
         self.firing.push(Arc::clone(&trigger.name));
-        let result = self.run_body(table, trigger, firing.or);
+        let result = stack::grow(|| self.run_body(table, trigger, firing.or));
         self.firing.pop();
         self.args = args;
         let total_changes = self.counts.total_changes;

@@ -186,7 +186,7 @@ impl Handler<'_> {
             return Ok(Value::Int(interrupted.into()));
         }
         let now = self.store.now_micros();
-        self.journal.deadline_micros = Some(now + (seconds * 1e6) as i64);
+        self.journal.deadline_micros = Some(now.saturating_add((seconds * 1e6) as i64));
         self.waiting = Some(WaitReason::Sleep);
         Err(Stop::Wait)
     }
@@ -379,6 +379,8 @@ impl Host for Handler<'_> {
         EvalSettings {
             utc_offset_micros: settings.utc_offset_micros(),
             group_concat_limit: usize::try_from(settings.group_concat_limit).ok(),
+            max_packet_bytes: Some(settings.max_packet_bytes(self.store.flavor)),
+            rejects_truncation: is_checked && self.is_strict(),
             rejects_division_by_zero: is_checked
                 && self.is_strict()
                 && settings.sql_mode.contains(SqlMode::DIVISION_ERROR),

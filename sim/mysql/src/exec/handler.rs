@@ -141,6 +141,7 @@ impl Handler<'_> {
         match write_error {
             WriteError::Lock(lock_error) => self.lock_error_to_stop(lock_error),
             WriteError::RecordChanged => errors::record_changed(&layout.table.name).into(),
+            WriteError::Limit(error) => Stop::Error(error),
             WriteError::Duplicate(at, _) => self.duplicate_error(layout, at, row).into(),
             WriteError::ForeignKey(error) => {
                 errors::foreign_key(error.is_child, &error.constraint).into()
@@ -228,7 +229,7 @@ impl Handler<'_> {
         let position = position.unwrap_or(0);
         let reverse = access.reverse;
         let reads = scan.purpose == Purpose::Read;
-        let mut ranges = range::ranges(&layout, index, bounds, reverse);
+        let mut ranges = range::ranges(&layout, index, bounds, reverse)?;
         // With `ref_or_null` access, a query looks up the value first and NULL second.
         let null_first = matches!(&ranges[..], [KeyRange::Exact(parts), _] if parts.last().is_some_and(KeyField::is_null));
         if reads && null_first && bounds.iter().any(is_value_or_null) {

@@ -16,6 +16,7 @@ use rowlock_sql_mysql_sqlite::catalog::TableId;
 use rowlock_sql_mysql_sqlite::exec::storage::{
     AccessPath, AccessPlan, JoinMethod, Purpose, SourcePlan,
 };
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::plan::query::{
     From, HintKind, Join, KeyOp, RangeEntry, RangeKind, SortBy, SortKey,
@@ -363,13 +364,16 @@ fn estimate_rows(
     index: &IndexLayout,
     bounds: &[ColumnPredicate],
 ) -> (usize, usize) {
-    let ranges = ranges(layout, index, bounds, false);
+    // After an interrupt the estimate does not matter, because the scan fails to open.
+    let ranges = ranges(layout, index, bounds, false).unwrap_or_default();
     let rows_of = |range: &KeyRange| {
         let records = store.records(index.id).iter();
         let inside = records.filter(|(key, r)| !r.newest.deleted && range.contains(key));
         inside.count().max(1)
     };
-    (ranges.iter().map(rows_of).sum(), ranges.len())
+    let records = store.records(index.id).iter().size_hint().0;
+    let counted = ranges.iter().take_while(|_| limits::work(records).is_ok());
+    (counted.map(rows_of).sum(), ranges.len())
 }
 
 /// Returns the number of index records that are not delete-marked.

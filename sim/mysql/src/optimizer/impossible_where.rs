@@ -5,6 +5,7 @@
 //! take no locks, not even on the table.
 
 use rowlock_sql_mysql_sqlite::exec::storage::SourcePlan;
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::plan::query::{KeyOp, RangeEntry, RangeKind};
 
 use super::range::{ColumnPredicate, key_field_for};
@@ -100,16 +101,17 @@ fn excludes_all_values(layout: &TableLayout, bounds: &[ColumnPredicate], column:
         return false;
     }
     let low = of.iter().filter(|b| matches!(b.op, KeyOp::Gt | KeyOp::Ge));
-    low.into_iter().any(|low| {
-        let mut high = of.iter().filter(|b| matches!(b.op, KeyOp::Lt | KeyOp::Le));
-        high.any(|high| match (part(low), part(high)) {
-            (Some(from), Some(to)) => {
-                let both = low.op == KeyOp::Ge && high.op == KeyOp::Le;
-                if both { from > to } else { from >= to }
-            }
-            _ => false,
+    low.take_while(|_| limits::work(of.len()).is_ok())
+        .any(|low| {
+            let mut high = of.iter().filter(|b| matches!(b.op, KeyOp::Lt | KeyOp::Le));
+            high.any(|high| match (part(low), part(high)) {
+                (Some(from), Some(to)) => {
+                    let both = low.op == KeyOp::Ge && high.op == KeyOp::Le;
+                    if both { from > to } else { from >= to }
+                }
+                _ => false,
+            })
         })
-    })
 }
 
 /// Returns whether a value satisfies a predicate.
@@ -118,6 +120,9 @@ pub(crate) fn satisfies(
     bound: &ColumnPredicate,
     candidate: &KeyField,
 ) -> bool {
+    if limits::work(bound.values.as_ref().map_or(0, Vec::len)).is_err() {
+        return false;
+    }
     let collation = layout.table.columns[bound.column].collation;
     if bound.op == KeyOp::Or {
         return bound.any_arm(|arm| satisfies(layout, arm, candidate));

@@ -3,7 +3,9 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use rowlock_model::Value;
+use rowlock_engine::interrupt;
+use rowlock_model::{DbError, Value};
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::plan::query::KeyOp;
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 use rowlock_sql_mysql_sqlite::value::{as_datetime, as_float, parse_numeric_prefix};
@@ -192,12 +194,15 @@ pub(crate) fn like_prefix(pattern: &Value) -> Option<String> {
 }
 
 /// Returns the index ranges that predicates with known values select, in scan order.
+///
+/// # Errors
+/// Fails if the statement is interrupted. `IN` lists and `OR`s multiply the number of ranges.
 pub fn ranges(
     layout: &TableLayout,
     index: &IndexLayout,
     bounds: &[ColumnPredicate],
     reverse: bool,
-) -> Vec<KeyRange> {
+) -> Result<Vec<KeyRange>, DbError> {
     let mut prefixes: Vec<Vec<KeyField>> = vec![Vec::new()];
     let mut exact = true;
     let mut ends: BTreeMap<Vec<KeyField>, Vec<Endpoints>> = BTreeMap::new();
@@ -225,13 +230,20 @@ pub fn ranges(
                 _ => values.iter().filter(|v| !v.is_null()).map(part).collect(),
             };
             if bound.op != KeyOp::IsNull && !field.is_prefix {
-                parts.retain(|part| of.clone().all(|b| satisfies(layout, b, part)));
+                // The parts come from `bound`, so a list need not be searched for its own values.
+                let others = of
+                    .clone()
+                    .filter(|b| b.op != KeyOp::In || !std::ptr::eq(*b, bound));
+
+                parts.retain(|part| others.clone().all(|b| satisfies(layout, b, part)));
             }
             for part in &mut parts {
                 *part = std::mem::replace(part, KeyField::Null).with_direction(field.descending);
             }
             parts.sort();
             parts.dedup();
+            let count = prefixes.len().saturating_mul(parts.len());
+            interrupt::reserve(count.saturating_mul((at + 4) * size_of::<KeyField>()))?;
             let longer = prefixes.iter().flat_map(|prefix| {
                 parts.iter().map(move |part| {
                     let mut prefix = prefix.clone();
@@ -262,7 +274,7 @@ pub fn ranges(
             for prefix in &prefixes {
                 let these: Vec<&ColumnPredicate> =
                     bounds.iter().filter(|b| b.column == *column).collect();
-                let mut ranges = column_ranges(prefix, &these, nullable, field, &part);
+                let mut ranges = column_ranges(prefix, &these, nullable, field, &part)?;
                 for range in &mut ranges {
                     extend_endpoints(layout, index, bounds, prefix.len() + 1, range);
                 }
@@ -290,7 +302,7 @@ pub fn ranges(
     if reverse {
         ranges.reverse();
     }
-    ranges
+    Ok(ranges)
 }
 
 /// Describes how an index stores a column.
@@ -316,25 +328,16 @@ fn column_ranges(
     nullable: bool,
     field: IndexColumn,
     part: &impl Fn(&Value) -> KeyField,
-) -> Vec<Endpoints> {
+) -> Result<Vec<Endpoints>, DbError> {
+    /// The number of choices beyond which the contradictory ones are discarded early.
+    const PRUNE_ABOVE: usize = 32;
     let (unions, plain): (Vec<&ColumnPredicate>, Vec<&ColumnPredicate>) = bounds
         .iter()
         .partition(|b| matches!(b.op, KeyOp::Or | KeyOp::Ne));
-    let mut choices: Vec<Vec<ColumnPredicate>> = vec![plain.into_iter().cloned().collect()];
-    for union in unions {
-        let with = |existing: &Vec<ColumnPredicate>| {
-            let arms = union.alternatives().into_iter();
-            let longer = arms.map(|arm| existing.iter().cloned().chain(arm).collect());
-            longer.collect::<Vec<Vec<ColumnPredicate>>>()
-        };
-        choices = choices.iter().flat_map(with).collect();
-    }
-    let mut ranges: Vec<Endpoints> = Vec::new();
-    for choice in &choices {
-        let equal = |b: &&ColumnPredicate| b.op == KeyOp::Eq;
+    let range_of = |choice: &[ColumnPredicate]| {
         // An equality is a single-value range.
-        let mut both = choice.clone();
-        for bound in choice.iter().filter(equal) {
+        let mut both = choice.to_vec();
+        for bound in choice.iter().filter(|b| b.op == KeyOp::Eq) {
             for op in [KeyOp::Ge, KeyOp::Le] {
                 both.push(ColumnPredicate {
                     op,
@@ -343,7 +346,29 @@ fn column_ranges(
             }
         }
         let range = column_range(prefix, both.iter(), nullable, field, part);
-        ranges.extend(range.filter(|(low, high)| !is_empty(low, high)));
+        range.filter(|(low, high)| !is_empty(low, high))
+    };
+    let mut choices: Vec<Vec<ColumnPredicate>> = vec![plain.into_iter().cloned().collect()];
+    for union in unions {
+        let arms = union.alternatives();
+        let mut longer = Vec::new();
+        for existing in &choices {
+            limits::work(existing.len())?;
+            // Otherwise each `<>` would double the number of choices.
+            if choices.len() > PRUNE_ABOVE && range_of(existing).is_none() {
+                continue;
+            }
+            for arm in &arms {
+                limits::work(existing.len() + arm.len())?;
+                longer.push([&existing[..], arm].concat());
+            }
+        }
+        choices = longer;
+    }
+    let mut ranges: Vec<Endpoints> = Vec::new();
+    for choice in &choices {
+        limits::work(choice.len())?;
+        ranges.extend(range_of(choice));
     }
     ranges.sort_by(|(a, _), (b, _)| a.as_ref().map(low_key).cmp(&b.as_ref().map(low_key)));
     let mut merged: Vec<Endpoints> = Vec::new();
@@ -357,7 +382,7 @@ fn column_ranges(
             _ => merged.push((low, high)),
         }
     }
-    merged
+    Ok(merged)
 }
 
 /// Returns the sort key of a lower endpoint. An inclusive endpoint sorts first.

@@ -7,6 +7,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::stack;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::ReferentialAction;
@@ -92,7 +93,7 @@ impl Store {
                 ReferentialAction::Cascade | ReferentialAction::SetNull
             ) {
                 found.lock(&child.table.name, MdlMode::SharedWrite);
-                self.collect_foreign_key_locks(&child.table.name, next, found);
+                stack::grow(|| self.collect_foreign_key_locks(&child.table.name, next, found));
             } else {
                 found.lock(&child.table.name, MdlMode::SharedRead);
             }

@@ -95,6 +95,21 @@ pub struct Settings {
 }
 
 impl Settings {
+    /// Returns `max_allowed_packet`.
+    pub(crate) fn max_packet_bytes(&self, flavor: Flavor) -> usize {
+        let raised = self
+            .others
+            .get("max_allowed_packet")
+            .and_then(Value::as_int);
+        let default = if flavor.is_mariadb() {
+            16 << 20
+        } else {
+            64 << 20
+        };
+        // The servers cap the setting at 1 GiB.
+        raised.map_or(default, |bytes| bytes.clamp(0, 1 << 30) as usize)
+    }
+
     /// Returns the default settings.
     pub fn new(flavor: Flavor, isolation: Isolation) -> Settings {
         Settings {

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Dialect, Isolation, Notice, QueryResult, Value};
@@ -308,6 +309,8 @@ impl MySql {
                 ..PlannedStatement::new(plan, dialect)
             }))
         });
+        // After an interrupt, the lists of locks may be incomplete.
+        interrupt::check()?;
         *cache = Some(CachedPlan {
             stamp,
             schema: Arc::clone(schema),

@@ -4,8 +4,10 @@
 //! The values are applied for each execution pass and restored when the pass ends, so a waiting
 //! statement leaves nothing to undo if it is killed.
 
+use rowlock_engine::stack;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::parse::ast::{Body, Scope, Statement};
 use rowlock_sql_mysql_sqlite::parse::{OptimizerHint, Parsed};
 
@@ -59,6 +61,17 @@ struct Overrides {
 impl MySql {
     /// Starts or resumes a statement with its own settings in effect.
     pub(crate) fn run_statement(
+        &mut self,
+        session: SessionId,
+        parsed: &ParsedStatement,
+        args: &[Value],
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        limits::work(16)?;
+        stack::grow(|| self.run_with_overrides(session, parsed, args, journal))
+    }
+
+    fn run_with_overrides(
         &mut self,
         session: SessionId,
         parsed: &ParsedStatement,

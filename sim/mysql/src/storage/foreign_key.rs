@@ -6,8 +6,9 @@ use std::fmt::Write as _;
 use std::rc::Rc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Isolation, Row, Value};
+use rowlock_model::{DbError, Isolation, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, ReferentialAction};
+use rowlock_sql_mysql_sqlite::limits;
 
 use super::key::{Key, KeyField, Pos};
 use super::layout::{IndexLayout, TableLayout};
@@ -404,6 +405,8 @@ impl Store {
         let Some(old) = self.newest_row(child, row_key) else {
             return Ok(());
         };
+        self.check_cascade(progress.cascade_depth + 1)
+            .map_err(|error| WriteError::Limit(Box::new(error)))?;
         let changed = match (new, key.on_delete, key.on_update) {
             (None, ReferentialAction::Cascade, _) => None,
             (None, ..) => Some(self.with_foreign_key_values(key, &old, None)),
@@ -420,11 +423,27 @@ impl Store {
             new: changed,
             progress: WriteProgress {
                 undo_start: progress.undo_start,
-                cascaded: true,
+                cascade_depth: progress.cascade_depth + 1,
                 ..WriteProgress::default()
             },
         }));
         self.finish_child(session, progress)
+    }
+
+    /// Checks that a change may cascade to a row that is `depth` levels below the statement's own.
+    fn check_cascade(&self, depth: u8) -> Result<(), DbError> {
+        match depth {
+            ..15 => limits::work(16),
+            // MariaDB fails too, with an error that depends on the statement.
+            _ if self.flavor.is_mariadb() => Err(DbError::unsupported(
+                "a cascade through more than 15 levels",
+                None,
+            )),
+            _ => {
+                let message = "Foreign key cascade delete/update exceeds max depth of 15.";
+                Err(crate::errors::mysql(3008, "HY000", message))
+            }
+        }
     }
 
     /// Returns a child row with its foreign key columns set to `values`, or to NULL if that is

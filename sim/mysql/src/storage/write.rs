@@ -9,7 +9,7 @@ use std::ops::Bound;
 
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Row, Value};
+use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::TableId;
 
 use super::key::{Key, KeyField, Pos};
@@ -31,6 +31,8 @@ pub enum WriteError {
     RecordChanged,
     /// A foreign key constraint failed.
     ForeignKey(ForeignKeyError),
+    /// A cascade was too deep, or was interrupted.
+    Limit(Box<DbError>),
 }
 
 /// A foreign key violation.
@@ -59,8 +61,8 @@ pub struct WriteProgress {
     pub written: bool,
     /// The cascaded write that is in progress within the current step.
     pub child: Option<Box<CascadedWrite>>,
-    /// Whether this write cascades from a parent, in which case the parent check is skipped.
-    pub cascaded: bool,
+    /// The number of cascades that led to this write. If there is one, the parent check is skipped.
+    pub cascade_depth: u8,
     /// The duplicate that `REPLACE` or `ON DUPLICATE KEY UPDATE` is handling: the position of the
     /// index in the layout and the key of the conflicting row.
     pub duplicate: Option<(usize, Key)>,
@@ -106,7 +108,10 @@ impl Store {
     ) -> Result<(), WriteError> {
         let fails = matches!(
             result,
-            Err(WriteError::Duplicate(..) | WriteError::RecordChanged | WriteError::ForeignKey(_))
+            Err(WriteError::Duplicate(..)
+                | WriteError::RecordChanged
+                | WriteError::ForeignKey(_)
+                | WriteError::Limit(_))
         );
         if let Some(base) = progress.undo_start.filter(|_| fails) {
             self.rollback_to(session, base);
@@ -401,7 +406,7 @@ impl Store {
     ) -> Result<(), WriteError> {
         self.begin_write(session, progress);
         let mut result = Ok(());
-        if progress.steps_done == 0 && !progress.cascaded {
+        if progress.steps_done == 0 && progress.cascade_depth == 0 {
             result = self.check_parents_first(session, layout, Some(old), new);
         }
         // Each index takes two steps, one for the old record and one for the new. Child rows are
@@ -420,7 +425,7 @@ impl Store {
             } else {
                 // A cascaded update skips the parent check, because the new parent is still being
                 // written.
-                let checks = !progress.cascaded;
+                let checks = progress.cascade_depth == 0;
                 self.insert_new_record(session, layout, step / 2, (old, new), checks)
             };
             if result.is_ok() {

@@ -2,10 +2,15 @@
 
 use std::cmp::Ordering;
 
+use crate::limits;
 use crate::types::{Collation, CollationOrder};
+use rowlock_engine::interrupt;
+use rowlock_model::DbError;
 
 /// Compares two strings under `collation`.
 pub(super) fn compare(collation: Collation, a: &str, b: &str) -> Ordering {
+    // Comparing under a collation is much slower than copying.
+    interrupt::charge(a.len().saturating_mul(16));
     if a == b {
         return Ordering::Equal;
     }
@@ -138,50 +143,57 @@ pub fn like(collation: Collation, text: &str, pattern: &str, escape: Option<char
 }
 
 /// Returns whether `text` matches a SQLite `GLOB` pattern: `*`, `?`, `[a-z]`, `[^a-z]`.
-pub(super) fn glob(text: &str, pattern: &str) -> bool {
-    let text: Vec<char> = text.chars().collect();
+pub(super) fn glob(text: &str, pattern: &str) -> Result<bool, DbError> {
     let pattern: Vec<char> = pattern.chars().collect();
-    glob_from(&text, &pattern)
+    let (mut text, mut pattern) = (text.chars(), &pattern[..]);
+    // Only the last `*` needs to be retried: it can absorb whatever an earlier one could.
+    let mut retry = None;
+    loop {
+        if let ['*', rest @ ..] = pattern {
+            pattern = rest;
+            retry = Some((text.clone(), rest));
+            continue;
+        }
+        let Some(c) = text.next() else {
+            return Ok(pattern.is_empty());
+        };
+        limits::work(if pattern.first() == Some(&'[') {
+            pattern.len() / 64
+        } else {
+            0
+        })?;
+        match (glob_step(c, pattern), &mut retry) {
+            (Some(rest), _) => pattern = rest,
+            (None, Some((start, rest))) => {
+                start.next();
+                (text, pattern) = (start.clone(), *rest);
+            }
+            (None, None) => return Ok(false),
+        }
+    }
 }
 
-fn glob_from(text: &[char], pattern: &[char]) -> bool {
-    let Some((&first, rest)) = pattern.split_first() else {
-        return text.is_empty();
+/// Returns the rest of `pattern` if its first element, which is not `*`, matches `c`.
+fn glob_step(c: char, pattern: &[char]) -> Option<&[char]> {
+    let (negated, set) = match pattern {
+        ['[', '^', set @ ..] => (true, set),
+        ['[', set @ ..] => (false, set),
+        [first, rest @ ..] => return (*first == '?' || *first == c).then_some(rest),
+        [] => return None,
     };
-    match first {
-        '*' => (0..=text.len()).any(|i| glob_from(&text[i..], rest)),
-        '?' => !text.is_empty() && glob_from(&text[1..], rest),
-        '[' => {
-            let Some((&c, text)) = text.split_first() else {
-                return false;
-            };
-            let (negated, set) = match rest.first() {
-                Some('^') => (true, &rest[1..]),
-                _ => (false, rest),
-            };
-            // A closing bracket at the start of the set is a literal.
-            let close = set.iter().skip(1).position(|x| *x == ']').map(|i| i + 1);
-            let Some(close) = close else {
-                return false;
-            };
-            let members = &set[..close];
-            let mut found = false;
-            let mut i = 0;
-            while i < members.len() {
-                if i + 2 < members.len() && members[i + 1] == '-' {
-                    found |= (members[i]..=members[i + 2]).contains(&c);
-                    i += 3;
-                } else {
-                    found |= members[i] == c;
-                    i += 1;
-                }
-            }
-            found != negated && glob_from(text, &set[close + 1..])
-        }
-        expected => text
-            .split_first()
-            .is_some_and(|(&c, text)| c == expected && glob_from(text, rest)),
+    // A closing bracket at the start of the set is a literal.
+    let close = 1 + set.iter().skip(1).position(|x| *x == ']')?;
+    let mut members = &set[..close];
+    let mut found = false;
+    while let [low, rest @ ..] = members {
+        let (high, rest) = match rest {
+            ['-', high, rest @ ..] => (high, rest),
+            _ => (low, rest),
+        };
+        found |= (*low..=*high).contains(&c);
+        members = rest;
     }
+    (found != negated).then_some(&set[close + 1..])
 }
 
 #[cfg(test)]
@@ -216,9 +228,9 @@ mod tests {
         assert!(!like(bin, "abc", "A%", None));
         assert!(like(Collation::NoCase, "abc", "A%", None));
         assert!(like(bin, "10%", "10\\%", Some('\\')));
-        assert!(glob("abc", "a*"));
-        assert!(glob("abc", "a[a-c]?"));
-        assert!(!glob("abc", "a[^a-c]?"));
-        assert!(!glob("abc", "A*"));
+        assert!(glob("abc", "a*").unwrap());
+        assert!(glob("abc", "a[a-c]?").unwrap());
+        assert!(!glob("abc", "a[^a-c]?").unwrap());
+        assert!(!glob("abc", "A*").unwrap());
     }
 }

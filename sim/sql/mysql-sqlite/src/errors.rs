@@ -131,3 +131,13 @@ pub fn generated_column_value(dialect: Dialect, table: &str, column: &str) -> Db
 pub fn unsupported<T>(feature: impl Display, at: usize) -> Result<T, DbError> {
     Err(DbError::unsupported(feature, Some(at)))
 }
+
+/// MySQL's `ER_TOO_HIGH_LEVEL_OF_NESTING_FOR_SELECT`.
+pub(crate) fn select_nested_too_deeply() -> DbError {
+    mysql(1473, "HY000", "Too high level of nesting for select")
+}
+
+/// Returns the error for a `DECIMAL` result with more digits than the simulator represents.
+pub(crate) fn number_too_large() -> DbError {
+    DbError::unsupported("a number of this size", None)
+}

@@ -15,6 +15,7 @@
 //! * [`types`] and [`catalog`] represent declared types and the schema as plain data.
 //! * [`value`] converts and compares values, and [`collate`] compares strings under a collation.
 //! * [`errors`] builds errors with the codes and messages of the real servers.
+//! * [`limits`] bounds the stack, time and memory of a statement.
 
 pub mod bind;
 pub mod catalog;
@@ -22,6 +23,7 @@ pub mod collate;
 pub mod errors;
 pub mod exec;
 pub mod functions;
+pub mod limits;
 pub mod parse;
 pub mod plan;
 pub mod types;

@@ -8,6 +8,7 @@ use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::catalog::Table;
 use rowlock_sql_mysql_sqlite::errors::with_period;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::parse::ast::{Node, NodeKind, TableName};
 use rowlock_sql_mysql_sqlite::plan::program::{Event, Locals, ProgramKind, TriggerTiming};
 
@@ -18,6 +19,10 @@ use crate::exec::handler::Handler;
 use crate::lock::mdl::MdlMode;
 use crate::session::statement::{Interrupt, ParsedStatement, mdl_error_to_interrupt};
 use crate::storage::journal::{JournalEntry, StatementJournal};
+
+/// The greatest supported number of programs that call each other. The servers' limit depends on
+/// their thread stack.
+const MAX_CALL_DEPTH: usize = 32;
 
 impl MySql {
     /// Starts or resumes a `CALL`.
@@ -184,7 +189,10 @@ impl MySql {
         let program = &stored.program;
         let program_key = (program.kind(), Arc::clone(&program.name));
         if !journal.callers.contains(&program_key) {
-            return Ok(());
+            return match journal.callers.len() < MAX_CALL_DEPTH {
+                true => Ok(()),
+                false => Err(limits::too_deep(None)),
+            };
         }
         if program.kind() == ProgramKind::Procedure {
             let message = format!(

@@ -3,10 +3,12 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::stack;
 use rowlock_engine::stamp;
 use rowlock_model::DbError;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::ConflictAction;
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::parse::ast::{Control, Node, SetItem, Statement};
 use rowlock_sql_mysql_sqlite::plan::program::{
     Event, Instruction, Locals, Program, ProgramKind, TriggerTiming,
@@ -244,10 +246,20 @@ impl MySql {
         let Some(stored) = self.store.schema().program(kind, name) else {
             return;
         };
-        if prelocks.programs.contains(&program_key) {
+        if prelocks.programs.contains(&program_key) || limits::work(64).is_err() {
             return;
         }
         prelocks.programs.push(program_key);
+        stack::grow(|| self.collect_body_locks(session, stored, prelocks));
+    }
+
+    fn collect_body_locks(
+        &self,
+        session: SessionId,
+        stored: &StoredProgram,
+        prelocks: &mut PrelockSet,
+    ) {
+        let (kind, name) = (stored.program.kind(), &stored.program.name);
         if kind != ProgramKind::Trigger {
             prelocks.lock(&lock_name(kind, name), MdlMode::SharedRead);
         }

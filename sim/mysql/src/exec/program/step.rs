@@ -3,11 +3,13 @@
 use std::cmp::Reverse;
 use std::rc::Rc;
 
+use rowlock_engine::stack;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::catalog::Column;
 use rowlock_sql_mysql_sqlite::errors::with_full_name;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
+use rowlock_sql_mysql_sqlite::limits;
 use rowlock_sql_mysql_sqlite::plan::program::{Instruction, IntoTarget, ProgramKind, TriggerRow};
 use rowlock_sql_mysql_sqlite::value::truth;
 
@@ -46,7 +48,7 @@ impl MySql {
         let stored = Rc::clone(&program.stored);
         let code = &stored.program.code;
         while let Some(instruction) = code.instructions.get(program.pc) {
-            match self.execute_instruction(session, program, instruction) {
+            match stack::grow(|| self.execute_instruction(session, program, instruction)) {
                 Ok(next) => {
                     self.update_diagnostics(session, &program.journal, None);
                     match program.handled_warning() {
@@ -96,6 +98,7 @@ impl MySql {
         instruction: &Instruction,
     ) -> Result<usize, Interrupt> {
         let stored = Rc::clone(&program.stored);
+        limits::work(4)?;
         let next = program.pc + 1;
         let parsed = stored.statements[program.pc].as_ref();
         let mut value = |program: &mut Activation| match parsed {

@@ -206,7 +206,8 @@ impl Binder<'_> {
         let before = std::mem::replace(&mut self.clause, Clause::Fields);
         let bound = self.query(query);
         self.clause = before;
-        let bound = bound?;
+        let mut bound = bound?;
+        walk::reserve_subquery_copies(&mut bound)?;
         if width > 0 && bound.columns.len() != width {
             let got = bound.columns.len();
             return Err(errors::for_dialect(

@@ -1,6 +1,7 @@
 //! Extracts the predicates that can bound an index scan, and records the columns read from each
 //! range-table entry.
 
+use crate::limits;
 use crate::plan::expr::{Compare, Comparison, Expr, Match};
 use crate::plan::query::{
     ArmCondition, Body, Conjunct, From, Join, KeyCondition, KeyOp, Query, RangeKind, Source,
@@ -216,6 +217,9 @@ fn collect_from_conjunct(
     conjunct_index: Option<usize>,
     out: &mut Vec<KeyCondition>,
 ) {
+    if limits::work(16).is_err() {
+        return;
+    }
     let builder = ConditionBuilder {
         source,
         number,

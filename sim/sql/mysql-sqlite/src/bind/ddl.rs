@@ -14,6 +14,7 @@ use crate::plan::{Alter, Ddl, PlanKind, Redefinition, TableUse};
 
 impl Binder<'_> {
     pub(super) fn ddl(&mut self, statement: &Statement) -> Result<BoundStatement, DbError> {
+        self.check_definition_size(statement)?;
         let own_text: Arc<str> = self.text[self.offset..self.end].into();
         let (ddl, tag) = match statement {
             Statement::CreateTable(create) => {
@@ -184,12 +185,40 @@ impl Binder<'_> {
         if !self.is_sqlite() {
             let bound = self.query(query)?;
             self.rename_columns(bound.columns, columns, name.name.at)?;
+            // The servers hide the view that is being replaced, which prevents a cycle.
+            if self.views.iter().any(|(used, _)| *used == name.name.name) {
+                return Err(self.no_such_table(name));
+            }
         }
         Ok(View {
             name: name.name.name.clone(),
             columns: columns.iter().map(|c| c.name.clone()).collect(),
             query: self.text[query.at..query.end].into(),
         })
+    }
+
+    /// Rejects definitions with so many parts that checking them against each other would take long.
+    fn check_definition_size(&self, tree: &Statement) -> Result<(), DbError> {
+        /// `SQLITE_MAX_COLUMN`. InnoDB allows fewer columns.
+        const MAX_PARTS: usize = 2_000;
+        let parts = match tree {
+            Statement::CreateTable(create)
+                if self.is_sqlite() && create.columns.len() > MAX_PARTS =>
+            {
+                let name = &create.name.name;
+                return Err(
+                    errors::sqlite(1, format!("too many columns on {}", name.name)).at(name.at),
+                );
+            }
+            Statement::CreateTable(create) => create.columns.len().max(create.constraints.len()),
+            Statement::CreateIndex(create) => create.keys.len(),
+            Statement::AlterTable { actions, .. } => actions.len(),
+            _ => 0,
+        };
+        match parts > MAX_PARTS {
+            true => errors::unsupported("this many columns or constraints", self.offset),
+            false => Ok(()),
+        }
     }
 
     /// Binds `ALTER TABLE`.

@@ -12,12 +12,17 @@ use crate::plan::expr::{
     Arithmetic, Binary, Compare, Expr, HostFunction, IntervalUnit, Match, Unary,
 };
 use crate::plan::query::{Kind, SubqueryKind, Ty};
+use crate::plan::walk;
 use crate::types::{Collation, DeclaredType};
 use crate::value::as_decimal;
 
 impl Binder<'_> {
     /// Binds a single-column expression.
     pub(super) fn expr(&mut self, node: &Node) -> Result<TypedExpr, DbError> {
+        self.nested(1, node.at, |binder| binder.expr_by_kind(node))
+    }
+
+    fn expr_by_kind(&mut self, node: &Node) -> Result<TypedExpr, DbError> {
         let at = node.at;
         match &node.kind {
             NodeKind::Null => Ok(self.with_kind(Expr::Const(Value::Null), Kind::Null, at)),
@@ -519,10 +524,13 @@ impl Binder<'_> {
         otherwise: Option<&Node>,
         at: usize,
     ) -> Result<TypedExpr, DbError> {
-        let operand = match operand {
+        let mut operand = match operand {
             Some(node) => Some(self.expr(node)?),
             None => None,
         };
+        if let Some(operand) = &mut operand {
+            walk::reserve_copies(&mut operand.expr, branches.len())?;
+        }
         let mut conditions = Vec::new();
         let mut results = Vec::new();
         for (when, then) in branches {

@@ -10,6 +10,7 @@ use super::{Binder, Clause, VisibleCte};
 use crate::catalog::{Relation, Table, View};
 use crate::errors;
 use crate::functions::table_function::TableFunction;
+use crate::limits;
 use crate::parse::ast::{self, Hint, Ident, JoinKind, TableName, TableRef};
 use crate::plan::expr::{Compare, Expr};
 use crate::plan::query::{
@@ -22,6 +23,7 @@ use crate::types::{Affinity, Collation, DeclaredType};
 impl Binder<'_> {
     /// Binds all items of a `FROM` clause and joins them.
     pub(super) fn from(&mut self, items: &[TableRef]) -> Result<Option<From>, DbError> {
+        self.check_table_count(items)?;
         let mut joined: Option<From> = None;
         for item in items {
             let right = self.table_ref(item)?;
@@ -36,6 +38,26 @@ impl Binder<'_> {
             });
         }
         Ok(joined)
+    }
+
+    fn check_table_count(&self, items: &[TableRef]) -> Result<(), DbError> {
+        fn tables(item: &TableRef) -> usize {
+            match item {
+                TableRef::Join { left, right, .. } => tables(left) + tables(right),
+                _ => 1,
+            }
+        }
+        let too_many = |product| {
+            let message = format!("Too many tables; {product} can only use 61 tables in a join");
+            errors::mysql(1116, "HY000", message)
+        };
+        Err(match (self.dialect, items.iter().map(tables).sum()) {
+            (Dialect::Sqlite, 201..) => errors::sqlite(1, "too many FROM clause terms, max: 200"),
+            (Dialect::Sqlite, 65..) => errors::sqlite(1, "at most 64 tables in a join"),
+            (Dialect::MySql, 62..) => too_many("MySQL"),
+            (Dialect::MariaDb, 62..) => too_many("MariaDB"),
+            _ => return Ok(()),
+        })
     }
 
     fn table_ref(&mut self, item: &TableRef) -> Result<From, DbError> {
@@ -77,7 +99,9 @@ impl Binder<'_> {
                 at,
             } => {
                 let using = (!natural).then_some(&using[..]);
-                self.join(*kind, (left, right), on.as_ref(), using, *at)
+                self.nested(1, *at, |binder| {
+                    binder.join(*kind, (left, right), on.as_ref(), using, *at)
+                })
             }
         }
     }
@@ -104,6 +128,7 @@ impl Binder<'_> {
             None => self.common_columns(first..middle, middle..end, at),
         };
         for column in &using {
+            limits::work(using.len())?;
             let l = self.using_column(column, first..middle, at)?;
             let r = self.using_column(column, middle..end, at)?;
             let (hidden, _) = match kind {
@@ -414,10 +439,15 @@ impl Binder<'_> {
     }
 
     fn view(&mut self, view: &View, alias: Arc<str>, at: usize) -> Result<RangeEntry, DbError> {
-        let parsed = crate::parse::parse(&view.query, self.dialect);
-        let Some(Ok(parsed)) = parsed.into_iter().next() else {
+        self.check_view_nesting(&view.name)
+            .map_err(|error| error.at(at))?;
+        let Some(parsed) = crate::parse::parse(&view.query, self.dialect)
+            .into_iter()
+            .next()
+        else {
             return errors::unsupported("a view whose definition is not a query", at);
         };
+        let parsed = parsed.map_err(|error| error.at(at))?;
         let ast::Statement::Query(tree) = &parsed.tree else {
             return errors::unsupported("a view whose definition is not a query", at);
         };
@@ -428,9 +458,11 @@ impl Binder<'_> {
         let text = std::mem::replace(&mut self.text, Arc::clone(&parsed.text));
         let in_view = std::mem::replace(&mut self.in_view, true);
         let hints = std::mem::replace(&mut self.plan_hints, super::plan_hints::of(&parsed));
+        self.open_views.push(Arc::clone(&view.name));
         let bound = self
             .query(tree)
             .and_then(|bound| self.check_plan_hints().map(|()| bound));
+        self.open_views.pop();
         self.plan_hints = hints;
         self.in_view = in_view;
         self.text = text;
@@ -445,6 +477,8 @@ impl Binder<'_> {
                 );
                 errors::mysql(1356, "HY000", message).at(at)
             }
+// A position in the view's text means nothing in the statement.
+_ if error.position.is_some() => error.at(at),
             _ => error,
         })?;
         let mut columns = bound.columns.clone();
@@ -452,6 +486,27 @@ impl Binder<'_> {
             column.name = name.clone();
         }
         Ok(self.materialize(bound, alias, columns, at))
+    }
+
+    /// Checks that the view `name` can be expanded inside those that are open.
+    fn check_view_nesting(&self, name: &Arc<str>) -> Result<(), DbError> {
+        if self.open_views.contains(name) {
+            let database = self.catalog.database();
+            return Err(errors::for_dialect(
+                self.dialect,
+                1462,
+                "HY000",
+                format!("`{database}`.`{name}` contains view recursion"),
+                format!("view {name} is circularly defined"),
+            ));
+        }
+        // MariaDB does not count views.
+        if self.dialect == Dialect::MySql
+            && self.open_views.len() >= limits::MYSQL_MAX_SELECT_NESTING as usize
+        {
+            return Err(errors::select_nested_too_deeply());
+        }
+        Ok(())
     }
 
     /// Returns the columns of a query in `FROM`. If it is materialized, they have the types of the

@@ -14,6 +14,7 @@ use crate::functions::{Function, json};
 use crate::parse::ast::Call;
 use crate::plan::expr::{Binary, CastTarget, Compare, Expr};
 use crate::plan::query::{Kind, Ty};
+use crate::plan::walk;
 use crate::types::DeclaredType;
 
 /// A function with its minimum and maximum argument counts and its result type.
@@ -454,8 +455,9 @@ impl Binder<'_> {
     }
 
     fn null_if(&mut self, args: Vec<TypedExpr>, call: &Call) -> Result<TypedExpr, DbError> {
-        let [left, right] =
+        let [mut left, right] =
             <[TypedExpr; 2]>::try_from(args).map_err(|_| self.wrong_arg_count(call))?;
+        walk::reserve_copies(&mut left.expr, 1)?;
         let equal = self.comparison_expr(Compare::Eq, left.clone(), right);
         let mut ty = left.ty;
         ty.affinity = None;

@@ -4,6 +4,7 @@ use rowlock_model::{DbError, Dialect};
 
 use super::Binder;
 use crate::errors;
+use crate::limits;
 use crate::plan::expr::{Aggregate, AggregateKind, Arithmetic, Comparison, Expr};
 use crate::plan::query::{RangeKind, Representative, Source};
 use crate::plan::walk;
@@ -26,6 +27,7 @@ impl Binder<'_> {
         item_number: usize,
         at: usize,
     ) -> Result<(), DbError> {
+        limits::work(16 * (regroup.keys.len() + regroup.aggregates.len()))?;
         let count = regroup.keys.len() as u32;
         let shifted: Vec<Vec<Expr>> = (0..4)
             .map(|depth| {

@@ -31,10 +31,12 @@ mod write;
 
 use std::sync::Arc;
 
+use rowlock_engine::stack;
 use rowlock_model::{DbError, Dialect, Value};
 
 use crate::catalog::{Catalog, Table};
 use crate::errors;
+use crate::limits;
 use crate::parse::{OptimizerHint, Parsed, ast};
 use crate::plan::expr::Expr;
 use crate::plan::program::{Program, Scope};
@@ -51,10 +53,19 @@ pub use plan_hints::is_plan_hint;
 /// Returns the server's error for an invalid statement, or `unsupported` for a feature that is not
 /// modeled.
 pub fn bind(parsed: &Parsed, catalog: &dyn Catalog, params: &[Value]) -> Result<Plan, DbError> {
-    let mut binder = Binder::new(parsed, catalog, params);
-    let (kind, columns, tag) = binder.statement(&parsed.tree)?;
-    binder.check_plan_hints()?;
-    Ok(binder.finish(kind, columns, tag))
+    within_limits(|| {
+        let mut binder = Binder::new(parsed, catalog, params);
+        let (kind, columns, tag) = binder.statement(&parsed.tree)?;
+        binder.check_plan_hints()?;
+        Ok(binder.finish(kind, columns, tag))
+    })
+}
+
+/// Runs a binder on enough stack, and discards its result after an interrupt.
+fn within_limits<T>(bind: impl FnMut() -> Result<T, DbError>) -> Result<T, DbError> {
+    let result = limits::with_stack(bind);
+    limits::work(0)?;
+    result
 }
 
 /// Returns the tables that an invalid statement references before binding fails. MySQL and MariaDB
@@ -64,8 +75,11 @@ pub fn referenced_tables(
     catalog: &dyn Catalog,
     params: &[Value],
 ) -> Vec<(Arc<Table>, TableUse)> {
-    let mut binder = Binder::new(parsed, catalog, params);
-    let _ = binder.statement(&parsed.tree);
+    let mut binder = limits::with_stack(|| {
+        let mut binder = Binder::new(parsed, catalog, params);
+        let _ = binder.statement(&parsed.tree);
+        binder
+    });
     if let (ast::Statement::Update(_) | ast::Statement::Delete(_), Some((_, target))) =
         (&parsed.tree, binder.tables.first_mut())
     {
@@ -84,10 +98,12 @@ pub fn bind_in_trigger(
     catalog: &dyn Catalog,
     table: &Arc<Table>,
 ) -> Result<Plan, DbError> {
-    let mut binder = Binder::new(parsed, catalog, &[]);
-    binder.trigger = Some(Arc::clone(table));
-    let (kind, columns, tag) = binder.statement(&parsed.tree)?;
-    Ok(binder.finish(kind, columns, tag))
+    within_limits(|| {
+        let mut binder = Binder::new(parsed, catalog, &[]);
+        binder.trigger = Some(Arc::clone(table));
+        let (kind, columns, tag) = binder.statement(&parsed.tree)?;
+        Ok(binder.finish(kind, columns, tag))
+    })
 }
 
 /// Binds an expression in a control statement (`SET @x = ..`, `DO ..`).
@@ -100,13 +116,15 @@ pub fn bind_scalar(
     catalog: &dyn Catalog,
     params: &[Value],
 ) -> Result<BoundScalar, DbError> {
-    let mut binder = Binder::new(parsed, catalog, params);
-    binder.levels.push(Level::default());
-    let typed = binder.expr(node)?;
-    Ok(BoundScalar {
-        expr: typed.expr,
-        tables: binder.tables,
-        functions: binder.functions,
+    within_limits(|| {
+        let mut binder = Binder::new(parsed, catalog, params);
+        binder.levels.push(Level::default());
+        let typed = binder.expr(node)?;
+        Ok(BoundScalar {
+            expr: typed.expr,
+            tables: binder.tables,
+            functions: binder.functions,
+        })
     })
 }
 
@@ -187,6 +205,10 @@ struct Binder<'c> {
     in_exists: bool,
     /// Whether the definition of a view is being bound, so that positions refer to its text.
     in_view: bool,
+    /// The views that are being expanded, outermost first.
+    open_views: Vec<Arc<str>>,
+    /// The depth of the node being bound, with views expanded.
+    depth: u32,
     /// The optimizer hints about plans that have not been applied to a query block yet.
     plan_hints: Vec<OptimizerHint>,
     /// See [`Plan::views`].
@@ -225,6 +247,8 @@ impl<'c> Binder<'c> {
             in_write: false,
             in_exists: false,
             in_view: false,
+            open_views: Vec::new(),
+            depth: 0,
             plan_hints: plan_hints::of(parsed),
             views: Vec::new(),
             warnings: Vec::new(),
@@ -237,6 +261,22 @@ impl<'c> Binder<'c> {
 
     fn is_sqlite(&self) -> bool {
         self.dialect == Dialect::Sqlite
+    }
+
+    /// Binds the node at byte `at`, which adds `levels` to the depth of the tree.
+    fn nested<T>(
+        &mut self,
+        levels: u32,
+        at: usize,
+        bind: impl FnOnce(&mut Self) -> Result<T, DbError>,
+    ) -> Result<T, DbError> {
+        // Resolving a name searches the lists built so far.
+        limits::work(16 * levels as usize)?;
+        limits::check_depth(self.depth + levels, self.dialect, at)?;
+        self.depth += levels;
+        let result = stack::grow(|| bind(self));
+        self.depth -= levels;
+        result
     }
 
     fn statement(&mut self, tree: &ast::Statement) -> Result<BoundStatement, DbError> {

@@ -12,6 +12,7 @@ use crate::parse::ast::{Ident, Over, TableName};
 use crate::plan::expr::{Aggregate, Expr, Window};
 use crate::plan::query::{Kind, RangeEntry, RangeKind};
 use crate::plan::trigger::{Side, parameter};
+use crate::plan::walk;
 use crate::types::{Affinity, DeclaredType};
 
 /// Returns whether `column` exists in the real server's system table but is not modeled.
@@ -134,7 +135,9 @@ impl Binder<'_> {
         if let Some(typed) = self.local_variable(qualifier, column, at)? {
             return Ok(typed);
         }
-        if let Some(typed) = self.find_column(qualifier, column, at)? {
+        if let Some(mut typed) = self.find_column(qualifier, column, at)? {
+            // An alias expands to its whole expression.
+            walk::reserve_copies(&mut typed.expr, 1)?;
             return Ok(typed);
         }
         if let Some(typed) = self.trigger_column(qualifier, column, at) {

@@ -8,6 +8,7 @@ use super::aggregate::sort_key;
 use super::names::Level;
 use super::{Binder, Clause, VisibleCte, conditions, eliminate, rules};
 use crate::errors;
+use crate::limits;
 use crate::parse::ast::{self, Node, NodeKind};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Body, Cte, CteBody, OutputColumn, Query, SortBy, SortKey};
@@ -17,7 +18,9 @@ impl Binder<'_> {
     pub(super) fn query(&mut self, query: &ast::Query) -> Result<Query, DbError> {
         let ctes = self.ctes.len();
         self.cte_scopes.push(Vec::new());
-        let bound = self.in_level(Level::default(), |binder| binder.query_in_level(query));
+        let bound = self.nested(limits::QUERY_DEPTH, query.at, |binder| {
+            binder.in_level(Level::default(), |binder| binder.query_in_level(query))
+        });
         self.ctes.truncate(ctes);
         let with = self.cte_scopes.pop().unwrap_or_default();
         let mut bound = bound?;
@@ -176,6 +179,7 @@ impl Binder<'_> {
             locks: locks.to_vec(),
             at,
             end: at,
+            depth: 0,
         })
     }
 

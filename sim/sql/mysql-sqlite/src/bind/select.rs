@@ -11,6 +11,7 @@ use super::query::plain_query;
 use super::rules::{self, TypedExpr};
 use super::{Binder, Clause, conditions};
 use crate::errors;
+use crate::limits;
 use crate::parse::ast::{self, Node, NodeKind, SelectItem};
 use crate::plan::cache::AccessPathCache;
 use crate::plan::expr::{Expr, Unary, WindowKind};
@@ -265,11 +266,24 @@ impl Binder<'_> {
                     targets.push(typed);
                 }
             }
+            self.check_column_count(targets.len(), at)?;
         }
         if targets.is_empty() {
             return errors::unsupported("an empty select list", at);
         }
         Ok((targets, columns))
+    }
+
+    /// Bounds the width of a result, which `*` can double at each level of a query.
+    fn check_column_count(&self, count: usize, at: usize) -> Result<(), DbError> {
+        limits::work(count / 16)?;
+        match count {
+            2_001.. if self.is_sqlite() => {
+                Err(errors::sqlite(1, "too many columns in result set").at(at))
+            }
+            4_097.. => errors::unsupported("this many columns", at),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the name of a result column that has no alias. SQLite names a plain column as

@@ -413,11 +413,11 @@ impl Binder<'_> {
         def: &ColumnDef,
     ) -> Result<(), DbError> {
         let own_key = |descending: bool| IndexedColumn {
-            expr: Node {
-                kind: ast::NodeKind::Name(vec![def.name.clone()]),
-                at: def.name.at,
-                end: def.name.at,
-            },
+            expr: Node::leaf(
+                ast::NodeKind::Name(vec![def.name.clone()]),
+                def.name.at,
+                def.name.at,
+            ),
             prefix: None,
             collation: None,
             descending,

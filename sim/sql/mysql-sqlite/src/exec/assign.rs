@@ -2,6 +2,8 @@
 //! that do not fit (MySQL manual, "Server SQL Modes"). SQLite applies the column's affinity and
 //! never rejects a value.
 
+use rowlock_engine::interrupt;
+use rowlock_engine::stack;
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Dialect, Value};
 use rust_decimal::Decimal;
@@ -11,6 +13,7 @@ use super::storage::Stop;
 use crate::catalog::Column;
 use crate::errors;
 use crate::functions::{json, temporal};
+use crate::limits;
 use crate::types::DeclaredType;
 use crate::value::{
     apply_affinity, as_datetime, as_decimal, as_float, mysql_text, parse_numeric_prefix,
@@ -58,6 +61,7 @@ pub fn coerce_for_storage(
         let feature = "a character outside the Basic Multilingual Plane in utf8mb3";
         return Err(DbError::unsupported(feature, None));
     }
+    check_size(&column.ty, &value)?;
     match to_type(&column.ty, value, dialect) {
         Ok(value) => Ok(value),
         Err(error) if strict => {
@@ -76,6 +80,7 @@ pub(crate) fn convert(
     value: Value,
     dialect: Dialect,
 ) -> Result<Value, Stop> {
+    check_size(declared, &value)?;
     Ok(match to_type(declared, value, dialect) {
         Ok(value) => value,
         Err(error) => match declared {
@@ -149,7 +154,10 @@ fn to_type(
         DeclaredType::Text(length) => {
             let text = mysql_text(&value);
             match text.len() as u64 > u64::from(*length) {
-                true => Err(too_long(Value::text(&text[..*length as usize]))),
+                true => Err(too_long(Value::text(limits::char_prefix(
+                    &text,
+                    *length as usize,
+                )))),
                 false => Ok(Value::Text(text)),
             }
         }
@@ -201,11 +209,14 @@ fn to_type(
         DeclaredType::Bit(bits) => to_bit(&value, *bits),
         DeclaredType::Enum(labels) => to_enum_label(&value, labels),
         DeclaredType::Json => {
-            json::normalize_text(&mysql_text(&value)).ok_or_else(|| ConversionError {
-                number: 3140,
-                sqlstate: "22032",
-                message: "Invalid JSON text: \"Invalid value.\" at position 0 in value".to_owned(),
-                fallback: Value::Null,
+            stack::grow(|| json::normalize_text(&mysql_text(&value))).ok_or_else(|| {
+                ConversionError {
+                    number: 3140,
+                    sqlstate: "22032",
+                    message: "Invalid JSON text: \"Invalid value.\" at position 0 in value"
+                        .to_owned(),
+                    fallback: Value::Null,
+                }
             })
         }
         DeclaredType::Sqlite { affinity, .. } => Ok(apply_affinity(value, *affinity)),
@@ -324,9 +335,9 @@ fn to_decimal(
     let rounded = round_decimal(number, scale);
     let limit = Decimal::from(10_i128.pow(u32::from(precision.saturating_sub(scale)).min(28)));
     if rounded.abs() >= limit || (unsigned && rounded.is_sign_negative() && !rounded.is_zero()) {
-        let largest = limit - Decimal::new(1, u32::from(scale));
+        let largest = limit - Decimal::new(1, u32::from(scale).min(Decimal::MAX_SCALE));
         let nearest = match rounded.is_sign_negative() {
-            true if unsigned => Decimal::new(0, u32::from(scale)),
+            true if unsigned => Decimal::new(0, u32::from(scale).min(Decimal::MAX_SCALE)),
             true => -largest,
             false => largest,
         };
@@ -370,7 +381,9 @@ fn to_bytes(value: &Value) -> Vec<u8> {
 
 fn to_enum_label(value: &Value, labels: &[std::sync::Arc<str>]) -> Result<Value, ConversionError> {
     let found = match value {
-        Value::Int(i) => usize::try_from(*i - 1).ok().and_then(|i| labels.get(i)),
+        Value::Int(i) => usize::try_from(i.saturating_sub(1))
+            .ok()
+            .and_then(|i| labels.get(i)),
         other => {
             let text = mysql_text(other);
             let text = text.trim_end_matches(' ');
@@ -385,5 +398,14 @@ fn to_enum_label(value: &Value, labels: &[std::sync::Arc<str>]) -> Result<Value,
             message: "Data truncated".to_owned(),
             fallback: Value::text(""),
         }),
+    }
+}
+
+/// Applies the limits on converting `value` to `declared`, which hold in every SQL mode.
+fn check_size(declared: &DeclaredType, value: &Value) -> Result<(), DbError> {
+    match declared {
+        DeclaredType::Json => json::reserve(&mysql_text(value), Dialect::MySql),
+        DeclaredType::Binary(length) => interrupt::reserve(2 * *length as usize),
+        _ => Ok(()),
     }
 }

@@ -9,6 +9,7 @@ use super::storage::{Host, Stop};
 use super::time_zone::convert_unix_time;
 use crate::functions::Function;
 use crate::functions::arithmetic::{binary, cast, date_add, unary};
+use crate::limits;
 use crate::plan::expr::{
     Arithmetic, Binary, Compare, Comparison, Expr, IntervalUnit, Match, Unary,
 };
@@ -16,6 +17,9 @@ use crate::plan::query::{Cte, SubPlan};
 use crate::types::{Affinity, Collation};
 use crate::value::{apply_affinity, compare, mysql_text, sqlite_text, truth};
 use crate::{collate, errors, functions};
+
+/// `SQLITE_MAX_LIKE_PATTERN_LENGTH`.
+const SQLITE_MAX_PATTERN_BYTES: usize = 50_000;
 
 /// A row as seen by expressions.
 #[derive(Clone, Debug, PartialEq)]
@@ -116,7 +120,15 @@ pub fn eval_predicate<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Re
 ///
 /// # Panics
 /// Panics if the expression does not belong to the frame.
+#[inline]
 pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value, Stop> {
+    let value = eval_by_kind(expr, frame, env)?;
+    // The caller may process every byte of the value.
+    limits::work(limits::byte_length(&value) / 64)?;
+    Ok(value)
+}
+
+fn eval_by_kind<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value, Stop> {
     match expr {
         Expr::Const(value) => Ok(value.clone()),
         Expr::Param(i) => Ok(match env.param(*i)? {
@@ -218,6 +230,7 @@ pub fn eval<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<Value
                 Function::UnixTimestamp | Function::FromUnixtime => {
                     convert_unix_time(*function, values, env)
                 }
+                _ if !functions::size::admit(*function, &values, env)? => Ok(Value::Null),
                 _ => functions::call(*function, &values, env.dialect()),
             }
         }
@@ -252,6 +265,11 @@ fn eval_binary<E: Env>(
     right: &Value,
     env: &E,
 ) -> Result<Value, Stop> {
+    if op == Binary::Concat {
+        functions::size::reserve_sqlite_value(
+            limits::byte_length(left) + limits::byte_length(right),
+        )?;
+    }
     let value = binary(op, numbers, left, right)?;
     Ok(match value {
         Value::Null
@@ -518,6 +536,7 @@ fn eval_quantified<E: Env>(
     let rows = env.subquery(plan, frame)?;
     let mut result = Some(all);
     for row in rows.iter() {
+        limits::work(0)?;
         let mut this = Some(true);
         for ((value, by), other) in values.iter().zip(row.iter()) {
             this = and(this, eval_comparison(op, *by, value, other));
@@ -556,6 +575,9 @@ fn matches<E: Env>(
         false => mysql_text(value),
     };
     let (text, pattern) = (as_text(&text), as_text(&pattern));
+    if sqlite && pattern.len() > SQLITE_MAX_PATTERN_BYTES {
+        return Err(errors::sqlite(1, "LIKE or GLOB pattern too complex").into());
+    }
     let found = match kind {
         Match::Like => {
             let escape = match &escape {
@@ -566,7 +588,7 @@ fn matches<E: Env>(
             let collation = if sqlite { Collation::NoCase } else { collation };
             collate::like(collation, &text, &pattern, escape)
         }
-        Match::Glob => collate::glob(&text, &pattern),
+        Match::Glob => collate::glob(&text, &pattern)?,
         Match::Regexp => return Err(DbError::unsupported("REGEXP", None).into()),
     };
     Ok(bool_value(Some(found != negated)))

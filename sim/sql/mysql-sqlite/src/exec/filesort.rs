@@ -7,8 +7,11 @@
 
 use std::cmp::Ordering;
 
+use rowlock_model::DbError;
+
 use super::Executor;
 use super::storage::{Storage, TieOverride};
+use crate::limits;
 
 impl<S: Storage> Executor<'_, S> {
     /// Returns the order of `count` sorted rows, as their positions in the scan. That is `usual`
@@ -20,29 +23,29 @@ impl<S: Storage> Executor<'_, S> {
         count: usize,
         compare: impl Fn(&usize, &usize) -> Ordering,
         effect: impl Fn(&[usize]) -> T,
-    ) -> Vec<usize> {
-        let is_tie = |pair: &[usize]| compare(&pair[0], &pair[1]).is_eq();
+    ) -> Result<Vec<usize>, DbError> {
+        let is_tie =
+            |pair: &[usize]| limits::work(0).is_err() || compare(&pair[0], &pair[1]).is_eq();
         if !usual.windows(2).any(is_tie) {
-            return usual;
+            return Ok(usual);
         }
         let sorted = |ties: TieOverride| {
             let mut order: Vec<usize> = (0..count).collect();
             if ties == TieOverride::Reversed {
                 order.reverse();
             }
-            order.sort_by(&compare);
-            order
+            limits::sort_by(&mut order, &compare).map(|()| order)
         };
         if let Some(ties) = self.storage.tie_override() {
             return sorted(ties);
         }
         let usual_effect = effect(&usual);
         for ties in [TieOverride::ScanOrder, TieOverride::Reversed] {
-            if effect(&sorted(ties)) != usual_effect {
+            if effect(&sorted(ties)?) != usual_effect {
                 self.storage.note_tie_dependence(ties);
             }
         }
-        usual
+        Ok(usual)
     }
 }
 
@@ -61,15 +64,20 @@ pub(super) fn permute<T>(rows: Vec<T>, order: &[usize]) -> Vec<T> {
 
 /// Returns the first `limit` rows plus the one extra row that the queue holds, unsorted, in slot
 /// order.
-pub(super) fn top_n<T>(rows: Vec<T>, limit: u64, compare: impl Fn(&T, &T) -> Ordering) -> Vec<T> {
+pub(super) fn top_n<T>(
+    rows: Vec<T>,
+    limit: u64,
+    compare: impl Fn(&T, &T) -> Ordering,
+) -> Result<Vec<T>, DbError> {
     let size = usize::try_from(limit.saturating_add(1)).unwrap_or(usize::MAX);
     if rows.len() <= size {
-        return rows;
+        return Ok(rows);
     }
     let mut slots: Vec<T> = Vec::with_capacity(size);
     // A heap of slot indexes.
     let mut heap: Vec<usize> = Vec::with_capacity(size);
     for row in rows {
+        limits::work(0)?;
         if slots.len() < size {
             slots.push(row);
             heap.push(slots.len() - 1);
@@ -79,7 +87,7 @@ pub(super) fn top_n<T>(rows: Vec<T>, limit: u64, compare: impl Fn(&T, &T) -> Ord
             sift_down(&mut heap, |a, b| compare(&slots[a], &slots[b]));
         }
     }
-    slots
+    Ok(slots)
 }
 
 /// Moves the last element of the heap up while it is larger than its parent.

@@ -2,14 +2,18 @@
 
 use std::cmp::Ordering;
 
-use rowlock_model::{Dialect, Value};
+use rowlock_engine::interrupt;
+use rowlock_model::{DbError, Dialect, Value};
 use rust_decimal::Decimal;
 
 use super::Executor;
 use super::join::ReadRequest;
 use super::select::compare_key;
+use crate::errors;
 use crate::exec::eval::{Frame, eval, eval_predicate};
 use crate::exec::storage::{AccessPlan, Stop, Storage};
+use crate::functions::size::reserve_sqlite_value;
+use crate::limits;
 use crate::plan::expr::{Aggregate, AggregateKind, Arithmetic};
 use crate::plan::query::{Grouping, Representative, SortBy};
 use crate::value::{
@@ -22,6 +26,9 @@ pub(super) struct AggregateInput {
     args: Vec<Value>,
     order: Vec<Value>,
 }
+
+/// The approximate memory of one [`AggregateInput`] with its values, in bytes.
+const INPUT_BYTES: usize = 2 * size_of::<AggregateInput>();
 
 /// A group being accumulated.
 #[derive(Clone)]
@@ -72,7 +79,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                     .zip(&grouping.keys)
                     .all(|((a, b), (_, by))| compare(*by, a, b) == Ordering::Equal)
             };
-            let index = groups.iter().position(same).unwrap_or_else(|| {
+            let index = limits::position(&groups, same)?.unwrap_or_else(|| {
                 groups.push(new_group(keys.clone()));
                 groups.len() - 1
             });
@@ -93,21 +100,21 @@ impl<'e, S: Storage> Executor<'e, S> {
         if self.dialect != Dialect::MySql || grouping.rollup {
             // SQLite and MariaDB group by sorting. MySQL keeps groups in order of first appearance,
             // except with ROLLUP.
-            groups.sort_by(|a, b| {
+            limits::sort_by(&mut groups, &|a, b| {
                 let pairs = a.keys.iter().zip(&b.keys).zip(&grouping.keys);
                 pairs
                     .map(|((a, b), (_, by))| compare(*by, a, b))
                     .find(|ordering| *ordering != Ordering::Equal)
                     .unwrap_or(Ordering::Equal)
-            });
+            })?;
         }
         if grouping.rollup {
-            groups = add_rollup_groups(groups, grouping, self.dialect);
+            groups = add_rollup_groups(groups, grouping, self.dialect)?;
         }
-        Ok(groups
+        groups
             .into_iter()
-            .map(|group| self.finalize_group(group, grouping))
-            .collect())
+            .map(|group| Ok(self.finalize_group(group, grouping)?))
+            .collect()
     }
 
     /// Evaluates an aggregate's input for one row. Returns `None` if the aggregate ignores the row.
@@ -138,11 +145,12 @@ impl<'e, S: Storage> Executor<'e, S> {
         Ok(Some(AggregateInput { args, order }))
     }
 
-    fn finalize_group(&self, group: Group, grouping: &Grouping) -> Vec<Value> {
+    fn finalize_group(&self, group: Group, grouping: &Grouping) -> Result<Vec<Value>, DbError> {
         let mut values = group.keys;
         let mut results: Vec<Value> = Vec::new();
         for (i, aggregate) in grouping.aggregates.iter().enumerate() {
-            results.push(self.aggregate(aggregate, group.inputs[i].clone()));
+            interrupt::reserve(group.inputs[i].len() * INPUT_BYTES)?;
+            results.push(self.aggregate(aggregate, group.inputs[i].clone())?);
         }
         let row = match grouping.representative {
             Representative::First => group.bare_values.first(),
@@ -173,7 +181,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
         }
         values.extend(results);
-        values
+        Ok(values)
     }
 
     /// Returns the row that produced the input at `at`. Rows and inputs correspond one to one
@@ -195,36 +203,30 @@ impl<'e, S: Storage> Executor<'e, S> {
         &self,
         aggregate: &Aggregate,
         mut inputs: Vec<AggregateInput>,
-    ) -> Value {
+    ) -> Result<Value, DbError> {
+        limits::work(inputs.len())?;
         if aggregate.distinct {
-            let mut distinct: Vec<AggregateInput> = Vec::new();
-            for sample in inputs {
-                let same = |other: &AggregateInput| {
-                    let mut pairs = other.args.iter().zip(&sample.args);
-                    pairs.all(|(a, b)| compare(aggregate.by, a, b).is_eq())
-                };
-                if !distinct.iter().any(same) {
-                    distinct.push(sample);
-                }
-            }
-            inputs = distinct;
+            inputs = limits::distinct(inputs, |one, other| {
+                let mut pairs = one.args.iter().zip(&other.args);
+                pairs.all(|(a, b)| compare(aggregate.by, a, b).is_eq())
+            })?;
         }
         if !aggregate.order.is_empty() {
-            inputs.sort_by(|a, b| {
+            limits::sort_by(&mut inputs, &|a, b| {
                 let keys = aggregate.order.iter().zip(a.order.iter().zip(&b.order));
                 keys.map(|(key, (a, b))| compare_key(key, a, b))
                     .find(|ordering| *ordering != Ordering::Equal)
                     .unwrap_or(Ordering::Equal)
-            });
+            })?;
         }
         let first = |sample: &AggregateInput| sample.args[0].clone();
-        match aggregate.kind {
+        Ok(match aggregate.kind {
             AggregateKind::Count => Value::Int(inputs.len() as i64),
             AggregateKind::Total => {
                 Value::Float(inputs.iter().fold(0.0, |sum, s| sum + as_float(&s.args[0])))
             }
-            AggregateKind::Sum => self.sum(aggregate.arithmetic, &inputs),
-            AggregateKind::Avg => average(aggregate.arithmetic, &inputs),
+            AggregateKind::Sum => self.sum(aggregate.arithmetic, &inputs)?,
+            AggregateKind::Avg => average(aggregate.arithmetic, &inputs)?,
             AggregateKind::Variance {
                 sample,
                 stddev: root,
@@ -239,16 +241,16 @@ impl<'e, S: Storage> Executor<'e, S> {
             AggregateKind::First => inputs.first().map_or(Value::Null, first),
             // The value depends on the group, not on its rows, and is filled in later.
             AggregateKind::Grouping => Value::Null,
-            AggregateKind::GroupConcat => self.concat(&inputs),
-        }
+            AggregateKind::GroupConcat => self.concat(&inputs)?,
+        })
     }
 
-    fn sum(&self, arithmetic: Arithmetic, inputs: &[AggregateInput]) -> Value {
+    fn sum(&self, arithmetic: Arithmetic, inputs: &[AggregateInput]) -> Result<Value, DbError> {
         if inputs.is_empty() {
-            return Value::Null;
+            return Ok(Value::Null);
         }
         let values = inputs.iter().map(|sample| &sample.args[0]);
-        match arithmetic {
+        Ok(match arithmetic {
             Arithmetic::Dynamic => {
                 let ints: Option<i64> = values.clone().try_fold(0_i64, |sum, value| match value {
                     Value::Int(i) => sum.checked_add(*i),
@@ -266,23 +268,32 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             Arithmetic::Double => Value::Float(values.map(as_float).sum()),
             Arithmetic::Decimal { scale } => {
-                let sum: Decimal = values.map(as_decimal).sum();
+                let sum = exact_sum(values)?;
                 Value::Decimal(round_decimal(sum, scale))
             }
             Arithmetic::Int | Arithmetic::Unsigned => {
-                let sum: Decimal = values.map(as_decimal).sum();
+                let sum = exact_sum(values)?;
                 Value::Decimal(round_decimal(sum, 0))
             }
-        }
+        })
     }
 
-    fn concat(&self, inputs: &[AggregateInput]) -> Value {
+    fn concat(&self, inputs: &[AggregateInput]) -> Result<Value, DbError> {
         let text = |value: &Value| match self.dialect {
             Dialect::Sqlite => sqlite_text(value),
             _ => mysql_text(value),
         };
+        let limit = self.storage.eval_settings().group_concat_limit;
         let mut out = String::new();
         for (i, sample) in inputs.iter().enumerate() {
+            if limit.is_some_and(|limit| out.len() > limit) {
+                break;
+            }
+            let added: usize = sample.args.iter().map(limits::byte_length).sum();
+            match self.dialect {
+                Dialect::Sqlite => reserve_sqlite_value(out.len() + added)?,
+                _ => interrupt::reserve(out.len() + 2 * added)?,
+            }
             if i > 0
                 && let Some(separator) = sample.args.get(1)
             {
@@ -290,20 +301,23 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             out.push_str(&text(&sample.args[0]));
         }
-        let limit = self.storage.eval_settings().group_concat_limit;
-        while limit.is_some_and(|limit| out.len() > limit) {
-            out.pop();
+        if let Some(limit) = limit {
+            out.truncate(limits::char_prefix(&out, limit).len());
         }
-        match inputs.is_empty() {
+        Ok(match inputs.is_empty() {
             true => Value::Null,
             false => Value::text(out),
-        }
+        })
     }
 }
 
 /// Implements `WITH ROLLUP`: adds a super-aggregate group after each run of groups with a common
 /// key prefix.
-fn add_rollup_groups(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) -> Vec<Group> {
+fn add_rollup_groups(
+    groups: Vec<Group>,
+    grouping: &Grouping,
+    dialect: Dialect,
+) -> Result<Vec<Group>, DbError> {
     let count = grouping.keys.len();
     let mut all = Vec::new();
     // For each key prefix length, the rows accumulated since that prefix last changed.
@@ -324,6 +338,8 @@ fn add_rollup_groups(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) 
             }
         }
         for (level, sum) in open.iter_mut().enumerate() {
+            limits::work(count)?;
+            interrupt::reserve(group.bare_values.len() * (1 + group.inputs.len()) * INPUT_BYTES)?;
             match sum {
                 Some(sum) => {
                     for (inputs, more) in sum.inputs.iter_mut().zip(&group.inputs) {
@@ -356,21 +372,21 @@ fn add_rollup_groups(groups: Vec<Group>, grouping: &Grouping, dialect: Dialect) 
             bare_values: Vec::new(),
         });
     }
-    all
+    Ok(all)
 }
 
-fn average(arithmetic: Arithmetic, inputs: &[AggregateInput]) -> Value {
+fn average(arithmetic: Arithmetic, inputs: &[AggregateInput]) -> Result<Value, DbError> {
     if inputs.is_empty() {
-        return Value::Null;
+        return Ok(Value::Null);
     }
     let values = inputs.iter().map(|sample| &sample.args[0]);
-    match arithmetic {
+    Ok(match arithmetic {
         Arithmetic::Decimal { scale } => {
-            let sum: Decimal = values.map(as_decimal).sum();
+            let sum = exact_sum(values)?;
             Value::Decimal(round_decimal(sum / Decimal::from(inputs.len()), scale))
         }
         _ => Value::Float(values.map(as_float).sum::<f64>() / inputs.len() as f64),
-    }
+    })
 }
 
 /// Computes the variance with Welford's algorithm, as the servers do.
@@ -396,4 +412,11 @@ fn min_or_max(inputs: &[AggregateInput], aggregate: &Aggregate, direction: Order
         }
     }
     best.cloned().unwrap_or(Value::Null)
+}
+
+fn exact_sum<'v>(values: impl Iterator<Item = &'v Value>) -> Result<Decimal, DbError> {
+    let sum = values
+        .map(as_decimal)
+        .try_fold(Decimal::ZERO, Decimal::checked_add);
+    sum.ok_or_else(errors::number_too_large)
 }

@@ -295,9 +295,10 @@ impl<'e, S: Storage> Executor<'e, S> {
 pub(super) fn implicit_default(ty: &DeclaredType) -> Value {
     match ty {
         DeclaredType::Int { .. } | DeclaredType::Year | DeclaredType::Bit(_) => Value::Int(0),
-        DeclaredType::Decimal { scale, .. } => {
-            Value::Decimal(rust_decimal::Decimal::new(0, u32::from(*scale)))
-        }
+        DeclaredType::Decimal { scale, .. } => Value::Decimal(rust_decimal::Decimal::new(
+            0,
+            u32::from(*scale).min(rust_decimal::Decimal::MAX_SCALE),
+        )),
         DeclaredType::Float | DeclaredType::Double => Value::Float(0.0),
         DeclaredType::Enum(labels) => labels
             .first()

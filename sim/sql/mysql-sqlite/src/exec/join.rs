@@ -10,6 +10,7 @@ use crate::exec::eval::{Frame, Tuple, eval, eval_predicate};
 use crate::exec::storage::{
     AccessPlan, JoinMethod, Purpose, Scan, SourcePlan, Stop, Storage, StoredRow,
 };
+use crate::limits;
 use crate::plan::expr::Expr;
 use crate::plan::query::{Cte, From, Join, RangeKind, SortKey, Source, SubqueryKind};
 
@@ -145,6 +146,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         current: &mut CurrentRows<S::RowId>,
         sink: &mut Sink<'_, 'e, S>,
     ) -> Result<bool, Stop> {
+        limits::work(0)?;
         let Some(step) = context.steps.get(at) else {
             return sink(self, current);
         };
@@ -232,6 +234,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 Some(plan) => {
                     debug_assert_eq!(plan.kind, SubqueryKind::Rows);
                     let rows = crate::exec::eval::Env::subquery(self, plan, &frame)?;
+                    limits::work(rows.len())?;
                     rows.iter().map(|row| row[0].clone()).collect()
                 }
                 None => self.values(&condition.operands, &frame)?,
@@ -302,6 +305,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             && context.choice.order.first() == Some(&number);
         let mut buffer = Vec::new();
         while let Some(candidate) = self.storage.next(cursor)? {
+            limits::work(1)?;
             set_current_row(current, number, candidate.row);
             if !self.passes_all(conditions, context, current)? {
                 self.storage.reject(cursor)?;

@@ -18,10 +18,13 @@ mod window;
 mod write;
 
 use std::rc::Rc;
+use std::sync::Arc;
 
+use rowlock_engine::stack;
 use rowlock_model::{DbError, Dialect, Row, Value};
 use rustc_hash::FxHashMap;
 
+use crate::limits;
 use crate::plan::expr::{Expr, HostFunction};
 use crate::plan::query::{Cte, CteBody, CteId, Query, SubPlan, SubPlanId, SubqueryKind};
 use crate::plan::{Plan, PlanKind};
@@ -82,6 +85,22 @@ impl<'e, S: Storage> Executor<'e, S> {
     /// # Panics
     /// Panics on a DDL plan, which the engine must execute itself.
     pub fn run(&mut self, plan: &Plan) -> Result<Outcome, Stop> {
+        let mut outcome = stack::grow(|| self.run_plan(plan))?;
+        for row in &mut outcome.rows {
+            if row
+                .iter()
+                .any(|value| limits::byte_length(value) >= limits::LONG_STRING)
+            {
+                Arc::make_mut(row)
+                    .iter_mut()
+                    .try_for_each(limits::unshare)?;
+            }
+        }
+        limits::work(0)?;
+        Ok(outcome)
+    }
+
+    fn run_plan(&mut self, plan: &Plan) -> Result<Outcome, Stop> {
         for condition in &plan.const_subqueries {
             self.subquery(condition, &Frame::empty(None))?;
         }
@@ -125,7 +144,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     /// # Errors
     /// Returns the server's error, or a wait.
     pub fn value(&mut self, expr: &Expr) -> Result<Value, Stop> {
-        eval(expr, &Frame::empty(None), self)
+        stack::grow(|| eval(expr, &Frame::empty(None), self))
     }
 
     /// Evaluates an expression of a `SET` or `DO` statement.
@@ -161,6 +180,10 @@ impl<'e, S: Storage> Executor<'e, S> {
                 None => panic!("{id:?} is read outside its query"),
             }
         };
+        // Each common table expression can read the previous one, without any nesting in the text.
+        if self.read_context.depth >= limits::max_depth(self.dialect) {
+            return Err(limits::too_deep(None).into());
+        }
         self.read_context.depth += 1;
         let rows = self.cte_rows(cte, defining_frame);
         self.read_context.depth -= 1;
@@ -181,7 +204,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         };
         let mut rows = self.query(first, Some(defining_frame), None)?;
         if !all {
-            rows = select::distinct_rows(rows, by);
+            rows = select::distinct_rows(rows, by)?;
         }
         let mut last = rows.clone();
         let mut iteration = 0;
@@ -204,12 +227,15 @@ impl<'e, S: Storage> Executor<'e, S> {
             self.ctes.remove(&cte.id);
             last = new?;
             if !all {
-                let previous_len = rows.len();
-                let mut combined = rows.clone();
-                combined.extend(last);
-                let combined = select::distinct_rows(combined, by);
-                last = combined[previous_len..].to_vec();
+                let mut unseen = Vec::new();
+                for row in select::distinct_rows(last, by)? {
+                    if select::find_row(&rows, &row, by)?.is_none() {
+                        unseen.push(row);
+                    }
+                }
+                last = unseen;
             }
+            limits::work(last.len())?;
             rows.extend(last.iter().cloned());
         }
         Ok(rows)

@@ -3,12 +3,14 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
+use rowlock_engine::stack;
 use rowlock_model::{DbError, Dialect, Row, Value};
 
 use super::join::ReadRequest;
 use super::{Executor, filesort, semijoin};
 use crate::exec::eval::{Frame, eval, eval_predicate};
 use crate::exec::storage::{AccessPlan, JoinMethod, Purpose, Stop, Storage, TieOrder};
+use crate::limits;
 use crate::plan::expr::{AggregateKind, Comparison, Expr};
 use crate::plan::query::{Body, KeyOp, Query, RangeKind, Select, SetOp, SortBy, SortKey};
 use crate::value::{as_int_rounded, compare};
@@ -19,6 +21,17 @@ type Targets = Vec<Value>;
 impl<'e, S: Storage> Executor<'e, S> {
     /// Runs a query and returns at most `max_rows` rows.
     pub(super) fn query(
+        &mut self,
+        query: &Query,
+        outer: Option<&Frame<'_>>,
+        max_rows: Option<u64>,
+    ) -> Result<Vec<Row>, Stop> {
+        let rows = stack::grow(|| self.query_rows(query, outer, max_rows))?;
+        limits::work(query.with.len())?;
+        Ok(rows)
+    }
+
+    fn query_rows(
         &mut self,
         query: &Query,
         outer: Option<&Frame<'_>>,
@@ -56,7 +69,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 for row in rows {
                     out.push(self.values(row, &frame)?);
                 }
-                self.sort_rows(out, &query.sort)
+                sort_rows(out, &query.sort)?
             }
             Body::Set {
                 op,
@@ -67,9 +80,9 @@ impl<'e, S: Storage> Executor<'e, S> {
             } => {
                 let left = self.query(left, Some(&frame), None)?;
                 let right = self.query(right, Some(&frame), None)?;
-                let rows = apply_set_op(*op, *all, by, left, right, self.dialect);
+                let rows = apply_set_op(*op, *all, by, left, right, self.dialect)?;
                 let rows = rows.into_iter().map(|row| row.to_vec()).collect();
-                self.sort_rows(rows, &query.sort)
+                sort_rows(rows, &query.sort)?
             }
         };
         let all = rows.len() as u64;
@@ -192,13 +205,6 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
     }
 
-    fn sort_rows(&self, mut rows: Vec<Targets>, sort: &[SortKey]) -> Vec<Targets> {
-        if !sort.is_empty() {
-            rows.sort_by(|a, b| compare_targets(sort, a, b));
-        }
-        rows
-    }
-
     fn select(
         &mut self,
         select: &Select,
@@ -249,8 +255,8 @@ impl<'e, S: Storage> Executor<'e, S> {
         let sorted = query.sort.is_empty() || (streams && choice.sorted);
         if !plain {
             let rows = self.grouped_rows(select, query, &request, &choice, outer)?;
-            let rows = self.distinct(rows, select);
-            return Ok(self.sort_rows(rows, &query.sort));
+            let rows = distinct(rows, select)?;
+            return Ok(sort_rows(rows, &query.sort)?);
         }
         let stop_at = row_limit.filter(|_| sorted && select.distinct.is_none());
         let queue = match (&select.source.range[..], row_limit) {
@@ -279,7 +285,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             Ok(stop_at.is_none_or(|stop| (rows.len() as u64) < stop))
         })?;
-        let rows = self.distinct(rows, select);
+        let rows = distinct(rows, select)?;
         if sorted {
             return Ok(rows);
         }
@@ -287,22 +293,22 @@ impl<'e, S: Storage> Executor<'e, S> {
         let mut order: Vec<usize> = (0..rows.len()).collect();
         match queue.filter(|_| positions.len() == rows.len()) {
             Some((ties, _, limit)) => {
-                order = filesort::top_n(order, limit, by_key);
-                order.sort_by(|a, b| match ties {
+                order = filesort::top_n(order, limit, by_key)?;
+                limits::sort_by(&mut order, &|a, b| match ties {
                     TieOrder::QueueByPosition => {
                         by_key(a, b).then_with(|| positions[*a].cmp(&positions[*b]))
                     }
                     _ => by_key(a, b),
-                });
+                })?;
             }
-            None => order.sort_by(by_key),
+            None => limits::sort_by(&mut order, &by_key)?,
         }
         if exposes_order {
             let visible = |order: &[usize]| -> Vec<&[Value]> {
                 let first = order.iter().take(filesort::kept(row_limit));
                 first.map(|at| &rows[*at][..query.columns.len()]).collect()
             };
-            order = self.vary_ties(order, rows.len(), by_key, visible);
+            order = self.vary_ties(order, rows.len(), by_key, visible)?;
         }
         Ok(filesort::permute(rows, &order))
     }
@@ -337,6 +343,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 }
             }
             None => self.join(request, choice, outer, &mut |_, current| {
+                limits::work(current.tuples.len())?;
                 inputs.push((current.tuples.clone(), Vec::new()));
                 Ok(true)
             })?,
@@ -403,19 +410,6 @@ impl<'e, S: Storage> Executor<'e, S> {
         let bound = (0..select.source.filter.len()).all(is_equality);
         (bound && aggregate.filter.is_none()).then_some(key)
     }
-
-    fn distinct(&self, rows: Vec<Targets>, select: &Select) -> Vec<Targets> {
-        let Some(by) = &select.distinct else {
-            return rows;
-        };
-        let mut retained: Vec<Targets> = Vec::new();
-        for row in rows {
-            if !retained.iter().any(|other| rows_equal(by, other, &row)) {
-                retained.push(row);
-            }
-        }
-        retained
-    }
 }
 
 /// Replaces a sort key's target position with the target expression.
@@ -457,14 +451,31 @@ fn rows_equal(by: &[Comparison], a: &[Value], b: &[Value]) -> bool {
 }
 
 /// Removes duplicate rows, keeping the first of each.
-pub(super) fn distinct_rows(rows: Vec<Row>, by: &[Comparison]) -> Vec<Row> {
-    let mut retained: Vec<Row> = Vec::new();
-    for row in rows {
-        if !retained.iter().any(|other| rows_equal(by, other, &row)) {
-            retained.push(row);
-        }
+pub(super) fn distinct_rows(rows: Vec<Row>, by: &[Comparison]) -> Result<Vec<Row>, DbError> {
+    limits::distinct(rows, |a, b| rows_equal(by, a, b))
+}
+
+/// Returns the index of the first of `rows` that equals `row`.
+pub(super) fn find_row(
+    rows: &[Row],
+    row: &Row,
+    by: &[Comparison],
+) -> Result<Option<usize>, DbError> {
+    limits::position(rows, |other| rows_equal(by, other, row))
+}
+
+fn distinct(rows: Vec<Targets>, select: &Select) -> Result<Vec<Targets>, DbError> {
+    match &select.distinct {
+        Some(by) => limits::distinct(rows, |a, b| rows_equal(by, a, b)),
+        None => Ok(rows),
     }
-    retained
+}
+
+fn sort_rows(mut rows: Vec<Targets>, sort: &[SortKey]) -> Result<Vec<Targets>, DbError> {
+    if !sort.is_empty() {
+        limits::sort_by(&mut rows, &|a, b| compare_targets(sort, a, b))?;
+    }
+    Ok(rows)
 }
 
 /// Applies a set operation. SQLite sorts the result of every operation except `UNION ALL`.
@@ -475,17 +486,18 @@ fn apply_set_op(
     left: Vec<Row>,
     right: Vec<Row>,
     dialect: Dialect,
-) -> Vec<Row> {
+) -> Result<Vec<Row>, DbError> {
+    limits::work(left.len() + right.len())?;
     if all && op == SetOp::Union {
-        return left.into_iter().chain(right).collect();
+        return Ok(left.into_iter().chain(right).collect());
     }
     let mut rows = match op {
-        SetOp::Union => distinct_rows(left.into_iter().chain(right).collect(), by),
+        SetOp::Union => distinct_rows(left.into_iter().chain(right).collect(), by)?,
         SetOp::Intersect | SetOp::Except if all => {
             let mut others = right;
             let mut retained = Vec::new();
             for row in left {
-                let found = others.iter().position(|other| rows_equal(by, other, &row));
+                let found = find_row(&others, &row, by)?;
                 if let Some(found) = found {
                     others.remove(found);
                 }
@@ -493,23 +505,26 @@ fn apply_set_op(
                     retained.push(row);
                 }
             }
-            return retained;
+            return Ok(retained);
         }
         SetOp::Intersect | SetOp::Except => {
-            let keep_matches = op == SetOp::Intersect;
-            let has =
-                |row: &Row| right.iter().any(|other| rows_equal(by, other, row)) == keep_matches;
-            distinct_rows(left.into_iter().filter(has).collect(), by)
+            let mut retained = Vec::new();
+            for row in left {
+                if find_row(&right, &row, by)?.is_some() == (op == SetOp::Intersect) {
+                    retained.push(row);
+                }
+            }
+            distinct_rows(retained, by)?
         }
     };
     if dialect == Dialect::Sqlite {
-        rows.sort_by(|a, b| {
+        limits::sort_by(&mut rows, &|a, b| {
             let orders = by.iter().zip(a.iter().zip(b.iter()));
             orders
                 .map(|(by, (a, b))| compare(*by, a, b))
                 .find(|ordering| *ordering != Ordering::Equal)
                 .unwrap_or(Ordering::Equal)
-        });
+        })?;
     }
-    rows
+    Ok(rows)
 }

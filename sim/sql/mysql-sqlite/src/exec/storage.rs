@@ -520,6 +520,10 @@ pub struct EvalSettings {
     pub utc_offset_micros: i64,
     /// `group_concat_max_len`, in bytes.
     pub group_concat_limit: Option<usize>,
+    /// `max_allowed_packet`, which bounds the result of a string function, in bytes.
+    pub max_packet_bytes: Option<usize>,
+    /// Whether a truncated result fails the statement, as it does in a write in strict mode.
+    pub rejects_truncation: bool,
     /// Whether a division by zero fails the statement (`ERROR_FOR_DIVISION_BY_ZERO`).
     pub rejects_division_by_zero: bool,
     /// Whether the SQL mode includes both `NO_ZERO_DATE` and `NO_ZERO_IN_DATE`.

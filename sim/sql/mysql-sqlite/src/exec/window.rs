@@ -11,6 +11,7 @@ use super::group::AggregateInput;
 use super::select::compare_key;
 use crate::exec::eval::{Frame, Tuple, eval};
 use crate::exec::storage::{Stop, Storage};
+use crate::limits;
 use crate::plan::expr::{FrameBound, Window, WindowFrame, WindowKind};
 use crate::plan::query::{Cte, SortBy, SortKey};
 use crate::value::{as_decimal, as_int_rounded, compare};
@@ -46,6 +47,7 @@ impl<'e, S: Storage> Executor<'e, S> {
     ) -> Result<Vec<Value>, Stop> {
         let mut keys = Vec::new();
         for (tuples, group) in inputs {
+            limits::work(1)?;
             let frame = Frame {
                 rows: tuples,
                 group,
@@ -85,7 +87,9 @@ impl<'e, S: Storage> Executor<'e, S> {
                 .unwrap_or(Ordering::Equal)
         };
         let mut indexes: Vec<usize> = (0..inputs.len()).collect();
-        indexes.sort_by(|a, b| same_partition(*a, *b).then_with(|| by_order(*a, *b)));
+        limits::sort_by(&mut indexes, &|a, b| {
+            same_partition(*a, *b).then_with(|| by_order(*a, *b))
+        })?;
         let mut values = vec![Value::Null; inputs.len()];
         let mut begin = 0;
         while begin < indexes.len() {
@@ -101,6 +105,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             };
             let mut dense = 0;
             for (i, row) in rows.iter().enumerate() {
+                limits::work(rows.len())?;
                 let peers = partition_rows.peers(i);
                 dense += i64::from(peers.start == i);
                 let args = &keys[*row].2;
@@ -109,7 +114,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                     value.cloned().unwrap_or(Value::Null)
                 };
                 let shifted = |by: i64| {
-                    let index = i as i64 + by;
+                    let index = by.saturating_add(i as i64);
                     let found = usize::try_from(index).ok().and_then(|p| rows.get(p));
                     match found {
                         Some(other) => keys[*other].2.first().cloned(),
@@ -128,7 +133,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                         Value::Int(ntile_bucket(
                             i,
                             rows.len(),
-                            usize::try_from(parts).unwrap_or(1),
+                            usize::try_from(parts).unwrap_or(1).max(1),
                         ))
                     }
                     WindowKind::PercentRank => Value::Float(match rows.len() {
@@ -136,17 +141,17 @@ impl<'e, S: Storage> Executor<'e, S> {
                         count => peers.start as f64 / (count - 1) as f64,
                     }),
                     WindowKind::CumeDist => Value::Float(peers.end as f64 / rows.len() as f64),
-                    WindowKind::Lag => shifted(-number()),
+                    WindowKind::Lag => shifted(number().saturating_neg()),
                     WindowKind::Lead => shifted(number()),
                     WindowKind::FirstValue => value_of_row(frame.first()),
                     WindowKind::LastValue => value_of_row(frame.last()),
                     WindowKind::NthValue => {
-                        let index = usize::try_from(number() - 1).ok();
+                        let index = usize::try_from(number().saturating_sub(1)).ok();
                         value_of_row(index.and_then(|index| frame.get(index)))
                     }
                     WindowKind::Aggregate(aggregate) => {
                         let samples = frame.iter().filter_map(|r| keys[*r].3.clone());
-                        self.aggregate(aggregate, samples.collect())
+                        self.aggregate(aggregate, samples.collect())?
                     }
                 };
             }
@@ -225,7 +230,7 @@ impl Partition<'_> {
 
     /// Returns the difference between two rows' sort values, in the direction of the sort.
     fn distance(&self, from: usize, to: usize) -> Option<Decimal> {
-        let distance = self.sort_value(to)? - self.sort_value(from)?;
+        let distance = self.sort_value(to)?.saturating_sub(self.sort_value(from)?);
         Some(match self.order[0].descending {
             true => -distance,
             false => distance,

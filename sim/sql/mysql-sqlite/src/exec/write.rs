@@ -15,6 +15,7 @@ use crate::errors;
 use crate::exec::assign::coerce_for_storage;
 use crate::exec::eval::{Frame, Tuple, eval};
 use crate::exec::storage::{NewRow, Purpose, Stop, Storage};
+use crate::limits;
 use crate::plan::expr::Expr;
 use crate::plan::program::{Event, TriggerTiming};
 use crate::plan::query::{Cte, RangeKind, SortBy, SortKey};
@@ -27,10 +28,11 @@ impl<'e, S: Storage> Executor<'e, S> {
         &mut self,
         table: &Table,
         column: usize,
-        value: Value,
+        mut value: Value,
         strict: bool,
         row: usize,
     ) -> Result<Value, Stop> {
+        limits::unshare(&mut value)?;
         let definition = &table.columns[column];
         let has_zero_part = |text: &str| text.starts_with("0000-") || text.contains("-00");
         let may_be_zero_date = value.as_str().is_some_and(has_zero_part);
@@ -62,6 +64,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         strict: bool,
         number: usize,
     ) -> Result<bool, Stop> {
+        limits::work(16 + values.len())?;
         self.compute_generated_columns(table, values)?;
         if self.dialect == Dialect::Sqlite {
             check_types(table, values)?;
@@ -105,12 +108,13 @@ impl<'e, S: Storage> Executor<'e, S> {
             values: (&*values).into(),
             rowid: 0,
         };
-        let is_invalid = |(column, value): &(&crate::catalog::Column, &Value)| {
-            column.is_json
-                && !value.is_null()
-                && !crate::functions::json::is_valid(&crate::value::mysql_text(value))
-        };
-        if let Some((column, _)) = table.columns.iter().zip(&*values).find(is_invalid) {
+        for (column, value) in table.columns.iter().zip(&*values) {
+            if !column.is_json
+                || value.is_null()
+                || crate::functions::json::is_valid(&crate::value::mysql_text(value), self.dialect)?
+            {
+                continue;
+            }
             let name = format!("{}.{}", table.name, column.name);
             let error = self.check_failed(table, &name);
             return self.handle_violation(or, error);
@@ -184,6 +188,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         for _ in 0..generated {
             for (c, column) in table.columns.iter().enumerate() {
                 if let Some(expr) = &column.generated {
+                    limits::work(values.len() / 16)?;
                     let tuple = Tuple {
                         values: (&*values).into(),
                         rowid: 0,
@@ -386,7 +391,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 let Some(row) = current.stored[*target].clone() else {
                     continue;
                 };
-                if done[*target].contains(&row.id) {
+                if limits::position(&done[*target], |id| *id == row.id)?.is_some() {
                     continue;
                 }
                 done[*target].push(row.id.clone());
@@ -519,6 +524,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         let Some(row) = self.storage.reread(table, &row) else {
             return Ok(());
         };
+        limits::work(16)?;
         let timing = TriggerTiming {
             before: true,
             event: Event::Delete,
@@ -585,6 +591,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 }
                 _ => Vec::new(),
             };
+            limits::work(current.tuples.len())?;
             rows.push(CollectedRow {
                 keys,
                 position,
@@ -600,11 +607,11 @@ impl<'e, S: Storage> Executor<'e, S> {
                     .unwrap_or_else(|| rows[*a].position.cmp(&rows[*b].position))
             };
             let mut order: Vec<usize> = (0..rows.len()).collect();
-            order.sort_by(by_key);
+            limits::sort_by(&mut order, &by_key)?;
             let modified = |order: &[usize]| -> BTreeSet<usize> {
                 order.iter().copied().take(filesort::kept(limit)).collect()
             };
-            let order = self.vary_ties(order, rows.len(), by_key, modified);
+            let order = self.vary_ties(order, rows.len(), by_key, modified)?;
             rows = filesort::permute(rows, &order);
         }
         if let Some(limit) = limit {

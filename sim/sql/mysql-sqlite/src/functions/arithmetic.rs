@@ -262,7 +262,7 @@ pub(crate) fn date_add(
     };
     let months = |count: i64| {
         // An offset of 100,000 years or more cannot produce a valid date.
-        let count = Some(count).filter(|count| count.abs() < 1_200_000)?;
+        let count = Some(count).filter(|count| count.unsigned_abs() < 1_200_000)?;
         Some(temporal::add_months(begin, count) - begin)
     };
     let micros = match unit {
@@ -285,7 +285,7 @@ pub(crate) fn date_add(
     };
     if time_of_day.is_some() {
         // 838:59:59 is the maximum `TIME` value.
-        return match end.abs() <= 3_020_399_999_999 {
+        return match end.unsigned_abs() <= 3_020_399_999_999 {
             true => Value::Time(end),
             false => Value::Null,
         };

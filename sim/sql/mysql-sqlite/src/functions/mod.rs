@@ -5,11 +5,13 @@ pub(crate) mod encode;
 pub(crate) mod json;
 pub(crate) mod mysql_time;
 pub(crate) mod numeric;
+pub mod size;
 pub(crate) mod sqlite_time;
 pub mod table_function;
 pub mod temporal;
 
 use std::cmp::Ordering;
+use std::collections::BTreeSet;
 
 use rowlock_engine::hash;
 use rowlock_model::{Dialect, Value};
@@ -517,15 +519,16 @@ fn call_string(function: Function, args: &[Value], dialect: Dialect) -> Value {
             Value::text(rest)
         }
         Function::Trim | Function::TrimLeft | Function::TrimRight => {
-            let chars: Vec<char> = match args.get(1) {
+            let chars: BTreeSet<char> = match args.get(1) {
                 Some(_) => text(1).chars().collect(),
-                None => vec![' '],
+                None => [' '].into(),
             };
+            let is_cut = |c| chars.contains(&c);
             let all = text(0);
             Value::text(match function {
-                Function::Trim => all.trim_matches(&chars[..]),
-                Function::TrimLeft => all.trim_start_matches(&chars[..]),
-                _ => all.trim_end_matches(&chars[..]),
+                Function::Trim => all.trim_matches(is_cut),
+                Function::TrimLeft => all.trim_start_matches(is_cut),
+                _ => all.trim_end_matches(is_cut),
             })
         }
         Function::Replace => match text(1).is_empty() {
@@ -627,7 +630,10 @@ fn float_function(function: Function, args: &[Value]) -> Result<Value, Stop> {
 fn locate(needle: &str, haystack: &str, from: i64) -> Value {
     let (needle, haystack) = (needle.to_lowercase(), haystack.to_lowercase());
     let chars: Vec<char> = haystack.chars().collect();
-    let Some(skipped) = usize::try_from(from - 1).ok().filter(|s| *s <= chars.len()) else {
+    let Some(skipped) = usize::try_from(from.saturating_sub(1))
+        .ok()
+        .filter(|s| *s <= chars.len())
+    else {
         return Value::Int(0);
     };
     let rest: String = chars[skipped..].iter().collect();
@@ -733,7 +739,7 @@ fn sqlite_substr_range(total: i64, from: i64, length: Option<i64>) -> (i64, i64)
         length -= 1;
     }
     if backwards {
-        begin -= length;
+        begin = begin.saturating_sub(length);
         if begin < 0 {
             length += begin;
             begin = 0;

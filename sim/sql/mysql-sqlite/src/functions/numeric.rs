@@ -77,8 +77,14 @@ pub(crate) fn eval_numeric(
             Ordering::Greater => 1,
         }),
         _ if digits < 0 => {
-            let unit = Decimal::from(10_i64.pow(u32::try_from(-digits).unwrap_or(18).min(18)));
-            whole(round(exact / unit, 0) * unit)
+            let unit = Decimal::from(
+                10_i64.pow(u32::try_from(digits.unsigned_abs()).unwrap_or(18).min(18)),
+            );
+            whole(
+                round(exact / unit, 0)
+                    .checked_mul(unit)
+                    .ok_or_else(errors::number_too_large)?,
+            )
         }
         _ if is_int => value.clone(),
         _ => {

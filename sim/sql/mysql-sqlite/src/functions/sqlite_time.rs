@@ -49,7 +49,7 @@ fn julian_millis(args: &[Value]) -> Result<Option<i64>, Stop> {
         Value::Int(clock) if *clock > 100_000_000_000 && !epoch_follows => *clock,
         Value::Int(_) | Value::Float(_) if epoch_follows => {
             modifiers = &modifiers[1..];
-            EPOCH_JULIAN_MS + (as_float(first) * 1_000.0).round() as i64
+            EPOCH_JULIAN_MS.saturating_add((as_float(first) * 1_000.0).round() as i64)
         }
         Value::Int(_) | Value::Float(_) => (as_float(first) * 86_400_000.0).round() as i64,
         Value::Text(text) => match parse_time_value(text) {
@@ -117,12 +117,14 @@ fn apply_modifier(ms: i64, modifier: &str) -> Result<Option<i64>, Stop> {
         return Ok(None);
     }
     let amount = as_float(&value);
-    let scaled = |unit_ms: f64| Some(ms + (amount * unit_ms).round() as i64);
+    let scaled = |unit_ms: f64| ms.checked_add((amount * unit_ms).round() as i64);
     Ok(match unit.trim().trim_end_matches('s') {
         "second" => scaled(1_000.0),
         "minute" => scaled(60_000.0),
         "hour" => scaled(3_600_000.0),
         "day" => scaled(86_400_000.0),
+        // The result would be far outside the years 0 to 9999.
+        "month" | "year" if amount.abs() > 200_000.0 => None,
         unit @ ("month" | "year") if amount.fract() == 0.0 => {
             let months = amount as i64 * if unit == "year" { 12 } else { 1 };
             // Days past the end of the month overflow into the next month.

@@ -21,6 +21,9 @@ pub fn parse_date(text: &str) -> Option<i32> {
         year += if year < 70 { 2000 } else { 1900 };
     }
     let (m, d) = (u32::try_from(month).ok()?, u32::try_from(day).ok()?);
+    if year > 9_999 || m > 12 {
+        return None;
+    }
     let days = civil::days(year, m, d);
     // A date that does not round-trip, such as 2026-02-30, is invalid.
     ((1..=12).contains(&m) && civil::from_days(days) == (year, m, d))
@@ -39,7 +42,14 @@ pub fn parse_time(text: &str) -> Option<i64> {
         Some((whole, fraction)) => (whole, fraction),
         None => (text, ""),
     };
-    let parts: Option<Vec<i64>> = whole.split(':').map(|part| part.parse().ok()).collect();
+    // Larger numbers are out of range, and would overflow.
+    let number = |part: &str| {
+        part.parse::<i32>()
+            .ok()
+            .filter(|n| n.unsigned_abs() < 1 << 24)
+            .map(i64::from)
+    };
+    let parts: Option<Vec<i64>> = whole.split(':').map(number).collect();
     let (hours, minutes, seconds) = match parts?[..] {
         [h, m] => (h, m, 0),
         [h, m, s] => (h, m, s),
@@ -54,8 +64,11 @@ pub fn parse_time(text: &str) -> Option<i64> {
 
 /// Converts a number such as 101112.5 (10:11:12.5) to a time in microseconds.
 pub fn time_from_number(number: Decimal) -> Option<i64> {
-    let micros = (number * Decimal::from(1_000_000)).trunc().to_i64()?;
-    let (sign, micros) = (micros.signum(), micros.abs());
+    let micros = number
+        .checked_mul(Decimal::from(1_000_000))?
+        .trunc()
+        .to_i64()?;
+    let (sign, micros) = (micros.signum(), micros.checked_abs()?);
     let (whole, fraction) = (micros / 1_000_000, micros % 1_000_000);
     let (hours, minutes, seconds) = (whole / 10_000, whole / 100 % 100, whole % 100);
     if minutes > 59 || seconds > 59 || hours > 838 {

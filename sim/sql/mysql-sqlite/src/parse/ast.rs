@@ -38,6 +38,23 @@ pub struct Node {
     pub at: usize,
     /// The byte offset just past its end.
     pub end: usize,
+    /// The number of levels in this tree.
+    pub(crate) depth: u32,
+    /// A lower bound of the height of SQLite's tree for the same expression.
+    pub(crate) height: u32,
+}
+
+impl Node {
+    /// Returns a node that has no operands.
+    pub(crate) fn leaf(kind: NodeKind, at: usize, end: usize) -> Node {
+        Node {
+            kind,
+            at,
+            end,
+            depth: 1,
+            height: 1,
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -208,6 +225,8 @@ pub struct Query {
     pub at: usize,
     /// The byte offset just past its end.
     pub end: usize,
+    /// An upper bound of the number of levels in this tree.
+    pub(crate) depth: u32,
 }
 
 #[derive(Clone, Debug, PartialEq)]

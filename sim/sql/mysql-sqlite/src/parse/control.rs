@@ -214,7 +214,7 @@ impl Parser<'_> {
                     filter: None,
                 })));
             }
-            Control::Explain(Box::new(self.statement()?))
+            Control::Explain(Box::new(self.nested(Self::statement)?))
         } else if self.is_word("ANALYZE") && self.is_word_ahead(1, "TABLE") {
             self.advance();
             self.advance();
@@ -412,11 +412,11 @@ impl Parser<'_> {
         };
         let assign = |(variable, value): (&str, Ident)| SetItem::System {
             scope: Scope::Session,
-            value: Node {
-                kind: NodeKind::Text(value.name.to_string()),
-                at: value.at,
-                end: self.last_end(),
-            },
+            value: Node::leaf(
+                NodeKind::Text(value.name.to_string()),
+                value.at,
+                self.last_end(),
+            ),
             name: Ident {
                 name: variable.into(),
                 ..value
@@ -487,11 +487,7 @@ impl Parser<'_> {
         let at = self.at();
         if self.is_word("DEFAULT") {
             self.advance();
-            let value = Node {
-                kind: NodeKind::Default(None),
-                at,
-                end: self.last_end(),
-            };
+            let value = Node::leaf(NodeKind::Default(None), at, self.last_end());
             return Ok(SetItem::System { scope, name, value });
         }
         let word = ["ON", "OFF", "BINARY", "ALL"]
@@ -500,11 +496,7 @@ impl Parser<'_> {
         let value = match word {
             Some(word) => {
                 self.advance();
-                Node {
-                    kind: NodeKind::Text((*word).to_owned()),
-                    at,
-                    end: self.last_end(),
-                }
+                Node::leaf(NodeKind::Text((*word).to_owned()), at, self.last_end())
             }
             None => self.expr()?,
         };

@@ -184,7 +184,7 @@ impl Parser<'_> {
         let mut expr = if !self.is_sqlite() && self.is_name() && self.symbol_ahead(1, "(") {
             let at = self.at();
             let name = self.ident()?;
-            let column = self.node(NodeKind::Name(vec![name]), at);
+            let column = self.node(NodeKind::Name(vec![name]), at)?;
             self.expect("(")?;
             prefix = u32::try_from(self.number()?).ok();
             self.expect(")")?;

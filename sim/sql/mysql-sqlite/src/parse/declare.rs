@@ -77,11 +77,7 @@ impl Parser<'_> {
         // The default value can only refer to earlier declarations.
         let value = match self.eat_word("DEFAULT") {
             true => self.expr()?,
-            false => Node {
-                kind: NodeKind::Null,
-                at: offset,
-                end: self.last_end(),
-            },
+            false => Node::leaf(NodeKind::Null, offset, self.last_end()),
         };
         let value = self.wrap_expr(value, offset);
         for name in names {

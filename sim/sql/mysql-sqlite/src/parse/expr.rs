@@ -12,63 +12,46 @@ use crate::plan::expr::{Binary, Compare, IntervalUnit, Match};
 impl Parser<'_> {
     /// Parses an expression.
     pub(super) fn expr(&mut self) -> Result<Node, DbError> {
-        let mut left = self.xor()?;
-        let pipes = !self.is_sqlite();
-        while self.eat_word("OR") || (pipes && self.eat("||")) {
-            let right = self.xor()?;
-            left = self.binary_node(NodeKind::Or, left, right);
-        }
-        Ok(left)
+        let eat_or =
+            |parser: &mut Self| parser.eat_word("OR") || (!parser.is_sqlite() && parser.eat("||"));
+        self.nested(|parser| parser.connective(NodeKind::Or, eat_or, Self::xor))
     }
 
     fn binary_node(
-        &self,
+        &mut self,
         make: impl FnOnce(Box<Node>, Box<Node>) -> NodeKind,
         left: Node,
         right: Node,
-    ) -> Node {
-        let at = left.at;
-        let end = right.end;
-        Node {
-            kind: make(Box::new(left), Box::new(right)),
-            at,
-            end,
-        }
+    ) -> Result<Node, DbError> {
+        let (at, end) = (left.at, right.end);
+        self.spanning(make(Box::new(left), Box::new(right)), at, end)
     }
 
-    pub(super) fn node(&self, kind: NodeKind, at: usize) -> Node {
-        Node {
-            kind,
-            at,
-            end: self.last_end(),
-        }
+    pub(super) fn node(&mut self, kind: NodeKind, at: usize) -> Result<Node, DbError> {
+        self.spanning(kind, at, self.last_end())
     }
 
     fn xor(&mut self) -> Result<Node, DbError> {
         let mut left = self.and()?;
         while !self.is_sqlite() && self.eat_word("XOR") {
             let right = self.and()?;
-            left = self.binary_node(NodeKind::Xor, left, right);
+            left = self.binary_node(NodeKind::Xor, left, right)?;
         }
         Ok(left)
     }
 
     fn and(&mut self) -> Result<Node, DbError> {
-        let mut left = self.not()?;
-        let ampersands = !self.is_sqlite();
-        while self.eat_word("AND") || (ampersands && self.eat("&&")) {
-            let right = self.not()?;
-            left = self.binary_node(NodeKind::And, left, right);
-        }
-        Ok(left)
+        let eat_and =
+            |parser: &mut Self| parser.eat_word("AND") || (!parser.is_sqlite() && parser.eat("&&"));
+        self.connective(NodeKind::And, eat_and, Self::not)
     }
 
     fn not(&mut self) -> Result<Node, DbError> {
         let at = self.at();
         if self.is_word("NOT") {
             self.advance();
-            let operand = self.not()?;
-            return Ok(self.node(NodeKind::Not(Box::new(operand)), at));
+            let operand = self.nested(Self::not)?;
+            return self.node(NodeKind::Not(Box::new(operand)), at);
         }
         match self.is_sqlite() {
             true => self.sqlite_equality(),
@@ -124,11 +107,11 @@ impl Parser<'_> {
                     left: Box::new(left),
                     query,
                 };
-                left = self.node(kind, at);
+                left = self.node(kind, at)?;
                 continue;
             }
             let right = self.mysql_predicate()?;
-            left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right)?;
         }
     }
 
@@ -166,7 +149,7 @@ impl Parser<'_> {
         } else {
             return Err(self.error());
         };
-        Ok(self.node(kind, at))
+        self.node(kind, at)
     }
 
     fn mysql_predicate(&mut self) -> Result<Node, DbError> {
@@ -185,8 +168,8 @@ impl Parser<'_> {
         if self.eat_word("BETWEEN") {
             let low = self.bit_or()?;
             self.expect_word("AND")?;
-            let high = self.mysql_predicate()?;
-            return Ok(self.between(left, low, high, negated, at));
+            let high = self.nested(Self::mysql_predicate)?;
+            return self.between(left, low, high, negated, at);
         }
         if self.eat_word("LIKE") {
             let pattern = self.unary()?;
@@ -194,11 +177,11 @@ impl Parser<'_> {
                 true => Some(Box::new(self.unary()?)),
                 false => None,
             };
-            return Ok(self.matches(Match::Like, left, pattern, escape, negated, at));
+            return self.matches(Match::Like, left, pattern, escape, negated, at);
         }
         if self.eat_word("REGEXP") || self.eat_word("RLIKE") {
             let pattern = self.bit_or()?;
-            return Ok(self.matches(Match::Regexp, left, pattern, None, negated, at));
+            return self.matches(Match::Regexp, left, pattern, None, negated, at);
         }
         if self.is_word("SOUNDS") || (self.is_word("MEMBER") && self.is_word_ahead(1, "OF")) {
             return self.unsupported("SOUNDS LIKE and MEMBER OF");
@@ -206,7 +189,14 @@ impl Parser<'_> {
         Ok(left)
     }
 
-    fn between(&self, expr: Node, low: Node, high: Node, negated: bool, at: usize) -> Node {
+    fn between(
+        &mut self,
+        expr: Node,
+        low: Node,
+        high: Node,
+        negated: bool,
+        at: usize,
+    ) -> Result<Node, DbError> {
         let kind = NodeKind::Between {
             expr: Box::new(expr),
             low: Box::new(low),
@@ -217,14 +207,14 @@ impl Parser<'_> {
     }
 
     fn matches(
-        &self,
+        &mut self,
         kind: Match,
         expr: Node,
         pattern: Node,
         escape: Option<Box<Node>>,
         negated: bool,
         at: usize,
-    ) -> Node {
+    ) -> Result<Node, DbError> {
         let kind = NodeKind::Match {
             kind,
             expr: Box::new(expr),
@@ -253,8 +243,8 @@ impl Parser<'_> {
             let nested = self.is_symbol("(");
             match self.query() {
                 Ok(query) if !nested || self.is_symbol(")") => select = Some(Box::new(query)),
-                Err(error) if !nested => return Err(error),
-                _ => (self.pos, self.params) = (begin, params),
+                Err(error) if !nested || !error.is_parser_failure() => return Err(error),
+                _ => self.backtrack(begin, params)?,
             }
         }
         let kind = if let Some(query) = select {
@@ -278,7 +268,7 @@ impl Parser<'_> {
             }
         };
         self.expect(")")?;
-        Ok(self.node(kind, at))
+        self.node(kind, at)
     }
 
     /// Returns whether a query comes next, possibly in parentheses.
@@ -323,7 +313,7 @@ impl Parser<'_> {
             };
             self.advance();
             let right = operand(self)?;
-            left = self.binary_node(|l, r| NodeKind::Binary(*op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Binary(*op, l, r), left, right)?;
         }
     }
 
@@ -342,7 +332,7 @@ impl Parser<'_> {
                 unit,
                 subtract: false,
             };
-            return Ok(self.node(kind, at));
+            return self.node(kind, at);
         }
         let mut left = self.product()?;
         loop {
@@ -361,11 +351,11 @@ impl Parser<'_> {
                     unit,
                     subtract: op == Binary::Subtract,
                 };
-                left = self.node(kind, at);
+                left = self.node(kind, at)?;
                 continue;
             }
             let right = self.product()?;
-            left = self.binary_node(|l, r| NodeKind::Binary(op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Binary(op, l, r), left, right)?;
         }
     }
 
@@ -404,7 +394,7 @@ impl Parser<'_> {
             };
             self.advance();
             let right = self.power()?;
-            left = self.binary_node(|l, r| NodeKind::Binary(op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Binary(op, l, r), left, right)?;
         }
     }
 
@@ -417,12 +407,14 @@ impl Parser<'_> {
                     return Ok(left);
                 }
                 let right = self.unary()?;
-                left = self.binary_node(|l, r| NodeKind::Binary(Binary::BitXor, l, r), left, right);
+                left =
+                    self.binary_node(|l, r| NodeKind::Binary(Binary::BitXor, l, r), left, right)?;
                 continue;
             }
             if self.eat("||") {
                 let right = self.unary()?;
-                left = self.binary_node(|l, r| NodeKind::Binary(Binary::Concat, l, r), left, right);
+                left =
+                    self.binary_node(|l, r| NodeKind::Binary(Binary::Concat, l, r), left, right)?;
             } else if self.is_symbol("->") || self.is_symbol("->>") {
                 left = self.arrow(left)?;
             } else {
@@ -439,7 +431,7 @@ impl Parser<'_> {
         };
         let at = self.at();
         self.advance();
-        let right = self.unary()?;
+        let right = self.nested(Self::unary)?;
         let begin = left.at;
         let call = Call {
             name: Ident {
@@ -455,7 +447,7 @@ impl Parser<'_> {
             filter: None,
             over: None,
         };
-        Ok(self.node(NodeKind::Call(Box::new(call)), begin))
+        self.node(NodeKind::Call(Box::new(call)), begin)
     }
 
     // SQLite: `=`, `IS`, `IN`, `LIKE` and `BETWEEN` all have the same precedence.
@@ -475,7 +467,7 @@ impl Parser<'_> {
                         expr: Box::new(left),
                         negated: true,
                     };
-                    left = self.node(kind, at);
+                    left = self.node(kind, at)?;
                     continue;
                 }
             }
@@ -488,14 +480,14 @@ impl Parser<'_> {
                     return Err(self.error());
                 };
                 let right = self.sqlite_comparison()?;
-                left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right);
+                left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right)?;
             } else if self.eat_word("ISNULL") || self.is_word("NOTNULL") {
                 let negated = self.eat_word("NOTNULL");
                 let kind = NodeKind::IsNull {
                     expr: Box::new(left),
                     negated,
                 };
-                left = self.node(kind, at);
+                left = self.node(kind, at)?;
             } else if self.eat_word("IS") {
                 left = self.rest_of_is(left, at)?;
             } else if self.eat_word("IN") {
@@ -504,7 +496,7 @@ impl Parser<'_> {
                 let low = self.sqlite_comparison()?;
                 self.expect_word("AND")?;
                 let high = self.sqlite_comparison()?;
-                left = self.between(left, low, high, negated, at);
+                left = self.between(left, low, high, negated, at)?;
             } else if self.is_word("LIKE") || self.is_word("GLOB") {
                 let kind = match self.is_word("LIKE") {
                     true => Match::Like,
@@ -516,10 +508,10 @@ impl Parser<'_> {
                     true => Some(Box::new(self.sqlite_comparison()?)),
                     false => None,
                 };
-                left = self.matches(kind, left, pattern, escape, negated, at);
+                left = self.matches(kind, left, pattern, escape, negated, at)?;
             } else if self.eat_word("REGEXP") {
                 let pattern = self.sqlite_comparison()?;
-                left = self.matches(Match::Regexp, left, pattern, None, negated, at);
+                left = self.matches(Match::Regexp, left, pattern, None, negated, at)?;
             } else if self.is_word("MATCH") {
                 return self.unsupported("MATCH");
             } else {
@@ -540,7 +532,7 @@ impl Parser<'_> {
                 return Ok(left);
             };
             let right = self.sqlite_bits()?;
-            left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right);
+            left = self.binary_node(|l, r| NodeKind::Compare(op, l, r), left, right)?;
         }
     }
 

@@ -4,6 +4,7 @@ use rowlock_model::{DbError, Dialect};
 
 use crate::errors;
 use crate::functions::encode::unhex;
+use crate::limits;
 
 /// A token with its source position.
 #[derive(Clone, Debug, PartialEq)]
@@ -55,15 +56,40 @@ const SYMBOLS: [&str; 32] = [
 /// # Errors
 /// For an invalid or unterminated token, returns a syntax error along with the preceding tokens.
 pub(crate) fn tokenize(text: &str, dialect: Dialect) -> (Vec<Token>, Option<DbError>) {
-    tokenize_in(text, dialect, false)
+    tokenize_in(text, dialect, false, |_| Ok(()))
+}
+
+/// Like [`tokenize`], but stops at an interrupt, and at parentheses nested so deeply that the parser
+/// will reject them. That bounds the parser's lookahead.
+pub(super) fn tokenize_within_limits(
+    text: &str,
+    dialect: Dialect,
+) -> (Vec<Token>, Option<DbError>) {
+    let mut depth = 0_u32;
+    tokenize_in(text, dialect, false, |token| {
+        match token.kind {
+            TokenKind::Symbol("(") => depth += 1,
+            TokenKind::Symbol(")") => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        match depth > limits::max_depth(dialect) {
+            true => Err(limits::too_deep(Some(token.at))),
+            false => limits::work(0),
+        }
+    })
 }
 
 /// Like [`tokenize`], for the body of an optimizer hint comment.
 pub(crate) fn tokenize_hints(text: &str) -> (Vec<Token>, Option<DbError>) {
-    tokenize_in(text, Dialect::MySql, true)
+    tokenize_in(text, Dialect::MySql, true, |_| limits::work(0))
 }
 
-fn tokenize_in(text: &str, dialect: Dialect, in_hint: bool) -> (Vec<Token>, Option<DbError>) {
+fn tokenize_in(
+    text: &str,
+    dialect: Dialect,
+    in_hint: bool,
+    mut admit: impl FnMut(&Token) -> Result<(), DbError>,
+) -> (Vec<Token>, Option<DbError>) {
     let mut lexer = Lexer {
         text,
         dialect,
@@ -73,7 +99,7 @@ fn tokenize_in(text: &str, dialect: Dialect, in_hint: bool) -> (Vec<Token>, Opti
     };
     let mut tokens = Vec::new();
     loop {
-        match lexer.next() {
+        match lexer.next().and_then(|token| admit(&token).map(|()| token)) {
             Ok(token) => {
                 let ends = token.kind == TokenKind::End;
                 tokens.push(token);

@@ -9,6 +9,7 @@ pub(crate) mod charset;
 mod control;
 mod ddl;
 mod declare;
+mod depth;
 mod expr;
 pub(crate) mod lex;
 mod optimizer_hint;
@@ -29,6 +30,7 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Dialect};
 
 use crate::errors;
+use crate::limits;
 use crate::plan::program::{IntoTarget, Scope};
 use ast::{Ident, Statement, TableName};
 use lex::{Token, TokenKind};
@@ -70,7 +72,15 @@ impl Parsed {
 /// Parses the statements of a text in order, up to the first syntax error, because the servers
 /// execute the statements before it. Skips empty statements.
 pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
-    let (mut tokens, lexer_error) = lex::tokenize(text, dialect);
+    let statements = limits::with_stack(|| parse_statements(text, dialect));
+    match limits::work(0) {
+        Ok(()) => statements,
+        Err(interrupt) => vec![Err(interrupt)],
+    }
+}
+
+fn parse_statements(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
+    let (mut tokens, lexer_error) = lex::tokenize_within_limits(text, dialect);
     if lexer_error.is_some() {
         let at = lexer_error
             .as_ref()
@@ -94,6 +104,9 @@ pub fn parse(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>> {
         into: Vec::new(),
         calc_found_rows: false,
         statement_start: 0,
+        recursion: 0,
+        deepest: 0,
+        open_selects: 0,
         lexer_error,
     };
     let mut statements = Vec::new();
@@ -158,6 +171,12 @@ struct Parser<'t> {
     calc_found_rows: bool,
     /// The index of the current statement's first token.
     statement_start: usize,
+    /// The number of calls to [`Parser::nested`] in progress.
+    recursion: u32,
+    /// The depth of the deepest tree so far in the current query or statement.
+    deepest: u32,
+    /// The number of `SELECT`s around the next token.
+    open_selects: u32,
     /// The lexer error that cut the token list short, if any.
     lexer_error: Option<DbError>,
 }
@@ -192,6 +211,13 @@ impl Parser<'_> {
 
     fn advance(&mut self) {
         self.pos += 1;
+    }
+
+    /// Returns to the token `pos`, before which there were `params` parameters.
+    fn backtrack(&mut self, pos: usize, params: usize) -> Result<(), DbError> {
+        (self.pos, self.params) = (pos, params);
+        // Building the discarded error took a pass over the text.
+        limits::work(self.text.len() / 64)
     }
 
     /// Returns a syntax error at the next token.
@@ -369,6 +395,7 @@ impl Parser<'_> {
     ) -> Result<Vec<T>, DbError> {
         let mut items = vec![item(self)?];
         while self.eat(",") {
+            limits::work(1)?;
             items.push(item(self)?);
         }
         Ok(items)
@@ -398,6 +425,8 @@ impl Parser<'_> {
 
     /// Parses a top-level statement and attaches its `INTO` clause.
     fn top_level_statement(&mut self) -> Result<Statement, DbError> {
+        limits::work(16)?;
+        self.deepest = 0;
         self.into.clear();
         self.calc_found_rows = false;
         let mut tree = self.statement()?;

@@ -40,35 +40,35 @@ impl Parser<'_> {
     pub(super) fn unary(&mut self) -> Result<Node, DbError> {
         let at = self.at();
         if self.eat("-") {
-            let operand = Box::new(self.unary()?);
-            return Ok(self.node(NodeKind::Unary(Unary::Negate, operand), at));
+            let operand = Box::new(self.nested(Self::unary)?);
+            return self.node(NodeKind::Unary(Unary::Negate, operand), at);
         }
         if self.eat("+") {
-            let operand = self.unary()?;
+            let operand = self.nested(Self::unary)?;
             return Ok(match self.is_sqlite() {
-                true => self.node(NodeKind::Unary(Unary::Plus, Box::new(operand)), at),
+                true => self.node(NodeKind::Unary(Unary::Plus, Box::new(operand)), at)?,
                 false => operand,
             });
         }
         if self.eat("~") {
-            let operand = Box::new(self.unary()?);
-            return Ok(self.node(NodeKind::Unary(Unary::BitNot, operand), at));
+            let operand = Box::new(self.nested(Self::unary)?);
+            return self.node(NodeKind::Unary(Unary::BitNot, operand), at);
         }
         if !self.is_sqlite() {
             if self.eat("!") {
-                let operand = Box::new(self.unary()?);
-                return Ok(self.node(NodeKind::Not(operand), at));
+                let operand = Box::new(self.nested(Self::unary)?);
+                return self.node(NodeKind::Not(operand), at);
             }
             if self.eat_word("BINARY") {
-                let operand = Box::new(self.unary()?);
-                return Ok(self.node(NodeKind::BinaryCast(operand), at));
+                let operand = Box::new(self.nested(Self::unary)?);
+                return self.node(NodeKind::BinaryCast(operand), at);
             }
         }
         let mut node = self.primary()?;
         loop {
             if self.eat_word("COLLATE") {
                 let name = self.word_or_text()?;
-                node = self.node(NodeKind::Collate(Box::new(node), name), at);
+                node = self.node(NodeKind::Collate(Box::new(node), name), at)?;
             } else if self.dialect == rowlock_model::Dialect::MySql
                 && (self.is_symbol("->") || self.is_symbol("->>"))
             {
@@ -137,7 +137,7 @@ impl Parser<'_> {
                 return self.word_primary(&text.to_ascii_uppercase());
             }
         };
-        Ok(self.node(kind, at))
+        self.node(kind, at)
     }
 
     fn in_parentheses(&mut self) -> Result<Node, DbError> {
@@ -151,16 +151,16 @@ impl Parser<'_> {
             match self.query() {
                 Ok(query) if !nested || self.is_symbol(")") => {
                     self.expect(")")?;
-                    return Ok(self.node(NodeKind::Subquery(Box::new(query)), at));
+                    return self.node(NodeKind::Subquery(Box::new(query)), at);
                 }
-                Err(error) if !nested => return Err(error),
-                _ => (self.pos, self.params) = (begin, params),
+                Err(error) if !nested || !error.is_parser_failure() => return Err(error),
+                _ => self.backtrack(begin, params)?,
             }
         }
         let mut items = self.list(Self::expr)?;
         self.expect(")")?;
         if items.len() > 1 {
-            return Ok(self.node(NodeKind::Row(items), at));
+            return self.node(NodeKind::Row(items), at);
         }
         let mut only = items.remove(0);
         only.at = at;
@@ -178,7 +178,7 @@ impl Parser<'_> {
         if let [row, column] = &parts[..] {
             self.record_trigger_row(row, column, false)?;
         }
-        Ok(self.node(NodeKind::Name(parts), at))
+        self.node(NodeKind::Name(parts), at)
     }
 
     fn word_primary(&mut self, word: &str) -> Result<Node, DbError> {
@@ -292,7 +292,7 @@ impl Parser<'_> {
             }
             _ => return self.name(),
         };
-        Ok(self.node(kind, at))
+        self.node(kind, at)
     }
 
     /// Parses `CONVERT(expr, type)` and `CONVERT(expr USING charset)`.
@@ -401,7 +401,7 @@ impl Parser<'_> {
             branches,
             otherwise,
         };
-        Ok(self.node(kind, at))
+        self.node(kind, at)
     }
 
     fn call(&mut self) -> Result<Node, DbError> {
@@ -450,7 +450,7 @@ impl Parser<'_> {
                 call.over = Some(self.over()?);
             }
         }
-        Ok(self.node(NodeKind::Call(Box::new(call)), at))
+        self.node(NodeKind::Call(Box::new(call)), at)
     }
 
     /// `TRIM([LEADING | TRAILING | BOTH] [x FROM] y)`.

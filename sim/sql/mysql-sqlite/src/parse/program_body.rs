@@ -2,11 +2,13 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::interrupt;
 use rowlock_model::{DbError, ErrorClass};
 
 use super::program::Label;
 use super::{Parsed, Parser};
 use crate::errors;
+use crate::limits;
 use crate::parse::ast::{Control, Ident, Node, NodeKind, SetItem, Statement};
 use crate::parse::lex::TokenKind;
 use crate::plan::expr::Compare;
@@ -76,6 +78,12 @@ impl Parser<'_> {
 
     /// Parses one statement of a stored program.
     pub(super) fn program_statement(&mut self) -> Result<(), DbError> {
+        // Each statement gets a copy of the scope.
+        limits::work(self.draft().scope.names.len())?;
+        self.nested(Self::labeled_statement)
+    }
+
+    fn labeled_statement(&mut self) -> Result<(), DbError> {
         let offset = self.at();
         self.draft().current_offset = offset;
         let mut label = None;
@@ -332,11 +340,12 @@ impl Parser<'_> {
         while self.eat_word("WHEN") {
             let when = self.expr()?;
             let condition = match &operand {
-                Some(operand) => Node {
-                    at: when.at,
-                    end: when.end,
-                    kind: NodeKind::Compare(Compare::Eq, Box::new(operand.clone()), Box::new(when)),
-                },
+                Some(operand) => {
+                    let (at, end) = (when.at, when.end);
+                    interrupt::reserve((operand.end - operand.at) * size_of::<Node>())?;
+                    let sides = (Box::new(operand.clone()), Box::new(when));
+                    self.spanning(NodeKind::Compare(Compare::Eq, sides.0, sides.1), at, end)?
+                }
                 None => when,
             };
             let condition = self.wrap_expr(condition, offset);

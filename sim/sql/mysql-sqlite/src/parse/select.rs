@@ -3,11 +3,15 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
+use crate::limits;
 use crate::parse::ast::{
     Body, Cte, Hint, JoinKind, LockingClause, Node, Query, Select, SelectItem, TableRef,
 };
 use crate::parse::lex::TokenKind;
 use crate::plan::query::{HintKind, LockClause, LockStrength, LockWaitPolicy, SetOp};
+
+/// `SQLITE_MAX_COMPOUND_SELECT`.
+const SQLITE_MAX_COMPOUND_TERMS: usize = 500;
 
 /// `SELECT` modifiers that do not affect the result rows.
 const MODIFIERS: [&str; 6] = [
@@ -69,6 +73,15 @@ fn force_join_order(list: Vec<TableRef>) -> Vec<TableRef> {
 impl Parser<'_> {
     /// Parses a query, including its `WITH`, `ORDER BY`, `LIMIT`, `INTO` and locking clauses.
     pub(super) fn query(&mut self) -> Result<Query, DbError> {
+        let around = std::mem::take(&mut self.deepest);
+        let query = self.nested(Self::query_clauses);
+        let depth = std::mem::replace(&mut self.deepest, around) + limits::QUERY_DEPTH;
+        let query = query?;
+        self.record_depth(depth, query.at)?;
+        Ok(Query { depth, ..query })
+    }
+
+    fn query_clauses(&mut self) -> Result<Query, DbError> {
         let at = self.at();
         let (with, recursive) = match self.is_word("WITH") {
             true => self.with()?,
@@ -87,6 +100,7 @@ impl Parser<'_> {
             calc_found_rows: false,
             at,
             end: at,
+            depth: 0,
         };
         if self.is_word("ORDER") {
             query.order = self.order_by()?;
@@ -172,23 +186,30 @@ impl Parser<'_> {
     }
 
     fn query_body(&mut self) -> Result<Body, DbError> {
-        let mut left = self.query_term()?;
-        loop {
+        let mut terms = vec![self.query_term()?];
+        // The operator between all of `terms`.
+        let mut operator = None;
+        for count in 2.. {
             let op = match () {
                 () if self.eat_word("UNION") => SetOp::Union,
                 () if self.eat_word("EXCEPT") => SetOp::Except,
                 // On SQLite, INTERSECT has the same precedence as the other set operators.
                 () if self.is_sqlite() && self.eat_word("INTERSECT") => SetOp::Intersect,
-                () => return Ok(left),
+                () => break,
             };
-            let all = self.set_quantifier(op)?;
-            let right = self.query_term()?;
-            left = Body::Set {
-                op,
-                all,
-                left: Box::new(left),
-                right: Box::new(right),
-            };
+            if self.is_sqlite() && count > SQLITE_MAX_COMPOUND_TERMS {
+                let message = "too many terms in compound SELECT";
+                return Err(crate::errors::sqlite(1, message).at(self.at()));
+            }
+            let next = (op, self.set_quantifier(op)?);
+            if let Some(previous) = operator.replace(next).filter(|previous| *previous != next) {
+                terms = vec![self.set_operation(previous, terms)?];
+            }
+            terms.push(self.query_term()?);
+        }
+        match operator {
+            Some(operator) => self.set_operation(operator, terms),
+            None => Ok(terms.remove(0)),
         }
     }
 
@@ -208,12 +229,7 @@ impl Parser<'_> {
         while !self.is_sqlite() && self.eat_word("INTERSECT") {
             let all = self.set_quantifier(SetOp::Intersect)?;
             let right = self.query_primary()?;
-            left = Body::Set {
-                op: SetOp::Intersect,
-                all,
-                left: Box::new(left),
-                right: Box::new(right),
-            };
+            left = self.set_operation((SetOp::Intersect, all), vec![left, right])?;
         }
         Ok(left)
     }
@@ -249,7 +265,13 @@ impl Parser<'_> {
             })?;
             return Ok(Body::Values(rows));
         }
-        Ok(Body::Select(Box::new(self.select()?)))
+        if !self.is_sqlite() && self.open_selects > limits::MYSQL_MAX_SELECT_NESTING {
+            return Err(crate::errors::select_nested_too_deeply().at(self.at()));
+        }
+        self.open_selects += 1;
+        let select = self.select();
+        self.open_selects -= 1;
+        Ok(Body::Select(Box::new(select?)))
     }
 
     fn select(&mut self) -> Result<Select, DbError> {
@@ -270,6 +292,9 @@ impl Parser<'_> {
                 select.from = self.list(Self::table_ref)?;
             }
             if in_order {
+                for _ in &select.from {
+                    self.deepen(1)?;
+                }
                 select.from = force_join_order(std::mem::take(&mut select.from));
             }
         }
@@ -435,6 +460,7 @@ impl Parser<'_> {
             } else if !self.is_sqlite() && matches!(kind, JoinKind::Left | JoinKind::Right) {
                 return Err(self.error());
             }
+            self.deepen(1)?;
             left = TableRef::Join {
                 kind,
                 left: Box::new(left),
@@ -456,7 +482,7 @@ impl Parser<'_> {
                     return Err(self.error());
                 }
                 self.expect("(")?;
-                let inner = self.table_ref()?;
+                let inner = self.nested(Self::table_ref)?;
                 if self.is_symbol(",") {
                     return self.unsupported("a list of tables in parentheses");
                 }
@@ -524,7 +550,8 @@ impl Parser<'_> {
             return self.starts_query();
         }
         let (mut after, mut depth) = (open + 2, 1);
-        while depth > 0 && self.token_ahead(after).kind != crate::parse::lex::TokenKind::End {
+        while depth > 0 && self.token_ahead(after).kind != TokenKind::End && limits::work(0).is_ok()
+        {
             depth += i32::from(self.symbol_ahead(after, "("));
             depth -= i32::from(self.symbol_ahead(after, ")"));
             after += 1;

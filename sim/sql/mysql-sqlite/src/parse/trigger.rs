@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 
 use super::{Parsed, Parser};
+use crate::limits;
 use crate::parse::ast::{Body, Node, NodeKind, Query, Select, SelectItem, Statement};
 use crate::plan::trigger::{Event, Time, Trigger, raise_action};
 
@@ -68,13 +69,13 @@ impl Parser<'_> {
         read: impl FnOnce(&mut Self) -> Result<Statement, DbError>,
     ) -> Result<Parsed, DbError> {
         let offset = self.at();
-        let tree = read(self)?;
+        let tree = self.nested(read)?;
         if self.params > 0 {
             let message = "trigger cannot use variables";
             return Err(crate::errors::sqlite(1, message).at(offset));
         }
         Ok(Parsed {
-            text: self.text.into(),
+            text: Arc::clone(&self.source),
             offset,
             end: self.last_end(),
             dialect: self.dialect,
@@ -101,13 +102,14 @@ impl Parser<'_> {
             false => None,
         };
         self.expect(")")?;
-        Ok(self.node(NodeKind::Raise(action, message), at))
+        self.node(NodeKind::Raise(action, message), at)
     }
 }
 
 /// Wraps an expression as `SELECT expr`.
 fn select_expr(expr: Node) -> Statement {
     let (at, end) = (expr.at, expr.end);
+    let depth = expr.depth + limits::QUERY_DEPTH;
     let select = Select {
         items: vec![SelectItem::Expr(expr, None)],
         at,
@@ -125,5 +127,6 @@ fn select_expr(expr: Node) -> Statement {
         calc_found_rows: false,
         at,
         end,
+        depth,
     }))
 }

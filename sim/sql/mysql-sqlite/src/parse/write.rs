@@ -410,21 +410,20 @@ impl Parser<'_> {
             ];
             if !word.is_some_and(|w| keyword.contains(&w.as_str())) {
                 let ident = self.any_word()?;
-                return Ok(Node {
-                    kind: NodeKind::Text(ident.name.to_string()),
+                return Ok(Node::leaf(
+                    NodeKind::Text(ident.name.to_string()),
                     at,
-                    end: self.last_end(),
-                });
+                    self.last_end(),
+                ));
             }
         }
         let operand = self.default_operand()?;
-        Ok(match negative {
-            false => operand,
-            true => Node {
-                kind: NodeKind::Unary(crate::plan::expr::Unary::Negate, Box::new(operand)),
+        match negative {
+            false => Ok(operand),
+            true => self.node(
+                NodeKind::Unary(crate::plan::expr::Unary::Negate, Box::new(operand)),
                 at,
-                end: self.last_end(),
-            },
-        })
+            ),
+        }
     }
 }

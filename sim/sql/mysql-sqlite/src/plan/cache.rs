@@ -3,6 +3,7 @@
 
 use std::sync::{Mutex, PoisonError};
 
+use rowlock_engine::interrupt;
 use rowlock_model::Value;
 
 use super::query::SortKey;
@@ -67,6 +68,10 @@ impl AccessPathCache {
             return Ok((entries.choice.clone(), entries.counted_tables.clone()));
         }
         let (choice, counted) = choose()?;
+        if interrupt::reason().is_some() {
+            // The choice rests on incomplete estimates.
+            return Ok((choice, counted));
+        }
         if entries.len() >= MAX_ENTRIES {
             entries.clear();
         }

@@ -2,6 +2,8 @@
 
 use super::expr::{Aggregate, Expr, Window, WindowKind};
 use super::query::{Body, CteBody, From, Query, RangeKind, SortBy, SortKey, Source, SubPlan};
+use rowlock_engine::interrupt;
+use rowlock_model::DbError;
 
 /// Calls `visit` on `e` and its subexpressions in pre-order. The second argument of `visit` is the
 /// nesting depth, which starts at `depth` and grows by one in each subquery. If `visit` returns
@@ -183,6 +185,9 @@ pub(crate) fn source(
             if let Some(plan) = &mut condition.subquery {
                 subplan(plan, depth, visit);
             }
+            if let Some(probe) = &mut condition.probe {
+                expr(probe, depth, visit);
+            }
         }
     }
     if let Some(from) = &mut source.from {
@@ -338,4 +343,28 @@ pub(crate) fn calls_nondeterministic_routine(e: &Expr) -> bool {
         true
     });
     found
+}
+
+/// Reserves memory for `copies` of `e`. Nested constructs that each copy an operand grow
+/// exponentially.
+pub(crate) fn reserve_copies(e: &mut Expr, copies: usize) -> Result<(), DbError> {
+    let mut nodes = 0;
+    expr(e, 0, &mut |_, _| {
+        nodes += 1;
+        true
+    });
+    // The binder makes temporary copies as well.
+    interrupt::reserve(nodes * copies * 4 * size_of::<Expr>())
+}
+
+/// Reserves memory for the copies of a subquery that key conditions will hold.
+pub(crate) fn reserve_subquery_copies(q: &mut Query) -> Result<(), DbError> {
+    /// The memory per expression, including a share of the enclosing query, times four copies.
+    const BYTES_PER_NODE: usize = 1 << 10;
+    let mut nodes = 0;
+    query(q, 0, &mut |_, _| {
+        nodes += 1;
+        true
+    });
+    interrupt::reserve(nodes * BYTES_PER_NODE)
 }

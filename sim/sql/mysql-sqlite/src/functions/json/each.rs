@@ -1,9 +1,11 @@
 //! SQLite's `json_each` and `json_tree` table-valued functions.
 
+use rowlock_engine::stack;
 use rowlock_model::{Dialect, Row, Value};
 
 use super::{Json, JsonContext, quote};
 use crate::exec::storage::Stop;
+use crate::limits;
 
 /// The column names, excluding hidden columns.
 pub(crate) const COLUMNS: &[&str] = &[
@@ -16,6 +18,15 @@ pub(crate) const COLUMNS: &[&str] = &[
 /// # Errors
 /// Fails on an invalid document or path.
 pub(crate) fn rows(args: &[Value], deep: bool) -> Result<Vec<Row>, Stop> {
+    if let Some(Value::Text(text)) = args.first() {
+        super::reserve_parsed(text)?;
+    }
+    let rows = stack::grow(|| list_rows(args, deep))?;
+    limits::work(0)?;
+    Ok(rows)
+}
+
+fn list_rows(args: &[Value], deep: bool) -> Result<Vec<Row>, Stop> {
     let reader = JsonContext {
         name: "json_each",
         dialect: Dialect::Sqlite,
@@ -74,6 +85,9 @@ impl RowBuilder {
         match json {
             Json::Array(items) => {
                 for (i, item) in items.iter().enumerate() {
+                    if limits::work(path.len() / 64).is_err() {
+                        return;
+                    }
                     let full = format!("{path}[{i}]");
                     self.add_row(Value::Int(i as i64), item, (offset, parent), &full, path);
                     if self.deep {
@@ -84,6 +98,9 @@ impl RowBuilder {
             }
             Json::Object(members) => {
                 for (key, item) in members {
+                    if limits::work(path.len() / 64).is_err() {
+                        return;
+                    }
                     let full = format!("{path}{}", format_leg(key));
                     let position = (offset, parent);
                     self.add_row(Value::text(key.as_str()), item, position, &full, path);
@@ -107,6 +124,9 @@ impl RowBuilder {
         path: &str,
     ) {
         let value = self.reader.to_sql_value(json);
+        if limits::work(limits::byte_length(&value) / 64).is_err() {
+            return;
+        }
         let atom = match json {
             Json::Array(_) | Json::Object(_) => Value::Null,
             _ => value.clone(),
@@ -166,6 +186,9 @@ fn header_size(payload: usize) -> usize {
 }
 
 fn size(json: &Json) -> usize {
+    if limits::work(0).is_err() {
+        return 0;
+    }
     let payload = payload_size(json);
     header_size(payload) + payload
 }

@@ -5,16 +5,21 @@
 //! prints a space after `,` and `:`, and SQLite does not.
 
 pub(crate) mod each;
+mod size;
 
 use std::fmt::Write as _;
 
 use rowlock_engine::json::{self, Json, Surrogates};
+use rowlock_engine::stack;
 use rowlock_model::{DbError, Dialect, Value};
 
 use super::{Function, temporal};
 use crate::errors;
 use crate::exec::storage::Stop;
+use crate::limits;
 use crate::value::{mysql_float_text, mysql_text, sqlite_text};
+pub(crate) use size::reserve;
+use size::{MAX_PATH_LEGS, check_mysql_depth, max_depth, nesting, reserve_parsed};
 
 /// One leg of a JSON path.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,6 +38,25 @@ enum PathLeg {
 /// # Errors
 /// Fails on an invalid document or path. Returns `unsupported` for path wildcards.
 pub(crate) fn call(
+    function: Function,
+    name: &str,
+    args: &[Value],
+    dialect: Dialect,
+) -> Result<Value, Stop> {
+    for arg in args {
+        if let Value::Text(text) = arg {
+            reserve_parsed(text)?;
+        }
+    }
+    let result = stack::grow(|| evaluate(function, name, args, dialect))?;
+    if let (Value::Text(text), Dialect::MySql, true) = (&result, dialect, takes_type_mask(function))
+    {
+        check_mysql_depth(text)?;
+    }
+    Ok(result)
+}
+
+fn evaluate(
     function: Function,
     name: &str,
     args: &[Value],
@@ -61,7 +85,7 @@ pub(crate) fn call(
         Function::JsonValid if is_not_text(&args[0]) && dialect == Dialect::MySql => {
             return Ok(Value::Int(0));
         }
-        Function::JsonValid => return Ok(Value::Int(i64::from(parse(&text).is_some()))),
+        Function::JsonValid => return Ok(Value::Int(i64::from(reader.parse(&text)?.is_some()))),
         Function::JsonUnquote => {
             let unquoted = match text.starts_with('"') && text.ends_with('"') && text.len() > 1 {
                 true => parse(&text),
@@ -90,6 +114,14 @@ struct JsonContext<'a> {
 }
 
 impl JsonContext<'_> {
+    /// Parses a document. MariaDB and SQLite treat one that is too deep as malformed.
+    fn parse(&self, text: &str) -> Result<Option<Json>, DbError> {
+        reserve(text, self.dialect)?;
+        Ok((nesting(text).0 <= max_depth(self.dialect))
+            .then(|| parse(text))
+            .flatten())
+    }
+
     fn text(&self, value: &Value) -> std::sync::Arc<str> {
         match self.dialect {
             Dialect::Sqlite => sqlite_text(value),
@@ -109,7 +141,7 @@ impl JsonContext<'_> {
             return Err(errors::mysql(3146, "22032", message).into());
         }
         let text = self.text(value);
-        if let Some(json) = parse(&text) {
+        if let Some(json) = self.parse(&text)? {
             return Ok(Some(match self.dialect {
                 Dialect::MySql => normalize(json),
                 _ => json,
@@ -137,6 +169,9 @@ impl JsonContext<'_> {
             return Err(DbError::unsupported("a wildcard in a JSON path", None).into());
         }
         if let Some(legs) = path(&text) {
+            if legs.len() > MAX_PATH_LEGS {
+                return Err(limits::too_deep(None).into());
+            }
             return Ok(Some(legs));
         }
         match self.dialect {
@@ -190,7 +225,10 @@ impl JsonContext<'_> {
                         return Ok(Value::Null);
                     };
                     match (self.find(&document, &legs), self.dialect) {
-                        (Some(json), _) => items.push(json.clone()),
+                        (Some(json), _) => {
+                            reserve_parsed(&self.text(&args[0]))?;
+                            items.push(json.clone());
+                        }
                         (None, Dialect::Sqlite) => items.push(Json::Null),
                         (None, _) => {}
                     }
@@ -258,6 +296,7 @@ impl JsonContext<'_> {
             _ => {
                 let mut document = document;
                 for path in &args[1..] {
+                    limits::work(limits::byte_length(&args[0]) / 64)?;
                     let Some(legs) = self.path(path)? else {
                         return Ok(Value::Null);
                     };
@@ -411,6 +450,7 @@ impl JsonContext<'_> {
             let Some(legs) = self.path(at)? else {
                 return Ok(Value::Null);
             };
+            limits::work(i + limits::byte_length(&args[0]) / 64)?;
             let value = self.to_json(value, mask[2 + 2 * i])?;
             let allow = (
                 function != Function::JsonReplace,
@@ -527,9 +567,14 @@ fn remove(json: &mut Json, legs: &[PathLeg]) {
 
 /// Returns whether one document contains another (`JSON_CONTAINS`).
 fn contains(whole: &Json, part: &Json) -> bool {
+    if limits::work(0).is_err() {
+        return false;
+    }
     match (whole, part) {
         (Json::Object(members), Json::Object(candidate)) => candidate.iter().all(|(key, value)| {
-            let found = members.iter().find(|(k, _)| k == key);
+            let found = members
+                .iter()
+                .find(|(k, _)| limits::work(0).is_err() || k == key);
             found.is_some_and(|(_, v)| contains(v, value))
         }),
         (Json::Array(items), Json::Array(candidate)) => candidate
@@ -664,8 +709,10 @@ fn path(text: &str) -> Option<Vec<PathLeg>> {
 }
 
 /// Returns whether `text` is a valid JSON document.
-pub(crate) fn is_valid(text: &str) -> bool {
-    parse(text).is_some()
+pub(crate) fn is_valid(text: &str, dialect: Dialect) -> Result<bool, DbError> {
+    let reader = JsonContext { name: "", dialect };
+    reserve_parsed(text)?;
+    stack::grow(|| Ok(reader.parse(text)?.is_some()))
 }
 
 fn parse(text: &str) -> Option<Json> {
@@ -683,7 +730,10 @@ pub(crate) fn normalize_text(text: &str) -> Option<Value> {
 
 /// Unwraps a JSON number or string to the corresponding SQL value, for comparisons.
 pub(crate) fn to_comparable(value: &Value) -> Value {
-    let Value::Text(text) = value else {
+    let Some(text) = value
+        .as_str()
+        .filter(|text| !text.trim_start().starts_with(['[', '{']))
+    else {
         return value.clone();
     };
     match parse(text) {
