@@ -657,7 +657,7 @@ fn print(json: &Json, separators: (&str, &str), out: &mut String) {
 
 fn quote(text: &str, out: &mut String) {
     out.push('"');
-    for c in text.chars() {
+    for c in text.chars().take_while(|_| limits::work(0).is_ok()) {
         match c {
             '"' => out.push_str("\\\""),
             '\\' => out.push_str("\\\\"),
