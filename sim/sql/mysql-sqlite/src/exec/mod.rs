@@ -210,7 +210,7 @@ impl<'e, S: Storage> Executor<'e, S> {
         let mut iteration = 0;
         while !last.is_empty() {
             iteration += 1;
-            if iteration > MAX_RECURSION_DEPTH && self.dialect != Dialect::Sqlite {
+            if iteration > MAX_RECURSION_DEPTH && self.dialect == Dialect::MySql {
                 let message = "Recursive query aborted after 1001 iterations. Try increasing \
                                @@cte_max_recursion_depth to a larger value.";
                 return Err(crate::errors::mysql(3636, "HY000", message).into());
