@@ -255,7 +255,8 @@ pub(crate) struct CheckOptions {
     pub(crate) sandbox: SandboxOption,
     /// State-space reductions to apply: `all` (everything except `relative-times`), `none`, or a
     /// comma-separated list of `sleep-sets`, `invisible-steps`, `symmetry`, `row-order`,
-    /// `repeated-statements` and `relative-times`
+    /// `dead-columns`, `scalarsets`, `time-abstraction`, `ended-processes`, `repeated-statements`
+    /// and `relative-times`
     #[arg(
         long,
         value_name = "LIST",

@@ -444,11 +444,15 @@ fn parse_reductions(list: &str) -> Result<Reductions, Failure> {
             "row-order" => on.row_order = true,
             "repeated-statements" => on.repeated_statements = true,
             "relative-times" => on.relative_times = true,
+            "dead-columns" => on.dead_columns = true,
+            "scalarsets" => on.scalarsets = true,
+            "time-abstraction" => on.time_abstraction = true,
+            "ended-processes" => on.ended_processes = true,
             other => {
                 return Err(Failure::Usage(format!(
                     "--reduce {list}: unknown reduction `{other}`; expected all, none, \
-                     sleep-sets, invisible-steps, symmetry, row-order, repeated-statements \
-                     or relative-times"
+                     sleep-sets, invisible-steps, symmetry, row-order, dead-columns, scalarsets, \
+                     time-abstraction, ended-processes, repeated-statements or relative-times"
                 )));
             }
         }

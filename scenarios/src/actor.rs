@@ -97,6 +97,13 @@ pub async fn step<H: Host>(
     for event in events {
         host.emit(EVENT_NOTE, &event.values());
     }
+    // Skip ahead to the next action, so that the state no longer shows how the process got there.
+    // The next call reports any error.
+    let mut skipped = state.clone();
+    if script.next(&mut skipped, &now).is_ok() {
+        *state = skipped;
+        emit_first_row_uses(host, state);
+    }
     Ok(Progress::Again)
 }
 

@@ -145,7 +145,7 @@ fn process_spec(
 /// Builds the process for a script. Each round runs one step, so the process's only state is its
 /// [`ScriptState`].
 fn script_process(script: Script, process: &Process) -> ProcessSpec {
-    let start = script.start();
+    let (start, is_opaque) = (script.start(), script.has_opaque_identifiers());
     let script = Arc::new(script);
     let round = move |worker: Worker, mut state: ScriptState| {
         let script = Arc::clone(&script);
@@ -173,6 +173,9 @@ fn script_process(script: Script, process: &Process) -> ProcessSpec {
     let mut spec = ProcessSpec::steps(process.label.to_string(), start, round);
     // The script tracks its own lost sessions.
     spec.reconnects = false;
+    if is_opaque {
+        spec = spec.with_opaque_identifiers();
+    }
     // Whether a script may send invalid SQL depends on the step, and is checked by the caller.
     spec.allow_invalid_sql()
         .declare_steps(process.steps().iter().map(declared_step))

@@ -59,6 +59,11 @@ impl Site {
 }
 
 impl BoundStatement {
+    /// Returns the names that the statement binds.
+    pub(crate) fn names(&self) -> impl Iterator<Item = &Name> {
+        self.sites.iter().map(|site| &site.name)
+    }
+
     /// Creates a statement that is sent exactly as written.
     pub(crate) fn verbatim(text: Text, dialect: Dialect) -> BoundStatement {
         BoundStatement {

@@ -7,6 +7,7 @@
 //! two steps, and states that the process cannot distinguish are equal.
 
 mod environment;
+mod identifiers;
 
 use std::sync::Arc;
 use std::time::Duration;

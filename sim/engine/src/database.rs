@@ -15,6 +15,7 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, Isolation, QueryResult, Row, ServerVersion, Value,
 };
 
+use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use crate::protocol::Protocol;
 use crate::trace::{Tracer, VolatileInputs};
 use crate::uncommitted;
@@ -265,8 +266,8 @@ pub trait Database {
     fn set_now_micros(&mut self, now_micros: i64);
 
     /// Collects the future timestamps at which the passage of time alone could change behavior:
-    /// server timers and values in time-typed columns, such as a lease's expiry. They are unsorted
-    /// and may repeat.
+    /// server timers, values in time-typed columns, such as a lease's expiry, and the times at which
+    /// comparisons of those values with the clock change. They are unsorted and may repeat.
     fn deadlines(&self, out: &mut Vec<i64>);
 
     /// Returns whether a server timer may eventually end this session's statement, its transaction
@@ -501,6 +502,18 @@ pub trait Reduce {
     /// Returns whether any prepared or executed statement may distinguish sessions by ID or client
     /// name.
     fn exposes_session_ids(&self) -> bool;
+
+    /// Starts the [data-flow analysis](crate::dataflow) of all later statements. The call is made
+    /// after the setup. It also makes [`Database::deadlines`] list the times that comparisons with
+    /// the clock imply.
+    fn track_usage(&mut self, options: UsageOptions);
+
+    /// Returns the conclusions of the data-flow analysis. The default value is the conservative one.
+    fn usage_summary(&self) -> UsageSummary;
+
+    /// Returns the operations for abstract fingerprints. They exist if and only if
+    /// [`UsageSummary::has_projection`] holds.
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState>;
 
     /// Whether a search memoizes the steps of this server instead of executing them again in an
     /// equal state. This requires that the [`fingerprint`](Backtrack::fingerprint) determines the

@@ -3,6 +3,7 @@
 //! * [`database`] is the interface between a server and its driver.
 //! * [`world`] stores the server state behind one access layer that handles copying, undo, hashing
 //!   and footprints.
+//! * [`dataflow`] analyzes what statements do with each column.
 //! * [`clock`] tracks whether a statement depends on absolute time.
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
 //! * [`interrupt`] stops a statement at a time or memory limit, and [`stack`] bounds its nesting.
@@ -22,6 +23,7 @@
 pub mod calendar;
 pub mod clock;
 pub mod database;
+pub mod dataflow;
 pub mod hash;
 pub mod inspection;
 pub mod interrupt;

@@ -26,6 +26,7 @@ use crate::database::{
     Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult,
     Wait,
 };
+use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use crate::inspection::{rename_sessions, wait_edges};
 use crate::protocol::Protocol;
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
@@ -748,6 +749,21 @@ impl<D: Poolable> Reduce for Pooler<D> {
 
     fn exposes_session_ids(&self) -> bool {
         true
+    }
+
+    fn track_usage(&mut self, options: UsageOptions) {
+        self.db.track_usage(options);
+    }
+
+    fn usage_summary(&self) -> UsageSummary {
+        UsageSummary {
+            has_unknown_deadlines: self.db.usage_summary().has_unknown_deadlines,
+            ..UsageSummary::default()
+        }
+    }
+
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
+        None
     }
 
     fn is_memoizable(&self) -> bool {

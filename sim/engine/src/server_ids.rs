@@ -80,6 +80,7 @@ pub fn server_ids_in(dialect: Dialect, schedule: &Schedule) -> Vec<(ServerIdKind
 pub struct RandomUsage {
     has_clients: bool,
     is_observed: bool,
+    has_uuids: bool,
 }
 
 impl RandomUsage {
@@ -94,8 +95,18 @@ impl RandomUsage {
         self.is_observed |= self.has_clients;
     }
 
-    /// Returns whether a value was drawn after the first client connected.
+    /// Records that a UUID was generated.
+    pub fn record_uuid(&mut self) {
+        self.has_uuids |= self.has_clients;
+    }
+
+    /// Returns whether a value or a UUID was drawn after the first client connected.
     pub fn exposes_session_ids(self) -> bool {
+        self.is_observed || self.has_uuids
+    }
+
+    /// Returns whether a value other than a UUID was drawn after the first client connected.
+    pub fn has_drawn_number(self) -> bool {
         self.is_observed
     }
 }

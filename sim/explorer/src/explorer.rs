@@ -24,6 +24,7 @@ use crate::property::dependency_graph::History;
 use crate::property::monitor::{
     DynMonitor, InternedMonitor, Monitor, NoDeadlock, PropertyKind, StateProperty,
 };
+use crate::reduction::abstraction::{StateAbstraction, usage_options};
 use crate::reduction::reduce::{InjectedBug, Reducer, Reductions};
 use crate::reduction::symmetry::Symmetry;
 use crate::search::dfs::{OnProgress, Search, SearchResult, StopCondition};
@@ -468,8 +469,13 @@ impl Explorer {
             allow_blocked_forever: self.allow_blocked_forever,
             left_asleep: vec![false; self.specs.len()],
             left_to_server_timer: false,
+            outcome_query: None,
         };
         checks.prepare(&mut self.db);
+        if self.bounds.clock > 0 || self.reductions.needs_usage() {
+            self.db
+                .track_usage(usage_options(self.reductions, &self.specs));
+        }
         // SQLite has no server. The operating system releases the locks of a dead process.
         let prompt = self.detect_crashes_immediately || self.db.dialect() == Dialect::Sqlite;
         let global = GlobalState::new(self.db, &self.specs, &self.bounds, self.monitors, prompt);
@@ -721,13 +727,15 @@ impl ActiveExploration {
             reductions.invisible_steps = false;
         }
         self.global.rules.prunes_preemptions = reductions.sleep_sets;
-        let symmetry = match reductions.symmetry {
-            true => Symmetry::detect(&self.global),
-            false => None,
-        };
-        reductions.symmetry = symmetry.is_some();
-        let any = reductions.any();
-        any.then(|| Reducer::new(reductions, injected_bug, symmetry))
+        let mut symmetry = Symmetry::declared(&self.global);
+        if !reductions.symmetry {
+            symmetry.disable();
+        }
+        let abstraction = (reductions.needs_usage() && self.global.db.abstract_state().is_some())
+            .then(|| StateAbstraction::new(reductions, injected_bug, &self.global));
+        reductions.symmetry = symmetry.permutes();
+        let applies = reductions.without_abstraction().any() || abstraction.is_some();
+        applies.then(|| Reducer::new(reductions, injected_bug, symmetry, abstraction))
     }
 
     /// Reports a violation whose smallest counterexample was not found within the limits.

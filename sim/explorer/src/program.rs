@@ -140,6 +140,8 @@ pub struct ProcessSpec {
     pub allows_invalid_sql: bool,
     /// The instances that never crash, numbered from 1.
     pub(crate) crash_exempt: Vec<usize>,
+    /// See [`with_opaque_identifiers`](Self::with_opaque_identifiers).
+    pub(crate) is_opaque: bool,
     pub(crate) steps: Vec<DeclaredStep>,
     pub(crate) external: Option<Rc<dyn ExternalProgram>>,
     pub(crate) program: Program,
@@ -168,9 +170,14 @@ impl ProcessSpec {
             reconnects: true,
             allows_invalid_sql: false,
             crash_exempt: Vec::new(),
+            is_opaque: false,
             steps: Vec::new(),
             external: None,
-            program: Program { start, repeats },
+            program: Program {
+                start,
+                repeats,
+                hash_local: Rc::new(|_, _| {}),
+            },
         }
     }
 
@@ -206,7 +213,8 @@ impl ProcessSpec {
         Fut::Output: StepResult<L>,
     {
         let locals = Rc::new(RefCell::new(LocalStates::new(local)));
-        ProcessSpec::from_start(
+        let hashed = Rc::clone(&locals);
+        let mut spec = ProcessSpec::from_start(
             name,
             true,
             Rc::new(move |host, sessions, number| {
@@ -224,7 +232,30 @@ impl ProcessSpec {
                     }
                 })
             }),
-        )
+        );
+        spec.program.hash_local = Rc::new(move |number, mut hasher| {
+            hashed.borrow().list[number as usize].hash(&mut hasher);
+        });
+        spec
+    }
+
+    /// Declares that the process uses its name, and the strings that the server sends it, only by
+    /// storing them whole, sending them as parameters, and testing them for equality with each
+    /// other. It must not draw random numbers or read error messages either. Symmetry reduction then
+    /// stays on although the process reads its name. A wrong declaration can hide a violation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_opaque_identifiers(mut self) -> ProcessSpec {
+        self.is_opaque = true;
+        self
+    }
+
+    /// Returns the name of the instance with this number, counted from 1.
+    pub(crate) fn instance_name(&self, copy: usize) -> Arc<str> {
+        match self.count {
+            1 => self.name.as_str().into(),
+            _ => format!("{}-{copy}", self.name).into(),
+        }
     }
 
     /// Runs `count` identical instances.

@@ -21,6 +21,7 @@ use rowlock_engine::database::{
     Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
+use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_engine::inspection::wait_edges;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
@@ -824,6 +825,16 @@ impl Reduce for Toy {
     fn exposes_session_ids(&self) -> bool {
         // Owners are visible only to properties, and those treat all sessions alike.
         false
+    }
+
+    fn track_usage(&mut self, _options: UsageOptions) {}
+
+    fn usage_summary(&self) -> UsageSummary {
+        UsageSummary::default()
+    }
+
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
+        None
     }
 
     fn is_memoizable(&self) -> bool {

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::database::StatementId;
-use rowlock_model::TransactionStatus;
+use rowlock_engine::database::{StatementId, query_committed};
+use rowlock_engine::dataflow::ResultUse;
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, Row, TransactionStatus, Value};
 
 use crate::MySql;
 use crate::lock::global_read::GLOBAL;
@@ -13,6 +14,21 @@ impl MySql {
     /// Returns the SQL text of a prepared statement.
     pub(super) fn statement_text(&self, statement: StatementId) -> Arc<str> {
         Arc::clone(&self.texts[statement.0 as usize])
+    }
+
+    /// Runs the query of a property, whose result is used as `result` says.
+    pub(super) fn query_property(
+        &mut self,
+        query: StatementId,
+        args: &[Value],
+        result: ResultUse,
+    ) -> Result<Vec<Row>, DbError> {
+        let plans = std::mem::take(&mut self.store.plans);
+        self.store.result_use = result;
+        let rows = query_committed(self, query, args);
+        self.store.result_use = ResultUse::Sent;
+        self.store.plans = plans;
+        rows
     }
 
     /// Returns whether a transaction is open, either explicitly or implicitly with autocommit off.

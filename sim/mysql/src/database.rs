@@ -7,8 +7,8 @@ use std::sync::Arc;
 use rowlock_engine::database::{
     Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
-    query_committed,
 };
+use rowlock_engine::dataflow::{AbstractState, ColumnId, ResultUse, UsageOptions, UsageSummary};
 use rowlock_engine::interrupt;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
@@ -754,6 +754,7 @@ impl Database for MySql {
         }
         offsets.sort_unstable();
         offsets.dedup();
+        let mut times = Vec::new();
         for layout in self.store.schema().layouts() {
             let timed = |ty: &DeclaredType| {
                 matches!(ty, DeclaredType::DateTime(_) | DeclaredType::Timestamp(_))
@@ -769,10 +770,17 @@ impl Database for MySql {
             for (_, record) in self.store.records(layout.clustered().id).iter() {
                 for column in &columns {
                     if let Value::Timestamp(at) = &record.newest.row[*column] {
-                        out.extend(offsets.iter().map(|by| at - by).filter(|at| *at > now));
+                        times.push(*at);
+                        if let Some(usage) = &self.store.usage {
+                            let (table, column) = (layout.table.id.0, *column as u32);
+                            usage.deadlines(ColumnId { table, column }, *at, &mut times);
+                        }
                     }
                 }
             }
+        }
+        for by in offsets {
+            out.extend(times.iter().map(|at| at - by).filter(|at| *at > now));
         }
     }
 
@@ -865,14 +873,11 @@ impl Audit for MySql {
     }
 
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        let plans = std::mem::take(&mut self.store.plans);
-        let rows = query_committed(self, query, args);
-        self.store.plans = plans;
-        rows
+        self.query_property(query, args, ResultUse::Observed)
     }
 
     fn query_unordered(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
-        self.query(query, args)
+        self.query_property(query, args, ResultUse::Ignored)
     }
 
     fn committed_version(&self) -> u64 {
@@ -915,7 +920,9 @@ impl Backtrack for MySql {
     }
 
     fn rules_version(&self) -> u64 {
-        u64::from(self.store.views_observed) + 2 * u64::from(self.store.world.is_exact())
+        let store = &self.store;
+        let deadlines = store.usage.as_ref().map_or(0, |u| u.deadline_version());
+        u64::from(store.views_observed) + 2 * u64::from(store.world.is_exact()) + 4 * deadlines
     }
 
     fn fingerprint_rules(&self) -> u64 {
@@ -973,6 +980,19 @@ impl Reduce for MySql {
 
     fn exposes_session_ids(&self) -> bool {
         self.store.views_observed || self.store.draws.exposes_session_ids()
+    }
+
+    fn track_usage(&mut self, options: UsageOptions) {
+        self.start_usage(options);
+    }
+
+    fn usage_summary(&self) -> UsageSummary {
+        self.summarize_usage()
+    }
+
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
+        let has_projection = self.summarize_usage().has_projection;
+        has_projection.then_some(self)
     }
 
     fn is_memoizable(&self) -> bool {

@@ -18,6 +18,7 @@
 //! | `inspect` | Row versions, index records and locks in the form that reports show |
 //! | [`errors`] | Errors with the servers' codes and messages |
 
+mod abstraction;
 mod audit;
 mod database;
 pub mod errors;

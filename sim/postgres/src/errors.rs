@@ -600,3 +600,9 @@ pub(crate) fn moved_to_another_partition() -> DbError {
         "tuple to be locked was already moved to another partition due to concurrent update",
     )
 }
+
+/// Returns whether the error's DETAIL lists all columns of a row.
+pub(crate) fn quotes_row(error: &DbError) -> bool {
+    let detail = error.detail.as_deref();
+    detail.is_some_and(|detail| detail.starts_with("Failing row"))
+}

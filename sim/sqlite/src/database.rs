@@ -7,6 +7,7 @@ use rowlock_engine::database::{
     Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
+use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_engine::{interrupt, stack};
@@ -538,7 +539,7 @@ impl Backtrack for Sqlite {
     }
 
     fn rules_version(&self) -> u64 {
-        u64::from(self.world.is_exact())
+        u64::from(self.world.is_exact()) + 2 * u64::from(self.has_read_clock)
     }
 
     fn fingerprint_rules(&self) -> u64 {
@@ -596,6 +597,22 @@ impl Reduce for Sqlite {
 
     fn exposes_session_ids(&self) -> bool {
         true
+    }
+
+    fn track_usage(&mut self, _options: UsageOptions) {
+        self.has_read_clock = false;
+    }
+
+    fn usage_summary(&self) -> UsageSummary {
+        // Times are strings or numbers, so comparisons with the clock are not recognized.
+        UsageSummary {
+            has_unknown_deadlines: self.has_read_clock,
+            ..UsageSummary::default()
+        }
+    }
+
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
+        None
     }
 
     fn is_memoizable(&self) -> bool {

@@ -74,6 +74,8 @@ pub struct Sqlite {
     scripts: FxHashMap<Arc<str>, Script>,
     /// Cached plans, keyed by the address of the parsed statement. Each is valid for one schema.
     plans: FxHashMap<usize, CachedPlan>,
+    /// Whether a statement has read the clock since the setup. Not affected by undo.
+    has_read_clock: bool,
 }
 
 /// A cached plan and the schema that it was made for.
@@ -106,6 +108,7 @@ impl Sqlite {
             ids: FxHashMap::default(),
             scripts: FxHashMap::default(),
             plans: FxHashMap::default(),
+            has_read_clock: false,
         }
     }
 

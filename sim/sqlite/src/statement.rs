@@ -231,6 +231,7 @@ impl Sqlite {
             self.record_table(*table, true);
         }
         if exec.read_clock {
+            self.has_read_clock = true;
             self.record_clock(false);
         }
         let mut counts = exec.counts;

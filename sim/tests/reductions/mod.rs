@@ -13,9 +13,11 @@ mod guarantees;
 mod independence;
 mod necessity;
 mod programs;
+mod queues;
 mod rare;
 mod registers;
 mod varied;
+mod workloads;
 
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, TestRng, TestRunner};

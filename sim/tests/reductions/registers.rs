@@ -10,6 +10,7 @@ use rowlock_engine::database::{
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
     query_committed,
 };
+use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
@@ -314,6 +315,16 @@ impl Reduce for Registers {
 
     fn exposes_session_ids(&self) -> bool {
         true
+    }
+
+    fn track_usage(&mut self, _options: UsageOptions) {}
+
+    fn usage_summary(&self) -> UsageSummary {
+        UsageSummary::default()
+    }
+
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
+        None
     }
 
     fn is_memoizable(&self) -> bool {

@@ -18,6 +18,8 @@ pub struct Renaming {
     pub sessions: Vec<u8>,
     /// Pairs of a string and its replacement.
     pub texts: Vec<(std::sync::Arc<str>, std::sync::Arc<str>)>,
+    /// Strings that are hashed as the given number instead.
+    pub labels: Vec<(std::sync::Arc<str>, u64)>,
 }
 
 thread_local! {
@@ -58,11 +60,35 @@ impl Renaming {
         RENAMING.with_borrow_mut(|renaming| {
             renaming.sessions.clone_from(&self.sessions);
             renaming.texts.clone_from(&self.texts);
+            renaming.labels.clone_from(&self.labels);
         });
+        /// Ends the renaming, also after a panic.
+        struct Guard;
+        impl Drop for Guard {
+            fn drop(&mut self) {
+                IS_RENAMING.set(false);
+            }
+        }
         IS_RENAMING.set(true);
-        let result = digest();
-        IS_RENAMING.set(false);
-        result
+        let _guard = Guard;
+        digest()
+    }
+
+    /// Runs `digest` without the active renaming, and with absolute timestamps.
+    #[inline]
+    pub(crate) fn suspend(digest: impl FnOnce()) {
+        let (was_renaming, origin) = (IS_RENAMING.replace(false), ORIGIN.replace(0));
+        digest();
+        IS_RENAMING.set(was_renaming);
+        ORIGIN.set(origin);
+    }
+
+    /// Returns the number that `session` has under the active renaming, if there is one.
+    pub fn active_number(session: SessionId) -> u8 {
+        match IS_RENAMING.get() {
+            true => RENAMING.with_borrow(|renaming| renaming.session(session.0)),
+            false => session.0,
+        }
     }
 
     fn session(&self, session: u8) -> u8 {
@@ -152,12 +178,15 @@ impl Hasher for Digest {
     #[inline]
     fn write(&mut self, bytes: &[u8]) {
         if IS_RENAMING.get() {
-            let other = RENAMING.with_borrow(|renaming| {
-                let mut texts = renaming.texts.iter();
-                let found = texts.find(|(text, _)| text.as_bytes() == bytes);
-                found.map(|(_, other)| std::sync::Arc::clone(other))
+            return RENAMING.with_borrow(|renaming| {
+                let is_match = |text: &str| text.as_bytes() == bytes;
+                if let Some((_, label)) = renaming.labels.iter().find(|(text, _)| is_match(text)) {
+                    // No string ends with this length.
+                    return self.wide(u128::from(u64::MAX) << 64 | u128::from(*label));
+                }
+                let found = renaming.texts.iter().find(|(text, _)| is_match(text));
+                self.bytes(found.map_or(bytes, |(_, other)| other.as_bytes()));
             });
-            return self.bytes(other.as_deref().map_or(bytes, str::as_bytes));
         }
         self.bytes(bytes);
     }
@@ -185,11 +214,7 @@ impl Hasher for Digest {
     #[inline]
     fn write_u128(&mut self, x: u128) {
         if x >> 8 == SessionId::HASH_TAG >> 8 {
-            let session = x as u8;
-            self.word(u64::from(match IS_RENAMING.get() {
-                true => RENAMING.with_borrow(|renaming| renaming.session(session)),
-                false => session,
-            }));
+            self.word(u64::from(Renaming::active_number(SessionId(x as u8))));
         } else if x >> 64 == Value::TIMESTAMP_HASH_MARK >> 64 {
             self.timestamp(x as i64);
         } else {
@@ -265,6 +290,7 @@ mod tests {
             number: 0,
             sessions: vec![1, 0],
             texts: vec![("x".into(), "y".into())],
+            labels: Vec::new(),
         };
         assert_ne!(state(0, 1, "x"), state(1, 0, "y"));
         let renamed = renaming.apply(|| state(0, 1, "x"));

@@ -41,6 +41,7 @@ pub use self::digest::{Digest, Renaming};
 pub use self::footprint::FootprintRecorder;
 use self::free_list::FreeList;
 use crate::database::{Abstraction, Mark};
+use crate::dataflow::View;
 use crate::trace::Tracer;
 
 /// An object stored in a world.
@@ -81,6 +82,17 @@ pub trait Object: Clone + Debug {
         let _ = world;
         true
     }
+}
+
+/// How an object enters an [abstract fingerprint](World::abstract_fingerprint).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Inclusion {
+    /// It contains no session, timestamp or projected column, so its stored digest is valid.
+    Unchanged,
+    /// Its digest is computed again.
+    Projected,
+    /// It is left out.
+    Omitted,
 }
 
 /// The index of an object in its world.
@@ -648,6 +660,27 @@ impl<O: Object> World<O> {
             }
         }
         sum
+    }
+
+    /// Returns the fingerprint under a view and a renaming. `inclusion` classifies the objects.
+    pub fn abstract_fingerprint(
+        &mut self,
+        view: &View,
+        renaming: &Renaming,
+        inclusion: impl Fn(&O, &Self) -> Inclusion,
+    ) -> u128 {
+        self.fingerprint();
+        let _relative = RelativeTimeGuard::new(view.origin());
+        let digest = |entry: &SlotEntry<O>| {
+            let object = entry.object.as_deref().filter(|_| entry.digest != 0)?;
+            match inclusion(object, self) {
+                Inclusion::Unchanged => Some(entry.digest),
+                Inclusion::Projected => object.digest(self),
+                Inclusion::Omitted => None,
+            }
+        };
+        let digests = self.entries.iter().filter_map(digest);
+        view.apply(|| renaming.apply(|| digests.fold(0, u128::wrapping_add)))
     }
 
     /// Returns the digest that one object would have if the sessions were renumbered, or 0 if

@@ -77,6 +77,7 @@ impl ActiveExploration {
                 notes.extend(coverage.frozen_clock_note(has_slept));
             }
         }
+        notes.extend(self.start_time_notes());
         if self.global.db.has_clock_stopped() {
             notes.push(
                 "the clock stops in some runs, because they store the time too often; \
@@ -92,6 +93,26 @@ impl ActiveExploration {
             ));
         }
         notes
+    }
+
+    /// Returns a note for each script or Rust process that reads its clock before its first request.
+    /// No clock advance can come before that.
+    fn start_time_notes(&self) -> Vec<String> {
+        let global = &self.global;
+        let mut programs: Vec<usize> = (global.actors.iter().zip(&global.initial_nodes))
+            .filter(|(actor, node)| global.tries[actor.trie].node(**node).reads_clock())
+            .filter(|(actor, _)| !actor.is_external && self.scope.bounds.clock > 0)
+            .map(|(actor, _)| actor.trie)
+            .collect();
+        programs.dedup();
+        let note = |program: usize| {
+            format!(
+                "`{}` reads its clock before its first step, so that reading is always the start \
+                 time; to let it start later, put another step first",
+                self.specs[program].name
+            )
+        };
+        programs.into_iter().map(note).collect()
     }
 }
 

@@ -22,6 +22,7 @@ use rowlock_engine::database::{
     Pause, Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId,
     SubmitResult, Wait,
 };
+use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
@@ -438,6 +439,18 @@ impl Reduce for Memoized {
 
     fn exposes_session_ids(&self) -> bool {
         self.0.borrow().db.exposes_session_ids()
+    }
+
+    fn track_usage(&mut self, options: UsageOptions) {
+        self.0.get_mut().configure(|db| db.track_usage(options));
+    }
+
+    fn usage_summary(&self) -> UsageSummary {
+        self.0.borrow().db.usage_summary()
+    }
+
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
+        self.0.get_mut().catch_up().abstract_state()
     }
 
     fn is_memoizable(&self) -> bool {

@@ -1,7 +1,7 @@
 //! Checks state properties (invariants, end conditions and reachability queries) and classifies
 //! terminal states.
 
-use rowlock_engine::database::{BoxedEngine, ServerEvent};
+use rowlock_engine::database::{BoxedEngine, ServerEvent, StatementId};
 use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{Row, Value};
@@ -35,6 +35,8 @@ pub(crate) struct PropertyChecker {
     /// Whether a run ended with a statement that only the passing of time could complete: one that
     /// sleeps in SQL, or whose lock wait would time out.
     pub(crate) left_to_server_timer: bool,
+    /// The query whose result stands for a terminal state when outcomes are collected, if any.
+    pub(crate) outcome_query: Option<StatementId>,
 }
 
 impl PropertyChecker {

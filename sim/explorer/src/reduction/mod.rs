@@ -2,6 +2,7 @@
 //!
 //! `docs/soundness.md` explains why each reduction preserves the verdict.
 
+pub(crate) mod abstraction;
 pub(crate) mod footprints;
 pub(crate) mod reduce;
 pub(crate) mod symmetry;

@@ -14,6 +14,9 @@
 //!
 //! *Symmetry* of identical workers: see [`super::symmetry`].
 //!
+//! *Dead columns*, *scalarsets*, *time abstraction* and *ended processes*: see
+//! [`super::abstraction`].
+//!
 //! *Row order* and *absolute time* are part of a state only if some program observes them. The
 //! server implements this; see [`Abstraction`].
 //!
@@ -23,9 +26,10 @@ use rowlock_engine::database::{Abstraction, Footprint, MemoMode};
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashSet;
 
+use super::abstraction::StateAbstraction;
 use super::footprints::{ExplorerObject, FootprintId, FootprintInterner, SleepSetId, SleepSets};
-use super::symmetry::Symmetry;
-use crate::state::global::{GlobalState, Phase};
+use super::symmetry::{Permutation, Symmetry};
+use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph::PackedChoice;
 use crate::state::hash::mix;
 use crate::state::trie::{Action, NodeId};
@@ -47,6 +51,16 @@ pub struct Reductions {
     /// Merge states that differ only by a shift of all times, unless some program observes absolute
     /// time.
     pub relative_times: bool,
+    /// Ignore the values of columns that no statement, constraint or property reads.
+    pub dead_columns: bool,
+    /// Rename the names of workers and generated UUIDs, as long as they are only stored and tested
+    /// for equality. Applies to the processes of scenario files.
+    pub scalarsets: bool,
+    /// Keep only as much of each timestamp as comparisons with the clock can reveal.
+    pub time_abstraction: bool,
+    /// Detect a disconnect immediately if the session holds nothing, and do not distinguish how a
+    /// process has ended.
+    pub ended_processes: bool,
 }
 
 impl Reductions {
@@ -58,6 +72,10 @@ impl Reductions {
         row_order: true,
         repeated_statements: true,
         relative_times: false,
+        dead_columns: true,
+        scalarsets: true,
+        time_abstraction: true,
+        ended_processes: true,
     };
     /// No reductions, so every interleaving is covered.
     pub const NONE: Reductions = Reductions {
@@ -67,6 +85,10 @@ impl Reductions {
         row_order: false,
         repeated_statements: false,
         relative_times: false,
+        dead_columns: false,
+        scalarsets: false,
+        time_abstraction: false,
+        ended_processes: false,
     };
 
     /// Returns whether any enabled reduction changes which states are visited.
@@ -76,6 +98,22 @@ impl Reductions {
             ..self
         };
         visited != Reductions::NONE
+    }
+
+    /// Returns whether any enabled reduction needs the server's data-flow analysis.
+    pub(crate) fn needs_usage(self) -> bool {
+        self != self.without_abstraction()
+    }
+
+    /// Returns the enabled reductions that preserve the whole contents of the final states.
+    pub(crate) fn without_abstraction(self) -> Reductions {
+        Reductions {
+            dead_columns: false,
+            scalarsets: false,
+            time_abstraction: false,
+            ended_processes: false,
+            ..self
+        }
     }
 
     /// Returns the server's memoization mode.
@@ -144,6 +182,12 @@ pub enum InjectedBug {
     ServerState,
     /// Times are relative even if absolute time is observed.
     Clock,
+    /// Distant deadlines are merged although the clock can still advance.
+    Horizon,
+    /// Distant deadlines are merged although the end of a sleep can advance the clock.
+    Sleeps,
+    /// All generated UUIDs are renamed to the same value.
+    Uuids,
 }
 
 impl InjectedBug {
@@ -187,7 +231,8 @@ pub(crate) struct Reducer {
     /// The objects read by steps that were treated as invisible. No step may ever write them.
     assumed_read_only: FxHashSet<u64>,
     set: Vec<PackedChoice>,
-    pub(crate) symmetry: Option<Symmetry>,
+    symmetry: Symmetry,
+    abstraction: Option<StateAbstraction>,
     /// A seed for shuffling the choices of each state, used by tests.
     pub(crate) shuffle_seed: Option<u64>,
 }
@@ -196,10 +241,12 @@ impl Reducer {
     pub(crate) fn new(
         enabled: Reductions,
         injected_bug: InjectedBug,
-        symmetry: Option<Symmetry>,
+        symmetry: Symmetry,
+        abstraction: Option<StateAbstraction>,
     ) -> Reducer {
         Reducer {
             symmetry,
+            abstraction,
             shuffle_seed: None,
             enabled,
             injected_bug,
@@ -220,41 +267,78 @@ impl Reducer {
         self.sleep_stack.clear();
         self.assumed_read_only.clear();
         self.invisible.clear();
-        if let Some(symmetry) = &mut self.symmetry {
-            symmetry.restart();
+        self.symmetry.restart();
+    }
+
+    /// Checks the assumptions of the fingerprint against what the search has observed since.
+    #[inline]
+    pub(crate) fn check_assumptions(&mut self, global: &GlobalState) -> Result<(), Restart> {
+        let abstraction = self.abstraction.as_mut();
+        let mut has_changed = abstraction.is_some_and(|found| found.update_rules(global));
+        if self.symmetry.permutes() && self.injected_bug != InjectedBug::Names {
+            let is_symmetric = match &self.abstraction {
+                Some(found) if found.rules.renames_identifiers => {
+                    global.is_symmetric_up_to_identifiers()
+                }
+                _ => global.is_symmetric(),
+            };
+            if !is_symmetric {
+                self.symmetry.disable();
+                has_changed = true;
+            }
         }
+        if has_changed { Err(Restart) } else { Ok(()) }
     }
 
     /// Returns the canonical fingerprint of the current state.
     pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> Result<u128, Restart> {
-        let Some(symmetry) = &mut self.symmetry else {
-            return Ok(global.fingerprint());
-        };
-        if !global.is_symmetric() && self.injected_bug != InjectedBug::Names {
-            self.symmetry = None;
-            return Err(Restart);
+        self.check_assumptions(global)?;
+        Ok(match &mut self.abstraction {
+            Some(found) if found.rules.is_active => {
+                self.symmetry.abstract_fingerprint(global, found)
+            }
+            _ if self.symmetry.permutes() => self.symmetry.fingerprint(global),
+            _ => global.fingerprint(),
+        })
+    }
+
+    /// Detects the disconnects that nothing can observe, as part of the step that was just taken,
+    /// and returns them. The sleep set that starts at index `asleep` is left alone.
+    #[inline]
+    pub(crate) fn detect_disconnects(
+        &self,
+        global: &mut GlobalState,
+        asleep: usize,
+    ) -> Result<Vec<Choice>, PathAbort> {
+        let rules = self.abstraction.as_ref().map(|found| found.rules);
+        if global.disconnected == 0 || !rules.is_some_and(|rules| rules.merges_ended) {
+            return Ok(Vec::new());
         }
-        Ok(symmetry.fingerprint(global))
+        let mut choices = global.unobservable_disconnects();
+        choices.retain(|choice| !self.is_asleep(asleep, *choice));
+        let effects = std::mem::take(&mut global.effects);
+        for choice in &choices {
+            global.apply(*choice)?;
+            global.db.end_footprint();
+        }
+        global.effects = effects;
+        Ok(choices)
+    }
+
+    fn permutation(&self) -> Option<&Permutation> {
+        let applies = self.injected_bug != InjectedBug::UnpermutedSleepSets;
+        (self.symmetry.permutes() && applies).then(|| self.symmetry.permutation())
     }
 
     /// Maps a choice to the canonical numbering of the current state.
     fn canonicalize(&self, choice: PackedChoice) -> PackedChoice {
-        match &self.symmetry {
-            Some(symmetry) if self.injected_bug != InjectedBug::UnpermutedSleepSets => {
-                symmetry.permutation().apply(choice.into()).into()
-            }
-            _ => choice,
-        }
+        (self.permutation()).map_or(choice, |by| by.apply(choice.into()).into())
     }
 
     /// Maps a canonical choice back to the actual numbering.
     fn decanonicalize(&self, choice: PackedChoice) -> Choice {
-        match &self.symmetry {
-            Some(symmetry) if self.injected_bug != InjectedBug::UnpermutedSleepSets => {
-                symmetry.permutation().apply_inverse(choice.into())
-            }
-            _ => choice.into(),
-        }
+        let choice = choice.into();
+        (self.permutation()).map_or(choice, |by| by.apply_inverse(choice))
     }
 
     /// Records the footprint of the choice that was just applied.
@@ -485,7 +569,12 @@ mod tests {
     /// are.
     #[test]
     fn revisit_explores_only_woken_choices() {
-        let mut reducer = Reducer::new(Reductions::ALL, InjectedBug::Nothing, None);
+        let mut reducer = Reducer::new(
+            Reductions::ALL,
+            InjectedBug::Nothing,
+            Symmetry::default(),
+            None,
+        );
         let mut number = |object: u64| {
             reducer.footprints.intern(&Footprint {
                 reads: Vec::new(),

@@ -8,14 +8,15 @@
 //! the order therefore cost extra states, but never correctness.
 //!
 //! The reduction is sound only while identities are unobservable. It is disabled for the whole
-//! search by a process that reads its name, a statement that may expose session ids
-//! (`Reduce::exposes_session_ids`), an error that names sessions, or a monitor that distinguishes
-//! processes.
+//! search by a statement that may expose session ids (`Reduce::exposes_session_ids`), an error that
+//! names sessions, or a monitor that distinguishes processes. The same goes for a process that
+//! reads its name, unless [`super::abstraction`] can permute the names too.
 
 use rowlock_engine::database::Renaming;
 use rowlock_model::schedule::{Choice, ProcessId, Run, SessionId};
 use rustc_hash::FxHashMap;
 
+use super::abstraction::StateAbstraction;
 use crate::state::global::{Connection, GlobalState, ProcessState, Timer};
 use crate::state::hash::mix;
 
@@ -121,8 +122,8 @@ impl SingleSessionRenamings {
 /// A renumbering of processes and sessions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Permutation {
-    process: Vec<u8>,
-    conn: Vec<u8>,
+    pub(super) process: Vec<u8>,
+    pub(super) conn: Vec<u8>,
 }
 
 impl Permutation {
@@ -201,26 +202,36 @@ impl Symmetry {
     /// Returns the symmetry of a global state, or `None` if there are no identical processes or
     /// their identities are observable.
     pub(crate) fn detect(global: &GlobalState) -> Option<Symmetry> {
-        global.is_symmetric().then(|| Symmetry::declared(global))?
+        Some(Symmetry::declared(global)).filter(|found| found.permutes() && global.is_symmetric())
     }
 
     /// Returns the declared symmetry, whether or not identities are observable.
-    fn declared(global: &GlobalState) -> Option<Symmetry> {
+    pub(crate) fn declared(global: &GlobalState) -> Symmetry {
         let mut classes: Vec<Vec<usize>> = vec![Vec::new(); 2 * global.tries.len()];
         for (process, actor) in global.actors.iter().enumerate() {
             // A process that may crash is not interchangeable with one that may not.
             classes[2 * actor.trie + usize::from(actor.may_crash)].push(process);
         }
         classes.retain(|class| class.len() > 1);
-        let symmetry = Symmetry {
+        Symmetry {
             classes,
             permutation: Permutation {
                 process: (0..global.actors.len()).map(|p| p as u8).collect(),
                 conn: Vec::new(),
             },
             ..Symmetry::default()
-        };
-        (!symmetry.classes.is_empty()).then_some(symmetry)
+        }
+    }
+
+    /// Returns whether any processes are permuted.
+    pub(crate) fn permutes(&self) -> bool {
+        !self.classes.is_empty()
+    }
+
+    /// Stops permuting processes.
+    pub(crate) fn disable(&mut self) {
+        self.classes.clear();
+        self.permutation.make_identity();
     }
 
     /// Returns the canonical permutation of the most recent state.
@@ -238,34 +249,65 @@ impl Symmetry {
 
     /// Returns the canonical fingerprint of the current state.
     pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> u128 {
+        self.cached(global, Symmetry::canonicalize)
+    }
+
+    /// Returns the canonical abstract fingerprint of the current state.
+    pub(crate) fn abstract_fingerprint(
+        &mut self,
+        global: &mut GlobalState,
+        abstraction: &mut StateAbstraction,
+    ) -> u128 {
+        self.cached(global, |this, global, _| {
+            let view = abstraction.view(global);
+            this.sort_processes(global, |global, process, is_tied, _| match is_tied {
+                true => abstraction.server_color(global, &view, process),
+                false => abstraction.color(global, &view, process),
+            });
+            let (permutation, renaming) = &this.permutations[this.current as usize];
+            abstraction.fingerprint(global, &view, (permutation, renaming))
+        })
+    }
+
+    #[inline]
+    fn cached(
+        &mut self,
+        global: &mut GlobalState,
+        canonicalize: impl FnOnce(&mut Symmetry, &mut GlobalState, u128) -> u128,
+    ) -> u128 {
         let fingerprint = global.fingerprint();
         if let Some((canonical, permutation)) = self.cache.find(fingerprint) {
             self.current = permutation;
             return canonical;
         }
-        let canonical = self.canonicalize(global, fingerprint);
+        let canonical = canonicalize(self, global, fingerprint);
         self.cache.insert(fingerprint, canonical, self.current);
         canonical
     }
 
-    fn canonicalize(&mut self, global: &mut GlobalState, fingerprint: u128) -> u128 {
+    /// Selects the permutation that sorts each class by `color`. For processes with equal colors,
+    /// `color` is called again with its flag set, and should then consult the server.
+    #[inline]
+    fn sort_processes(
+        &mut self,
+        global: &mut GlobalState,
+        mut color: impl FnMut(&mut GlobalState, usize, bool, &mut SingleSessionRenamings) -> u128,
+    ) {
+        let mut sort_key = |process: usize, is_tied: bool| {
+            let color = color(global, process, is_tied, &mut self.single_renamings);
+            SortKey::new(color, process)
+        };
         for class in &self.classes {
             self.keys.clear();
-            let sort_key = |process: &usize| SortKey::new(global.color(*process), *process);
-            self.keys.extend(class.iter().map(sort_key));
+            self.keys.extend(class.iter().map(|p| sort_key(*p, false)));
             self.keys.sort_unstable();
-            // Consult the server only to break ties.
             for ties in self
                 .keys
                 .chunk_by_mut(SortKey::has_same_color)
                 .filter(|ties| ties.len() > 1)
             {
                 for rank in ties.iter_mut() {
-                    let process = rank.process();
-                    *rank = SortKey::new(
-                        global.server_color(process, &mut self.single_renamings),
-                        process,
-                    );
+                    *rank = sort_key(rank.process(), true);
                 }
                 ties.sort_unstable();
             }
@@ -276,6 +318,13 @@ impl Symmetry {
         let Permutation { process, conn } = &mut self.permutation;
         global.permute_connections(process, conn);
         self.intern_permutation(global);
+    }
+
+    fn canonicalize(&mut self, global: &mut GlobalState, fingerprint: u128) -> u128 {
+        self.sort_processes(global, |global, process, is_tied, single| match is_tied {
+            true => global.server_color(process, single),
+            false => global.color(process),
+        });
         if self.permutation.is_identity() {
             return fingerprint;
         }
@@ -307,9 +356,10 @@ impl Symmetry {
     /// Returns the canonical hash of a terminal state: the minimum over all permutations of
     /// identical workers.
     pub(crate) fn canonical_outcome(global: &mut GlobalState) -> u128 {
-        match Symmetry::declared(global) {
-            Some(mut symmetry) => symmetry.least_outcome(global),
-            None => global.outcome_hash(),
+        let mut symmetry = Symmetry::declared(global);
+        match symmetry.permutes() {
+            true => symmetry.least_outcome(global),
+            false => global.outcome_hash(),
         }
     }
 
@@ -355,8 +405,16 @@ fn permutations(of: &[usize]) -> Vec<Vec<usize>> {
 impl GlobalState {
     /// Returns whether no process identity has been observed so far.
     pub(crate) fn is_symmetric(&self) -> bool {
+        !self.name_observed && !self.db.exposes_session_ids() && self.has_symmetric_observers()
+    }
+
+    /// Returns whether processes can be told apart only by their names and their UUIDs.
+    pub(crate) fn is_symmetric_up_to_identifiers(&self) -> bool {
+        !self.db.usage_summary().exposes_sessions && self.has_symmetric_observers()
+    }
+
+    fn has_symmetric_observers(&self) -> bool {
         !self.identity_observed
-            && !self.db.exposes_session_ids()
             // Transaction histories are keyed by process.
             && !self.is_tracing()
             && self.monitors.iter().all(|monitor| monitor.is_symmetric())
@@ -436,7 +494,7 @@ impl GlobalState {
         let mut renaming = Renaming {
             number,
             sessions: vec![0; 256],
-            texts: Vec::new(),
+            ..Renaming::default()
         };
         renaming.sessions[usize::from(server.0)] = 1;
         self.rename_clients(process, &"".into(), &mut renaming);
@@ -459,7 +517,12 @@ impl GlobalState {
     }
 
     /// Adds renamings from the client names of a process to those of another.
-    fn rename_clients(&self, process: usize, new: &std::sync::Arc<str>, renaming: &mut Renaming) {
+    pub(super) fn rename_clients(
+        &self,
+        process: usize,
+        new: &std::sync::Arc<str>,
+        renaming: &mut Renaming,
+    ) {
         let actor = &self.actors[process];
         renaming.texts.push((actor.name.clone(), new.clone()));
         for local in 1..actor.sessions {

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::Future;
+use std::hash::Hasher;
 use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::Pin;
@@ -49,7 +50,11 @@ pub(crate) struct Program {
     pub(crate) start: Rc<Start>,
     /// Whether a canceled round is followed by another one.
     pub(crate) repeats: bool,
+    /// Hashes the contents of the local state with the given number.
+    pub(crate) hash_local: Rc<HashLocal>,
 }
+
+type HashLocal = dyn Fn(u32, &mut dyn Hasher);
 
 /// An input that is delivered to a process.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -301,7 +301,7 @@ impl<'a> CheckpointedSearch<'a> {
 
     /// Captures the current rules version and symmetry.
     fn begin(&mut self) {
-        self.rules = self.global.db.rules_version();
+        self.rules = self.global.rules_version();
         self.symmetry = match self.use_symmetry {
             true => Symmetry::detect(self.global),
             false => None,
@@ -309,7 +309,7 @@ impl<'a> CheckpointedSearch<'a> {
     }
 
     fn state_key(&mut self) -> Result<StateKey, Stop> {
-        if self.global.db.rules_version() != self.rules
+        if self.global.rules_version() != self.rules
             || (self.symmetry.is_some() && !self.global.is_symmetric())
         {
             return Err(Stop::Restart);
@@ -347,7 +347,7 @@ impl<'a> CheckpointedSearch<'a> {
                     .history
                     .as_ref()
                     .map_or(0, |history| history.assigned_id_count()),
-            rules: self.global.db.rules_version(),
+            rules: self.global.rules_version(),
             breaks_symmetry: !self.global.is_symmetric(),
             plans: self.global.db.alternative_plans().len(),
         }

@@ -100,6 +100,8 @@ struct Frame {
     explored: Option<SleepEntry>,
     /// The choice that is being explored.
     taken: Option<Choice>,
+    /// The disconnects that were detected together with that choice.
+    disconnects: Vec<Choice>,
     /// Whether this is the state's first occurrence on the stack.
     first: bool,
 }
@@ -234,7 +236,7 @@ impl<'a> Search<'a> {
     fn explore(&mut self, mark: GlobalMark, progress: &mut OnProgress<'_>) -> Result<(), Stop> {
         ExploreError::check_interrupt().map_err(PathAbort::Error)?;
         self.checks.occurred.fill(false);
-        self.rules_version = self.global.db.rules_version();
+        self.rules_version = self.global.rules_version();
         if self.until == StopCondition::Exhausted {
             self.result.outcomes = Some(OutcomeSet::default());
         }
@@ -258,6 +260,7 @@ impl<'a> Search<'a> {
             let choice = self.choices[frame.next];
             frame.next += 1;
             frame.taken = Some(choice);
+            frame.disconnects.clear();
             self.explore_choice(choice)?;
             if self.result.transitions.is_multiple_of(REPORT_EVERY)
                 && let ControlFlow::Break(reason) = progress(&self.progress())
@@ -268,7 +271,14 @@ impl<'a> Search<'a> {
                 return Ok(());
             }
         }
-        Ok(())
+        // A property that was evaluated after the last step may have observed something new.
+        if self.global.rules_version() != self.rules_version {
+            return Err(Stop::Restart);
+        }
+        match &mut self.reducer {
+            Some(reducer) => Ok(reducer.check_assumptions(self.global)?),
+            None => Ok(()),
+        }
     }
 
     /// Returns the key of the current state in the visited table.
@@ -306,9 +316,14 @@ impl<'a> Search<'a> {
         }
         let footprint = match &mut self.reducer {
             None => None,
-            Some(reducer) => Some(reducer.record_footprint(self.global, choice)?),
+            Some(reducer) => {
+                let footprint = reducer.record_footprint(self.global, choice)?;
+                let frame = self.stack.last_mut().expect("a choice is taken in a state");
+                frame.disconnects = reducer.detect_disconnects(self.global, frame.sleep_start)?;
+                Some(footprint)
+            }
         };
-        if self.global.db.rules_version() != self.rules_version {
+        if self.global.rules_version() != self.rules_version {
             return Err(Stop::Restart);
         }
         let key = self.state_key()?;
@@ -479,6 +494,7 @@ impl<'a> Search<'a> {
             sleep_start: asleep,
             explored: None,
             taken: None,
+            disconnects: Vec::new(),
             first,
         });
     }
@@ -502,7 +518,10 @@ impl<'a> Search<'a> {
         if !work && !GlobalState::may_advance(&self.choices[start..]) {
             self.result.terminal_states += 1;
             if let Some(outcomes) = &mut self.result.outcomes {
-                let hash = Symmetry::canonical_outcome(self.global);
+                let hash = match self.checks.outcome_query {
+                    Some(query) => self.global.query_outcome(query)?,
+                    None => Symmetry::canonical_outcome(self.global),
+                };
                 let exact = self.global.outcome_hash();
                 outcomes.exact.insert(exact);
                 let path = path_of(&self.stack);
@@ -584,5 +603,6 @@ fn retain_process(
 
 /// Returns the choices that led to the current state.
 fn path_of(stack: &[Frame]) -> Vec<Choice> {
-    stack.iter().filter_map(|frame| frame.taken).collect()
+    let steps = (stack.iter()).flat_map(|frame| frame.taken.iter().chain(&frame.disconnects));
+    steps.copied().collect()
 }

@@ -147,7 +147,7 @@ impl<'a> DporSearch<'a> {
         let mark = self.global.mark();
         self.global.tracks_footprints = true;
         let result = loop {
-            self.rules = self.global.db.rules_version();
+            self.rules = self.global.rules_version();
             let result = self.explore(&mut Vec::new(), None, progress);
             self.global.undo_to(mark);
             match result {
@@ -289,7 +289,7 @@ impl<'a> DporSearch<'a> {
         self.frames[depth].taken = choice;
         let continues = self.record_violation(|this| this.global.apply(choice))?;
         let touches = self.step_footprint(choice, process, committed, &deadlines, continues);
-        if self.global.db.rules_version() != self.rules {
+        if self.global.rules_version() != self.rules {
             return Ok(SearchStatus::Restart);
         }
         self.frames[depth].footprint = touches;

@@ -2,13 +2,15 @@
 //! them, and tests compare them to check that a reduction loses no behavior.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::Hash;
 
-use rowlock_engine::database::{Abstraction, BoxedEngine};
+use rowlock_engine::database::{Abstraction, BoxedEngine, StatementId};
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::Choice;
 use rustc_hash::FxHashMap;
 
 use crate::reduction::symmetry::Symmetry;
-use crate::state::global::GlobalState;
+use crate::state::global::{GlobalState, PathAbort};
 use crate::state::hash::mix;
 
 /// The terminal states and violations of all interleavings.
@@ -41,6 +43,14 @@ impl GlobalState {
             sum = sum.wrapping_add(mix(3, at as u64, u64::from(*state)));
         }
         sum
+    }
+
+    /// Hashes the result of a query in a terminal state.
+    pub(crate) fn query_outcome(&mut self, query: StatementId) -> Result<u128, PathAbort> {
+        let rows = self.db.query(query, &[]);
+        let mut digest = Digest::new(404);
+        (rows.map_err(|error| PathAbort::from_query_error("outcome", error))?).hash(&mut digest);
+        Ok(digest.finish128())
     }
 
     /// Calls `inspect` on the server with row order and absolute time abstracted away, unless they
@@ -77,7 +87,7 @@ impl OutcomeHasher {
     /// Returns the hashes of the current terminal state for [`OutcomeSet::terminal`] and
     /// [`OutcomeSet::exact`].
     pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
-        let state = (global.fingerprint(), global.db.rules_version());
+        let state = (global.fingerprint(), global.rules_version());
         let entry = self.cache.entry(state);
         *entry.or_insert_with(|| (Symmetry::canonical_outcome(global), global.outcome_hash()))
     }

@@ -46,14 +46,14 @@ impl Enumeration<'_> {
     /// Runs all executions from the current state. Returns `None` if there are too many.
     pub(crate) fn run(mut self) -> Result<Option<OutcomeSet>, ExploreError> {
         let found = loop {
-            let rules = self.global.db.rules_version();
+            let rules = self.global.rules_version();
             let mark = self.global.mark();
             let found = match self.count_transitions(0, &mut FxHashMap::default()) {
                 Ok(Some(_)) => self.run_executions(None),
                 Ok(None) => Ok(false),
                 Err(abort) => Err(abort),
             };
-            if self.global.db.rules_version() == rules {
+            if self.global.rules_version() == rules {
                 break found;
             }
             // The engine's rules changed, so the outcomes found so far are stale.

@@ -59,11 +59,11 @@ impl FingerprintChecker<'_> {
     /// Searches the states reachable from the current one and returns the first false merge.
     pub(crate) fn run(mut self) -> Result<Option<FalseMerge>, PathAbort> {
         loop {
-            let rules = self.global.db.rules_version();
+            let rules = self.global.rules_version();
             let mark = self.global.mark();
             let found = self.visit();
             self.global.undo_to(mark);
-            if self.global.db.rules_version() == rules {
+            if self.global.rules_version() == rules {
                 return found?.map(|found| self.explain(found)).transpose();
             }
             // The engine's rules changed, so the states visited so far are stale.

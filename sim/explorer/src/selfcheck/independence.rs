@@ -77,11 +77,11 @@ impl IndependenceChecker<'_> {
     pub(crate) fn run(mut self) -> Result<Option<Dependence>, PathAbort> {
         let tracking = std::mem::replace(&mut self.global.tracks_footprints, true);
         let found = loop {
-            let rules = self.global.db.rules_version();
+            let rules = self.global.rules_version();
             let mark = self.global.mark();
             let found = self.visit();
             self.global.undo_to(mark);
-            if self.global.db.rules_version() == rules {
+            if self.global.rules_version() == rules {
                 break found;
             }
             // The engine's rules changed, so the states visited so far are stale.

@@ -47,11 +47,19 @@ impl Explorer {
     ///
     /// # Errors
     /// See [`run`](Self::run).
-    pub fn outcomes(self) -> Result<OutcomeSet, ExploreError> {
-        match self.database().is_memoizable() && self.reductions.repeated_statements {
-            true => self.memoized().collect_outcomes(),
-            false => self.collect_outcomes(),
-        }
+    pub fn outcomes(mut self) -> Result<OutcomeSet, ExploreError> {
+        // Whole final states are compared, so every column counts as read.
+        self.reductions = self.reductions.without_abstraction();
+        self.collect_outcomes(None)
+    }
+
+    /// Like [`outcomes`](Self::outcomes), but identifies a terminal state by the result of `query`,
+    /// so that reductions may omit everything else.
+    ///
+    /// # Errors
+    /// See [`run`](Self::run).
+    pub fn outcomes_of(self, query: &str) -> Result<OutcomeSet, ExploreError> {
+        self.collect_outcomes(Some(query))
     }
 
     /// Like [`start`](Self::start), for callers that cannot return a verdict. An early verdict
@@ -65,11 +73,15 @@ impl Explorer {
         Ok(run)
     }
 
-    fn collect_outcomes(self) -> Result<OutcomeSet, ExploreError> {
+    fn collect_outcomes(mut self, query: Option<&str>) -> Result<OutcomeSet, ExploreError> {
+        if self.database().is_memoizable() && self.reductions.repeated_statements {
+            self = self.memoized();
+        }
         let (limits, reductions, injected_bug) =
             (self.limits.clone(), self.reductions, self.injected_bug);
         let shuffled = self.shuffled;
         let mut run = self.start_without_verdict()?;
+        run.checks.outcome_query = query.map(|sql| run.global.db.prepare(sql));
         // Compare terminal states without row order and absolute time, unless a program observes
         // them.
         run.global.db.set_row_order(Abstraction::ExactTracked);

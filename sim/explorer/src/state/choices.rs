@@ -11,6 +11,9 @@ use super::trie::Action;
 /// else becomes due.
 pub(crate) const JUST_AFTER_MICROS: i64 = 1_000;
 
+/// The length of the advance that stands in for deadlines that cannot be derived: 366 days.
+const DISTANT_MICROS: i64 = 366 * 86_400 * 1_000_000;
+
 /// Returns whether a choice makes progress. The other choices (faults, clock advances and
 /// preemptions) are optional.
 pub(crate) fn is_work(choice: Choice) -> bool {
@@ -68,6 +71,7 @@ impl GlobalState {
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.budget.clock > 0 {
             self.clock_choices(out);
+            self.distant_clock_choice(out);
         } else if !self.timers.is_empty() {
             self.sleep_choices(work, out);
         }
@@ -157,7 +161,7 @@ impl GlobalState {
         }));
     }
 
-    fn connection_choices(&self, out: &mut Vec<Choice>) {
+    pub(crate) fn connection_choices(&self, out: &mut Vec<Choice>) {
         if self.disconnected == 0 && self.budget.kills == 0 {
             return;
         }
@@ -198,6 +202,18 @@ impl GlobalState {
             })
     }
 
+    /// Appends an advance past any plausible deadline, if some code uses the clock in a way from
+    /// which the server cannot derive deadlines. Without it, such a lease would never expire.
+    fn distant_clock_choice(&self, out: &mut Vec<Choice>) {
+        let choice = Choice::Advance(DISTANT_MICROS);
+        if (self.clock_observed || self.db.usage_summary().has_unknown_deadlines)
+            && self.processes.iter().any(|p| p.phase == Phase::Running)
+            && !out.ends_with(&[choice])
+        {
+            out.push(choice);
+        }
+    }
+
     /// Appends a clock advance to every time at which something changes: the end of a sleep, a
     /// server deadline, the time at which a process with clock skew sees that deadline, and just
     /// after each deadline.
@@ -211,6 +227,7 @@ impl GlobalState {
         let mut times: Vec<i64> = due.filter(|due| *due != i64::MAX).collect();
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
+        let is_coarse = !self.clock_observed && self.db.usage_summary().has_whole_second_clock;
         for deadline in deadlines {
             let skews = self
                 .actors
@@ -220,7 +237,11 @@ impl GlobalState {
                 .map(|(actor, _)| actor.skew_micros);
             for skew in skews.chain([0]) {
                 let at = deadline - skew;
-                times.extend([at, at + JUST_AFTER_MICROS]);
+                times.push(at);
+                // No statement could tell the two times apart.
+                if !(is_coarse && at % 1_000_000 == 0) {
+                    times.push(at + JUST_AFTER_MICROS);
+                }
             }
         }
         times.retain(|time| *time > now);

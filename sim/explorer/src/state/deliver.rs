@@ -43,7 +43,7 @@ impl GlobalState {
     pub(super) fn record_observations(&mut self, trie: usize, node: NodeId) {
         let node = self.tries[trie].node(node);
         let (clock, name, ticks) = (node.reads_clock(), node.reads_identity(), node.ticks());
-        self.identity_observed |= name;
+        self.name_observed |= name;
         if clock {
             if !std::mem::replace(&mut self.clock_observed, true) {
                 self.db.mark_clock_observed();
@@ -249,6 +249,7 @@ impl GlobalState {
                 due: existing.map_or(now.saturating_add(micros), |timer| timer.due),
             });
         }
+        self.has_slept |= timers.iter().any(|timer| timer.due > now);
         timers.sort_unstable_by_key(|timer| (timer.process, timer.request));
         self.set_timers(timers);
     }

@@ -86,7 +86,7 @@ pub(crate) struct Timer {
 }
 
 /// The remaining budgets for faults, clock advances and preemptions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Budget {
     pub(crate) crashes: u32,
     pub(crate) kills: u32,
@@ -226,6 +226,8 @@ pub(crate) struct Rules {
     pub(crate) prunes_preemptions: bool,
     /// Whether some process takes notifications.
     pub(crate) has_notifications: bool,
+    /// Whether the bounds allow any clock advance other than the end of a sleep.
+    pub(crate) has_clock_budget: bool,
 }
 
 /// The state of the whole system: the server, the processes, their connections and the monitors.
@@ -278,8 +280,14 @@ pub(crate) struct GlobalState {
     pub(crate) contention: Contention,
     /// Whether a preemption has been enabled in some state.
     pub(crate) found_preemption: bool,
-    /// Whether a process identity has been observed, which rules out symmetry reduction.
+    /// Whether an error has named sessions, which rules out symmetry reduction.
     pub(crate) identity_observed: bool,
+    /// Whether a process has read its name or drawn a random number.
+    pub(crate) name_observed: bool,
+    /// Whether a monitor has seen a name or a generated UUID in an event.
+    pub(crate) event_has_identifier: bool,
+    /// Whether a process has started a sleep that takes time.
+    pub(crate) has_slept: bool,
     /// The number of renamings that symmetry reduction has created, over all searches.
     pub(crate) renamings: Cell<u32>,
     /// Whether a process has read its clock and the server has been informed.
@@ -395,6 +403,7 @@ impl GlobalState {
                 sleeps: bounds.sleeps,
                 prunes_preemptions: false,
                 has_notifications,
+                has_clock_budget: bounds.clock > 0,
             },
             first_session: base.unwrap_or(0),
             late_requests: Vec::new(),
@@ -417,6 +426,9 @@ impl GlobalState {
             contention: Contention::default(),
             found_preemption: false,
             identity_observed: false,
+            name_observed: false,
+            event_has_identifier: false,
+            has_slept: false,
             renamings: Cell::new(0),
             clock_observed: false,
             tracks_footprints: false,
@@ -602,6 +614,14 @@ impl GlobalState {
         };
         self.db
             .set_memo_mode(mode, self.first_session + self.connections.len() as u8);
+    }
+
+    /// Returns a number that changes whenever a step reveals something that invalidates earlier
+    /// fingerprints, footprints or lists of choices.
+    #[inline]
+    pub(crate) fn rules_version(&self) -> u64 {
+        let advances_further = self.clock_observed && self.rules.has_clock_budget;
+        2 * self.db.rules_version() + u64::from(advances_further)
     }
 
     /// Returns the fingerprint of the global state.
@@ -815,10 +835,7 @@ impl Actor {
         }
         let idle_steps = spec.steps.iter().filter(|step| step.may_wait_forever);
         Ok(Actor {
-            name: match spec.count {
-                1 => spec.name.as_str().into(),
-                _ => format!("{}-{copy}", spec.name).into(),
-            },
+            name: spec.instance_name(copy),
             trie,
             skew_micros: spec.skew_micros,
             isolation: spec.isolation,

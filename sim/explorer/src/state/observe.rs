@@ -52,6 +52,10 @@ impl GlobalState {
             let trie = self.actors[usize::from(*entered)].trie;
             let emitted = self.tries[trie].node(*node).emitted.clone();
             for emitted_event in &emitted {
+                let mut values = emitted_event.values.iter();
+                if self.name_observed || self.db.usage_summary().has_drawn_uuid {
+                    self.event_has_identifier |= values.any(|v| self.contains_identifier(v));
+                }
                 let kind = ObservationKind::Emitted {
                     name: &emitted_event.name,
                     values: &emitted_event.values,
@@ -64,6 +68,18 @@ impl GlobalState {
             self.dispatch_observation(&Observation { kind, ..event })?;
         }
         Ok(())
+    }
+
+    /// Returns whether no monitor observes a choice that only the server takes part in.
+    pub(crate) fn monitors_ignore(&self, choice: Choice) -> bool {
+        let process = self.process_of(choice);
+        let observation = Observation {
+            choice,
+            process: process.map(|process| ProcessId(process as u8)),
+            name: process.map_or("", |process| &self.actors[process].name),
+            kind: ObservationKind::Other,
+        };
+        self.monitors.iter().all(|m| m.ignores(&observation))
     }
 
     /// Returns the name of the step that a choice refers to.

@@ -16,6 +16,7 @@
 //! alone.
 
 use std::fmt::Write as _;
+use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
 use rowlock_engine::database::{Engine, Request};
@@ -127,7 +128,7 @@ impl<K> Default for Edges<K> {
     }
 }
 
-impl<K: Eq + std::hash::Hash + Clone> Edges<K> {
+impl<K: Eq + Hash + Clone> Edges<K> {
     fn get(&self, key: &K) -> Option<&Edge> {
         if self.list.len() <= SCANNED_MAX {
             return self.list.iter().find(|(k, _)| k == key).map(|(_, e)| e);
@@ -267,6 +268,26 @@ impl Trie {
                 ProcessInput::Cancel(_) => None,
             })
         })
+    }
+
+    /// Hashes the history of `node` by its contents: the local state in which its round started,
+    /// the events since then, and the times that the code read. Its name is not included.
+    pub(crate) fn hash_history(&self, mut node: NodeId, hasher: &mut impl Hasher) {
+        loop {
+            let current = self.node(node);
+            let Origin { parent, context } = &current.origin;
+            (current.reads_clock().then_some(context.now_micros)).hash(hasher);
+            match parent {
+                Parent::Start(local) => {
+                    false.hash(hasher);
+                    return (self.program.hash_local)(*local, hasher);
+                }
+                Parent::After(parent, event) => {
+                    (true, event).hash(hasher);
+                    node = *parent;
+                }
+            }
+        }
     }
 
     /// Forgets all nodes but the first `len`. No process may be at one of the others.

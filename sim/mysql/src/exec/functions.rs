@@ -204,6 +204,8 @@ impl Handler<'_> {
         );
         if !reads_clock {
             uncommitted::mark_observed();
+        } else if let Some(usage) = &mut self.store.usage {
+            usage.record_clock_read();
         }
         let session = self.session;
         let fsp = args.first().and_then(Value::as_int).unwrap_or(0);
@@ -279,7 +281,7 @@ impl Handler<'_> {
                 Value::Float(self.store.next_random())
             }
             F::Uuid => {
-                self.store.draws.record_draw();
+                self.store.draws.record_uuid();
                 let before = self.store.session(session).uuid_count;
                 self.store
                     .world
@@ -287,7 +289,11 @@ impl Handler<'_> {
                     .push(session, TraceEvent::RandomDraw(before));
                 let state = self.store.session_mut(session);
                 state.uuid_count += 1;
-                Value::text(server_ids::time_based_uuid(session, state.uuid_count))
+                let uuid = server_ids::time_based_uuid(session, state.uuid_count);
+                if let Some(usage) = &mut self.store.usage {
+                    usage.record_uuid(&uuid);
+                }
+                Value::text(uuid)
             }
             F::Random
             | F::RandomInteger

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{Request, Response};
+use rowlock_engine::dataflow::View;
 use rowlock_engine::world::Digest;
 use rowlock_model::preemption::PreemptionPoint;
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus, Value};
@@ -357,7 +358,7 @@ impl SessionState {
             error.code.hash(digest);
         }
         self.settings.hash(digest);
-        self.idle_deadline_micros.hash(digest);
+        digest.timestamp(self.idle_deadline_micros.unwrap_or(i64::MIN));
         self.next.hash(digest);
         self.in_transaction.hash(digest);
         self.level.hash(digest);
@@ -371,7 +372,7 @@ impl SessionState {
             self.found_rows.hash(digest);
         }
         self.reports_found_rows.hash(digest);
-        if self.uuid_count > 0 {
+        if self.uuid_count > 0 && !View::omitted_session_state().0 {
             self.uuid_count.hash(digest);
         }
         if !self.prepared.is_empty() {
@@ -398,7 +399,7 @@ impl SessionState {
                 }
                 WaitReason::Aborted(response) => response.hash(digest),
             }
-            pending.deadline_micros.hash(digest);
+            digest.timestamp(pending.deadline_micros.unwrap_or(i64::MIN));
         }
     }
 }

@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::dataflow::{FlowCache, ResultUse};
 use rowlock_engine::interrupt;
 use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
@@ -15,6 +16,7 @@ use rowlock_sql_mysql_sqlite::errors::commit_not_allowed;
 use rowlock_sql_mysql_sqlite::exec::Outcome;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
 use rowlock_sql_mysql_sqlite::parse::{Parsed, ast};
+use rowlock_sql_mysql_sqlite::plan::dataflow::statement_flow;
 use rowlock_sql_mysql_sqlite::plan::program::{IntoTarget, Locals};
 use rowlock_sql_mysql_sqlite::plan::query::{
     Body, LockStrength, LockWaitPolicy, Query, RangeEntry, RangeKind,
@@ -73,6 +75,7 @@ pub(crate) struct PlannedStatement {
     locks_exclusively: bool,
     /// Whether the statement uses tables or system views.
     uses_tables: bool,
+    flow: FlowCache,
 }
 
 /// The reason why a statement did not produce a result.
@@ -223,6 +226,7 @@ impl PlannedStatement {
             info,
             nowait,
             locks_exclusively: exclusive,
+            flow: FlowCache::default(),
             plan,
         }
     }
@@ -349,7 +353,10 @@ impl MySql {
             if parsed.tree.tree.ends_transaction() {
                 self.pause_before_statement(journal)?;
             }
-            return self.control(session, control, parsed, args, journal);
+            self.store.record_control(control, &parsed.text, args);
+            let result = self.control(session, control, parsed, args, journal);
+            self.store.check_analyzed_settings(session);
+            return result;
         }
         let planned = self.plan_statement(session, parsed, args, journal.locals.as_deref());
         let planned = match planned {
@@ -372,6 +379,7 @@ impl MySql {
                 .extend(planned.plan.warnings.iter().cloned());
         }
         if let PlanKind::Ddl(ddl) = &planned.plan.kind {
+            self.store.observe_all_columns();
             // DDL has no preemption points.
             let preemptor = std::mem::take(&mut self.store.preemptor);
             let result = self.ddl(session, ddl, &planned, journal);
@@ -382,7 +390,7 @@ impl MySql {
             ast::Statement::Query(query) => &query.into[..],
             _ => &[],
         };
-        let result = self.run_dml(session, &planned, args, into, journal);
+        let result = self.run_analyzed(session, &planned, args, into, journal);
         if let Ok(result) = &result
             && self.store.preemptor.is_armed()
             && journal.caller_context.is_none()
@@ -392,6 +400,34 @@ impl MySql {
             return Err(Interrupt::Wait(WaitReason::Pause(point)));
         }
         self.finish_statement(session, journal, result)
+    }
+
+    /// Like `run_dml`, but informs the data-flow analysis if it is on.
+    fn run_analyzed(
+        &mut self,
+        session: SessionId,
+        planned: &PlannedStatement,
+        args: &[Value],
+        into: &[IntoTarget],
+        journal: &mut StatementJournal,
+    ) -> Result<QueryResult, Interrupt> {
+        self.store.check_analyzed_settings(session);
+        let result_use = self.store.result_use;
+        let Some(usage) = &mut self.store.usage else {
+            return self.run_dml(session, planned, args, into, journal);
+        };
+        let flow = (planned.flow).get(args, || {
+            rowlock_engine::stack::grow(|| statement_flow(&planned.plan, args))
+        });
+        usage.record(&flow, args, result_use);
+        if !into.is_empty() {
+            usage.observe_everything();
+        }
+        let result = self.run_dml(session, planned, args, into, journal)?;
+        if let (Some(usage), ResultUse::Sent) = (&mut self.store.usage, result_use) {
+            usage.record_result(&flow, &result.rows);
+        }
+        Ok(result)
     }
 
     /// Marks the preemption point before a statement that follows another one in the same step.

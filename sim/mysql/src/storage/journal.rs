@@ -349,8 +349,11 @@ impl StatementJournal {
         self.progress.hash(digest);
         self.is_past_point.hash(digest);
         self.replaced.hash(digest);
-        self.start_micros.hash(digest);
+        digest.timestamp(self.start_micros);
         (self.time_limit, self.interrupted).hash(digest);
+        if self.time_limit.is_some() {
+            digest.word(Digest::origin() as u64);
+        }
         self.undo_start.hash(digest);
         self.has_tables.hash(digest);
         (self.insert_id, self.has_generated_id).hash(digest);

@@ -125,7 +125,7 @@ impl world::Object for Object {
         match self {
             Object::Server(server) => {
                 digest = Digest::new(1);
-                server.now_micros.hash(&mut digest);
+                digest.timestamp(server.now_micros);
                 server.globals.hash(&mut digest);
                 server.random.hash(&mut digest);
             }

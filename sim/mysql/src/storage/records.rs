@@ -5,6 +5,7 @@ use std::hash::Hash;
 use std::num::NonZeroU32;
 use std::ops::Bound;
 
+use rowlock_engine::dataflow::project_row;
 use rowlock_engine::world::Digest;
 use rowlock_model::Row;
 use rowlock_model::schedule::SessionId;
@@ -161,7 +162,12 @@ impl Records {
         for (key, record) in &self.map {
             key.hash(digest);
             for version in record.versions() {
-                version.row.hash(digest);
+                // The fields of a secondary index are never projected.
+                let is_row = record.row_key.is_none();
+                match is_row.then(|| project_row(self.table.0, &version.row)) {
+                    Some(Some(projected)) => digest.wide(projected),
+                    _ => version.row.hash(digest),
+                }
                 digest.word(u64::from(version.deleted));
                 match version.writer {
                     Writer::Active(session) => {

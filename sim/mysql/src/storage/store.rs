@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use rowlock_engine::database::{Footprint, Mark};
+use rowlock_engine::dataflow::{ColumnUsage, ResultUse};
 use rowlock_engine::preemption::Preemptor;
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::world::{Renaming, Slot, World};
@@ -50,6 +51,10 @@ pub struct Store {
     /// them.
     pub(crate) views_observed: bool,
     pub(crate) draws: RandomUsage,
+    /// What statements do with each column, once the explorer has asked for it.
+    pub(crate) usage: Option<Box<ColumnUsage>>,
+    /// What happens to the result of the running request.
+    pub(crate) result_use: ResultUse,
     /// The plans in use and the alternatives found so far. Not part of the state.
     pub(crate) plans: PlanRegistry,
 }
@@ -92,6 +97,8 @@ impl Store {
             new_blockers: Vec::new(),
             views_observed: false,
             draws: RandomUsage::default(),
+            usage: None,
+            result_use: ResultUse::Sent,
             plans: PlanRegistry::default(),
         }
     }
@@ -111,7 +118,12 @@ impl Store {
         self.world.footprint.write(name::SESSIONS);
         self.world
             .create(Some(key), Object::Session(id, Box::new(state)));
-        self.world.create(Some(trx), Object::Trx(Trx::new(id)));
+        // With the session's level from the start, a finished transaction leaves no trace.
+        let idle = Trx {
+            level: self.session(id).level,
+            ..Trx::new(id)
+        };
+        self.world.create(Some(trx), Object::Trx(idle));
         id
     }
 

@@ -35,7 +35,12 @@ impl Backtrack for Postgres {
         let world = &self.store.world;
         let observed =
             2 * world.observed_order_count() as u64 + u64::from(world.is_clock_observed());
-        self.store.fingerprint_detail() + 4 * observed
+        let deadlines = self
+            .store
+            .usage
+            .as_ref()
+            .map_or(0, |u| u.deadline_version());
+        self.store.fingerprint_detail() + 4 * (observed + deadlines)
     }
 
     fn fingerprint_rules(&self) -> u64 {

@@ -1,6 +1,7 @@
 //! The simulated server and its implementation of the `Database` trait, through which the explorer
 //! submits requests and drives server events.
 
+mod abstraction;
 mod audit;
 mod backtrack;
 mod protocol;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use rowlock_engine::database::{
     Configure, Database, Pause, Plans, Progress, Request, Response, ServerEvent, StatementId, Wait,
 };
+use rowlock_engine::dataflow::ColumnId;
 use rowlock_engine::pooler::Poolable;
 use rowlock_engine::protocol::{ExtendedStatement, Protocol};
 use rowlock_model::plan::PlanChoice;
@@ -592,6 +594,7 @@ impl Database for Postgres {
     fn deadlines(&self, out: &mut Vec<i64>) {
         let now = self.now_micros();
         self.upcoming_timers(out);
+        let mut times = Vec::new();
         let (schema, _) = self.store.catalog_unrecorded().view(None);
         for table in schema.tables.values() {
             let timed = |ty: Type| matches!(ty, Type::Timestamp | Type::TimestampTz);
@@ -603,14 +606,19 @@ impl Database for Postgres {
             }
             for row in self.store.rows_unrecorded(table.id) {
                 for column in &columns {
-                    if let Some(Value::Timestamp(at) | Value::TimestampTz(at)) = row.get(*column)
-                        && *at > now
-                    {
-                        out.push(*at);
+                    let Some(Value::Timestamp(at) | Value::TimestampTz(at)) = row.get(*column)
+                    else {
+                        continue;
+                    };
+                    times.push(*at);
+                    if let Some(usage) = &self.store.usage {
+                        let (table, column) = (table.id.0, *column as u32);
+                        usage.deadlines(ColumnId { table, column }, *at, &mut times);
                     }
                 }
             }
         }
+        out.extend(times.into_iter().filter(|at| *at > now));
     }
 
     fn has_timeouts(&self, session: SessionId) -> bool {
@@ -687,11 +695,13 @@ fn may_expose_sessions(sql: &str) -> bool {
         "application_name",
         "setting",
         "show ",
-        "temp",
+        "pg_temp",
         "listen",
         "notif",
     ];
-    SIGNS.iter().any(|sign| sql.contains(sign))
+    // Whole words, because queues have columns such as `attempt`.
+    let mut words = sql.split(|c: char| !c.is_alphanumeric());
+    SIGNS.iter().any(|sign| sql.contains(sign)) || words.any(|w| matches!(w, "temp" | "temporary"))
 }
 
 /// Returns whether an SQL text may expose or compare transaction IDs or tuple locations. The test

@@ -3,6 +3,7 @@
 use rowlock_engine::database::{
     Abstraction, Database, MemoMode, Progress, Reduce, Renaming, Request, Response, SubmitResult,
 };
+use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_model::schedule::SessionId;
 
 use super::Postgres;
@@ -39,8 +40,8 @@ impl Reduce for Postgres {
     }
 
     fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
-        // The SSI state is stored in an order that depends on session IDs.
-        (!self.store.ssi_in_use()).then(|| self.store.world.fingerprint_renamed(renaming))
+        self.store.ssi_touch();
+        Some(self.store.world.fingerprint_renamed(renaming))
     }
 
     fn session_color(&mut self, session: SessionId, alone: &Renaming) -> u128 {
@@ -48,7 +49,22 @@ impl Reduce for Postgres {
     }
 
     fn exposes_session_ids(&self) -> bool {
-        self.exposes_session_ids || self.store.draws.exposes_session_ids()
+        self.exposes_session_ids
+            || self.store.exposes_session_order
+            || self.store.draws.exposes_session_ids()
+    }
+
+    fn track_usage(&mut self, options: UsageOptions) {
+        self.start_usage(options);
+    }
+
+    fn usage_summary(&self) -> UsageSummary {
+        self.summarize_usage()
+    }
+
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
+        let has_projection = self.summarize_usage().has_projection;
+        has_projection.then_some(self)
     }
 
     fn is_memoizable(&self) -> bool {

@@ -65,6 +65,7 @@ impl Exec<'_> {
             F::ClockTimestamp => {
                 // Later than the start of the statement and than the previous reading.
                 self.clock_reads += 1;
+                self.read_clock();
                 let passed = self.clock_reads.min(self.store.remaining_auto_micros());
                 self.run
                     .once_value(|| Ok(Value::TimestampTz(self.store.now_micros() + passed)))
@@ -129,6 +130,7 @@ impl Exec<'_> {
             F::CurrentSetting => self.current_setting(args),
             F::SetConfig => self.set_config(args),
             F::Random => self.run.once_value(|| {
+                self.store.draws.record_draw();
                 let nth = self.store.next_random_index(self.session);
                 // Use 53 bits, the precision of a double.
                 let bits = random(self.session, 2 * nth) >> 11;
@@ -136,7 +138,12 @@ impl Exec<'_> {
             }),
             F::RandomUuid => self.run.once_value(|| {
                 let nth = self.store.next_random_index(self.session);
-                Ok(Value::text(random_uuid(self.session, nth)))
+                let uuid = random_uuid(self.session, nth);
+                self.store.draws.record_uuid();
+                if let Some(usage) = &mut self.store.usage {
+                    usage.record_uuid(&uuid);
+                }
+                Ok(Value::text(uuid))
             }),
             F::TimeOrderedUuid => self
                 .run
@@ -183,6 +190,9 @@ impl Exec<'_> {
     /// Records that the statement reads its own or its transaction's start time.
     fn read_clock(&mut self) {
         self.clock_reads = self.clock_reads.max(1);
+        if let Some(usage) = &mut self.store.usage {
+            usage.record_clock_read();
+        }
         self.store.now_micros();
     }
 

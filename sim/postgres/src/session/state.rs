@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{Request, Response};
+use rowlock_engine::dataflow::View;
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::preemption::PreemptionPoint;
 use rowlock_model::{DbError, Isolation, QueryResult, TransactionStatus};
@@ -161,8 +162,15 @@ impl GeneratedValues {
         })
     }
 
-    fn is_empty(&self) -> bool {
-        self.values.is_empty() && self.last.is_none() && self.uuids == 0
+    /// Adds the parts that the active view does not omit to `digest`.
+    fn digest(&self, digest: &mut Digest) {
+        let (omits_uuids, omits_sequences) = View::omitted_session_state();
+        if !omits_uuids {
+            self.uuids.hash(digest);
+        }
+        if !omits_sequences {
+            (&self.values, self.last).hash(digest);
+        }
     }
 }
 
@@ -308,6 +316,7 @@ impl SessionState {
         {
             digest.timestamp(self.idle_since_micros);
         }
+        self.generated.digest(digest);
         self.digest_rare(digest);
         self.notify.digest(world, digest);
         if let Some(pending) = &self.pending {
@@ -332,7 +341,6 @@ impl SessionState {
     /// Digests the fields that are empty in most sessions.
     fn digest_rare(&self, digest: &mut Digest) {
         let has_any = !self.savepoints.is_empty()
-            || !self.generated.is_empty()
             || !self.deferred.is_empty()
             || !self.deferrals.is_empty()
             || !self.prepared.is_empty();
@@ -341,7 +349,6 @@ impl SessionState {
             return;
         }
         self.savepoints.hash(digest);
-        self.generated.hash(digest);
         for deferred in self.deferred.iter() {
             deferred.table.hash(digest);
             deferred.constraint.hash(digest);

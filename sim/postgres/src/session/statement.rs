@@ -5,6 +5,7 @@ use std::cell::{OnceCell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::dataflow::{FlowCache, ResultUse, StatementFlow};
 use rowlock_engine::interrupt;
 use rowlock_engine::protocol::Description;
 use rowlock_engine::trace::TraceEvent;
@@ -13,6 +14,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Isolation, QueryResult, Value};
 use rowlock_sql_postgres::nesting::with_room;
 use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
+use rowlock_sql_postgres::plan::dataflow::statement_flow;
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::types::output::IsoIntervals;
@@ -62,6 +64,7 @@ pub(crate) struct Planned {
     pub(crate) tag: Arc<str>,
     /// The description for clients of the wire protocol, computed on first use.
     pub(super) description: OnceCell<Description>,
+    flow: FlowCache,
 }
 
 /// One execution of a statement: the first, or a rerun after a wait.
@@ -166,8 +169,26 @@ impl Planned {
             info: Rc::new(with_room(plan.is_deep, || PlanInfo::analyze(&plan))),
             tag: plan.tag.into(),
             description: OnceCell::new(),
+            flow: FlowCache::default(),
             plan,
         }
+    }
+
+    /// Tells the data-flow analysis that the plan is about to run. Returns its flow, unless the
+    /// analysis is off.
+    #[inline]
+    pub(crate) fn record_usage(
+        &self,
+        store: &mut Store,
+        args: &[Value],
+        result: ResultUse,
+    ) -> Option<Rc<StatementFlow>> {
+        let usage = store.usage.as_mut()?;
+        let flow = self.flow.get(args, || {
+            with_room(self.plan.is_deep, || statement_flow(&self.plan, args))
+        });
+        usage.record(&flow, args, result);
+        Some(flow)
     }
 }
 
@@ -283,11 +304,15 @@ impl Postgres {
             StatementKind::Control(rowlock_sql_postgres::parse::control::Control::Execute {
                 name,
                 args,
-            }) => self.execute_named(session, name, args, attempt)?,
+            }) => {
+                self.store.observe_all_columns();
+                self.execute_named(session, name, args, attempt)?
+            }
             StatementKind::Control(c) => {
                 if control::takes_snapshot(c) && self.store.session(session).transaction.is_some() {
                     self.first_snapshot(session, self.modes(session))?;
                 }
+                self.store.record_control(c);
                 let result = self.control(session, c, parsed, attempt)?;
                 self.send_notices(session, &result.notices);
                 result
@@ -521,6 +546,12 @@ impl Postgres {
         }
         let snapshot = self.first_snapshot(session, modes)?;
         let context = self.statement_context(session, attempt, modes);
+        let result_use = match (self.existence_only, self.runs_property) {
+            (true, _) => ResultUse::Ignored,
+            (false, true) => ResultUse::Observed,
+            (false, false) => ResultUse::Sent,
+        };
+        let flow = planned.record_usage(&mut self.store, args, result_use);
         let mut exec = Exec::new(
             &mut self.store,
             &mut attempt.journal,
@@ -557,6 +588,13 @@ impl Postgres {
         }
         if result.is_ok() && ticks > 0 {
             self.store.auto_advance_clock(ticks);
+        }
+        if let (Some(usage), Some(flow)) = (&mut self.store.usage, &flow) {
+            match &result {
+                Ok(done) if result_use == ResultUse::Sent => usage.record_result(flow, &done.rows),
+                Err(Stop::Error(error)) if errors::quotes_row(error) => usage.observe_everything(),
+                _ => {}
+            }
         }
         let notices = self.filter_notices(session, notices);
         self.send_notices(

@@ -1,6 +1,6 @@
 //! Heap storage. A table is a list of tuple versions in insertion order.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::ops::Deref;
 use std::rc::Rc;
 
@@ -434,6 +434,7 @@ impl Store {
             root: position,
             origin: prev.map_or(position, |old| self.version(old).origin),
             row_digest: OnceCell::new(),
+            projected_digest: Cell::default(),
             size,
             row,
             creation: birth,

@@ -1,9 +1,10 @@
 //! Row versions (tuples), with their creation, deletion and lock state and their digests.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 use std::hash::{Hash, Hasher};
 use std::rc::Rc;
 
+use rowlock_engine::dataflow::{project_row, view_stamp};
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
 use rowlock_model::{Row, Value};
 use smallvec::SmallVec;
@@ -110,6 +111,8 @@ pub struct Version {
     /// The digest of `row` and the contribution of its timestamps. Computed lazily, because many
     /// versions are removed before they are hashed.
     pub(crate) row_digest: OnceCell<(u128, TimestampTerm)>,
+    /// The digest of `row` under a view, with the stamp of that view.
+    pub(crate) projected_digest: Cell<(u64, u128)>,
     /// The creator and its commit status.
     pub creation: Creation,
     /// The ID of the creating transaction.
@@ -138,7 +141,18 @@ pub struct Version {
 impl Version {
     /// Returns the digest of the row.
     pub(crate) fn row_digest(&self) -> u128 {
-        self.cached_digest().0
+        self.projected().unwrap_or_else(|| self.cached_digest().0)
+    }
+
+    /// Returns the digest of the row under the view that is being applied, if there is one.
+    #[inline]
+    fn projected(&self) -> Option<u128> {
+        let stamp = view_stamp()?;
+        if self.projected_digest.get().0 != stamp {
+            let digest = project_row(self.table.0, &self.row)?;
+            self.projected_digest.set((stamp, digest));
+        }
+        Some(self.projected_digest.get().1)
     }
 
     /// Returns whether the row contains a timestamp.
@@ -215,6 +229,9 @@ impl Version {
 
     /// Returns the digest of the row, with timestamps relative to now if digests use relative time.
     fn relative_digest(&self) -> u128 {
+        if let Some(projected) = self.projected() {
+            return projected;
+        }
         let (whole, times) = self.cached_digest();
         match times.factors {
             0 => whole,
@@ -225,6 +242,9 @@ impl Version {
     /// Returns a digest of the row for naming objects. Names must not change as time advances, so
     /// timestamps are excluded when absolute time is abstracted away.
     pub(crate) fn row_name(&self, world: &World<Object>) -> u128 {
+        if let Some(projected) = self.projected() {
+            return projected;
+        }
         let (whole, times) = self.cached_digest();
         match world.uses_relative_time() {
             true => whole.wrapping_sub(times.sum),

@@ -269,6 +269,7 @@ impl MySql {
         context: CallerContext,
         journal: &mut StatementJournal,
     ) -> Result<(), DbError> {
+        self.store.observe_all_columns();
         let Invocation {
             stored,
             table,

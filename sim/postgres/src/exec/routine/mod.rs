@@ -30,6 +30,7 @@ mod step;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::dataflow::ResultUse;
 use rowlock_engine::interrupt;
 use rowlock_model::preemption::PointKind;
 use rowlock_model::{DbError, Notice, Row, Value};
@@ -296,6 +297,7 @@ impl Exec<'_> {
             return Err(DbError::unsupported("functions that are nested this deeply", None).into());
         }
         self.depth += 1;
+        self.store.observe_all_columns();
         let was_order_independent = self.store.begin_order_sensitive();
         let result = body(self).map_err(|stop| match stop {
             // A position in the function's text is meaningless to the client.
@@ -434,6 +436,7 @@ impl Exec<'_> {
             stamp,
         };
         if let Some(planned) = self.store.cached_function_plan(&key) {
+            planned.record_usage(self.store, &[], ResultUse::Observed);
             return Ok(planned);
         }
         let planned = match plan_function_statement(text, &self.schema, types, variables) {
@@ -441,6 +444,7 @@ impl Exec<'_> {
             Err(rejected) => return self.handle_rejected(rejected),
         };
         self.store.cache_function_plan(key, Rc::clone(&planned));
+        planned.record_usage(self.store, &[], ResultUse::Observed);
         Ok(planned)
     }
 

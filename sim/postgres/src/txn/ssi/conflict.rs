@@ -23,6 +23,10 @@ impl Store {
         self.ssi_record_conflicts(true);
         if self.is_dangerous(reader, writer) {
             if me == writer {
+                // Readers are checked in session order. The conflicts with the earlier ones remain
+                // if the transaction continues from a savepoint.
+                let session = self.ssi().find(me).session;
+                self.exposes_session_order |= self.xact(session).levels.len() > 1;
                 return Err(errors::serialization_pivot("write"));
             }
             let pivot = self.ssi().find(writer);

@@ -32,7 +32,7 @@ use std::hash::Hash;
 
 pub use self::page::PageFill;
 pub(crate) use self::page::row_size;
-use rowlock_engine::world::{Digest, Slot, World};
+use rowlock_engine::world::{Digest, Renaming, Slot, World};
 use rowlock_model::schedule::SessionId;
 
 use super::two_phase::is_dummy_session;
@@ -207,7 +207,6 @@ impl Ssi {
             return None;
         }
         let mut digest = Digest::new(8);
-        let xact_index = |id: SxactId| self.xacts.iter().position(|x| x.id == id);
         let mut times: Vec<u64> = Vec::new();
         for xact in &self.xacts {
             times.extend([xact.snapshot_at, xact.prepared_at, xact.committed_at]);
@@ -239,18 +238,31 @@ impl Ssi {
         };
         time_rank(counters.logical_time).hash(&mut digest);
         xid_index(Xid(counters.xid + 1)).hash(&mut digest);
-        for xact in &self.xacts {
-            xact.digest(world, time_rank, &mut digest);
-            xid_index(if xact.is_committed() {
-                xact.finished_before
-            } else {
-                xact.xmin
-            })
-            .hash(&mut digest);
-        }
+        let own_digest = |xact: &Sxact| {
+            let mut own = Digest::new(205);
+            xact.digest(world, time_rank, &mut own);
+            let (position, xid) = match xact.is_committed() {
+                true => (None, xact.finished_before),
+                false => (Some(Renaming::active_number(xact.session)), xact.xmin),
+            };
+            xid_index(xid).hash(&mut own);
+            (position, own.finish128(), xact.id)
+        };
+        // Under a renaming, the transactions in progress follow their new session numbers.
+        let mut ordered: Vec<_> = self.xacts.iter().map(own_digest).collect();
+        let active = ordered.partition_point(|(position, ..)| position.is_some());
+        ordered[..active].sort_unstable();
+        let xact_index = |id: SxactId| ordered.iter().position(|(.., other)| *other == id);
+        ordered.iter().for_each(|(_, own, _)| digest.wide(*own));
+        let mut xid_holders = 0u128;
         for session in Store::sessions_in(world) {
-            top_xid(world, session).map(xid_index).hash(&mut digest);
+            if let Some(xid) = top_xid(world, session) {
+                let mut one = Digest::new(206);
+                (session, xid_index(xid)).hash(&mut one);
+                xid_holders = xid_holders.wrapping_add(one.finish128());
+            }
         }
+        digest.wide(xid_holders);
         let mut pairs: Vec<_> = self
             .conflicts
             .iter()
@@ -280,7 +292,10 @@ impl Sxact {
         time_rank: impl Fn(u64) -> Option<usize>,
         digest: &mut Digest,
     ) {
-        (self.session, self.origin_session).hash(digest);
+        // Only `pg_locks` shows the session of a committed transaction.
+        if !self.is_committed() || world.is_exact() {
+            (self.session, self.origin_session).hash(digest);
+        }
         (self.phase, self.read_only, self.declared_read_only).hash(digest);
         (self.wrote, self.doomed, self.is_unsafe, self.is_safe).hash(digest);
         (self.waits_for_safe_snapshot, self.conflict_out).hash(digest);

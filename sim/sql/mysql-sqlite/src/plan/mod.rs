@@ -2,6 +2,7 @@
 
 pub(crate) mod alter;
 pub mod cache;
+pub mod dataflow;
 pub mod expr;
 pub mod program;
 pub mod query;

@@ -18,6 +18,7 @@ use crate::parse::control::TableLockMode;
 
 pub mod catalog;
 pub mod cost;
+pub mod dataflow;
 pub mod ddl;
 pub mod deparsed;
 pub mod expr;

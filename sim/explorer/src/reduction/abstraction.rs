@@ -1,0 +1,450 @@
+//! Fingerprints that omit what no process or property can observe.
+//!
+//! The search still executes concrete states. Only the key under which it stores them is abstract:
+//!
+//! * The server omits dead columns and reduces timestamps to their relation to the clock, following
+//!   its [data-flow analysis](rowlock_engine::dataflow).
+//! * Process names and generated UUIDs are *scalarsets* (Ip and Dill, "Better verification through
+//!   symmetry", 1996). Names are permuted with their processes, and UUIDs are numbered in the order
+//!   of their occurrence.
+//! * A process that has finished or crashed, and whose sessions hold nothing, is left out.
+//!
+//! As with plain symmetry, any choice of permutation and numbering is sound, and a good one merges
+//! more states.
+
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use rowlock_engine::database::Renaming;
+use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary, View};
+use rowlock_engine::world::Digest;
+use rowlock_model::Value;
+use rowlock_model::schedule::{Choice, SessionId};
+use rowlock_model::server_id::UUID_NODE;
+
+use super::reduce::{InjectedBug, Reductions};
+use super::symmetry::Permutation;
+use crate::program::ProcessSpec;
+use crate::state::global::{Budget, ClientState, Connection, GlobalState, Phase};
+use crate::state::trie::NodeId;
+
+/// The largest group whose names all have the same length. Longer names might not fit a column that
+/// shorter ones do.
+const MAX_RENAMED_GROUP: usize = 9;
+
+/// Returns what the server's analysis may omit for these processes.
+pub(crate) fn usage_options(reductions: Reductions, specs: &[ProcessSpec]) -> UsageOptions {
+    let is_renamable = |spec: &ProcessSpec| spec.is_opaque && spec.count <= MAX_RENAMED_GROUP;
+    let groups = specs.iter().filter(|spec| spec.count > 1);
+    let names = groups.flat_map(|spec| (1..=spec.count).map(|copy| spec.instance_name(copy)));
+    UsageOptions {
+        omits_dead_columns: reductions.dead_columns,
+        abstracts_time: reductions.time_abstraction,
+        renames_identifiers: reductions.scalarsets && specs.iter().all(is_renamable),
+        names: names.collect(),
+    }
+}
+
+/// The assumptions on which abstract fingerprints rest. The search restarts when they change.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct AbstractionRules {
+    /// Whether abstract fingerprints are used. Otherwise they would merge nothing more.
+    pub(crate) is_active: bool,
+    /// Whether names and UUIDs are renamed.
+    pub(crate) renames_identifiers: bool,
+    /// Whether the sessions of ended processes are closed immediately and left out.
+    pub(crate) merges_ended: bool,
+    /// Whether time can pass without the clock budget.
+    has_free_time: bool,
+    /// Whether a process has read its clock.
+    is_clock_observed: bool,
+    projection_version: u32,
+}
+
+/// A history of a process, with its identifiers set apart.
+#[derive(Clone, Debug)]
+struct HistoryDigest {
+    /// The digest of everything else.
+    shape: u128,
+    identifiers: Vec<Arc<str>>,
+}
+
+/// Hashes a history, and collects the identifiers in it instead of hashing them.
+struct IdentifierCollector<'a> {
+    digest: Digest,
+    identifiers: Vec<Arc<str>>,
+    find: &'a dyn Fn(&[u8]) -> Option<Arc<str>>,
+}
+
+impl Hasher for IdentifierCollector<'_> {
+    fn finish(&self) -> u64 {
+        self.digest.finish()
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        match (self.find)(bytes) {
+            Some(identifier) => {
+                self.digest.wide(u128::MAX);
+                self.identifiers.push(identifier);
+            }
+            None => self.digest.write(bytes),
+        }
+    }
+}
+
+/// Computes abstract fingerprints.
+#[derive(Debug)]
+pub(crate) struct StateAbstraction {
+    enabled: Reductions,
+    injected_bug: InjectedBug,
+    pub(crate) rules: AbstractionRules,
+    /// The digests of the histories, by trie and node.
+    histories: Vec<Vec<Option<HistoryDigest>>>,
+}
+
+/// What one canonicalization knows about the current state.
+pub(super) struct AbstractView {
+    view: View,
+    /// For each process, whether it is left out.
+    has_ended: Vec<bool>,
+    omitted: Vec<SessionId>,
+}
+
+impl StateAbstraction {
+    pub(crate) fn new(
+        enabled: Reductions,
+        injected_bug: InjectedBug,
+        global: &GlobalState,
+    ) -> StateAbstraction {
+        let mut abstraction = StateAbstraction {
+            enabled,
+            injected_bug,
+            rules: AbstractionRules::default(),
+            histories: vec![Vec::new(); global.tries.len()],
+        };
+        abstraction.update_rules(global);
+        abstraction
+    }
+
+    /// Brings the rules up to date. Returns whether they have changed.
+    pub(crate) fn update_rules(&mut self, global: &GlobalState) -> bool {
+        let usage = global.db.usage_summary();
+        let rules = self.rules_for(global, usage);
+        if rules == self.rules {
+            return false;
+        }
+        self.histories.iter_mut().for_each(Vec::clear);
+        self.rules = rules;
+        true
+    }
+
+    fn rules_for(&self, global: &GlobalState, usage: UsageSummary) -> AbstractionRules {
+        // A trace contains whole rows, and a monitor's state is never renamed.
+        if !usage.has_projection || global.is_tracing() || global.event_has_identifier {
+            return AbstractionRules::default();
+        }
+        let has_identifiers = global.name_observed || usage.has_drawn_uuid;
+        let renames_identifiers = has_identifiers && usage.has_opaque_identifiers;
+        let merges_ended = self.enabled.ended_processes && !usage.exposes_sessions;
+        let is_active = usage.omits_values || renames_identifiers;
+        let tracks_time = is_active && self.injected_bug != InjectedBug::Sleeps;
+        AbstractionRules {
+            is_active,
+            renames_identifiers,
+            merges_ended,
+            has_free_time: tracks_time && (global.has_slept || global.clock_observed),
+            is_clock_observed: is_active && global.clock_observed,
+            projection_version: if is_active { usage.version } else { 0 },
+        }
+    }
+
+    /// Prepares to hash the current state.
+    pub(super) fn view(&mut self, global: &mut GlobalState) -> AbstractView {
+        let is_running = global.processes.iter().any(|p| p.phase == Phase::Running);
+        let may_advance = is_running && (global.budget.clock > 0 || self.rules.has_free_time);
+        let may_advance = may_advance && self.injected_bug != InjectedBug::Horizon;
+        let has_ended: Vec<bool> = (0..global.actors.len())
+            .map(|process| self.rules.merges_ended && global.has_ended_without_trace(process))
+            .collect();
+        let omitted = (0..global.connections.len())
+            .filter(|at| has_ended[usize::from(global.connections[*at].process)])
+            .map(|at| global.server_id(at))
+            .collect();
+        for process in 0..global.actors.len() {
+            self.digest_history(global, process);
+        }
+        AbstractView {
+            view: global.abstract_server().view(may_advance),
+            has_ended,
+            omitted,
+        }
+    }
+
+    /// Makes sure that the history of a process has a digest, if its identifiers are renamed.
+    fn digest_history(&mut self, global: &mut GlobalState, process: usize) {
+        let (trie, node) = (global.actors[process].trie, global.processes[process].node);
+        if !self.rules.renames_identifiers || self.history(global, process).is_some() {
+            return;
+        }
+        let Some(server) = global.db.abstract_state().filter(|_| node != NodeId::NONE) else {
+            return;
+        };
+        let names = global.actors.iter().map(|actor| &actor.name);
+        let find = |text: &[u8]| {
+            let name = names.clone().find(|name| name.as_bytes() == text);
+            name.cloned().or_else(|| server.drawn_uuid(text))
+        };
+        let mut collector = IdentifierCollector {
+            digest: Digest::new(400),
+            identifiers: Vec::new(),
+            find: &find,
+        };
+        global.tries[trie].hash_history(node, &mut collector);
+        let digests = &mut self.histories[trie];
+        digests.resize(digests.len().max(node.0 as usize + 1), None);
+        digests[node.0 as usize] = Some(HistoryDigest {
+            shape: collector.digest.finish128(),
+            identifiers: collector.identifiers,
+        });
+    }
+
+    fn history(&self, global: &GlobalState, process: usize) -> Option<&HistoryDigest> {
+        let digests = &self.histories[global.actors[process].trie];
+        let node = global.processes[process].node;
+        digests.get(node.0 as usize)?.as_ref()
+    }
+
+    /// Hashes the state of a process outside the server. `add_identifier` hashes its identifiers.
+    fn process_digest(
+        &self,
+        global: &GlobalState,
+        process: usize,
+        mut add_identifier: impl FnMut(&Arc<str>, &mut Digest),
+    ) -> Digest {
+        let state = &global.processes[process];
+        let mut digest = Digest::new(401);
+        match self.history(global, process) {
+            Some(history) => {
+                digest.wide(history.shape);
+                for identifier in &history.identifiers {
+                    add_identifier(identifier, &mut digest);
+                }
+            }
+            None => state.node.hash(&mut digest),
+        }
+        (state.phase as u8, state.rounds, state.sleeps, state.signals).hash(&mut digest);
+        let now = global.db.now_micros();
+        for timer in (global.timers.iter()).filter(|timer| usize::from(timer.process) == process) {
+            digest.wide(timer.hash(0, now));
+        }
+        digest
+    }
+
+    /// Returns a hash of the role of a process that does not depend on any numbering.
+    pub(super) fn color(&self, global: &GlobalState, view: &AbstractView, process: usize) -> u128 {
+        let name = &global.actors[process].name;
+        let mut digest = match view.has_ended[process] {
+            true => Digest::new(402),
+            false => self.process_digest(global, process, |identifier, digest| {
+                (identifier == name, view.places(identifier)).hash(digest);
+            }),
+        };
+        digest.word(view.places(name));
+        for conn in global
+            .connections_of(process)
+            .filter(|_| !view.has_ended[process])
+        {
+            let conn = &global.connections[conn];
+            (conn.client as u8, conn.in_flight, conn.late.is_some()).hash(&mut digest);
+        }
+        digest.finish128()
+    }
+
+    /// Returns a hash of the role of a process's sessions in the server, to break ties of
+    /// [`color`](Self::color).
+    pub(super) fn server_color(
+        &self,
+        global: &mut GlobalState,
+        view: &AbstractView,
+        process: usize,
+    ) -> u128 {
+        let sessions: Vec<SessionId> = (global.connections_of(process))
+            .map(|conn| global.server_id(conn))
+            .collect();
+        let is_idle = |session: &SessionId| {
+            !global.db.has_transaction(*session) && global.abstract_server().is_inert(*session)
+        };
+        if view.has_ended[process] || sessions.iter().all(is_idle) {
+            return 0;
+        }
+        let mut renaming = Renaming {
+            sessions: vec![0; 256],
+            labels: view.view.identifiers().to_vec(),
+            ..Renaming::default()
+        };
+        for (number, session) in (1..).zip(sessions) {
+            renaming.sessions[usize::from(session.0)] = number;
+        }
+        for other in 0..global.actors.len() {
+            let name = if other == process { "own" } else { "other" };
+            global.rename_clients(other, &name.into(), &mut renaming);
+        }
+        (global.abstract_server()).abstract_fingerprint(&view.view, &renaming, &view.omitted)
+    }
+
+    /// Returns the fingerprint of the state under a permutation and its renaming for the server.
+    pub(super) fn fingerprint(
+        &self,
+        global: &mut GlobalState,
+        view: &AbstractView,
+        (permutation, renaming): (&Permutation, &Renaming),
+    ) -> u128 {
+        let mut order: Vec<usize> = (0..global.actors.len()).collect();
+        order.sort_unstable_by_key(|process| permutation.process[*process]);
+        let labels = self.number_uuids(global, view, &order);
+        let labeled;
+        let renaming = match labels.is_empty() {
+            true => renaming,
+            false => {
+                labeled = Renaming {
+                    labels,
+                    ..renaming.clone()
+                };
+                &labeled
+            }
+        };
+        let server = global.abstract_server();
+        let mut digest = Digest::new(403);
+        digest.wide(server.abstract_fingerprint(&view.view, renaming, &view.omitted));
+        if self.rules.is_clock_observed {
+            digest.write_i64(global.db.now_micros());
+        }
+        (global.remaining_budget(), &global.monitor_states).hash(&mut digest);
+        renaming.apply(|| {
+            for process in order {
+                view.has_ended[process].hash(&mut digest);
+                if view.has_ended[process] {
+                    continue;
+                }
+                let own = self.process_digest(global, process, |text, digest| text.hash(digest));
+                digest.wide(own.finish128());
+                for at in global.connections_of(process) {
+                    let conn = Connection {
+                        process: 0,
+                        late: None,
+                        ..global.connections[at]
+                    };
+                    digest.wide(conn.hash(usize::from(permutation.conn[at])));
+                    let late = global.connections[at].late;
+                    (late.map(|late| &global.late_requests[late as usize])).hash(&mut digest);
+                }
+            }
+        });
+        digest.finish128()
+    }
+
+    /// Numbers the UUIDs: first those that the processes hold, and then those that only rows do.
+    fn number_uuids(
+        &self,
+        global: &GlobalState,
+        view: &AbstractView,
+        order: &[usize],
+    ) -> Vec<(Arc<str>, u64)> {
+        let mut labels: Vec<(Arc<str>, u64)> = Vec::new();
+        if !self.rules.renames_identifiers {
+            return labels;
+        }
+        let mut stored: Vec<_> = view.view.identifiers().iter().collect();
+        stored.sort_unstable_by_key(|(_, places)| *places);
+        let histories = order.iter().filter_map(|p| self.history(global, *p));
+        let held = histories.flat_map(|history| &history.identifiers);
+        for text in held.chain(stored.into_iter().map(|(text, _)| text)) {
+            if text.ends_with(UUID_NODE) && labels.iter().all(|(other, _)| other != text) {
+                let label = match self.injected_bug {
+                    InjectedBug::Uuids => 0,
+                    _ => labels.len() as u64,
+                };
+                labels.push((Arc::clone(text), label));
+            }
+        }
+        labels
+    }
+}
+
+impl AbstractView {
+    /// Returns a hash of the places in rows at which an identifier occurs.
+    fn places(&self, identifier: &str) -> u64 {
+        let mut stored = self.view.identifiers().iter();
+        let found = stored.find(|(text, _)| **text == *identifier);
+        found.map_or(0, |(_, places)| *places)
+    }
+}
+
+impl GlobalState {
+    fn abstract_server(&mut self) -> &mut dyn AbstractState {
+        (self.db.abstract_state()).expect("the rules require that the server has a projection")
+    }
+
+    fn connections_of(&self, process: usize) -> impl Iterator<Item = usize> {
+        let is_own = move |at: &usize| usize::from(self.connections[*at].process) == process;
+        self.connection_range(process).filter(is_own)
+    }
+
+    /// Returns the budgets that can still be spent.
+    fn remaining_budget(&self) -> Budget {
+        match self.processes.iter().any(|p| p.phase == Phase::Running) {
+            true => self.budget,
+            false => Budget {
+                preemptions: self.budget.preemptions,
+                ..Budget::default()
+            },
+        }
+    }
+
+    /// Returns whether a process has finished or crashed, and nothing of it remains that could act
+    /// or be observed.
+    fn has_ended_without_trace(&mut self, process: usize) -> bool {
+        if self.processes[process].phase == Phase::Running {
+            return false;
+        }
+        self.connection_range(process).all(|at| {
+            let (conn, session) = (self.connections[at], self.server_id(at));
+            // A disconnect that the server has yet to detect is an enabled step.
+            let is_settled = conn.late.is_none()
+                && !self.db.has_transaction(session)
+                && (conn.client == ClientState::Open || self.db.is_terminated(session));
+            usize::from(conn.process) != process
+                || (is_settled && self.abstract_server().is_inert(session))
+        })
+    }
+
+    /// Returns the enabled detections of a disconnect that nothing can observe, because the session
+    /// holds nothing.
+    pub(crate) fn unobservable_disconnects(&mut self) -> Vec<Choice> {
+        let mut choices = Vec::new();
+        if self.disconnected > 0 {
+            self.connection_choices(&mut choices);
+        }
+        choices.retain(|choice| {
+            let Choice::DetectDisconnect(conn) = *choice else {
+                return false;
+            };
+            let session = self.server_id(usize::from(conn.0));
+            let server = self.db.abstract_state();
+            let is_inert = server.is_some_and(|server| server.is_inert(session));
+            is_inert && self.monitors_ignore(*choice)
+        });
+        choices
+    }
+
+    /// Returns whether a value contains the name of a process or a generated UUID.
+    pub(crate) fn contains_identifier(&mut self, value: &Value) -> bool {
+        match value {
+            Value::Text(text) if text.ends_with(UUID_NODE) => (self.db.abstract_state())
+                .is_some_and(|server| server.drawn_uuid(text.as_bytes()).is_some()),
+            Value::Text(text) => self.actors.iter().any(|actor| actor.name == *text),
+            Value::Array(items) => items.iter().any(|item| self.contains_identifier(item)),
+            _ => false,
+        }
+    }
+}
