@@ -511,6 +511,19 @@ fn session_id(index: usize) -> SessionId {
     SessionId(u8::try_from(index).expect("connect() limits the number of sessions"))
 }
 
+/// Lets real time pass for a clock advance. The sessions keep running on their own threads.
+fn wait_for_clock(by: Duration) -> Result<(), HarnessError> {
+    const LONGEST: Duration = Duration::from_hours(1);
+    if by > LONGEST {
+        return Err(HarnessError::new(format!(
+            "the schedule advances the clock by {} s, and a replay waits at most an hour",
+            by.as_secs()
+        )));
+    }
+    std::thread::sleep(by);
+    Ok(())
+}
+
 impl Harness for LiveHarness {
     fn dialect(&self) -> Dialect {
         on!(&self.server, server => server.dialect())
@@ -774,12 +787,9 @@ impl Harness for LiveHarness {
 
     fn advance(&mut self, by: Duration) -> Result<(), HarnessError> {
         if let Server::Sqlite(server) = &mut self.server {
-            server.advance(by);
-            return Ok(());
+            return server.advance(by);
         }
-        // The sessions keep running on their own threads.
-        std::thread::sleep(by);
-        Ok(())
+        wait_for_clock(by)
     }
 
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError> {

@@ -170,13 +170,14 @@ impl SqliteHarness {
 
     /// Advances the clock of the busy timeouts. Real time passes only if SQL could notice it, by
     /// comparing the clock with an earlier reading.
-    pub(super) fn advance(&mut self, by: Duration) {
+    pub(super) fn advance(&mut self, by: Duration) -> Result<(), HarnessError> {
         if let Some(file) = &self.file {
             file.advance(by);
         }
         if self.has_read_clock || self.file.is_none() {
-            std::thread::sleep(by);
+            super::wait_for_clock(by)?;
         }
+        Ok(())
     }
 
     fn wait(&self, session: SessionId) -> Option<busy::Wait> {
