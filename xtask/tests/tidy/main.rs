@@ -85,7 +85,7 @@ fn links(markdown: &str) -> Vec<String> {
 
 #[test]
 fn paths_in_documents_exist() {
-    const FOLDERS: [&str; 12] = [
+    const FOLDERS: [&str; 13] = [
         "model",
         "scenarios",
         "sim",
@@ -95,6 +95,7 @@ fn paths_in_documents_exist() {
         "rowlock",
         "cli",
         "examples",
+        "fuzz",
         "xtask",
         "docs",
         ".ci",

@@ -37,6 +37,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("examples", "rowlock"),
     ("worker-example", "claims"),
     ("benches", "rowlock"),
+    ("fuzz", "rowlock"),
     ("xtask", ""),
 ];
 
