@@ -17,7 +17,8 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<TypedExpr, DbError> {
         let name = &call.name.name;
-        if self.levels.is_empty() || self.level().no_aggregates {
+        let level = self.levels.last();
+        if !level.is_some_and(|level| level.can_aggregate && !level.no_aggregates) {
             return Err(errors::for_dialect(
                 self.dialect,
                 1111,

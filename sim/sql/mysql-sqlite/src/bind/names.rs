@@ -46,6 +46,9 @@ pub(super) struct Level {
     pub(super) allows_windows: bool,
     /// The window functions found so far.
     pub(super) windows: Vec<Window>,
+    /// Whether this is the select list of a `SELECT` or a later clause, the only places for an
+    /// aggregate.
+    pub(super) can_aggregate: bool,
     /// Whether aggregates are forbidden here, for example in the arguments of another aggregate.
     pub(super) no_aggregates: bool,
     /// Whether the query has a `GROUP BY`.

@@ -335,6 +335,8 @@ impl Binder<'_> {
     fn values(&mut self, rows: &[Vec<Node>], query: &ast::Query) -> Result<Query, DbError> {
         let mut bound = Vec::new();
         let mut columns: Vec<OutputColumn> = Vec::new();
+        // SQLite treats each row as a `SELECT`.
+        self.level().can_aggregate = self.is_sqlite();
         for (i, row) in rows.iter().enumerate() {
             let mut values = Vec::new();
             for (k, node) in row.iter().enumerate() {
@@ -359,6 +361,9 @@ impl Binder<'_> {
                 .at(query.at));
             }
             bound.push(values);
+        }
+        if !self.level().aggregates.is_empty() {
+            return errors::unsupported("an aggregate function in VALUES", query.at);
         }
         let sort = self.sort_by_columns(&query.order, &columns)?;
         Ok(plain_query(Body::Values(bound), columns, sort))

@@ -53,6 +53,7 @@ impl Binder<'_> {
             }
             None => Vec::new(),
         };
+        self.level().can_aggregate = true;
         self.level().grouped = !select.group.is_empty();
         self.named_windows(&select.windows)?;
         self.level().allows_windows = true;

@@ -161,6 +161,13 @@ impl Binder<'_> {
             (Some(ty), false) => self.mysql_type(ty)?,
             (None, false) => return errors::unsupported("a column without a type", def.name.at),
         };
+        if let DeclaredType::Char(256..) | DeclaredType::Binary(256..) = ty {
+            let message = format!(
+                "Column length too big for column '{}' (max = 255); use BLOB or TEXT instead",
+                def.name.name
+            );
+            return Err(errors::mysql(1074, "42000", message).at(def.name.at));
+        }
         if let Some(written) = &def.ty {
             self.warn_deprecated_type(written, &ty);
         }
