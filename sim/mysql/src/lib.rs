@@ -27,6 +27,7 @@ pub mod flavor;
 mod inspect;
 pub mod lock;
 pub mod optimizer;
+mod reduce;
 pub mod session;
 pub mod storage;
 pub mod txn;
