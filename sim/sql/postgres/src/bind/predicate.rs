@@ -308,7 +308,16 @@ impl Binder<'_> {
                 error_at,
             );
         };
-        let probe = Typed::new(Expr::Const(Value::Null), *element, right.at);
+        // A cast of a constant is folded, which would hide that the elements need converting.
+        let probe = match (left.ty, *element) {
+            (Type::Numeric | Type::Float4 | Type::Float8, Type::Int2 | Type::Int4 | Type::Int8)
+            | (Type::Float4 | Type::Float8, Type::Numeric)
+            | (Type::Timestamp | Type::TimestampTz, Type::Date)
+            | (Type::TimestampTz, Type::Timestamp)
+            | (Type::Interval, Type::Time) => Expr::Param(0),
+            _ => Expr::Const(Value::Null),
+        };
+        let probe = Typed::new(probe, *element, right.at);
         let (by, left, probe) = self.compare(compare, left, probe, error_at)?;
         let mut array = right.expr;
         // The element type may have been widened to that of the left operand.
