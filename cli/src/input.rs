@@ -43,7 +43,13 @@ pub(crate) fn load_each_scenario(
     let read = |file: &Path, source: Source| {
         on_versions(&filter.databases, defaults, |defaults| {
             if file.extension().is_none_or(|e| e != "spec") {
-                return Scenario::parse_with(source.clone(), defaults);
+                let scenario = Scenario::parse_with(source.clone(), defaults)?;
+                // A setup can come from other files. Consecutive cases usually share it.
+                let setups = scenario.cases.iter().filter_map(|case| case.setup.as_ref());
+                let mut texts: Vec<&str> = setups.map(|setup| &*setup.text).collect();
+                texts.dedup();
+                texts.into_iter().for_each(remember_passwords);
+                return Ok(scenario);
             }
             let mut scenario = Scenario::from_spec(source.clone(), levels)?;
             for case in &mut scenario.cases {

@@ -463,7 +463,6 @@ mod tests {
     use std::time::Duration;
 
     use expect_test::expect;
-    use rowlock_model::redact::Secrets;
     use rowlock_model::schedule::{Loss, ProcessId, RequestId, Schedule};
     use rowlock_model::scope::Scope;
     use rowlock_model::verdict::{Exploration, Violation};

@@ -135,7 +135,7 @@ fn has_port(scheme: &str, text: &str) -> bool {
 /// Returns the password that follows the keyword at `key`, if there is one.
 fn keyword_value(text: &str, key: Range<usize>) -> Option<Range<usize>> {
     let after = &text[key.end..];
-    if !after.starts_with([' ', '\t', '=', '"', '\'', '`']) {
+    if !after.starts_with([' ', '\t', '=', '"', '\'', '`', '(']) {
         return None;
     }
     let before = text[..key.start].trim_end_matches(|c| is_name_char(c) || c == '-');
@@ -158,10 +158,17 @@ fn keyword_value(text: &str, key: Range<usize>) -> Option<Range<usize>> {
         return (!is_next_option && !text[..value.start].ends_with('{')).then_some(value);
     }
     let rest = skip_spaces(after);
+    // MySQL's `PASSWORD('x')` and `IDENTIFIED WITH caching_sha2_password BY 'x'`.
+    let by = (rest.split_at_checked(3)).filter(|(word, _)| word.eq_ignore_ascii_case("by "));
+    if let Some(value) = after.strip_prefix('(').or(by.map(|(_, value)| value)) {
+        return quoted(value);
+    }
     let Some(value) = rest.strip_prefix('=') else {
         return match rest.chars().next()? {
             _ if rest.len() == after.len() => None,
             '\'' => quoted(rest),
+            'E' | 'e' if rest[1..].starts_with('\'') => quoted(rest),
+            '"' if name.contains(' ') => quoted(rest),
             '-' | '\n' => None,
             _ if is_option(name) => {
                 quoted(rest).or_else(|| Some(unquoted_value(text, offset(rest))))

@@ -32,6 +32,8 @@ fn passwords_are_recognized_by_their_context() {
         "SELECT dblink('host=db password=''<a b>'' port=1'), dblink('password=<c>')",
         "UPDATE t SET password = '<it''s>', \"password\" = E'<x>' WHERE password =\n '<y>'",
         "CREATE ROLE a PASSWORD '<x>'; CREATE USER b IDENTIFIED BY '<y>'",
+        "IDENTIFIED WITH caching_sha2_password BY '<x>', c IDENTIFIED BY \"<y>\"",
+        "ALTER ROLE a PASSWORD E'<x>'; SET PASSWORD FOR a = PASSWORD('<y>')",
         "password='<unclosed quote>\nnext line",
     ] {
         check(&Secrets::none(), marked);

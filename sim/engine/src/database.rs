@@ -267,7 +267,8 @@ pub trait Database {
 
     /// Collects the future timestamps at which the passage of time alone could change behavior:
     /// server timers, values in time-typed columns, such as a lease's expiry, and the times at which
-    /// comparisons of those values with the clock change. They are unsorted and may repeat.
+    /// comparisons of those values with the clock change. They are unsorted and may repeat. One that
+    /// equals the current time means that a strict comparison is about to change.
     fn deadlines(&self, out: &mut Vec<i64>);
 
     /// Returns whether a server timer may eventually end this session's statement, its transaction

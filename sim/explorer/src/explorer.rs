@@ -498,6 +498,9 @@ impl Explorer {
                 // From here on, the server collects the alternative plans of the statements.
                 global.use_plans(&[]);
             }
+            if self.bounds.clock > 0 {
+                checks.learn_deadlines(&mut global.db);
+            }
             global.start().map(|()| global)
         });
         match started {

@@ -770,7 +770,7 @@ impl Database for MySql {
             for (_, record) in self.store.records(layout.clustered().id).iter() {
                 for column in &columns {
                     if let Value::Timestamp(at) = &record.newest.row[*column] {
-                        times.push(*at);
+                        out.extend(offsets.iter().map(|by| at - by).filter(|at| *at > now));
                         if let Some(usage) = &self.store.usage {
                             let (table, column) = (layout.table.id.0, *column as u32);
                             usage.deadlines(ColumnId { table, column }, *at, &mut times);
@@ -780,7 +780,7 @@ impl Database for MySql {
             }
         }
         for by in offsets {
-            out.extend(times.iter().map(|at| at - by).filter(|at| *at > now));
+            out.extend(times.iter().map(|at| at - by).filter(|at| *at >= now));
         }
     }
 

@@ -542,7 +542,12 @@ fn a_crash_and_its_detection_are_merged_only_if_the_session_holds_nothing() {
 /// On a real server, the second update takes over the job once enough time has passed.
 #[test]
 fn a_lease_expires_however_its_deadline_is_written() {
-    let forms: [(&[Server], &str, &str); 9] = [
+    let forms: [(&[Server], &str, &str); 10] = [
+        (
+            &SERVERS,
+            "now()",
+            "lease + 30S < (SELECT max(at) FROM (SELECT now() AS at) clock)",
+        ),
         (&SERVERS, "now() + 30S", "lease < now()"),
         (&SERVERS, "now()", "lease < now() - 30S"),
         (&SERVERS, "now()", "lease + 30S < now()"),
@@ -591,4 +596,43 @@ fn a_lease_expires_however_its_deadline_is_written() {
             );
         }
     }
+}
+
+#[test]
+fn a_binary_or_padded_spelling_of_a_name_is_a_constant() {
+    for test in ["owner = x'772d32'", r"owner = 'w-2\\0'"] {
+        let steps = [update(1, "owner = :process", "id = 1"), update(2, "", test)];
+        let queue = Queue::new(Server::MySql, "crashes = 1", &steps);
+        assert!(!queue.is_reduced_without(NO_SCALARSETS), "{queue:?}");
+    }
+}
+
+#[test]
+fn a_strict_comparison_with_the_current_time_can_become_true() {
+    let steps = [
+        sql("UPDATE job SET precise = now(6) WHERE id = 1"),
+        update(1, "", "precise < now(6)"),
+    ];
+    let mut queue = Queue::new(Server::MySql, "clock = 1", &steps);
+    queue.extra_setup = vec!["ALTER TABLE job ADD precise datetime(6);"];
+    queue.workers = 1;
+    let outcomes = queue.outcomes(Reductions::ALL, InjectedBug::Nothing);
+    assert_eq!(outcomes.unwrap().terminal.len(), 2);
+}
+
+#[test]
+fn a_final_property_may_compare_with_the_clock() {
+    let idle = "]\n[[process]]\nname = 'idle'\nstep = [{ wait_for = 'x', may_wait_forever = true }, \
+                { wait_for = 'x', may_wait_forever = true }";
+    let steps = [
+        sql("UPDATE job SET seen = now()"),
+        "{ signal = 'x' }".to_owned(),
+        idle.to_owned(),
+    ];
+    let mut queue = Queue::new(Server::Postgres, "clock = 1", &steps);
+    queue.workers = 1;
+    let property = "[[at_end]]\nname = 'recent'\n\
+                    sql = \"SELECT 1 FROM job WHERE seen < now() - interval '30 seconds'\"";
+    let verdict = queue.explorer(property).run().unwrap().verdict;
+    assert!(matches!(verdict, Verdict::Violated(_)), "{verdict}");
 }

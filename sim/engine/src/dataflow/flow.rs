@@ -58,6 +58,7 @@ impl Origin {
         match value {
             Value::Null => Vec::new(),
             Value::Text(text) => vec![Origin::Text(Arc::clone(text))],
+            Value::Bytes(bytes) => vec![Origin::Text(String::from_utf8_lossy(bytes).into())],
             Value::Array(items) => items.iter().flat_map(Origin::of_constant).collect(),
             _ => vec![Origin::Constant],
         }

@@ -103,6 +103,8 @@ struct Facts {
     /// Whether a clock reading with a fraction of a second is stored.
     stores_fractions: bool,
     observes_absolute_time: bool,
+    /// Whether a statement observes a timestamp column, which may hold a reading of the clock.
+    observes_timestamps: bool,
     has_unknown_deadlines: bool,
     observes_identifiers: bool,
     has_identifiers: bool,
@@ -155,8 +157,9 @@ impl ColumnUsage {
         // A name in the setup is a constant. Renaming it would change its meaning.
         usage.facts.observes_identifiers = !usage.options.renames_identifiers
             || (!usage.options.names.is_empty()
-                && (rows.flatten()).any(|value| any_text(value, &|t| usage.resembles_name(t))));
+                && (rows.flatten()).any(|value| usage.spells_name(value)));
         usage.record(schema, &[], ResultUse::Ignored);
+        usage.facts.observes_timestamps = false;
         usage.resolve();
         usage
     }
@@ -222,6 +225,13 @@ impl ColumnUsage {
         }
     }
 
+    /// Records that names and UUIDs can no longer be renamed.
+    pub fn observe_identifiers(&mut self) {
+        if !self.facts.observes_identifiers {
+            self.update(|usage| usage.facts.observes_identifiers = true);
+        }
+    }
+
     /// Records that a statement has read the clock, possibly in code that is not analyzed.
     #[inline]
     pub fn record_clock_read(&mut self) {
@@ -258,8 +268,21 @@ impl ColumnUsage {
     /// Returns whether some collation may consider `text` equal to a name.
     fn resembles_name(&self, text: &str) -> bool {
         let text = text.trim_end();
+        // Collations ignore accents and control characters.
+        let is_plain = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
         let mut names = self.options.names.iter();
-        names.any(|name| name.eq_ignore_ascii_case(text) || !text.is_ascii())
+        names.any(|name| name.eq_ignore_ascii_case(text) || !text.bytes().all(is_plain))
+    }
+
+    /// Returns whether some string in `value` [resembles a name](Self::resembles_name). MySQL also
+    /// converts binary strings to text.
+    fn spells_name(&self, value: &Value) -> bool {
+        match value {
+            Value::Text(text) => self.resembles_name(text),
+            Value::Bytes(bytes) => str::from_utf8(bytes).is_ok_and(|t| self.resembles_name(t)),
+            Value::Array(items) => items.iter().any(|item| self.spells_name(item)),
+            _ => false,
+        }
     }
 
     #[inline]
@@ -271,11 +294,14 @@ impl ColumnUsage {
                         self.update(|usage| usage.add_identifier(flow, site));
                     }
                 } else if self.resembles_name(text) {
-                    self.update(|usage| usage.facts.observes_identifiers = true);
+                    self.observe_identifiers();
                 }
             }
             Value::Timestamp(_) | Value::TimestampTz(_) if !self.facts.observes_absolute_time => {
                 self.update(|usage| usage.facts.observes_absolute_time = true);
+            }
+            Value::Bytes(_) if !self.facts.observes_identifiers && self.spells_name(value) => {
+                self.observe_identifiers();
             }
             Value::Array(items) => items.iter().for_each(|v| self.inspect(flow, site, v)),
             _ => {}
@@ -390,8 +416,8 @@ impl ColumnUsage {
     fn resolve_deadlines(&mut self) {
         let (facts, summary) = (&self.facts, &mut self.summary);
         let offsets = || facts.columns.values().flat_map(|column| &column.offsets);
-        let is_unknown =
-            facts.has_unknown_deadlines || (facts.observes_everything && facts.reads_clock);
+        let is_unknown = facts.has_unknown_deadlines
+            || (facts.reads_clock && (facts.observes_everything || facts.observes_timestamps));
         let coarse = offsets().filter(|(_, unit)| *unit >= 1_000_000).count();
         let new = (
             offsets()
@@ -433,15 +459,6 @@ impl ColumnUsage {
     }
 }
 
-/// Returns whether a string in `value` satisfies `test`.
-fn any_text(value: &Value, test: &dyn Fn(&str) -> bool) -> bool {
-    match value {
-        Value::Text(text) => test(text),
-        Value::Array(items) => items.iter().any(|item| any_text(item, test)),
-        _ => false,
-    }
-}
-
 impl Facts {
     fn with_column(&mut self, origin: &Origin, change: impl FnOnce(&mut ColumnFacts)) {
         if let Some(id) = origin.column() {
@@ -453,6 +470,7 @@ impl Facts {
 
     fn observe(&mut self, origin: &Origin) {
         self.with_column(origin, |column| column.is_observed = true);
+        self.observes_timestamps |= matches!(origin, Origin::Timestamp { .. });
         if let Origin::Clock { .. } = origin {
             self.reads_clock = true;
             self.observes_absolute_time = true;

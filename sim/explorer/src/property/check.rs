@@ -48,6 +48,17 @@ impl PropertyChecker {
         self.occurred = vec![false; self.properties.len()];
     }
 
+    /// Runs the queries of the final properties once, for the deadlines that they imply. A deadline
+    /// that turned up in a terminal state would make that state non-terminal.
+    pub(crate) fn learn_deadlines(&self, db: &mut BoxedEngine) {
+        for property in &self.properties {
+            if property.kind == PropertyKind::AtEnd {
+                // An error recurs when the property is checked.
+                let _ = db.query_unordered(property.query, &[]);
+            }
+        }
+    }
+
     /// Checks the invariants and records which reachability properties are satisfied.
     #[inline]
     pub(crate) fn check_state(&mut self, global: &mut GlobalState) -> Result<(), PathAbort> {

@@ -71,7 +71,10 @@ impl GlobalState {
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.budget.clock > 0 {
             self.clock_choices(out);
-            self.distant_clock_choice(out);
+            // With nothing left to do or to wake up, it would only put off the end of the run.
+            if work || GlobalState::may_advance(&out[start..]) {
+                self.distant_clock_choice(out);
+            }
         } else if !self.timers.is_empty() {
             self.sleep_choices(work, out);
         }

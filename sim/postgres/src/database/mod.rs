@@ -610,7 +610,7 @@ impl Database for Postgres {
                     else {
                         continue;
                     };
-                    times.push(*at);
+                    times.extend((*at > now).then_some(*at));
                     if let Some(usage) = &self.store.usage {
                         let (table, column) = (table.id.0, *column as u32);
                         usage.deadlines(ColumnId { table, column }, *at, &mut times);
@@ -618,7 +618,7 @@ impl Database for Postgres {
                 }
             }
         }
-        out.extend(times.into_iter().filter(|at| *at > now));
+        out.extend(times.into_iter().filter(|at| *at >= now));
     }
 
     fn has_timeouts(&self, session: SessionId) -> bool {

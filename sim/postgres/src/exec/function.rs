@@ -131,6 +131,10 @@ impl Exec<'_> {
             F::SetConfig => self.set_config(args),
             F::Random => self.run.once_value(|| {
                 self.store.draws.record_draw();
+                // The number depends on how many UUIDs the session has generated.
+                if let Some(usage) = &mut self.store.usage {
+                    usage.observe_identifiers();
+                }
                 let nth = self.store.next_random_index(self.session);
                 // Use 53 bits, the precision of a double.
                 let bits = random(self.session, 2 * nth) >> 11;

@@ -13,6 +13,10 @@ use super::object::Key;
 use crate::txn::ssi::row_size;
 use crate::{Object, Owner, RelId, RowLock, Store, Xid, Xmax};
 
+/// The size up to which an abstract fingerprint ignores the size of a row. Like any fingerprint, it
+/// ignores how full the pages are, which is harmless only while a run cannot fill one.
+const NARROW_ROW_BYTES: usize = 160;
+
 /// A handle to a row version. It is valid while the version exists; see [`Store::row`].
 pub type VersionId = Slot;
 
@@ -149,7 +153,11 @@ impl Version {
     fn projected(&self) -> Option<u128> {
         let stamp = view_stamp()?;
         if self.projected_digest.get().0 != stamp {
-            let digest = project_row(self.table.0, &self.row)?;
+            let mut digest = project_row(self.table.0, &self.row)?;
+            // Even a value that nothing reads takes space on a page.
+            if self.size > NARROW_ROW_BYTES {
+                digest = digest.wrapping_add(self.size as u128);
+            }
             self.projected_digest.set((stamp, digest));
         }
         Some(self.projected_digest.get().1)

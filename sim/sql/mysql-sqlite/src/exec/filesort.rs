@@ -139,7 +139,7 @@ mod tests {
         ];
         for (values, limit, expected) in cases {
             let rows: Vec<(usize, i32)> = (1..).zip(values.iter().copied()).collect();
-            let mut top = top_n(rows, limit, |a, b| a.1.cmp(&b.1));
+            let mut top = top_n(rows, limit, |a, b| a.1.cmp(&b.1)).unwrap();
             top.sort_by_key(|row| row.1);
             top.truncate(usize::try_from(limit).unwrap_or(usize::MAX));
             let ids: Vec<usize> = top.iter().map(|row| row.0).collect();
