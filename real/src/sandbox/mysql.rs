@@ -91,6 +91,8 @@ pub(crate) fn statements(flavor: Flavor) -> Vec<String> {
         "GRANT ALL ON `%`.* TO sandbox@localhost",
         "GRANT SELECT, EXECUTE ON mysql.* TO sandbox@localhost",
         "GRANT SELECT, EXECUTE ON sys.* TO sandbox@localhost",
+        // MariaDB accepts `#mysql50#mysql` as another name for the directory of `mysql`.
+        "GRANT SELECT ON `#%`.* TO sandbox@localhost",
         // This session keeps its privileges until it ends.
         "DROP USER IF EXISTS root@localhost, root@'127.0.0.1', root@'::1', mysql@localhost",
         // MariaDB has another `root`, named after the machine.

@@ -31,11 +31,12 @@ pub(crate) fn script() -> String {
     format!(
         r"
 -- Before version 16, CREATEROLE allows granting any role that is not a superuser.
+-- pg_write_all_data covers updatable system views, which write catalogs as their owner.
 DELETE FROM pg_authid WHERE rolname IN ('pg_execute_server_program', 'pg_read_server_files',
-    'pg_write_server_files');
+    'pg_write_server_files', 'pg_write_all_data');
 
 CREATE ROLE postgres LOGIN CREATEROLE BYPASSRLS
-    IN ROLE pg_monitor, pg_signal_backend, pg_checkpoint, pg_read_all_data, pg_write_all_data;
+    IN ROLE pg_monitor, pg_signal_backend, pg_checkpoint, pg_read_all_data;
 
 DO $$
 DECLARE parameter text;

@@ -140,6 +140,9 @@ ALTER TABLE audit.log ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
 const POSTGRES: &str = "
 SELECT current_user => postgres
 SELECT count(*) FROM audit.log => 1
+INSERT INTO audit.log VALUES (2) => ok
+UPDATE audit.log SET id = id + 1 => ok
+DELETE FROM audit.log => ok
 SELECT count(*) FROM pgrowlocks('t') => 0
 SET session_replication_role = replica => ok
 SET deadlock_timeout = '5s' => ok
@@ -186,7 +189,9 @@ GRANT rowlock_admin TO postgres => 42501
 GRANT pg_execute_server_program TO postgres => 42704
 GRANT pg_read_server_files TO postgres => 42704
 GRANT pg_write_server_files TO postgres => 42704
+GRANT pg_write_all_data TO postgres => 42704
 UPDATE pg_authid SET rolsuper = true => 42501
+UPDATE pg_group SET grosysid = 4571 WHERE groname = 'team' => 42501
 ALTER ROLE rowlock_admin SET search_path = public => 42501
 ALTER ROLE ALL SET search_path = public => 42501
 ALTER DATABASE postgres SET search_path = public => 42501
@@ -275,6 +280,9 @@ CREATE TABLE p (id int) PARTITION BY HASH (id) (PARTITION a DATA DIRECTORY 'DIR/
 /// MariaDB ignores the directories.
 const MARIADB_ONLY: &str = "
 INSTALL SONAME 'ha_connect' => 1142
+UPDATE `#mysql50#mysql`.global_priv SET Priv = JSON_SET(Priv, '$.access', 1073741823) => 1142 1102
+CREATE TABLE `#mysql50#mysql`.t (id int) => 1142 1102
+DROP DATABASE `#mysql50#sys` => 1044 1102
 CREATE TABLE d (id int) DATA DIRECTORY = 'DIR/' => ok
 CREATE TABLE m (id int) ENGINE = MyISAM INDEX DIRECTORY = 'DIR/' => ok
 CREATE TABLE p (id int) PARTITION BY HASH (id) (PARTITION a DATA DIRECTORY 'DIR/') => ok
