@@ -75,7 +75,7 @@ pub async fn run<H: Host>(
             Ok(true) => continue,
             Ok(false) => {}
             Err(error) if error.recovery() == Recovery::GiveUp => return Err(error),
-            Err(error) => warn!(%error, "pausing"),
+            Err(error) => warn!(error = %redact(&error), "pausing"),
         }
         shutdown.sleep(pool.host(), poll_interval).await;
     }
@@ -101,10 +101,16 @@ pub async fn process_next<H: Host>(pool: &Pool<H>, queue: &Lease<H>) -> Result<b
                 warn!(reason, "dead-lettering the job");
                 Settlement::DeadLetter
             }
+            // The commit may have succeeded. If not, the job returns when its lease expires.
+            Err(Failure::Commit(error)) => {
+                let error = redact(&ClaimError::Database(error));
+                warn!(%error, "the commit was not confirmed; its outcome is unknown");
+                return Ok(());
+            }
             // Another worker has the job now.
             Err(Failure::Transient(error @ ClaimError::LeaseLost)) => return Err(error),
             Err(Failure::Transient(error)) => {
-                warn!(%error, "the job will be retried");
+                warn!(error = %redact(&error), "the job will be retried");
                 Settlement::RetryAfter(RETRY_DELAY)
             }
         };
@@ -113,9 +119,20 @@ pub async fn process_next<H: Host>(pool: &Pool<H>, queue: &Lease<H>) -> Result<b
     settled.instrument(span).await.map(|()| true)
 }
 
+/// Describes an error without the server's message, which can quote row values.
+fn redact(error: &ClaimError) -> String {
+    match error {
+        ClaimError::Connect(error)
+        | ClaimError::Database(error)
+        | ClaimError::Ambiguous { error, .. } => format!("{:?} ({})", error.class, error.code),
+        other => other.to_string(),
+    }
+}
+
 enum Failure {
     Permanent(&'static str),
     Transient(ClaimError),
+    Commit(DbError),
 }
 
 impl From<DbError> for Failure {
@@ -141,7 +158,7 @@ async fn handle<H: Host>(pool: &Pool<H>, delivery: &mut LeaseDelivery<H>) -> Res
     // Fails if the lease has expired and another worker has claimed the job.
     let acknowledged = delivery.settle_in(&mut tx, Settlement::Ack).await;
     acknowledged.map_err(Failure::Transient)?;
-    tx.commit().await?;
+    tx.commit().await.map_err(Failure::Commit)?;
     session.put_back();
     Ok(())
 }
