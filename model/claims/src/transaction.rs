@@ -3,9 +3,9 @@
 use std::pin::pin;
 use std::task::{Context, Waker};
 
-use rowlock_codec::command::{controls_transaction, is_rollback_to_savepoint};
+use rowlock_codec::command::{controls_transaction, is_rollback_to_savepoint, leading_tokens};
 use rowlock_model::{
-    BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value,
+    BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value, sql_text,
 };
 
 use crate::retry::Begin;
@@ -16,7 +16,8 @@ use crate::retry::Begin;
 /// On every database, the transaction fails as a whole, as it does on PostgreSQL. After a statement
 /// has failed or its future has been dropped, nothing can be committed, and only `ROLLBACK TO` a
 /// savepoint is accepted. Otherwise MySQL would autocommit the statements that follow a deadlock.
-/// Transactions do not nest: statements that begin or end one are rejected.
+/// Transactions do not nest: statements that begin or end one are rejected. On MySQL and MariaDB,
+/// so are statements that commit implicitly, such as DDL, `TRUNCATE` and `LOCK TABLES`.
 ///
 /// ```
 /// use rowlock_claims::query::query;
@@ -115,7 +116,38 @@ pub(crate) fn reject_transaction_control(sql: &str, dialect: Dialect) -> Result<
         let message = "only the owner of a transaction may end it; use a savepoint instead";
         return Err(DbError::new(ErrorClass::Invalid, "25000", message));
     }
+    if matches!(dialect, Dialect::MySql | Dialect::MariaDb) {
+        let mut statements = sql_text::statements_verbatim(sql, dialect).into_iter();
+        if statements.any(|statement| commits_implicitly(statement, dialect)) {
+            let message = "this statement would commit implicitly; run it outside the transaction";
+            return Err(DbError::new(ErrorClass::Invalid, "25000", message));
+        }
+    }
     Ok(())
+}
+
+/// See "Statements That Cause an Implicit Commit" in the MySQL manual.
+fn commits_implicitly(statement: &str, dialect: Dialect) -> bool {
+    let words = leading_tokens(statement, dialect, 5);
+    match Vec::from_iter(words.iter().map(String::as_str))[..] {
+        ["CREATE" | "DROP", "TEMPORARY", "TABLE", ..]
+        | ["CREATE", "OR", "REPLACE", "TEMPORARY", "TABLE"]
+        | ["DROP", "PREPARE", ..]
+        | [] => false,
+        // MariaDB's `ANALYZE` also explains queries.
+        ["ANALYZE", next, ..] => {
+            matches!(next, "TABLE" | "TABLES" | "LOCAL" | "NO_WRITE_TO_BINLOG")
+        }
+        [verb, ..] => {
+            matches!(
+                verb,
+                "CREATE" | "ALTER" | "DROP" | "RENAME" | "TRUNCATE" | "LOCK"
+            ) || matches!(
+                verb,
+                "GRANT" | "REVOKE" | "CHECK" | "OPTIMIZE" | "REPAIR" | "FLUSH"
+            )
+        }
+    }
 }
 
 fn aborted() -> DbError {
@@ -155,6 +187,38 @@ impl<S: Session> Drop for Transaction<'_, S> {
             // future is then dropped.
             let rollback = pin!(self.session.execute("ROLLBACK", &[]));
             let _ = rollback.poll(&mut Context::from_waker(Waker::noop()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn implicit_commits_are_rejected_on_mysql_and_mariadb() {
+        let committing = [
+            "create table t (a int)",
+            "/* c */ ALTER TABLE t ADD b int",
+            "DROP TABLE temporary",
+            "SELECT 1; TRUNCATE t",
+            "LOCK TABLES t WRITE",
+            "ANALYZE TABLE t",
+        ];
+        let harmless = [
+            "CREATE TEMPORARY TABLE t (a int)",
+            "DROP TEMPORARY TABLE t",
+            "SELECT '; DROP TABLE t' FROM t LOCK IN SHARE MODE",
+        ];
+        let admits = |sql, dialect| reject_transaction_control(sql, dialect).is_ok();
+        for dialect in [Dialect::MySql, Dialect::MariaDb] {
+            for sql in committing {
+                assert!(!admits(sql, dialect), "{sql}");
+                assert!(admits(sql, Dialect::Postgres), "{sql}");
+            }
+            for sql in harmless {
+                assert!(admits(sql, dialect), "{sql}");
+            }
         }
     }
 }

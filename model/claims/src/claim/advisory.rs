@@ -192,7 +192,8 @@ impl<H: Host> Advisory<H> {
     }
 
     /// Claims up to `limit` rows with distinct keys, in claim order. Waits only for the first
-    /// connection; further rows are claimed only while the pool has spare connections.
+    /// connection; further rows are claimed only while the pool has spare connections. If a
+    /// further connection cannot be opened, returns the rows claimed so far.
     ///
     /// # Errors
     /// On any error, rows already claimed by this call are released, and their attempts stay
@@ -224,14 +225,14 @@ impl<H: Host> Advisory<H> {
             let connection = match session.take() {
                 Some(connection) => connection,
                 // Waiting for a connection while holding others could self-deadlock.
-                None => match shared
-                    .pool
-                    .try_acquire()
-                    .await
-                    .map_err(ClaimError::Connect)?
-                {
-                    Some(connection) => connection,
-                    None => break,
+                None => match shared.pool.try_acquire().await.map_err(ClaimError::Connect) {
+                    Ok(Some(connection)) => connection,
+                    Ok(None) => break,
+                    Err(error) if deliveries.is_empty() => return Err(error),
+                    Err(error) => {
+                        tracing::warn!(error = %trace::Redacted(&error), "claim ended early");
+                        break;
+                    }
                 },
             };
             match self.try_claim(connection, id, &key).await? {

@@ -472,6 +472,9 @@ impl<H: Host> LeaseDelivery<H> {
     /// # Errors
     /// Returns [`ClaimError::LeaseLost`] if the lease is not held, or the database error.
     pub async fn verify_in<S: Session>(&mut self, session: &mut S) -> Result<(), ClaimError> {
+        if !self.unsettled {
+            return Err(ClaimError::LeaseLost);
+        }
         let shared = Arc::clone(&self.shared);
         let lost = |_| ClaimError::LeaseLost;
         let settling = shared.slots.begin_settle_nowait(self.slot).map_err(lost)?;
@@ -569,7 +572,12 @@ impl<H: Host> LeaseDelivery<H> {
     }
 
     /// Abandons the delivery without releasing it. The row stays leased until the lease expires.
+    /// Has no effect on a settled delivery.
     pub fn forget(mut self) {
+        // The slot of a settled delivery may already belong to another job.
+        if !self.unsettled {
+            return;
+        }
         self.unsettled = false;
         let values = [self.job.id().clone(), Value::from("forget")];
         trace::emit(self.shared.pool.host(), "left", &values);

@@ -42,6 +42,8 @@ pub use keys::{KeyGuard, KeyTable};
 pub use lease::{Lease, LeaseDelivery, LeaseOptions};
 #[cfg(any(test, feature = "mutations"))]
 pub use mutation::Mutation;
+#[cfg(feature = "_sqlx")]
+pub(crate) use pool::HostPool;
 pub use pool::{Pool, Pooled};
 pub use row_lock::{ClaimIsolation, RowLock, RowLockBatch, RowLockOptions};
 pub use settle::{Job, Settlement};

@@ -29,8 +29,15 @@ struct Inner<H: Host> {
     host: H,
     permits: Semaphore,
     idle: Lock<Vec<H::Session>>,
-    /// Takes clean connections instead of `idle`, if the host has a pool of its own.
-    recycle: Option<fn(H::Session)>,
+    host_pool: Option<HostPool<H>>,
+}
+
+/// Access to a host's own pool, which other code may share.
+pub(crate) struct HostPool<H: Host> {
+    /// Takes a clean connection back.
+    pub(crate) recycle: fn(H::Session),
+    /// Returns whether connecting would wait for a connection to be released.
+    pub(crate) is_exhausted: fn(&H) -> bool,
 }
 
 impl<H: Host> std::fmt::Debug for Inner<H> {
@@ -42,17 +49,17 @@ impl<H: Host> std::fmt::Debug for Inner<H> {
 impl<H: Host> Pool<H> {
     /// Creates a pool of at most `max` connections (at least one), opened on demand through `host`.
     pub fn new(host: H, max: usize) -> Pool<H> {
-        Pool::with_recycling(host, max, None)
+        Pool::with_host_pool(host, max, None)
     }
 
-    /// Like [`new`](Self::new), but passes connections that are put back to `recycle`, if given.
-    pub(crate) fn with_recycling(host: H, max: usize, recycle: Option<fn(H::Session)>) -> Pool<H> {
+    /// Like [`new`](Self::new), but leaves idle connections to `host_pool`, if given.
+    pub(crate) fn with_host_pool(host: H, max: usize, host_pool: Option<HostPool<H>>) -> Pool<H> {
         Pool {
             inner: Arc::new(Inner {
                 host,
                 permits: Semaphore::new(max.max(1)),
                 idle: Lock::default(),
-                recycle,
+                host_pool,
             }),
         }
     }
@@ -90,6 +97,11 @@ impl<H: Host> Pool<H> {
     /// # Errors
     /// Returns the error from connecting.
     pub async fn try_acquire(&self) -> Result<Option<Pooled<H>>, DbError> {
+        if let Some(host_pool) = &self.inner.host_pool
+            && (host_pool.is_exhausted)(&self.inner.host)
+        {
+            return Ok(None);
+        }
         match self.inner.permits.try_acquire() {
             Some(permit) => self.open(permit).await.map(Some),
             None => Ok(None),
@@ -137,8 +149,8 @@ impl<H: Host> Pooled<H> {
         if let Some(session) = self.session.take()
             && !self.tainted
         {
-            match self.pool.recycle {
-                Some(recycle) => recycle(session),
+            match &self.pool.host_pool {
+                Some(host_pool) => (host_pool.recycle)(session),
                 None => self.pool.idle.with(|idle| idle.push(session)),
             }
         }

@@ -13,6 +13,19 @@ use super::error::ClaimError;
 use super::settle::{Job, Settlement};
 use super::table::{ClaimStrategy, Table};
 
+/// A span, and the job that it concerns. A warning names the job itself, because the span is
+/// usually disabled.
+pub(super) struct JobSpan {
+    span: Span,
+    job: Option<Value>,
+}
+
+impl From<Span> for JobSpan {
+    fn from(span: Span) -> JobSpan {
+        JobSpan { span, job: None }
+    }
+}
+
 /// Returns the span of a claim.
 pub(super) fn claim_span(strategy: ClaimStrategy, table: &Table, limit: u32) -> Span {
     debug_span!(
@@ -24,19 +37,24 @@ pub(super) fn claim_span(strategy: ClaimStrategy, table: &Table, limit: u32) -> 
 }
 
 /// Returns the span of the settlement of one job.
-pub(super) fn settle_span(job: &Job, settlement: Settlement) -> Span {
-    debug_span!("settle", job = %job.id(), settlement = settlement.name())
+pub(super) fn settle_span(job: &Job, settlement: Settlement) -> JobSpan {
+    JobSpan {
+        span: debug_span!("settle", job = %job.id(), settlement = settlement.name()),
+        job: Some(job.id().clone()),
+    }
 }
 
 /// Runs `operation` in `span`, and records its failure.
 pub(super) async fn traced<T>(
-    span: Span,
+    span: impl Into<JobSpan>,
     operation: impl Future<Output = Result<T, ClaimError>>,
 ) -> Result<T, ClaimError> {
+    let JobSpan { span, job } = span.into();
     let result = operation.instrument(span.clone()).await;
     if let Err(error) = &result {
         let operation = span.metadata().map_or("operation", |span| span.name());
-        warn!(parent: &span, error = %Redacted(error), "{operation} failed");
+        let job = job.as_ref().map(tracing::field::display);
+        span.in_scope(|| warn!(job, error = %Redacted(error), "{operation} failed"));
     }
     result
 }

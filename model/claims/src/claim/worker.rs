@@ -35,6 +35,9 @@ pub struct WorkerOptions {
     /// repeats all of those handlers instead of one. The advisory strategy ignores this, because
     /// each of its jobs has its own connection. See [`LeaseDelivery::ack_batch`] and
     /// [`RowLockBatch::ack_batch`](super::RowLockBatch::ack_batch).
+    ///
+    /// The worker does not retry after a transient error from the acknowledgment, such as a
+    /// deadlock. It releases every finished job of the batch, so their handlers run again.
     pub batch_ack: bool,
     /// The pause after a claim that failed or found no job. Defaults to one second.
     pub poll_interval: Duration,

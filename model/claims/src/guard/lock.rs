@@ -246,10 +246,11 @@ async fn traced<T>(
 ) -> Result<T, GuardError> {
     let span = debug_span!("guard", key = key.value(), operation);
     let result = future.instrument(span.clone()).await;
-    match &result {
-        Ok(_) => debug!(parent: &span, "{operation} succeeded"),
-        Err(error) => warn!(parent: &span, %error, "{operation} failed"),
-    }
+    // The span is usually disabled, so the warning names the key itself.
+    span.in_scope(|| match &result {
+        Ok(_) => debug!("{operation} succeeded"),
+        Err(error) => warn!(key = key.value(), %error, "{operation} failed"),
+    });
     result
 }
 

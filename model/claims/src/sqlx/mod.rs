@@ -52,7 +52,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use rowlock_model::{DbError, Dialect, Elapsed, Host, Session, Task, Value};
 use sqlx::Transaction;
 
-use crate::claim::{ClaimError, LeaseDelivery, Pool, Settlement};
+use crate::claim::{ClaimError, HostPool, LeaseDelivery, Pool, Settlement};
 
 pub use driver::Driver;
 pub use session::{SqlxSession, TransactionSession};
@@ -108,7 +108,16 @@ impl<DB: Driver> SqlxHost<DB> {
     /// own, so the limits and health checks of the sqlx pool apply.
     pub fn claim_pool(&self) -> Pool<Self> {
         let max = self.pool.options().get_max_connections() as usize;
-        Pool::with_recycling(self.clone(), max, Some(SqlxSession::release))
+        let host_pool = HostPool {
+            recycle: SqlxSession::release,
+            is_exhausted: Self::is_exhausted,
+        };
+        Pool::with_host_pool(self.clone(), max, Some(host_pool))
+    }
+
+    /// sqlx's `try_acquire` is no substitute: it neither opens nor tests a connection.
+    fn is_exhausted(&self) -> bool {
+        self.pool.num_idle() == 0 && self.pool.size() >= self.pool.options().get_max_connections()
     }
 }
 

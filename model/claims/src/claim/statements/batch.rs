@@ -63,21 +63,6 @@ impl SqlBuilder<'_> {
         }
     }
 
-    /// Writes the `UPDATE` or `DELETE` that finishes rows, up to its `WHERE` clause.
-    fn finish_rows(&self, w: &mut SqlWriter) {
-        let Some(processed_at) = &self.table.processed_at else {
-            w.raw("DELETE FROM ");
-            return self.table_name(w);
-        };
-        w.raw("UPDATE ");
-        self.table_name(w);
-        w.raw(" SET ").ident(processed_at).raw(" = ");
-        self.now(w);
-        if let (true, Some(lease)) = (self.is_lease(), &self.table.locked_until) {
-            w.raw(", ").ident(lease).raw(" = NULL");
-        }
-    }
-
     fn where_listed(&self, w: &mut SqlWriter, rows: usize) {
         w.raw(" WHERE ").ident(&self.table.id).raw(" IN (");
         w.list(", ", 0..rows, |w, row| {

@@ -63,15 +63,26 @@ impl SqlBuilder<'_> {
         w.finish()
     }
 
-    fn done(&self) -> Statement {
-        if let Some(processed_at) = &self.table.processed_at {
-            let set = |w: &mut SqlWriter| {
-                w.ident(processed_at).raw(" = ");
-                self.now(w);
-            };
-            return self.settle_update(Some(&set), false);
+    /// Writes the `UPDATE` or `DELETE` that finishes rows, up to its `WHERE` clause.
+    pub(super) fn finish_rows(&self, w: &mut SqlWriter) {
+        let Some(processed_at) = &self.table.processed_at else {
+            w.raw("DELETE FROM ");
+            return self.table_name(w);
+        };
+        w.raw("UPDATE ");
+        self.table_name(w);
+        w.raw(" SET ").ident(processed_at).raw(" = ");
+        self.now(w);
+        if let (true, Some(lease)) = (self.is_lease(), &self.table.locked_until) {
+            w.raw(", ").ident(lease).raw(" = NULL");
         }
-        self.delete()
+    }
+
+    fn done(&self) -> Statement {
+        let mut w = self.writer();
+        self.finish_rows(&mut w);
+        self.where_settled(&mut w);
+        w.finish()
     }
 
     fn delete(&self) -> Statement {

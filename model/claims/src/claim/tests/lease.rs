@@ -430,3 +430,21 @@ fn result_contradicting_declaration_is_an_error() {
         assert_eq!(error.recovery(), Recovery::GiveUp);
     });
 }
+
+#[test]
+fn a_settled_delivery_leaves_the_next_user_of_its_slot_alone() {
+    let host = server(|_| None);
+    host.run(async {
+        let queue = open(&host, expiry_token_options());
+        let mut first = queue.claim(1).await.unwrap().remove(0);
+        first.ack().await.unwrap();
+        let mut second = queue.claim(1).await.unwrap().remove(0);
+        let mut session = host.connect().await.unwrap();
+        host.take_log();
+        let verified = first.verify_in(&mut session).await;
+        assert_eq!(verified, Err(ClaimError::LeaseLost));
+        assert_eq!(host.take_log(), Vec::<String>::new());
+        first.forget();
+        second.ack().await.unwrap();
+    });
+}
