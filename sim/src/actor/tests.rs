@@ -41,7 +41,7 @@ fn parameters_are_checked() {
     assert!(lease("mutation", "none").starts_with("`mutation` must be one of: settle-without-"));
     assert!(
         lease("leese", "45s")
-            .starts_with("unknown parameter `leese`; expected one of: attempt, clock")
+            .starts_with("unknown parameter `leese`; expected one of: attempt, batch_ack, clock")
     );
     assert_eq!(
         error("row-lock-worker", &[("limit", Value::Int(-1))]),
