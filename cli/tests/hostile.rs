@@ -306,6 +306,10 @@ fn hostile_scenario_files_are_rejected_with_a_position() {
         (process("count = 1000000000"), "16"),
         (top("bounds = { crashes = 4000000000 }"), "1000"),
         (top("") + &steps(2_000), "at most 1000 steps"),
+        (
+            top("") + &steps(1).replace("SELECT 1", &"SELECT 1".repeat(140_000)),
+            "at most 1 MiB",
+        ),
         (top("") + &steps(500) + &variants, "too many variants"),
         (top("") + &numbered(100, processes), "at most 200 sessions"),
         (

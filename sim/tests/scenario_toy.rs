@@ -67,8 +67,8 @@ fn looping_scenario_workers_converge_and_hold() {
     // Two looping workers over two rows. The monitor's state includes the rows claimed so far.
     assert!(found.counts.states < 200, "{:?}", found.counts);
     // One poll before and one after each step, for each of the two rows and for the empty claim.
-    // The two processes are identical and share these polls.
-    assert_eq!(found.counts.polls, 20);
+    // The two processes are identical and share these polls, and all rounds share the first claim.
+    assert_eq!(found.counts.polls, 17);
 }
 
 #[test]

@@ -166,7 +166,14 @@ pub(crate) fn bind(
     resolve: &mut Resolve<'_>,
     problems: &mut Vec<Problem>,
 ) -> BoundStatement {
-    let source = &*text.text;
+    /// Reading a file is not subject to the time limit, so its statements must be short.
+    const LENGTH_MAX: usize = 1 << 20;
+    let mut source = &*text.text;
+    if source.len() > LENGTH_MAX {
+        let message = "a statement may be at most 1 MiB long";
+        problems.push(Problem::new(text.locate(0..0), message));
+        source = "";
+    }
     let mut sites: Vec<Site> = Vec::new();
     let mut at = 0;
     while let Some(c) = source[at..].chars().next() {

@@ -13,7 +13,7 @@ const SEGMENT: usize = 16 << 20;
 
 thread_local! {
     static DEPTH: Cell<u32> = const { Cell::new(0) };
-static HEADROOM: Cell<usize> = const { Cell::new(RED_ZONE) };
+    static HEADROOM: Cell<usize> = const { Cell::new(RED_ZONE) };
 }
 
 /// Runs `body`, on a new stack segment if the current one is nearly exhausted.
@@ -54,6 +54,12 @@ pub fn raise_headroom(bytes: usize) -> bool {
         HEADROOM.set(bytes);
     }
     is_more
+}
+
+/// Makes [`grow`] rely on the current stack of this thread, except for deeply nested input. The free
+/// space on the stack of a coroutine is unknown, so every call would allocate a segment.
+pub fn assume_sufficient() {
+    HEADROOM.set(0);
 }
 
 /// Runs `body` one level deeper, like [`grow`]. Returns `None` instead if `max_depth` calls of

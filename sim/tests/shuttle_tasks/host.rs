@@ -88,6 +88,8 @@ impl ShuttleHost {
     pub(crate) fn new(setup: &str, isolation: Isolation) -> ShuttleHost {
         let mut db = Postgres::default();
         let session = db.connect(None);
+        // Shuttle runs its tasks on coroutines, whose stack size the tests set.
+        rowlock_engine::stack::assume_sufficient();
         let done = db.submit(session, &Request::Batch(setup.into()));
         assert!(
             matches!(&done, Progress::Done(Response::Batch(Ok(batch))) if batch.error.is_none()),

@@ -54,6 +54,9 @@ pub struct UsageSummary {
     pub has_unknown_deadlines: bool,
     /// Whether statements compare with the clock, and only in whole seconds.
     pub has_whole_second_clock: bool,
+    /// Whether no argument or result has looked like a time, so that no process can have related a
+    /// stored time to its own clock.
+    pub exchanges_no_times: bool,
 }
 
 /// What is known about the uses of one column. Every field only grows.
@@ -105,6 +108,7 @@ struct Facts {
     observes_absolute_time: bool,
     /// Whether a statement observes a timestamp column, which may hold a reading of the clock.
     observes_timestamps: bool,
+    exchanges_times: bool,
     has_unknown_deadlines: bool,
     observes_identifiers: bool,
     has_identifiers: bool,
@@ -285,8 +289,10 @@ impl ColumnUsage {
         }
     }
 
-    #[inline]
     fn inspect(&mut self, flow: &StatementFlow, site: Site, value: &Value) {
+        if !self.facts.exchanges_times && may_be_time(value) {
+            self.update(|usage| usage.facts.exchanges_times = true);
+        }
         match value {
             Value::Text(text) if !self.facts.observes_identifiers => {
                 if self.identifier(text).is_some() {
@@ -425,11 +431,13 @@ impl ColumnUsage {
                 .count(),
             is_unknown,
             !is_unknown && !facts.stores_fractions && coarse > 0 && coarse == offsets().count(),
+            !(facts.exchanges_times || facts.observes_timestamps || facts.observes_everything),
         );
         let old = (
             std::mem::replace(&mut self.offset_count, new.0),
             std::mem::replace(&mut summary.has_unknown_deadlines, new.1),
             std::mem::replace(&mut summary.has_whole_second_clock, new.2),
+            std::mem::replace(&mut summary.exchanges_no_times, new.3),
         );
         self.deadline_version += u64::from(old != new);
     }
@@ -456,6 +464,17 @@ impl ColumnUsage {
             () if renames_identifiers && column.meets_identifiers => Role::Identifier,
             () => Role::Unmarked,
         }
+    }
+}
+
+/// Returns whether a value may stand for a point in time: as a timestamp, as a count of seconds or
+/// smaller units since 1970, or as a string that starts with one of them.
+fn may_be_time(value: &Value) -> bool {
+    match value {
+        Value::Int(count) => *count >= 1_000_000_000,
+        Value::Text(text) => text.bytes().take(4).filter(u8::is_ascii_digit).count() == 4,
+        Value::Null | Value::Bool(_) | Value::Interval { .. } | Value::Array(_) => false,
+        _ => true,
     }
 }
 

@@ -209,7 +209,10 @@ impl GlobalState {
     /// which the server cannot derive deadlines. Without it, such a lease would never expire.
     fn distant_clock_choice(&self, out: &mut Vec<Choice>) {
         let choice = Choice::Advance(DISTANT_MICROS);
-        if (self.clock_observed || self.db.usage_summary().has_unknown_deadlines)
+        let usage = self.db.usage_summary();
+        // An external program may write its times into the text of a statement.
+        let shares_times = !usage.exchanges_no_times || self.actors.iter().any(|a| a.is_external);
+        if (usage.has_unknown_deadlines || (self.clock_observed && shares_times))
             && self.processes.iter().any(|p| p.phase == Phase::Running)
             && !out.ends_with(&[choice])
         {

@@ -2,6 +2,7 @@
 
 use std::num::NonZeroU32;
 
+use rowlock_engine::interrupt;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Isolation;
 use rowlock_model::schedule::SessionId;
@@ -206,7 +207,12 @@ impl Store {
             return;
         };
         let level = self.trx(session).level;
-        if partial && self.flavor.partial_rollback_leaves_gaps(level) {
+        // Each lock scans those of the transaction, and an interrupted statement needs none.
+        let scanned = size_of_val(&self.trx(session).locks[..]);
+        if partial
+            && self.flavor.partial_rollback_leaves_gaps(level)
+            && interrupt::may_continue(scanned)
+        {
             self.hold_explicitly(session, table, index, &Pos::Record(key.clone()));
         }
         self.remove_from_index(&layout, index, key);

@@ -476,7 +476,7 @@ impl Store {
         }
         self.remove_version_from_waits(id);
         let heap = self.heap_mut(rel);
-        let rank = heap.items.iter().position(|item| *item == id);
+        let rank = heap.items.iter().rposition(|item| *item == id);
         heap.items.remove(rank.expect("a version is in its heap"));
         for at in 0..heap.indexes.len() {
             let index = self.heap(rel).indexes[at];

@@ -466,7 +466,7 @@ impl Store {
 
     /// Rolls back and closes the levels at `depth` and deeper.
     fn roll_back_to(&mut self, session: SessionId, depth: u8) {
-        let held = self.held_versions(session, depth);
+        let mut held = self.held_versions(session, depth);
         self.record_end(session, &held, false);
         if depth > 0 {
             self.trace_undone(session, depth, &held);
@@ -490,6 +490,8 @@ impl Store {
                 .filter(|v| is_undone(self, *v))
                 .collect();
             self.remove_entries(&undone);
+            // A heap loses its last version in constant time.
+            held.sort_by_key(|version| std::cmp::Reverse(self.version(*version).position));
         }
         for version in held {
             match is_undone(self, version) {
