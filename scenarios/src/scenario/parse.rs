@@ -81,7 +81,7 @@ fn check_expansion(document: &DeTable<'_>) -> Result<(), Problem> {
         .filter(|(key, _)| key.get_ref() != "variant");
     let inherited: usize = inherited.map(|(_, value)| size(value.get_ref())).sum();
     let allowed = INHERITED_MAX / inherited.max(INHERITED_MAX / 1_000);
-    match variants.iter().nth(allowed.max(1)) {
+    match variants.get(allowed.max(1)) {
         None => Ok(()),
         Some(variant) => {
             let problem = Problem::new(variant.span(), "too many variants for a file of this size");

@@ -77,6 +77,10 @@ pub(super) fn check(server: Server, cases: Vec<Case>) {
         let thread = std::thread::Builder::new()
             .name(name.to_owned())
             .stack_size(2 << 20);
+        #[expect(
+            clippy::disallowed_methods,
+            reason = "the test driver is not part of the simulation"
+        )]
         let thread = thread.spawn(move || run(server, &sql, expected));
         let actual = thread
             .expect("a thread starts")

@@ -257,13 +257,13 @@ async fn traced<T>(
 /// Returns the SQL of the ownership check.
 fn ownership_check_sql(mutation: Option<Mutation>) -> Arc<str> {
     match mutation {
-        bug if mutated!(bug, Mutation::ProveByLocking) => {
+        _ if mutated!(mutation, Mutation::ProveByLocking) => {
             "SELECT pg_backend_pid() AS pid, pg_try_advisory_lock($1) AS held".into()
         }
-        bug if mutated!(bug, Mutation::ProveWithoutPid) => CHECK_OWNERSHIP
+        _ if mutated!(mutation, Mutation::ProveWithoutPid) => CHECK_OWNERSHIP
             .replace(" AND pid = pg_backend_pid()", "")
             .into(),
-        bug if mutated!(bug, Mutation::ProveWithoutKind) => {
+        _ if mutated!(mutation, Mutation::ProveWithoutKind) => {
             CHECK_OWNERSHIP.replace(" AND objsubid = 1", "").into()
         }
         _ => CHECK_OWNERSHIP.into(),

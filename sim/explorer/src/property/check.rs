@@ -182,6 +182,16 @@ pub(crate) fn describe_query(property: &str, sql: &str) -> String {
     interrupt::describe_statement(format_args!("the query of property `{property}`"), sql)
 }
 
+fn describe_value(value: &Value) -> String {
+    const MAX_BYTES_SHOWN: usize = 500;
+    let mut text = value.to_string();
+    if text.len() > MAX_BYTES_SHOWN {
+        text.truncate(text.floor_char_boundary(MAX_BYTES_SHOWN));
+        text.push_str("...");
+    }
+    text
+}
+
 fn describe_rows(rows: &[Row]) -> String {
     const MAX_ROWS_SHOWN: usize = 5;
     let mut text = format!(
@@ -190,7 +200,7 @@ fn describe_rows(rows: &[Row]) -> String {
         if rows.len() == 1 { "" } else { "s" }
     );
     for row in rows.iter().take(MAX_ROWS_SHOWN) {
-        let values: Vec<String> = row.iter().map(Value::to_string).collect();
+        let values: Vec<String> = row.iter().map(describe_value).collect();
         text.push_str(&format!(" ({})", values.join(", ")));
     }
     if rows.len() > MAX_ROWS_SHOWN {

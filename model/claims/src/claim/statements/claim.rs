@@ -40,8 +40,10 @@ impl SqlBuilder<'_> {
     /// the rows' previous values.
     pub(super) fn claim_lease(&self, locked_until: &str) -> Result<LeaseClaim, DeclarationError> {
         let subquery = match self.options.mutation {
-            bug if mutated!(bug, Mutation::LimitInSubquery) => Some(("IN", true)),
-            bug if mutated!(bug, Mutation::PredicateOnlyInSubquery) => Some(("=", false)),
+            _ if mutated!(self.options.mutation, Mutation::LimitInSubquery) => Some(("IN", true)),
+            _ if mutated!(self.options.mutation, Mutation::PredicateOnlyInSubquery) => {
+                Some(("=", false))
+            }
             _ => None,
         };
         match (self.dialect, subquery) {

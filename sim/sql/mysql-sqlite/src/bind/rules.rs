@@ -509,7 +509,8 @@ pub(crate) fn arithmetic(
         Binary::Modulo => left.width.digits.max(right.width.digits),
         _ => left.width.digits.max(right.width.digits).max(1) + 1,
     };
-    let digits = digits.max(1);
+    // No number has more digits, and nested products would double the count each time.
+    let digits = digits.clamp(1, 65);
     let chars = (digits + sign).min(22);
     (numbers, integer(unsigned, digits, chars, dialect))
 }
