@@ -731,19 +731,19 @@ pub(super) fn rows_per_key(store: &Store, index: &IndexLayout, columns: usize) -
 }
 
 /// Returns the approximate length in bytes of the declared columns of an index.
-fn key_bytes(layout: &TableLayout, index: usize) -> u32 {
+fn key_bytes(layout: &TableLayout, index: usize) -> u64 {
     let index = &layout.indexes[index];
     let bytes = |at: usize| {
         let column = layout.table.columns.get(index.columns[at])?;
         let length = match (&column.ty, index.prefixes[at]) {
-            (_, Some(length)) => 4 * length + 2,
-            (DeclaredType::Char(length) | DeclaredType::Varchar(length), _) => 4 * length + 2,
-            (DeclaredType::Binary(length) | DeclaredType::Varbinary(length), _) => *length,
-            (DeclaredType::Int { bytes, .. }, _) => u32::from(*bytes),
+            (_, Some(length)) => 4 * u64::from(length) + 2,
+            (DeclaredType::Char(n) | DeclaredType::Varchar(n), _) => 4 * u64::from(*n) + 2,
+            (DeclaredType::Binary(n) | DeclaredType::Varbinary(n), _) => u64::from(*n),
+            (DeclaredType::Int { bytes, .. }, _) => u64::from(*bytes),
             (DeclaredType::Enum(_) | DeclaredType::Year | DeclaredType::Bit(_), _) => 1,
             _ => 5,
         };
-        Some(length + u32::from(column.not_null.is_none()))
+        Some(length + u64::from(column.not_null.is_none()))
     };
     (0..index.declared_columns).filter_map(bytes).sum()
 }
