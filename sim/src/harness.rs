@@ -509,7 +509,7 @@ impl Harness for SimHarness {
                 "session {} is not first in the queue for a server connection, or \
                  connection {} is not free",
                 session.0,
-                backend + 1
+                u16::from(backend) + 1
             );
             return Err(failure(message));
         }
