@@ -317,7 +317,7 @@ pub trait Harness {
             "session {} is not waiting for a server connection, so it cannot be routed \
                  to connection {}",
             session.0,
-            backend + 1
+            u16::from(backend) + 1
         )))
     }
 

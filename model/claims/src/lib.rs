@@ -1,7 +1,7 @@
 //! Production code for job queues, advisory-lock guards and transaction retries.
 //!
-//! The library is written against the [`Session`](rowlock_model::Session) and
-//! [`Host`](rowlock_model::Host) traits and performs no I/O of its own, so the code that a service
+//! The library is written against the [`Session`] and
+//! [`Host`] traits and performs no I/O of its own, so the code that a service
 //! runs is the code that Rowlock checks.
 //!
 //! * [`claim`] dequeues and acknowledges jobs with row locks, leases or advisory locks.

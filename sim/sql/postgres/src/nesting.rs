@@ -1,7 +1,7 @@
 //! Limits on nesting, and the stack space that they require.
 //!
 //! Syntax trees and plans are cloned, compared, printed and evaluated recursively, mostly by code
-//! that cannot extend the stack. A tree of at most [`SHALLOW_DEPTH`] levels fits in the space that
+//! that cannot extend the stack. A tree of at most `SHALLOW_DEPTH` levels fits in the space that
 //! [`stack::grow`] guarantees. Deeper ones are handled inside [`with_room`].
 //!
 //! PostgreSQL's own limit depends on its build and on `max_stack_depth`, and is higher. Exceeding a
