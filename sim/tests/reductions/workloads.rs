@@ -16,11 +16,7 @@ use rowlock_postgres::Postgres;
 use rowlock_scenarios::{Scenario, Source};
 
 /// The workloads that take too long for every test run.
-const LARGE: [&str; 3] = [
-    "lease-mysql-3-3-1-1",
-    "lease-mysql-3-3-1-2",
-    "lease-postgres-4-4-1-2",
-];
+const LARGE: [&str; 1] = ["lease-mysql-3-3-1-1"];
 
 fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../benches/workloads")
@@ -59,7 +55,7 @@ fn state_counts_are_unchanged() {
 }
 
 #[test]
-#[ignore = "takes a minute in release"]
+#[ignore = "takes too long without full optimization"]
 fn state_counts_of_large_workloads_are_unchanged() {
     expect_file![directory().join("states-large.txt")].assert_eq(&state_counts(true));
 }
