@@ -22,7 +22,7 @@ KEYWORDS = {
     "schedule": ["scenarios/src/schedule"],
     "spec": ["scenarios/src/spec"],
     "sqlite": ["sim/sql/mysql-sqlite/src", "sim/sqlite/src"],
-    "wire": ["wire/src/connection", "wire/src/codec"],
+    "wire": ["wire/src/postgres"],
 }
 
 # A binary value of each of these types, by OID.

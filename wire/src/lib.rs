@@ -4,13 +4,12 @@
 //! server's replies into bytes. It is driven either by a server on the real clock or by the
 //! explorer.
 
-mod codec;
-mod connection;
 pub mod explore;
 mod mysql;
+mod postgres;
 mod protocol;
 pub mod serve;
 
-pub use self::connection::{Connection, Demand, Greeting};
+pub use self::postgres::{Connection, Demand, Greeting};
 pub use self::protocol::{ClientConnection, protocol_of};
 pub use self::serve::{ServeError, Served, serve_command};

@@ -7,6 +7,7 @@
 //! how they were split into reads.
 
 mod backend;
+mod codec;
 mod copy;
 mod copy_format;
 mod extended;

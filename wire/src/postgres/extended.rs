@@ -11,13 +11,13 @@ use rowlock_engine::protocol::{
 };
 use rowlock_model::{DbError, QueryResult, TransactionStatus, Value};
 
+use super::codec::{self, Format, Formats};
 use super::copy_format::{CopyOptions, Direction};
 use super::frontend::Frontend;
 use super::lexer::{self, Lexer, Token};
 use super::{
     Answer, Connection, Purpose, RESULT_TYPE_CHANGED, protocol_violation, untyped_request,
 };
-use crate::codec::{self, Format, Formats};
 
 /// The kinds of statements that a connection must tell apart.
 #[derive(Clone, Debug)]

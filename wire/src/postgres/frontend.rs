@@ -9,8 +9,8 @@ use pgwire::messages::simplequery::Query;
 use pgwire::messages::{DecodeContext, Message};
 use rowlock_model::DbError;
 
+use super::codec;
 use super::protocol_violation;
-use crate::codec;
 
 /// The maximum size of a message that carries SQL text or data, in bytes.
 const MAX_MESSAGE_BYTES: usize = 64 << 20;

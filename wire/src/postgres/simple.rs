@@ -7,9 +7,9 @@ use pgwire::messages::response::EmptyQueryResponse;
 use rowlock_engine::protocol::{ClientRequest, ExtendedAction};
 use rowlock_model::{DbError, Dialect, sql_text};
 
+use super::codec::Formats;
 use super::extended::{Kind, Statement};
 use super::{Answer, Connection, Purpose, untyped_request};
-use crate::codec::Formats;
 
 impl Connection {
     pub(super) fn query(&mut self, sql: Arc<str>) {

@@ -4,8 +4,8 @@ use bytes::Buf;
 use rowlock_engine::protocol::{ColumnDescription, TypeInfo};
 use rowlock_model::{DbError, Row, Value};
 
+use super::codec::{self, Format, Formats};
 use super::lexer::{Lexer, Token};
-use crate::codec::{self, Format, Formats};
 
 const SIGNATURE: &[u8] = b"PGCOPY\n\xff\r\n\0";
 

@@ -12,7 +12,7 @@ use pgwire::messages::startup::ParameterStatus;
 use rowlock_engine::protocol::{ColumnDescription, Description, Notification};
 use rowlock_model::{DbError, ErrorClass, Notice, Row, TransactionStatus};
 
-use crate::codec::{self, Format, Formats};
+use super::codec::{self, Format, Formats};
 
 /// The output that has not been sent to the client.
 #[derive(Debug, Default)]
