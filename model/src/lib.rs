@@ -11,6 +11,7 @@
 //!   of each product.
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
+//! * [`inconclusive`] lists the reasons for the verdicts `incomplete` and `vacuous`.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
 //! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.
 //! * [`plan`] describes the alternative query plans of a statement.
@@ -33,6 +34,7 @@ pub mod dialect;
 pub mod error;
 pub mod guarantee;
 pub mod http;
+pub mod inconclusive;
 pub mod inspection;
 pub mod invariants;
 pub mod mysql_script;

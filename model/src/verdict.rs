@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::inconclusive::{IncompleteReason, VacuousReason};
 use crate::plan::PlanCoverage;
 use crate::schedule::Schedule;
 use crate::scope::Scope;
@@ -167,12 +168,25 @@ pub enum Verdict {
     /// A property is violated.
     Violated(Box<Violation>),
     /// Inconclusive: no two processes conflicted, a `sometimes` condition never occurred, a sleep
-    /// never ended, or a process ignored the error of invalid SQL. Holds the reason.
-    Vacuous(String),
-    /// Inconclusive: a resource limit was reached before the search finished. Names the limit.
-    Incomplete(String),
+    /// never ended, or a process ignored the error of invalid SQL.
+    Vacuous(VacuousReason),
+    /// Inconclusive: the search did not cover every interleaving, for example because of a limit.
+    Incomplete(IncompleteReason),
     /// Inconclusive: the program uses a feature that the simulator does not support.
     Unsupported(Box<Unsupported>),
+}
+
+impl Verdict {
+    /// Returns the verdict of a search that a limit or an interrupt stopped, as described.
+    pub fn stopped(description: impl Into<String>) -> Verdict {
+        Verdict::Incomplete(IncompleteReason::Stopped(description.into()))
+    }
+
+    /// Returns whether all executions of a random search ran without a violation. Such a search
+    /// cannot be exhaustive, so this is the best that it can report.
+    pub fn is_clean_sample(&self) -> bool {
+        matches!(self, Verdict::Incomplete(IncompleteReason::Sampled { .. }))
+    }
 }
 
 /// A feature that the simulator does not support, and where it was used.
@@ -203,7 +217,7 @@ impl fmt::Display for Verdict {
             Verdict::Holds => f.write_str("holds"),
             Verdict::Violated(v) => write!(f, "violated: {}", v.property),
             Verdict::Vacuous(reason) => write!(f, "vacuous: {reason}"),
-            Verdict::Incomplete(limit) => write!(f, "incomplete: {limit}"),
+            Verdict::Incomplete(reason) => write!(f, "incomplete: {reason}"),
             Verdict::Unsupported(unsupported) => write!(f, "unsupported: {unsupported}"),
         }
     }

@@ -119,12 +119,12 @@ pub fn case(result: &CaseResult) -> String {
         _ => None,
     };
     let (verdict, reason) = match exploration.map(|e| &e.verdict) {
-        None => ("unsupported", result.reason.as_deref()),
+        None => ("unsupported", result.reason.clone()),
         Some(Verdict::Holds) => ("holds", None),
-        Some(Verdict::Violated(v)) => ("violated", Some(v.detail.as_str())),
-        Some(Verdict::Vacuous(reason)) => ("vacuous", Some(reason.as_str())),
-        Some(Verdict::Incomplete(reason)) => ("incomplete", Some(reason.as_str())),
-        Some(Verdict::Unsupported(unsupported)) => ("unsupported", Some(unsupported.what.as_str())),
+        Some(Verdict::Violated(v)) => ("violated", Some(v.detail.clone())),
+        Some(Verdict::Vacuous(reason)) => ("vacuous", Some(reason.to_string())),
+        Some(Verdict::Incomplete(reason)) => ("incomplete", Some(reason.to_string())),
+        Some(Verdict::Unsupported(unsupported)) => ("unsupported", Some(unsupported.what.clone())),
     };
     line(&CaseObject {
         schema: SCHEMA,
@@ -136,7 +136,7 @@ pub fn case(result: &CaseResult) -> String {
         found: &result.found,
         met: result.as_expected,
         property: violation.map(|v| v.property.as_str()),
-        detail: reason,
+        detail: reason.as_deref(),
         notes: &result.notes,
         events: violation.map(|v| v.schedule.events.len()),
         schedule_file: result.schedule_file.as_deref(),

@@ -263,6 +263,7 @@ pub use rowlock_explorer::{
     Monitor, MonitorResult, Observation, ObservationKind, OnProgress, ProcessResult, ProcessSpec,
     Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
+pub use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 pub use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanForcing, PlanMode, UnexploredPlan};
 pub use rowlock_model::schedule::{
     Choice, Event, Granularity, ProcessId, Run, Schedule, SessionId,

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use rowlock_engine::server_ids::server_ids_in;
 use rowlock_explorer::Explorer;
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::plan::PlanCoverage;
 use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
@@ -325,7 +326,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
             "{}\nthe schedule no longer violates any property",
             sanitized(&timeline)
         );
-        let verdict = Verdict::Incomplete("only one schedule was run".to_owned());
+        let verdict = Verdict::Incomplete(IncompleteReason::OneSchedule);
         return Exploration::new(verdict, scope);
     };
     let violation = Violation {

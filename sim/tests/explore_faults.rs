@@ -7,6 +7,7 @@ use rowlock_explorer::{
     CommittedState, Explorer, FnMonitor, Monitor, MonitorResult, Observation, ObservationKind,
     Worker,
 };
+use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::schedule::{Choice, Loss};
 use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
 use rowlock_model::{DbError, ErrorClass, Host, Session, Value};
@@ -334,10 +335,7 @@ fn writers_of_different_tables_do_not_contend() {
             .process("p", write("job"))
     };
     let found = run(two().process("q", write("other")));
-    assert_eq!(
-        found.verdict,
-        Verdict::Vacuous("no two processes conflicted".into())
-    );
+    assert_eq!(found.verdict, Verdict::Vacuous(VacuousReason::NoContention));
     let found = run(two().process("q", write("job")));
     assert_eq!(found.verdict, Verdict::Holds);
 }

@@ -121,6 +121,6 @@ fn a_limit_under_another_plan_is_never_silent() {
     assert_eq!((found.verdict, found.plans.explored), (Verdict::Holds, 0));
     assert_eq!(found.plans.unexplored[0].reason, format!("{states} states"));
     let found = limited().plans(PlanMode::All).run().unwrap();
-    let reason = format!("{states} states, with the plan `waits`");
-    assert_eq!(found.verdict, Verdict::Incomplete(reason));
+    let reason = format!("incomplete: {states} states, with the plan `waits`");
+    assert_eq!(found.verdict.to_string(), reason);
 }

@@ -11,6 +11,7 @@ use rowlock_explorer::{
     CommittedState, Control, DetailedExploration, ExploreError, Explorer, Monitor, MonitorResult,
     Observation, Random, Reductions, Strategy, Worker,
 };
+use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Bounds, Exploration, Verdict, Violation};
 use rowlock_model::{Host, Session};
@@ -424,9 +425,8 @@ fn every_strategy_reaches_nearly_every_state_of_a_small_workload() {
         // All 199 states except the initial one can be counted.
         let states = found.counts.states;
         assert!((150..=198).contains(&states), "{strategy:?}: {states}");
-        let Verdict::Incomplete(text) = &found.verdict else {
-            panic!("{strategy:?}: {}", found.verdict);
-        };
+        let text = found.verdict.to_string();
+        assert!(found.verdict.is_clean_sample(), "{strategy:?}: {text}");
         assert!(
             text.contains("Chao1") && text.contains("Good-Turing"),
             "{text}"
@@ -526,10 +526,7 @@ fn process_blocked_forever_is_a_violation() {
 fn no_contention_is_vacuous() {
     let alone = || Explorer::new(Toy::new(2)).steps("worker", (), toy::worker);
     let found = alone().run().expect("the exploration runs");
-    assert_eq!(
-        found.verdict,
-        Verdict::Vacuous("no two processes conflicted".into())
-    );
+    assert_eq!(found.verdict, Verdict::Vacuous(VacuousReason::NoContention));
     let found = alone()
         .allow_no_contention()
         .run()
@@ -605,4 +602,23 @@ fn waiter_without_blocker_is_an_internal_error() {
             other => panic!("expected an internal error, found {other:?}"),
         }
     }
+}
+
+#[test]
+fn a_stopped_random_search_does_not_pass_whatever_its_reason_says() {
+    let sample = |progress: &mut rowlock_explorer::OnProgress<'_>| {
+        let explorer = Explorer::new(Toy::new(2)).steps("worker", (), toy::worker);
+        let random = Random {
+            executions: 200,
+            coverage: false,
+            ..Random::default()
+        };
+        explorer.count(2).random(random, progress).unwrap().verdict
+    };
+    let finished = sample(&mut |_| ControlFlow::Continue(()));
+    assert!(finished.is_clean_sample(), "{finished}");
+    let wording = "200 random executions found nothing";
+    let stopped = sample(&mut |_| ControlFlow::Break(wording.to_owned()));
+    assert_eq!(stopped.to_string(), finished.to_string());
+    assert!(!stopped.is_clean_sample());
 }

@@ -129,9 +129,8 @@ fn random_runs_include_late_crashes() {
     let sampled = sampled.expect("run");
     let (visited, states) = (sampled.counts.states, all.counts.states);
     assert!(visited * 10 >= states * 9, "{visited} of {states} states");
-    let Verdict::Incomplete(coverage) = sampled.verdict else {
-        panic!("{}", sampled.verdict)
-    };
+    let coverage = sampled.verdict.to_string();
+    assert!(sampled.verdict.is_clean_sample(), "{coverage}");
     for part in [
         "distinct states",
         "Chao1",
@@ -209,7 +208,7 @@ fn checkpointed_search_reports_its_limit() {
         &mut |_| ControlFlow::Continue(()),
     );
     let found = found.expect("explored").verdict;
-    assert_eq!(found, Verdict::Incomplete("100 states".to_owned()));
+    assert_eq!(found, Verdict::stopped("100 states"));
     assert_eq!(saved, 1);
 }
 
@@ -446,11 +445,11 @@ fn dpor_stops_at_its_limits() {
         depth: 4,
         ..Limits::default()
     };
-    assert_eq!(limited(runs), Verdict::Incomplete("5 runs".to_owned()));
+    assert_eq!(limited(runs), Verdict::stopped("5 runs"));
     let long = "an execution of 4 events";
-    assert_eq!(limited(depth), Verdict::Incomplete(long.to_owned()));
+    assert_eq!(limited(depth), Verdict::stopped(long));
     let time = limited(Limits::default());
-    assert_eq!(time, Verdict::Incomplete("time".to_owned()));
+    assert_eq!(time, Verdict::stopped("time"));
 }
 
 /// An invariant can observe locks in the middle of otherwise independent transactions.

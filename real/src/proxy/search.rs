@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::Outcome;
+use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::schedule::{Event, Loss, Schedule};
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Verdict, Violation};
@@ -166,7 +167,9 @@ pub(super) fn explore(
                 }
             },
             Err(Halt::Restart) => explorer.restart(),
-            Err(Halt::Limit(reason)) => break explorer.incomplete(&reason),
+            Err(Halt::Limit(reason)) => {
+                break explorer.incomplete(IncompleteReason::Stopped(reason));
+            }
             Err(Halt::Error(error)) => return Err(error),
         }
     };
@@ -322,31 +325,27 @@ impl<'a> Explorer<'a> {
         self.progress = Progress::default();
     }
 
-    fn incomplete(&self, reason: &str) -> Verdict {
-        let runs = self.progress.counts.executions;
-        let plural = if runs == 1 { "" } else { "s" };
-        Verdict::Incomplete(format!("{reason}, after {runs} run{plural}"))
+    fn incomplete(&self, reason: IncompleteReason) -> Verdict {
+        Verdict::Incomplete(reason.at(SearchStage::AfterRuns(self.progress.counts.executions)))
     }
 
     /// Returns the verdict of a finished search that is not enough to pass.
     fn shortfall(&self) -> Option<Verdict> {
         let progress = &self.progress;
         if let Some(gap) = &progress.gap {
-            return Some(self.incomplete(gap));
+            return Some(self.incomplete(IncompleteReason::Program(gap.clone())));
         }
         if let Some(reason) = http::rejected_request(self.case, &progress.accepted) {
-            return Some(self.incomplete(&reason));
+            return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
         if self.case.needs_contention && progress.active.len() < 2 {
-            let reason = "fewer than two processes sent a statement";
-            return Some(Verdict::Vacuous(reason.to_owned()));
+            return Some(Verdict::Vacuous(VacuousReason::TooFewActive));
         }
         let mut properties = self.case.properties.iter();
         let missed = properties
             .find(|p| p.when == When::Sometimes && !progress.occurred.contains(&*p.name))?;
-        Some(Verdict::Vacuous(format!(
-            "`{}` never happened",
-            missed.name
+        Some(Verdict::Vacuous(VacuousReason::NeverHappened(
+            missed.name.to_string(),
         )))
     }
 

@@ -5,12 +5,11 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use rowlock_explorer::{
-    CommittedState, Monitor, MonitorResult, NO_CONTENTION, NO_END, Observation, ObservationKind,
-};
+use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 use rowlock_model::Guarantee;
 use rowlock_model::Value;
 use rowlock_model::http::Response;
+use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::program::REPORT_STEP;
 use rowlock_scenarios::Case;
@@ -127,19 +126,19 @@ impl Coverage {
 }
 
 /// Returns a hint for a `vacuous` verdict that step coverage does not explain.
-pub(crate) fn vacuous_hint(case: &Case, reason: &str) -> Option<String> {
+pub(crate) fn vacuous_hint(case: &Case, reason: &VacuousReason) -> Option<String> {
     let is_endless = |process: &&Process| match &process.body {
         Body::Steps(program) => program.repeat && program.until.is_none() && program.rounds == 0,
         Body::Actor { .. } | Body::External(_) => false,
     };
-    if reason.starts_with(NO_END) {
+    if *reason == VacuousReason::NoEnd {
         let process = case.processes.iter().find(is_endless)?;
         return Some(format!(
             "`{}` repeats forever; add an `until` condition or set `bounds = {{ rounds = 2 }}`",
             process.group
         ));
     }
-    (reason == NO_CONTENTION).then(|| {
+    (*reason == VacuousReason::NoContention).then(|| {
         "no two processes ever conflicted on a row or a lock; if this is intended, set \
          `contention = \"none\"`"
             .to_owned()

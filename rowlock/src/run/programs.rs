@@ -135,7 +135,7 @@ fn run_setup_command(
         let cause = interrupt::description().map_or(String::new(), |limit| format!(": {limit}"));
         let reason =
             format!("the setup command `{line}` was stopped before it had finished{cause}");
-        let exploration = Exploration::new(Verdict::Incomplete(reason), Scope::default());
+        let exploration = Exploration::new(Verdict::stopped(reason), Scope::default());
         Box::new(CaseOutcome::Done(exploration, Vec::new()))
     };
     let served = served.map_err(|error| match error {

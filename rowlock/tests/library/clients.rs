@@ -53,7 +53,7 @@ fn timestamp(offset: Duration) -> String {
 #[track_caller]
 fn assert_incomplete(exploration: &Exploration, expected: &str) {
     match &exploration.verdict {
-        Verdict::Incomplete(reason) if reason.contains(expected) => {}
+        Verdict::Incomplete(reason) if reason.to_string().contains(expected) => {}
         _ => panic!("expected `incomplete` with `{expected}`, found: {exploration}"),
     }
 }

@@ -86,7 +86,7 @@ fn with_interrupts<T>(search: impl Fn() -> T, mut check: impl FnMut(T)) {
 #[track_caller]
 fn reason(exploration: Exploration) -> String {
     match exploration.verdict {
-        Verdict::Incomplete(reason) => reason,
+        Verdict::Incomplete(reason) => reason.to_string(),
         other => panic!("expected `incomplete`, found `{other}`"),
     }
 }

@@ -75,7 +75,7 @@ fn the_time_limit_stops_the_statements_of_all_threads() {
         ..Limits::default()
     };
     let verdict = explorer.limits(limits).run().unwrap().verdict;
-    assert_eq!(verdict, Verdict::Incomplete("time limit of 100ms".into()));
+    assert_eq!(verdict, Verdict::stopped("time limit of 100ms"));
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn the_progress_callback_stops_all_threads() {
         .explorer(|| running(ENDLESS));
     let stop = &mut |_: &_| ControlFlow::Break("enough".to_owned());
     let verdict = explorer.run_with(stop).unwrap().verdict;
-    assert_eq!(verdict, Verdict::Incomplete("enough".into()));
+    assert_eq!(verdict, Verdict::stopped("enough"));
 }
 
 #[test]

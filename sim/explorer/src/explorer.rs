@@ -11,6 +11,7 @@ use std::rc::Rc;
 use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, StatementId};
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
+use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::Scope;
@@ -689,7 +690,9 @@ impl ActiveExploration {
         let notes = match cutoff.or_else(|| self.missed_deadline()) {
             Some(cutoff) if !is_conclusive => {
                 let mut lines = cutoff.lines().map(str::to_owned);
-                verdict = Verdict::Incomplete(lines.next().unwrap_or_default());
+                verdict = Verdict::Incomplete(IncompleteReason::Program(
+                    lines.next().unwrap_or_default(),
+                ));
                 lines.collect()
             }
             _ => self.notes(&verdict),
@@ -824,7 +827,7 @@ impl ActiveExploration {
         } else if let Some(unsupported) = found.unsupported {
             Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = found.stopped {
-            Verdict::Incomplete(limit)
+            Verdict::stopped(limit)
         } else {
             if detailed {
                 interleavings = found.graph.interleavings();
@@ -871,18 +874,18 @@ impl ActiveExploration {
     }
 
     /// Returns the reason why the result is vacuous, if it is.
-    pub(crate) fn vacuity_reason(&self, ends: u64) -> Option<String> {
+    pub(crate) fn vacuity_reason(&self, ends: u64) -> Option<VacuousReason> {
         if let Some(reason) = self.coverage_gap() {
-            return Some(reason);
+            return Some(VacuousReason::NotExercised(reason));
         }
         for (at, property) in self.checks.properties.iter().enumerate() {
             if property.kind == PropertyKind::Sometimes && !self.checks.occurred[at] {
-                return Some(format!("`{}` never happened", property.name));
+                return Some(VacuousReason::NeverHappened(property.name.to_string()));
             }
         }
         for (at, monitor) in self.global.monitors.iter().enumerate() {
             if monitor.must_happen() && !self.global.occurred[at] {
-                return Some(format!("`{}` never happened", monitor.name()));
+                return Some(VacuousReason::NeverHappened(monitor.name().to_owned()));
             }
         }
         let checks_terminal_states = self
@@ -898,24 +901,14 @@ impl ActiveExploration {
             || self.global.serial.is_some()
             || (self.global.no_leak && self.global.db.pool_size() > 0);
         if ends == 0 && checks_terminal_states {
-            return Some(NO_END.to_owned());
+            return Some(VacuousReason::NoEnd);
         }
         if self.checks.left_to_server_timer && self.bounds.clock == 0 {
-            return Some(
-                "some runs end with a statement that waits for a sleep in SQL or for a server \
-                 timeout, but the clock never advances; set `bounds.clock`"
-                    .to_owned(),
-            );
+            return Some(VacuousReason::FrozenClock);
         }
         if self.contention_expected && !self.global.contention.found {
-            return Some(NO_CONTENTION.to_owned());
+            return Some(VacuousReason::NoContention);
         }
         None
     }
 }
-
-/// The reason of a `vacuous` verdict when no two processes accessed the same row or lock.
-pub const NO_CONTENTION: &str = "no two processes conflicted";
-
-/// The reason of a `vacuous` verdict when every execution was cut off by a bound.
-pub const NO_END: &str = "no execution finished within the bounds";

@@ -50,7 +50,7 @@ pub mod toy;
 
 pub use coverage::DeclaredStep;
 pub use error::ExploreError;
-pub use explorer::{DetailedExploration, Explorer, NO_CONTENTION, NO_END};
+pub use explorer::{DetailedExploration, Explorer};
 pub use program::{
     Control, ExternalProgram, Failure, ProcessResult, ProcessSpec, StepResult, Worker,
 };

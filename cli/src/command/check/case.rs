@@ -17,7 +17,7 @@ use rowlock::internals::scenarios::scenario::{Expectation, StepAction, Test};
 use rowlock::internals::scenarios::source::Text;
 use rowlock::report::{CaseResult, Diagnostic};
 use rowlock::run::{Case, CaseOutcome, ScheduleFile, schedule_file, schedule_file_name};
-use rowlock::{Event, Exploration, Limits, PlanMode, Random, Verdict, Violation};
+use rowlock::{Event, Exploration, Limits, PlanMode, Verdict, Violation};
 
 use super::{Origin, Search, SelectedCase, hints, real};
 use crate::args::CheckFormat;
@@ -277,7 +277,7 @@ fn add_failure(report: &mut CaseReport, failure: Failure) {
 fn meets_expectation(expected: &Expectation, found: &Verdict) -> bool {
     match (expected, found) {
         (Expectation::Holds, Verdict::Holds) => true,
-        (Expectation::Holds, Verdict::Incomplete(_)) => Random::found_nothing(found),
+        (Expectation::Holds, Verdict::Incomplete(_)) => found.is_clean_sample(),
         (Expectation::Violated(name), Verdict::Violated(v)) => **name == v.property,
         (Expectation::Vacuous, Verdict::Vacuous(_)) => true,
         (Expectation::Incomplete, Verdict::Incomplete(_)) => true,

@@ -1,10 +1,11 @@
 //! Swarm verification (Holzmann, Joshi and Groce, IEEE TSE 2011): many independent, bounded
 //! searches that differ in their seed and strategy, for a case that is too large to exhaust.
 
-use rowlock::internals::explorer::{NO_CONTENTION, NO_END};
 use rowlock::internals::model::scope::Scope;
 use rowlock::run::CaseOutcome;
-use rowlock::{Counts, Exploration, Random, Strategy, Verdict};
+use rowlock::{
+    Counts, Exploration, IncompleteReason, SearchStage, Strategy, VacuousReason, Verdict,
+};
 
 use crate::config;
 
@@ -61,7 +62,7 @@ pub(super) fn combine(
         }
         last => {
             let scope = last.map_or_else(Scope::default, |last| last.scope.clone());
-            Exploration::new(Verdict::Incomplete("interrupted".to_owned()), scope)
+            Exploration::new(Verdict::stopped("interrupted"), scope)
         }
     };
     swarm.scope.random_runs = Some(counts.executions);
@@ -98,8 +99,11 @@ fn how_to_repeat(config: &config::Check, index: usize) -> String {
 
 /// Returns whether a verdict is `vacuous` only for lack of something that another member can see.
 fn is_refutable(verdict: &Verdict) -> bool {
-    matches!(verdict, Verdict::Vacuous(reason)
-        if [NO_CONTENTION, NO_END].contains(&&**reason) || reason.ends_with("` never happened"))
+    use VacuousReason::{NeverHappened, NoContention, NoEnd};
+    matches!(
+        verdict,
+        Verdict::Vacuous(NoContention | NoEnd | NeverHappened(_))
+    )
 }
 
 /// Returns the result of a swarm in which all members ran and none found a violation.
@@ -116,28 +120,34 @@ fn without_violation(
     if let Some(vacuous) = informative().find(is_vacuous) {
         return vacuous.clone();
     }
-    let limits: Vec<&String> = (members.iter())
+    let limits: Vec<&IncompleteReason> = (members.iter())
         .filter_map(|member| match &member.verdict {
-            Verdict::Incomplete(limit) if !Random::found_nothing(&member.verdict) => Some(limit),
+            Verdict::Incomplete(limit) if !member.verdict.is_clean_sample() => Some(limit),
             _ => None,
         })
         .collect();
-    let (runs, searches) = (counts.executions, members.len());
-    let mut reason = match limits.first() {
-        None => format!("{runs} random executions found nothing in a swarm of {searches}"),
-        Some(limit) => format!(
-            "{limit}, in {} of {searches} searches; no violation in {runs} random executions",
-            limits.len()
-        ),
-    };
-    if config.coverage {
+    let (executions, searches) = (counts.executions, members.len());
+    let coverage = config.coverage.then(|| {
         let sum: u64 = members.iter().map(|member| member.counts.states).sum();
-        reason.push_str(&format!(
-            ": at least {} distinct states (the most in one search); {sum} summed over the \
+        format!(
+            "at least {} distinct states (the most in one search); {sum} summed over the \
              searches, which may overlap",
             counts.states
-        ));
-    }
+        )
+    });
+    let reason = match limits.first() {
+        None => IncompleteReason::Sampled {
+            executions,
+            swarm: Some(searches),
+            coverage,
+        },
+        Some(&limit) => limit.clone().at(SearchStage::Swarm {
+            stopped: limits.len(),
+            searches,
+            executions,
+            coverage,
+        }),
+    };
     let mut swarm = Exploration::new(Verdict::Incomplete(reason), first.scope.clone());
     for note in informative().flat_map(|member| &member.notes) {
         if !swarm.notes.contains(note) {

@@ -6,7 +6,6 @@ use rowlock_engine::{interrupt, limits, panics};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
-use super::random::Random;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::state::global::GlobalState;
@@ -32,14 +31,14 @@ impl Explorer {
         let Some(reason) = interrupt::description() else {
             return result;
         };
-        let incomplete = Verdict::Incomplete(reason);
+        let incomplete = Verdict::stopped(reason);
         let Ok(mut result) = result else {
             return Ok(wrap(Exploration::new(incomplete, scope)));
         };
         let exploration = result.as_mut();
         match &exploration.verdict {
             Verdict::Violated(_) => {}
-            verdict @ Verdict::Incomplete(_) if !Random::found_nothing(verdict) => {}
+            verdict @ Verdict::Incomplete(_) if !verdict.is_clean_sample() => {}
             _ => {
                 exploration.verdict = incomplete;
                 exploration.notes.clear();

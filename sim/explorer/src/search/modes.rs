@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use rowlock_engine::database::Abstraction;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::Guarantee;
+use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
@@ -14,7 +15,7 @@ use super::delay_bounded::{self, BoundedResult, DelayBoundedSearch};
 use super::dfs::{OnProgress, Search, StopCondition};
 use super::dpor::{self, DporSearch};
 use crate::error::ExploreError;
-use crate::explorer::{ActiveExploration, Explorer, NO_END};
+use crate::explorer::{ActiveExploration, Explorer};
 use crate::property::liveness::{LivenessChecker, LivenessResult};
 use crate::state::choices::is_fault;
 use crate::state::global::{Budget, PathAbort};
@@ -119,12 +120,10 @@ impl ActiveExploration {
             let (states, transitions) = (search.states(), search.transitions);
             let verdict = match found {
                 Ok(BoundedResult::NoViolation) => continue,
-                Err(PathAbort::Error(ExploreError::Interrupted(limit))) => {
-                    Verdict::Incomplete(limit)
-                }
-                Ok(BoundedResult::Stopped(limit)) => {
-                    Verdict::Incomplete(format!("{limit}, with {bound} delays"))
-                }
+                Err(PathAbort::Error(ExploreError::Interrupted(limit))) => Verdict::stopped(limit),
+                Ok(BoundedResult::Stopped(limit)) => Verdict::Incomplete(
+                    IncompleteReason::Stopped(limit).at(SearchStage::Delays(bound)),
+                ),
                 Ok(BoundedResult::Violated(path)) => self.shrunk_verdict(path)?,
                 Err(PathAbort::Error(error)) => return Err(error),
                 Err(PathAbort::Unsupported(unsupported)) => {
@@ -169,7 +168,7 @@ impl ActiveExploration {
         } else if let Some(unsupported) = found.unsupported {
             Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = found.stopped {
-            Verdict::Incomplete(limit)
+            Verdict::stopped(limit)
         } else if let Some(verdict) = self.check_liveness(limits, progress)? {
             verdict
         } else {
@@ -210,7 +209,7 @@ impl ActiveExploration {
         } else if let Some(unsupported) = runs.unsupported {
             Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = runs.stopped {
-            Verdict::Incomplete(limit)
+            Verdict::stopped(limit)
         } else if let Some(verdict) = self.check_liveness(limits, progress)? {
             verdict
         } else {
@@ -346,20 +345,16 @@ impl ActiveExploration {
         let graph = LivenessChecker::new(&mut self.global, limits);
         let result = graph.run(&requested, progress);
         if let Some(limit) = interrupt::description() {
-            return Ok(Some(Verdict::Incomplete(limit)));
+            return Ok(Some(Verdict::stopped(limit)));
         }
         Ok(match result? {
             LivenessResult::Holds => None,
-            LivenessResult::Truncated => Some(Verdict::Vacuous(NO_END.to_owned())),
-            LivenessResult::Undecided => Some(Verdict::Incomplete(
-                "`can finish` is undecided: in some runs, processes keep sleeping or waiting \
-                 however much time passes"
-                    .to_owned(),
-            )),
+            LivenessResult::Truncated => Some(Verdict::Vacuous(VacuousReason::NoEnd)),
+            LivenessResult::Undecided => Some(Verdict::Incomplete(IncompleteReason::Undecided)),
             LivenessResult::Unsupported(unsupported) => {
                 Some(Verdict::Unsupported(Box::new(unsupported)))
             }
-            LivenessResult::Stopped(limit) => Some(Verdict::Incomplete(limit)),
+            LivenessResult::Stopped(limit) => Some(Verdict::stopped(limit)),
             LivenessResult::Violated(guarantee, detail, path, relevant_events) => {
                 let replayed =
                     interrupt::suspended(|| self.global.replay(&mut self.checks, &path))?;

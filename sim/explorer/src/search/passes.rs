@@ -2,6 +2,7 @@
 //! first, and then with one more preemption per run in each pass. A bug therefore gets a schedule
 //! with as few preemptions as possible.
 
+use rowlock_model::inconclusive::SearchStage;
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
 use super::dfs::OnProgress;
@@ -53,20 +54,12 @@ impl ActiveExploration {
             match &mut result.as_mut().verdict {
                 // A `sometimes` condition may need a preemption.
                 Verdict::Holds | Verdict::Vacuous(_) if has_more => bound += 1,
-                Verdict::Incomplete(limit) if bound > 0 => {
-                    *limit = format!("{limit}; no violation with {}", covered(bound - 1));
+                Verdict::Incomplete(reason) if bound > 0 => {
+                    *reason = reason.clone().at(SearchStage::AfterPreemptions(bound - 1));
                     return Ok(result);
                 }
                 _ => return Ok(result),
             }
         }
-    }
-}
-
-fn covered(preemptions: u32) -> String {
-    match preemptions {
-        0 => "atomic statements".to_owned(),
-        1 => "up to 1 preemption".to_owned(),
-        n => format!("up to {n} preemptions"),
     }
 }

@@ -10,6 +10,7 @@
 use std::ops::ControlFlow;
 
 use rowlock_engine::interrupt;
+use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::plan::{PlanChoice, PlanMode, UnexploredPlan};
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
@@ -92,10 +93,7 @@ impl ActiveExploration {
             if let Some(limit) = interrupt::description()
                 && !found.as_ref().is_ok_and(is_violated)
             {
-                exploration.verdict = Verdict::Incomplete(match plan.is_delayed_purge() {
-                    true => format!("{limit}, with a delayed purge"),
-                    false => format!("{limit}, with the plan `{}`", plan.name),
-                });
+                exploration.verdict = stopped_with(limit, plan);
                 exploration.notes.clear();
                 return Ok(());
             }
@@ -117,7 +115,9 @@ impl ActiveExploration {
                             violation.schedule.plans = vec![plan];
                         }
                     }
-                    Verdict::Incomplete(limit) => limit.push_str(", with a delayed purge"),
+                    Verdict::Incomplete(reason) => {
+                        *reason = reason.clone().at(SearchStage::Plan(plan));
+                    }
                     Verdict::Unsupported(_) => {}
                 }
                 exploration.verdict = verdict;
@@ -139,7 +139,7 @@ impl ActiveExploration {
                     coverage.warnings.push(*violation);
                     continue;
                 }
-                Ok(Verdict::Incomplete(limit)) => limit,
+                Ok(Verdict::Incomplete(reason)) => reason.to_string(),
                 Ok(verdict @ Verdict::Unsupported(_)) => verdict.to_string(),
                 Err(
                     error @ (ExploreError::Nondeterministic { .. } | ExploreError::Internal(_)),
@@ -153,9 +153,8 @@ impl ActiveExploration {
         exploration.scope.plans = Some(coverage.explored);
         exploration.scope.delayed_purge = coverage.delayed_purge;
         if let (PlanMode::All, Some(first)) = (mode, coverage.unexplored.first()) {
-            let UnexploredPlan { plan, reason } = first;
-            exploration.verdict =
-                Verdict::Incomplete(format!("{reason}, with the plan `{}`", plan.name));
+            let UnexploredPlan { plan, reason } = first.clone();
+            exploration.verdict = stopped_with(reason, plan);
         }
         exploration.counts.program_runs = self.program_runs();
         Ok(())
@@ -176,6 +175,11 @@ impl ActiveExploration {
         self.global.undo_to(root);
         Ok(found?.exploration)
     }
+}
+
+/// Returns the verdict of an exploration whose search with `plan` was stopped, as described.
+fn stopped_with(description: String, plan: PlanChoice) -> Verdict {
+    Verdict::Incomplete(IncompleteReason::Stopped(description).at(SearchStage::Plan(plan)))
 }
 
 /// Returns whether one of the warnings concerns the statement of `plan`.

@@ -2,6 +2,7 @@
 
 use rand_chacha::ChaCha8Rng;
 use rand_core::{Rng, SeedableRng};
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 
@@ -27,23 +28,6 @@ pub struct Random {
     /// Whether to count distinct states and estimate coverage. This requires fingerprinting every
     /// state.
     pub coverage: bool,
-}
-
-/// The text that follows the execution count in the verdict when all executions ran without a
-/// violation.
-pub(crate) const FOUND_NOTHING: &str = "random executions found nothing";
-
-impl Random {
-    /// Returns whether `verdict` means that all random executions ran without a violation, as
-    /// opposed to being stopped by a limit.
-    pub fn found_nothing(verdict: &Verdict) -> bool {
-        let Verdict::Incomplete(reason) = verdict else {
-            return false;
-        };
-        // The reason of a stopped search may quote any SQL.
-        let after_count = reason.trim_start_matches(|c: char| c.is_ascii_digit() || c == ' ');
-        after_count.starts_with(FOUND_NOTHING)
-    }
 }
 
 impl Default for Random {
@@ -102,16 +86,14 @@ impl ActiveExploration {
         }
         let verdict = match (sampled.violation, sampled.stopped) {
             (Some(path), _) => self.shrunk_verdict(path)?,
-            (None, Some(limit)) => Verdict::Incomplete(limit),
+            (None, Some(limit)) => Verdict::stopped(limit),
             (None, None) => match self.vacuity_reason(sampled.ends) {
                 Some(reason) => Verdict::Vacuous(reason),
-                None => {
-                    let unsupported = format!("{} {FOUND_NOTHING}", sampled.executions);
-                    Verdict::Incomplete(match sampled.coverage {
-                        Some(coverage) => format!("{unsupported}: {coverage}"),
-                        None => unsupported,
-                    })
-                }
+                None => Verdict::Incomplete(IncompleteReason::Sampled {
+                    executions: sampled.executions,
+                    swarm: None,
+                    coverage: sampled.coverage.map(|coverage| coverage.to_string()),
+                }),
             },
         };
         let mut exploration = self.exploration(verdict, counts);

@@ -1,0 +1,173 @@
+//! The reasons for the verdicts `incomplete` and `vacuous`.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::plan::PlanChoice;
+
+/// Why a search did not cover every interleaving. The strings are meant for display only.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum IncompleteReason {
+    /// A limit, an interrupt or an error stopped the search, as described.
+    Stopped(String),
+    /// The search ended for `cause` at this stage.
+    At {
+        /// What ended the search.
+        cause: Box<IncompleteReason>,
+        /// How far it had come.
+        stage: SearchStage,
+    },
+    /// Some runs of an external program could not be followed to their end, or the program never
+    /// did its work, as described.
+    Program(String),
+    /// The guarantee `can finish` was neither proved nor refuted.
+    Undecided,
+    /// A single schedule was replayed instead of a search.
+    OneSchedule,
+    /// All executions of a random search ran, and none violated a property.
+    Sampled {
+        /// The number of executions.
+        executions: u64,
+        /// The number of searches that they belong to, if they ran as a swarm.
+        swarm: Option<usize>,
+        /// A description of the states that they visited, if those were counted.
+        coverage: Option<String>,
+    },
+}
+
+/// The part of an exploration in which its search ended.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SearchStage {
+    /// The pass of a delay-bounded search that allows this many delays.
+    Delays(u32),
+    /// The pass after the one that allowed this many preemptions and found no violation.
+    AfterPreemptions(u32),
+    /// The search with this alternative plan.
+    Plan(PlanChoice),
+    /// After this many runs on a real server.
+    AfterRuns(u64),
+    /// Some searches of a swarm.
+    Swarm {
+        /// The number of searches that ended early.
+        stopped: usize,
+        /// The number of searches.
+        searches: usize,
+        /// The number of executions of all searches.
+        executions: u64,
+        /// A description of the states that they visited, if those were counted.
+        coverage: Option<String>,
+    },
+}
+
+impl IncompleteReason {
+    /// Adds the stage at which the search ended.
+    #[must_use]
+    pub fn at(self, stage: SearchStage) -> IncompleteReason {
+        let cause = Box::new(self);
+        IncompleteReason::At { cause, stage }
+    }
+}
+
+fn write_coverage(f: &mut fmt::Formatter<'_>, coverage: Option<&str>) -> fmt::Result {
+    coverage.map_or(Ok(()), |coverage| write!(f, ": {coverage}"))
+}
+
+impl fmt::Display for IncompleteReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            IncompleteReason::Stopped(text) | IncompleteReason::Program(text) => f.write_str(text),
+            IncompleteReason::At { cause, stage } => {
+                write!(f, "{cause}")?;
+                stage.write_clause(f)
+            }
+            IncompleteReason::Undecided => f.write_str(
+                "`can finish` is undecided: in some runs, processes keep sleeping or waiting \
+                 however much time passes",
+            ),
+            IncompleteReason::OneSchedule => f.write_str("only one schedule was run"),
+            IncompleteReason::Sampled {
+                executions,
+                swarm,
+                coverage,
+            } => {
+                write!(f, "{executions} random executions found nothing")?;
+                if let Some(searches) = swarm {
+                    write!(f, " in a swarm of {searches}")?;
+                }
+                write_coverage(f, coverage.as_deref())
+            }
+        }
+    }
+}
+
+impl SearchStage {
+    /// Writes the clause that follows the cause, with its leading punctuation.
+    fn write_clause(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SearchStage::Delays(count) => write!(f, ", with {count} delays"),
+            SearchStage::AfterPreemptions(0) => {
+                f.write_str("; no violation with atomic statements")
+            }
+            SearchStage::AfterPreemptions(1) => {
+                f.write_str("; no violation with up to 1 preemption")
+            }
+            SearchStage::AfterPreemptions(count) => {
+                write!(f, "; no violation with up to {count} preemptions")
+            }
+            SearchStage::Plan(plan) if plan.is_delayed_purge() => {
+                f.write_str(", with a delayed purge")
+            }
+            SearchStage::Plan(plan) => write!(f, ", with the plan `{}`", plan.name),
+            SearchStage::AfterRuns(1) => f.write_str(", after 1 run"),
+            SearchStage::AfterRuns(count) => write!(f, ", after {count} runs"),
+            SearchStage::Swarm {
+                stopped,
+                searches,
+                executions,
+                coverage,
+            } => {
+                write!(f, ", in {stopped} of {searches} searches; ")?;
+                write!(f, "no violation in {executions} random executions")?;
+                write_coverage(f, coverage.as_deref())
+            }
+        }
+    }
+}
+
+/// Why a search without a violation shows nothing about the code under test.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum VacuousReason {
+    /// No two processes accessed the same row or lock.
+    NoContention,
+    /// Fewer than two processes sent a statement to a real server.
+    TooFewActive,
+    /// A bound cut off every execution, so no final state was checked.
+    NoEnd,
+    /// The `sometimes` condition with this name never occurred.
+    NeverHappened(String),
+    /// Part of a process cannot have run as intended, because it ignored the error of invalid SQL or
+    /// never woke up, as described.
+    NotExercised(String),
+    /// Some runs wait for a timer of the server, and the bounds allow no clock advance.
+    FrozenClock,
+}
+
+impl fmt::Display for VacuousReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            VacuousReason::NoContention => "no two processes conflicted",
+            VacuousReason::TooFewActive => "fewer than two processes sent a statement",
+            VacuousReason::NoEnd => "no execution finished within the bounds",
+            VacuousReason::NeverHappened(name) => return write!(f, "`{name}` never happened"),
+            VacuousReason::NotExercised(text) => text,
+            VacuousReason::FrozenClock => {
+                "some runs end with a statement that waits for a sleep in SQL or for a server \
+                 timeout, but the clock never advances; set `bounds.clock`"
+            }
+        })
+    }
+}
