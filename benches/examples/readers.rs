@@ -129,11 +129,7 @@ fn run(
 
 /// Sends a statement and returns whether it failed with a serialization error.
 fn send(harness: &mut dyn Harness, session: SessionId, sql: &str) -> Result<bool, Box<dyn Error>> {
-    let statement = Statement {
-        sql: sql.into(),
-        args: Vec::new(),
-        batch: false,
-    };
+    let statement = Statement::new(sql, Vec::new());
     harness.send(session, &statement)?;
     let completions = harness.settle(None)?;
     match completions.first().map(|completion| &completion.result) {

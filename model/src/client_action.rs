@@ -1,16 +1,18 @@
 //! The actions that a scripted process performs without sending SQL.
 //!
-//! A schedule records such an action in place of a statement, as text in parentheses. No server
+//! A schedule records such an action in place of a statement, and shows it in parentheses. No server
 //! accepts that text, so an action that is sent by mistake fails instead of doing nothing.
 
 use std::fmt;
 use std::sync::Arc;
 
-use crate::schedule::Statement;
+use serde::{Deserialize, Serialize};
+
+use crate::schedule::{Statement, StatementKind};
 use crate::{Column, QueryResult, Row, Value};
 
 /// An action of a client that needs a scheduler or the client library, but no SQL.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ClientAction {
     /// Takes the oldest notification that PostgreSQL has delivered to a session, and blocks until
     /// there is one.
@@ -34,7 +36,7 @@ impl ClientAction {
     /// The columns of the result of taking a notification.
     pub const NOTIFICATION_COLUMNS: [&str; 2] = ["channel", "payload"];
 
-    /// Parses the text that [`Display`](fmt::Display) writes. Returns `None` for SQL.
+    /// Parses the text that [`Display`](fmt::Display) writes. Only schedule files need this.
     pub fn parse(text: &str) -> Option<ClientAction> {
         let text = text.strip_prefix('(')?.strip_suffix(')')?;
         let after = |prefix| text.strip_prefix(prefix).map(Arc::from);
@@ -52,9 +54,8 @@ impl ClientAction {
     /// Returns the action as a schedule records it.
     pub fn to_statement(&self) -> Statement {
         Statement {
-            sql: self.to_string().into(),
-            args: Vec::new(),
-            batch: false,
+            kind: StatementKind::Action(self.clone()),
+            ..Statement::new(self.to_string(), Vec::new())
         }
     }
 

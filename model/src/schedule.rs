@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::client_action::ClientAction;
 use crate::plan::PlanChoice;
 use crate::preemption::PreemptionPoint;
 use crate::{Outcome, Value};
@@ -196,15 +197,115 @@ pub struct Event {
     pub outcome: Option<Outcome>,
 }
 
-/// A statement as sent to the server.
+/// A statement as sent to the server, or another request that a schedule records in its place.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Statement {
-    /// The SQL text.
+    /// What the request is.
+    pub kind: StatementKind,
+    /// The SQL text. For the other kinds, this is the text that reports and schedule files show.
     pub sql: Arc<str>,
     /// The bound arguments.
     pub args: Vec<Value>,
     /// Whether it was sent as a batch: any number of statements in one message, without arguments.
     pub batch: bool,
+}
+
+/// The kinds of request that a [`Statement`] can stand for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum StatementKind {
+    /// SQL that the code under test sent.
+    Sql,
+    /// An action that sends no SQL.
+    Action(ClientAction),
+    /// A message of a wire protocol other than a query.
+    Protocol(ProtocolStep),
+}
+
+/// A message of a wire protocol that is a step of its own. It is shown as an SQL comment.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum ProtocolStep {
+    /// Analyzes a statement without executing it.
+    Parse,
+    /// Ends PostgreSQL's implicit transaction.
+    Sync,
+    /// Fetches more rows from a portal.
+    Fetch,
+    /// Applies the options of a MySQL handshake.
+    Connect,
+    /// Resets a MySQL session.
+    Reset,
+}
+
+impl ProtocolStep {
+    /// All steps.
+    pub const ALL: [ProtocolStep; 5] = [
+        ProtocolStep::Parse,
+        ProtocolStep::Sync,
+        ProtocolStep::Fetch,
+        ProtocolStep::Connect,
+        ProtocolStep::Reset,
+    ];
+
+    /// Returns the comment with which the text of the step begins.
+    pub fn comment(self) -> &'static str {
+        match self {
+            ProtocolStep::Parse => "/* Parse */",
+            ProtocolStep::Sync => "/* Sync */",
+            ProtocolStep::Fetch => "/* Execute */",
+            ProtocolStep::Connect => "/* Connect */",
+            ProtocolStep::Reset => "/* Reset */",
+        }
+    }
+}
+
+impl Statement {
+    /// Creates a single statement with its arguments.
+    pub fn new(sql: impl Into<Arc<str>>, args: Vec<Value>) -> Statement {
+        Statement {
+            kind: StatementKind::Sql,
+            sql: sql.into(),
+            args,
+            batch: false,
+        }
+    }
+
+    /// Creates a batch.
+    pub fn batch(sql: impl Into<Arc<str>>) -> Statement {
+        Statement {
+            batch: true,
+            ..Statement::new(sql, Vec::new())
+        }
+    }
+
+    /// Creates a protocol step, with the SQL that it concerns if that is to be shown.
+    pub fn protocol(step: ProtocolStep, sql: Option<&str>) -> Statement {
+        let comment = step.comment();
+        let text = sql.map_or(comment.to_owned(), |sql| format!("{comment} {sql}"));
+        Statement {
+            kind: StatementKind::Protocol(step),
+            ..Statement::new(text, Vec::new())
+        }
+    }
+
+    /// Returns the action that this stands for, if any.
+    pub fn action(&self) -> Option<&ClientAction> {
+        match &self.kind {
+            StatementKind::Action(action) => Some(action),
+            StatementKind::Sql | StatementKind::Protocol(_) => None,
+        }
+    }
+
+    /// Returns whether this stands for `step`.
+    pub fn is(&self, step: ProtocolStep) -> bool {
+        self.kind == StatementKind::Protocol(step)
+    }
+}
+
+impl Event {
+    /// Returns the action that the event performs in place of a statement, if any.
+    pub fn action(&self) -> Option<&ClientAction> {
+        self.statement.as_ref()?.action()
+    }
 }
 
 /// A sequence of events, starting from the initial state.

@@ -137,6 +137,23 @@ pub trait Session: Send {
         sql: &str,
     ) -> impl Future<Output = Result<BatchResult, DbError>> + Send;
 
+    /// Takes the oldest notification as a step of a scenario. If there is none, waits for one or
+    /// returns no row, depending on `waits`.
+    ///
+    /// # Errors
+    /// Fails if the connection is lost, or if this kind of session has no notifications.
+    #[doc(hidden)]
+    fn take_notification(
+        &mut self,
+        waits: bool,
+    ) -> impl Future<Output = Result<QueryResult, DbError>> + Send {
+        let _ = waits;
+        std::future::ready(Err(DbError::unsupported(
+            "notifications on this session",
+            None,
+        )))
+    }
+
     /// Closes the connection and waits until the close has been sent. Dropping a session also
     /// closes it.
     ///

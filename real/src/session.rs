@@ -35,6 +35,17 @@ pub(crate) trait DriverConnection: Send + 'static {
         sql: &str,
     ) -> impl Future<Output = Result<BatchResult, DbError>> + Send;
 
+    /// See [`Session::take_notification`].
+    fn take_notification(
+        &mut self,
+        _waits: bool,
+    ) -> impl Future<Output = Result<QueryResult, DbError>> + Send {
+        std::future::ready(Err(DbError::unsupported(
+            "notifications on this server",
+            None,
+        )))
+    }
+
     /// See [`Session::close`].
     fn close(self) -> impl Future<Output = Result<(), DbError>> + Send;
 }
@@ -74,6 +85,7 @@ enum Command {
         oneshot::Sender<Result<QueryResult, DbError>>,
     ),
     Batch(Arc<str>, oneshot::Sender<Result<BatchResult, DbError>>),
+    TakeNotification(bool, oneshot::Sender<Result<QueryResult, DbError>>),
     Close(oneshot::Sender<Result<(), DbError>>),
 }
 
@@ -158,6 +170,13 @@ impl LiveSession {
         pending
     }
 
+    /// Queues a request for the oldest notification. See [`Session::take_notification`].
+    pub(crate) fn start_take_notification(&self, waits: bool) -> Pending<QueryResult> {
+        let (sender, pending) = oneshot::channel();
+        let _ = self.commands.send(Command::TakeNotification(waits, sender));
+        pending
+    }
+
     /// Queues a batch, which is sent as soon as the session is idle.
     pub(crate) fn start_batch(&self, sql: &str) -> Pending<BatchResult> {
         let (sender, pending) = oneshot::channel();
@@ -176,6 +195,9 @@ async fn serve(mut connection: impl DriverConnection, mut queue: mpsc::Unbounded
             }
             Command::Batch(sql, sender) => {
                 let _ = sender.send(connection.batch_execute(&sql).await);
+            }
+            Command::TakeNotification(waits, sender) => {
+                let _ = sender.send(connection.take_notification(waits).await);
             }
             Command::Close(sender) => {
                 let _ = sender.send(connection.close().await);
@@ -203,6 +225,12 @@ impl Session for LiveSession {
 
     async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         self.start_batch(sql)
+            .await
+            .unwrap_or_else(|_| Err(session_closed_error()))
+    }
+
+    async fn take_notification(&mut self, waits: bool) -> Result<QueryResult, DbError> {
+        self.start_take_notification(waits)
             .await
             .unwrap_or_else(|_| Err(session_closed_error()))
     }

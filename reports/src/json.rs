@@ -503,11 +503,10 @@ mod tests {
                 choice: Choice::LoseConnection(ProcessId(0), RequestId(0), Loss::ReplyLost),
                 actor: "w".into(),
                 step: Some("take".into()),
-                statement: Some(Statement {
-                    sql: "SELECT $1".into(),
-                    args: vec![Value::Int(1), Value::Null, Value::Timestamp(0)],
-                    batch: false,
-                }),
+                statement: Some(Statement::new(
+                    "SELECT $1",
+                    vec![Value::Int(1), Value::Null, Value::Timestamp(0)],
+                )),
                 outcome: Some(Outcome::Waits(vec!["v".into()])),
             },
             Event {

@@ -104,9 +104,8 @@ fn statement(step: &Step, option: usize) -> Option<Statement> {
         StepAction::Sleep(_) | StepAction::Close => return None,
     };
     Some(Statement {
-        sql,
-        args: Vec::new(),
         batch,
+        ..Statement::new(sql, Vec::new())
     })
 }
 

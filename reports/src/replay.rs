@@ -371,11 +371,7 @@ mod tests {
                 choice: Choice::Step(ProcessId(0), RequestId(0)),
                 actor: "a".into(),
                 step: Some("take".into()),
-                statement: Some(Statement {
-                    sql: "UPDATE job SET state = 'done'".into(),
-                    args: vec![],
-                    batch: false,
-                }),
+                statement: Some(Statement::new("UPDATE job SET state = 'done'", vec![])),
                 outcome: Some(Outcome::Done(QueryResult {
                     affected: 1,
                     ..QueryResult::tag("UPDATE")

@@ -3,8 +3,17 @@
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::redact::mask;
+use rowlock_model::schedule::Statement;
 
 use crate::layout::{truncate, width};
+
+/// Like [`shorten`], but shows only the title of an HTTP request.
+pub(crate) fn shorten_statement(statement: &Statement, limit: usize) -> String {
+    match statement.action() {
+        Some(ClientAction::Receive(request)) => truncate(&mask(&one_line(request)), limit),
+        _ => shorten(&statement.sql, limit),
+    }
+}
 
 /// Abbreviates `sql` to one line of at most `limit` columns.
 ///
@@ -12,9 +21,7 @@ use crate::layout::{truncate, width};
 /// `RETURNING` lists, then `SET` and `VALUES` lists. If that is not enough, the end is truncated.
 pub fn shorten(sql: &str, limit: usize) -> String {
     let mut text = mask(&one_line(sql));
-    if let Some(ClientAction::Receive(request)) = ClientAction::parse(&text) {
-        return truncate(&request, limit);
-    }
+
     let steps: [fn(&str) -> String; 4] = [
         without_subqueries,
         |t| without_clause(t, &["SELECT", "RETURNING"]),
@@ -260,6 +267,14 @@ mod tests {
             shorten(sql, 80),
             "WITH room AS MATERIALIZED (…), pick AS (…) UPDATE job SET … FROM pick WHERE job…"
         );
+    }
+
+    #[test]
+    fn only_an_http_request_is_reduced_to_its_title() {
+        let request = ClientAction::Receive("POST /orders".into()).to_statement();
+        assert_eq!(shorten_statement(&request, 40), "POST /orders");
+        let lookalike = Statement::new(request.sql, Vec::new());
+        assert_eq!(shorten_statement(&lookalike, 40), "(receive POST /orders)");
     }
 
     #[test]

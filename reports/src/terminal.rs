@@ -275,11 +275,10 @@ mod tests {
             choice: Choice::Step(ProcessId(0), RequestId(0)),
             actor: actor.into(),
             step: Some("take".into()),
-            statement: Some(Statement {
-                sql: "UPDATE job SET owner = 'x' WHERE id = 1".into(),
-                args: vec![],
-                batch: false,
-            }),
+            statement: Some(Statement::new(
+                "UPDATE job SET owner = 'x' WHERE id = 1",
+                vec![],
+            )),
             outcome: Some(Outcome::Done(QueryResult {
                 affected: 1,
                 ..QueryResult::tag("UPDATE")

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Statement;
 use rowlock_model::{Host, Session, Value};
 
@@ -135,7 +136,10 @@ async fn send<S: Session>(session: &mut Option<S>, statement: &Statement) -> Act
     let Some(session) = session else {
         unreachable!("the session should be opened before use");
     };
-    if statement.batch {
+    if let Some(action) = statement.action() {
+        let waits = *action == ClientAction::WaitForNotification;
+        ActionResult::Exec(session.take_notification(waits).await)
+    } else if statement.batch {
         ActionResult::Batch(session.batch_execute(&statement.sql).await)
     } else {
         ActionResult::Exec(session.execute(&statement.sql, &statement.args).await)

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::plan::{PlanChoice, PlanForcing};
 use rowlock_model::schedule::{
-    Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
+    Choice, Event, Granularity, Loss, ProcessId, ProtocolStep, RequestId, Schedule, SessionId,
+    Statement,
 };
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Bounds;
@@ -165,6 +167,24 @@ fn choice() -> impl Strategy<Value = Choice> {
     ]
 }
 
+/// Generates the requests that are not SQL, and SQL that has the same text.
+fn other_request() -> impl Strategy<Value = Statement> {
+    let step = || prop::sample::select(ProtocolStep::ALL.to_vec());
+    let printable = prop_oneof![
+        Just(ClientAction::WaitForNotification.to_statement()),
+        "[a-z \n]{1,9}".prop_map(|name| ClientAction::Signal(name.into()).to_statement()),
+        step().prop_map(|step| Statement::protocol(step, None)),
+        step().prop_map(|step| Statement::protocol(step, Some("SET NAMES utf8mb4"))),
+    ];
+    prop_oneof![
+        text().prop_map(|line| ClientAction::Report(line).to_statement()),
+        printable
+            .clone()
+            .prop_map(|request| Statement::new(request.sql, Vec::new())),
+        printable,
+    ]
+}
+
 fn event() -> impl Strategy<Value = Event> {
     let actor = prop_oneof![
         text(),
@@ -172,8 +192,12 @@ fn event() -> impl Strategy<Value = Event> {
         Just("worker-2".into()),
         Just("worker-2/2".into()),
     ];
-    let statement = (text(), vec(value(), 0..3), any::<bool>())
-        .prop_map(|(sql, args, batch)| Statement { sql, args, batch });
+    let sql =
+        (text(), vec(value(), 0..3), any::<bool>()).prop_map(|(sql, args, batch)| Statement {
+            batch,
+            ..Statement::new(sql, args)
+        });
+    let statement = prop_oneof![3 => sql, 1 => other_request()];
     (
         choice(),
         actor,

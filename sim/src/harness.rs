@@ -339,8 +339,7 @@ impl Harness for SimHarness {
         }
         let slot = &mut self.sessions[usize::from(session.0)];
         (slot.running, slot.sql) = (true, statement.sql.clone());
-        if ClientAction::parse(&statement.sql) == Some(ClientAction::PollNotification)
-            && !self.db.is_terminated(id)
+        if statement.action() == Some(&ClientAction::PollNotification) && !self.db.is_terminated(id)
         {
             let server = self.db.protocol();
             let server = server.filter(|server| server.protocol_dialect() == Dialect::Postgres);
@@ -587,11 +586,7 @@ mod tests {
     use rowlock_explorer::toy::{Mutant, Toy};
 
     fn statement(sql: &str) -> Statement {
-        Statement {
-            sql: sql.into(),
-            args: Vec::new(),
-            batch: false,
-        }
+        Statement::new(sql, Vec::new())
     }
 
     #[test]

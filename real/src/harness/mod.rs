@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use futures_util::future::select_all;
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
@@ -125,7 +126,10 @@ struct SessionSlot {
 
 impl SessionSlot {
     fn start(&mut self, statement: &Statement) {
-        self.busy = Some(if statement.batch {
+        self.busy = Some(if let Some(action) = statement.action() {
+            let waits = *action == ClientAction::WaitForNotification;
+            InFlightRequest::Exec(self.session.start_take_notification(waits))
+        } else if statement.batch {
             InFlightRequest::Batch(self.session.start_batch(&statement.sql))
         } else {
             InFlightRequest::Exec(self.session.start_exec(&statement.sql, &statement.args))

@@ -168,11 +168,7 @@ impl SplitStatement {
         self.current = self.rest.pop_front();
         match self.current {
             Some(Part::Statement) => Next::Send(self.statement.clone()),
-            Some(Part::Helper(sql)) => Next::Send(Statement {
-                sql: sql.into(),
-                args: Vec::new(),
-                batch: true,
-            }),
+            Some(Part::Helper(sql)) => Next::Send(Statement::batch(sql)),
             Some(Part::Head) => Next::Send(Statement {
                 sql: self.head.as_str().into(),
                 ..self.statement.clone()

@@ -353,27 +353,6 @@ impl PostgresConn {
         }
     }
 
-    /// Takes the oldest notification. If there is none, waits for one or returns no row.
-    async fn take_notification(&mut self, waits: bool) -> Result<QueryResult, DbError> {
-        loop {
-            // Outside a transaction, the server sends all pending notifications before it reports
-            // that it is ready, so an empty query leaves none in transit.
-            let messages = self.request("", None).await?;
-            if let Some(error) = server_error(&messages, "") {
-                return Err(error);
-            }
-            self.keep_notifications();
-            if !waits || !self.notifications.is_empty() {
-                let oldest = self.notifications.pop_front();
-                return Ok(ClientAction::notification_result(oldest));
-            }
-            let is_notification = |m: &Message| m.kind == message::NOTIFICATION;
-            (self.tap)
-                .wait_for_response(|messages| messages.iter().any(is_notification))
-                .await;
-        }
-    }
-
     async fn clear_statement_cache(&mut self) {
         if let Some(prepared) = &mut self.prepared {
             *prepared = StatementCache::default();
@@ -533,11 +512,27 @@ impl DriverConnection for PostgresConn {
         Dialect::Postgres
     }
 
-    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        if let Some(action) = ClientAction::parse(sql).filter(ClientAction::uses_session) {
-            let waits = action == ClientAction::WaitForNotification;
-            return self.take_notification(waits).await;
+    async fn take_notification(&mut self, waits: bool) -> Result<QueryResult, DbError> {
+        loop {
+            // Outside a transaction, the server sends all pending notifications before it reports
+            // that it is ready, so an empty query leaves none in transit.
+            let messages = self.request("", None).await?;
+            if let Some(error) = server_error(&messages, "") {
+                return Err(error);
+            }
+            self.keep_notifications();
+            if !waits || !self.notifications.is_empty() {
+                let oldest = self.notifications.pop_front();
+                return Ok(ClientAction::notification_result(oldest));
+            }
+            let is_notification = |m: &Message| m.kind == message::NOTIFICATION;
+            (self.tap)
+                .wait_for_response(|messages| messages.iter().any(is_notification))
+                .await;
         }
+    }
+
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         // Send multiple statements with the extended protocol so that the server rejects them. The
         // simple protocol would run them all.
         let is_single = sql_text::statements(sql, Dialect::Postgres).len() <= 1;

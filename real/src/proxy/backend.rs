@@ -266,9 +266,8 @@ impl Backend {
             return self.query_mysql(sql, args);
         }
         let statement = Statement {
-            sql: sql.into(),
-            args: args.to_vec(),
             batch: args.is_empty(),
+            ..Statement::new(sql, args.to_vec())
         };
         let messages = self.request(&encode(&statement)?)?;
         let mut batch = message::batch(&messages, sql, Format::Text, &TypeNames::default());

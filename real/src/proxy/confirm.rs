@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::program::WAKE_STEP;
-use rowlock_model::schedule::{Choice, Event, Loss, Statement};
+use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement};
 use rowlock_model::verdict::Violation;
 use rowlock_model::{ErrorClass, Guarantee, Outcome, Value};
 use rowlock_scenarios::Case;
@@ -19,7 +19,6 @@ use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use super::checks::{Checks, FAILURE, OBSERVABLE};
-use super::connection::{PARSE_STEP, SYNC_STEP};
 use super::database::Database;
 use super::execution::{Execution, Policy};
 use super::pause::{Pauses, can_pause};
@@ -151,8 +150,7 @@ fn try_confirm(
 /// Returns whether the event chooses the second in which a program reads its clock. A real program
 /// cannot be made to follow that choice. Scripts with choices are rejected beside programs.
 fn is_clock_choice(event: &Event) -> bool {
-    let action = (event.statement.as_ref()).and_then(|sent| ClientAction::parse(&sent.sql));
-    matches!(action, Some(ClientAction::Choose(_)))
+    matches!(event.action(), Some(ClientAction::Choose(_)))
 }
 
 /// Returns whether the event ends the sleep of a program.
@@ -163,7 +161,7 @@ fn is_wake(event: &Event) -> bool {
 /// Returns whether the event applies the options of a MySQL handshake, which a real server has done
 /// when the client connected.
 fn is_handshake(event: &Event) -> bool {
-    (event.statement.iter()).any(|statement| statement.sql.starts_with("/* Connect */ SET NAMES"))
+    (event.statement.iter()).any(|statement| statement.is(ProtocolStep::Connect))
 }
 
 fn evidence(case: &Case, violation: &Violation) -> Evidence {
@@ -302,7 +300,7 @@ impl Follower<'_> {
     fn follow(&mut self, number: usize) -> Result<bool, Halt> {
         let event = &self.events[number];
         self.hold_late_waiters(number)?;
-        let action = (event.statement.as_ref()).and_then(|sent| ClientAction::parse(&sent.sql));
+        let action = event.action().cloned();
         if let (Choice::Step(id, _), Some(ClientAction::Receive(title))) = (event.choice, action) {
             return self.follow_arrival(number, usize::from(id.0), title);
         }
@@ -370,7 +368,7 @@ impl Follower<'_> {
 
     /// Performs a step of a program that sends nothing. Returns whether the event is one.
     fn follow_program(&mut self, event: &Event, process: usize) -> Result<bool, Halt> {
-        match (event.statement.as_ref()).and_then(|sent| ClientAction::parse(&sent.sql)) {
+        match event.action() {
             _ if !self.run.members[process].is_program() => return Ok(false),
             Some(ClientAction::Report(_)) => self.run.release_reports(process, 1)?,
             // The server sends notifications as soon as it can.
@@ -512,8 +510,8 @@ impl Follower<'_> {
         actor: &Arc<str>,
         wanted: &Statement,
     ) -> Result<Match, Halt> {
-        let is_parse = wanted.sql.starts_with(PARSE_STEP);
-        let is_auxiliary = is_parse || wanted.sql.starts_with(SYNC_STEP);
+        let is_parse = wanted.is(ProtocolStep::Parse);
+        let is_auxiliary = is_parse || wanted.is(ProtocolStep::Sync);
         let wanted_shape = shape(&wanted.sql);
         let start = Instant::now();
         loop {

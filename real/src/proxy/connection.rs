@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::schedule::Statement;
+use rowlock_model::schedule::{ProtocolStep, Statement};
 use rowlock_model::{
     BatchResult, DbError, Dialect, Outcome, QueryResult, Row, TransactionStatus, sql_text,
 };
@@ -14,11 +14,6 @@ use super::mysql;
 use super::request::{Frontend, Request, RequestEnd, frame, read_values};
 use crate::postgres::message::{self, Message, Reader};
 use crate::postgres::types::TypeNames;
-
-/// The texts that stand for requests without a statement in a schedule.
-pub(super) const PARSE_STEP: &str = "/* Parse */";
-pub(super) const SYNC_STEP: &str = "/* Sync */";
-const FETCH_STEP: &str = "/* Execute */";
 
 /// A request that the server is executing.
 #[derive(Debug)]
@@ -121,16 +116,11 @@ impl Request {
 
     /// Returns the statement that represents the request in a schedule.
     pub(super) fn step(&self) -> Statement {
-        let sql = match (&self.statement, &self.analyzes) {
-            (Some(statement), _) => return statement.clone(),
-            _ if self.continues => FETCH_STEP.into(),
-            (None, Some(sql)) => format!("{PARSE_STEP} {sql}").into(),
-            (None, None) => SYNC_STEP.into(),
-        };
-        Statement {
-            sql,
-            args: Vec::new(),
-            batch: false,
+        match (&self.statement, &self.analyzes) {
+            (Some(statement), _) => statement.clone(),
+            _ if self.continues => Statement::protocol(ProtocolStep::Fetch, None),
+            (None, Some(sql)) => Statement::protocol(ProtocolStep::Parse, Some(sql)),
+            (None, None) => Statement::protocol(ProtocolStep::Sync, None),
         }
     }
 }

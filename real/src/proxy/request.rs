@@ -236,15 +236,10 @@ impl Frontend {
 
     /// Adds what one message does to the description of its request.
     fn interpret(&mut self, kind: u8, mut body: Reader<'_>, request: &mut Request) {
-        let batch = |sql: &str| Statement {
-            sql: sql.into(),
-            args: Vec::new(),
-            batch: true,
-        };
         let mut described = None;
         match kind {
-            b'Q' => request.statement = Some(batch(body.text())),
-            b'F' => request.statement = Some(batch("/* FunctionCall */")),
+            b'Q' => request.statement = Some(Statement::batch(body.text())),
+            b'F' => request.statement = Some(Statement::batch("/* FunctionCall */")),
             b'P' => {
                 let name = body.text().to_owned();
                 let prepared = Prepared {
@@ -270,11 +265,8 @@ impl Frontend {
                     if std::mem::replace(&mut portal.has_started, true) {
                         request.continues = true;
                     } else {
-                        request.statement = Some(Statement {
-                            sql: prepared.sql.clone(),
-                            args: portal.args.clone(),
-                            batch: false,
-                        });
+                        request.statement =
+                            Some(Statement::new(prepared.sql.clone(), portal.args.clone()));
                     }
                 }
                 // The portal of a cursor that `DECLARE` created.

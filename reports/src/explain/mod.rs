@@ -123,7 +123,7 @@ fn deadlock(run: &Run, trace: &Trace) -> Option<Vec<Phrase>> {
     let (step, actor) = (Piece::Step(step), session(&victim.actor));
     let ending = match &victim.statement {
         Some(statement) if victim.kind == EventKind::Step => {
-            let sql = code(&crate::shorten::shorten(&statement.sql, 60));
+            let sql = code(&crate::shorten::shorten_statement(statement, 60));
             phrase![
                 " sent ",
                 sql,

@@ -19,11 +19,7 @@ fn step(actor: &str, kind: EventKind, sql: &str, outcome: &str) -> Step {
         actor: actor.into(),
         kind,
         step: None,
-        statement: (!sql.is_empty()).then(|| Statement {
-            sql: sql.into(),
-            args: Vec::new(),
-            batch: false,
-        }),
+        statement: (!sql.is_empty()).then(|| Statement::new(sql, Vec::new())),
         outcome: (!outcome.is_empty()).then(|| OutcomeText {
             text: outcome.into(),
             tone,

@@ -8,7 +8,7 @@ use super::Action;
 use super::text::{self, View};
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::duration;
-use crate::shorten::{one_line, shorten};
+use crate::shorten::shorten_statement;
 
 /// What a session is doing between two of its events.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -132,7 +132,7 @@ fn event(action: &Action) -> Markup {
         div.event.fault[is_fault] {
             @if !caption.is_empty() { span.name { (caption) } " " }
             @if let Some(statement) = frame.statement.as_ref().filter(|_| !continues_statement(frame)) {
-                code.sql { (text::sql(&shorten(&one_line(&statement.sql), 110))) " " }
+                code.sql { (text::sql(&shorten_statement(statement, 110))) " " }
             }
             @if let Some(outcome) = &frame.outcome { (text::outcome(outcome, 70)) }
             @if let Some(real) = &action.real {

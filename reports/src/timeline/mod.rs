@@ -22,7 +22,7 @@ use rowlock_model::redact::mask;
 
 use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{duration, padding, truncate, width, wrap};
-use crate::shorten::{one_line, shorten};
+use crate::shorten::{one_line, shorten_statement};
 use crate::style::{Palette, paint};
 
 /// The minimum width of a session's column.
@@ -439,10 +439,9 @@ fn cells(frame: &Frame, limit: usize, palette: Palette) -> (Vec<Cell>, bool) {
         );
     }
     let room = limit.saturating_sub(width(&head));
-    let first = if sql.is_empty() || room < 8 {
-        truncate(head.trim_end_matches([':', ' ']), limit)
-    } else {
-        format!("{head}{}", shorten(&sql, room))
+    let first = match statement.filter(|_| !sql.is_empty() && room >= 8) {
+        Some(statement) => format!("{head}{}", shorten_statement(statement, room)),
+        None => truncate(head.trim_end_matches([':', ' ']), limit),
     };
     let shortened = !sql.is_empty() && first != whole;
     let mut cells = vec![Cell {

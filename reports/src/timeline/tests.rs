@@ -14,11 +14,7 @@ fn render(timeline: &Timeline<'_>) -> String {
 }
 
 fn statement(sql: &str, args: &[Value]) -> Option<Statement> {
-    Some(Statement {
-        sql: sql.into(),
-        args: args.to_vec(),
-        batch: false,
-    })
+    Some(Statement::new(sql, args.to_vec()))
 }
 
 fn step(actor: &str, step: &str, sql: &str, outcome: Outcome) -> Event {

@@ -125,9 +125,8 @@ impl Step {
                     .get(..5)
                     .is_some_and(|s| s.eq_ignore_ascii_case("call "));
                 let statement = Statement {
-                    sql: sql.into(),
-                    args: Vec::new(),
                     batch: context.tags.contains("batch") || (is_call && is_innodb(dialect)),
+                    ..Statement::new(sql, Vec::new())
                 };
                 let action = Action::Send(session.clone(), statement);
                 (format!("{session}:> {sql}"), action)

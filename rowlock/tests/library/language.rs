@@ -193,3 +193,10 @@ fn scope_names_the_processes_that_may_crash() {
     let scope = found.scope.to_string();
     assert!(scope.contains("; 1 crash (only of a);"), "{scope}");
 }
+
+#[test]
+fn sql_with_the_text_of_an_action_is_sent_to_the_server() {
+    let poll = "{ name = 'poll', sql = '(poll for a notification)' }";
+    let (_, message) = check(&after_pick("", poll, "")).expect_err("the SQL is invalid");
+    assert!(message.contains("syntax error"), "{message}");
+}

@@ -94,11 +94,7 @@ impl BoundStatement {
             renderer.bind(site, env.value(&site.name), type_name.as_deref());
         }
         let (sql, args) = renderer.finish();
-        Ok(Statement {
-            sql,
-            args,
-            batch: false,
-        })
+        Ok(Statement::new(sql, args))
     }
 
     /// Returns whether `sent` is this statement with some text in place of each binding.

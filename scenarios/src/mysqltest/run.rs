@@ -533,11 +533,10 @@ impl<'a> Tester<'a> {
         connection.sent = true;
         connection.results = None;
         let statement = Statement {
-            sql: sql.into(),
-            args: Vec::new(),
             // Routine bodies, multiple statements and `CALL`, which can return several results, are
             // sent as a batch.
             batch: sql.contains(';') || begins_with(sql, "call"),
+            ..Statement::new(sql, Vec::new())
         };
         let id = connection.id;
         self.harness.send(id, &statement)?;

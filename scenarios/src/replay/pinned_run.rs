@@ -293,11 +293,7 @@ impl PinnedRun<'_, '_> {
                 let sent = InFlight {
                     step: Some(event.token.clone()),
                     index: 0,
-                    statement: Statement {
-                        sql: sql.clone(),
-                        args: Vec::new(),
-                        batch: false,
-                    },
+                    statement: Statement::new(sql.clone(), Vec::new()),
                 };
                 (Operation::Observe(sql), Choice::Advance(0), Some(sent))
             }

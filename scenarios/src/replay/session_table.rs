@@ -154,11 +154,7 @@ impl<'a> SessionTable<'a> {
         } = &self.entries[member];
         let id = self.harness.connect(label, Some(*isolation))?;
         if let Some(script) = connect {
-            let statement = Statement {
-                sql: Arc::clone(script),
-                args: Vec::new(),
-                batch: true,
-            };
+            let statement = Statement::batch(Arc::clone(script));
             self.harness.send(id, &statement)?;
             for completion in self.harness.settle(None)? {
                 if let Outcome::Failed(error) = to_outcome(&completion.result) {

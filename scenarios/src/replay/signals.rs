@@ -56,10 +56,10 @@ impl Signals {
 
 /// Returns the action that a schedule records as `statement`, if it is one that uses no session.
 pub(super) fn local_action(statement: &Statement) -> Option<ClientAction> {
-    ClientAction::parse(&statement.sql).filter(|action| !action.uses_session())
+    (statement.action().cloned()).filter(|action| !action.uses_session())
 }
 
 /// Returns whether `statement` stands for a wait for a notification.
 pub(super) fn is_notification_wait(statement: &Statement) -> bool {
-    ClientAction::parse(&statement.sql) == Some(ClientAction::WaitForNotification)
+    statement.action() == Some(&ClientAction::WaitForNotification)
 }

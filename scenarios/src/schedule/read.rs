@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_model::plan::{PlanChoice, PlanForcing};
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
+    StatementKind,
 };
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{
@@ -14,7 +15,7 @@ use rowlock_model::{
 };
 
 use super::literal::{Cursor, ParseMessage};
-use super::write::default_tag;
+use super::write::{default_tag, implied_kind, needs_quotes};
 use super::{HEADER, ID_HEADERS, ScheduleFile, ScheduleProcess, verb};
 use crate::SESSIONS_MAX;
 use crate::source::{Problem, Source};
@@ -523,8 +524,14 @@ fn event<'a>(
     let mut statement = None;
     let batch = cursor.take(" script");
     if !cursor.is_at_end() {
+        let is_quoted = cursor.rest().starts_with(":=");
+        let sql = text(line, &mut cursor, lines)?;
         statement = Some(Statement {
-            sql: text(line, &mut cursor, lines)?,
+            kind: match is_quoted && !needs_quotes(&sql) {
+                true => StatementKind::Sql,
+                false => implied_kind(&sql),
+            },
+            sql,
             args: Vec::new(),
             batch,
         });

@@ -3,8 +3,11 @@
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
 
+use rowlock_model::client_action::ClientAction;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::schedule::{Choice, Event, Granularity, ProcessId, SessionId, Statement};
+use rowlock_model::schedule::{
+    Choice, Event, Granularity, ProcessId, ProtocolStep, SessionId, Statement, StatementKind,
+};
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Outcome, QueryResult, Value};
 
@@ -143,7 +146,12 @@ impl ScheduleFile {
             if statement.batch {
                 line += " script";
             }
-            line += &text(&statement.sql);
+            line += &match statement.kind {
+                StatementKind::Sql if implied_kind(&statement.sql) != StatementKind::Sql => {
+                    quoted(&statement.sql)
+                }
+                _ => text(&statement.sql),
+            };
         }
         writeln!(f, "{line}")?;
         if let Some(statement) = &event.statement {
@@ -202,11 +210,29 @@ fn step(event: &Event) -> String {
     step.map_or(String::new(), |name| format!(" {}", word(name)))
 }
 
+/// Returns the kind of request that the text of an event denotes. SQL that has the form of another
+/// kind is written as a quoted string, which tells the two apart.
+pub(super) fn implied_kind(text: &str) -> StatementKind {
+    let mut steps = ProtocolStep::ALL.into_iter();
+    let step = steps.find(|step| text.starts_with(step.comment()));
+    (ClientAction::parse(text).map(StatementKind::Action))
+        .or(step.map(StatementKind::Protocol))
+        .unwrap_or(StatementKind::Sql)
+}
+
+/// Returns whether a text value can only be written as a quoted string.
+pub(super) fn needs_quotes(text: &str) -> bool {
+    text.is_empty() || text.contains(|c: char| is_unprintable(c) && c != '\n' && c != '\t')
+}
+
+fn quoted(text: &str) -> String {
+    format!(":= {}", quote(text))
+}
+
 /// Formats a text value as `: text` on the same line, as a block of lines, or as a quoted string.
 pub(super) fn text(text: &str) -> String {
-    let needs_escape = |c: char| is_unprintable(c) && c != '\n' && c != '\t';
-    if text.contains(needs_escape) || text.is_empty() {
-        return format!(":= {}", quote(text));
+    if needs_quotes(text) {
+        return quoted(text);
     }
     let plain = !text.contains(['\n', '\t']) && text.trim() == text;
     if plain {
@@ -223,7 +249,7 @@ pub(super) fn text(text: &str) -> String {
 fn inline(text: &str) -> String {
     match !text.is_empty() && text.trim() == text && !text.contains(is_unprintable) {
         true => format!(": {text}"),
-        false => format!(":= {}", quote(text)),
+        false => quoted(text),
     }
 }
 

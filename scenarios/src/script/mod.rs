@@ -255,11 +255,7 @@ impl Script {
                 Mode::Stopped => return Ok(NextAction::plain("stop", 0, Action::Stop)),
                 Mode::RollingBack => match self.open_transaction(state) {
                     Some(session) => {
-                        let statement = Statement {
-                            sql: "ROLLBACK".into(),
-                            args: Vec::new(),
-                            batch: false,
-                        };
+                        let statement = Statement::new("ROLLBACK", Vec::new());
                         return Ok(NextAction::plain(
                             "rollback",
                             session,
@@ -578,11 +574,7 @@ impl Script {
         let action = match &step.action {
             _ if sends && disconnected => Action::Connect,
             StepAction::Sql(bound) => Action::Send(bound.render(env)?),
-            StepAction::Batch(text) => Action::Send(Statement {
-                sql: text.text.clone(),
-                args: Vec::new(),
-                batch: true,
-            }),
+            StepAction::Batch(text) => Action::Send(Statement::batch(text.text.clone())),
             StepAction::Sleep(duration) => Action::Sleep(*duration),
             StepAction::App(text) => Action::App(text.clone()),
             StepAction::Close => Action::Close,

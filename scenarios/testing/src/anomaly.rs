@@ -303,11 +303,7 @@ impl Runner<'_> {
 }
 
 fn statement(sql: &str) -> Statement {
-    Statement {
-        sql: sql.into(),
-        args: Vec::new(),
-        batch: false,
-    }
+    Statement::new(sql, Vec::new())
 }
 
 fn exec(completion: Completion) -> Option<Result<QueryResult, DbError>> {

@@ -10,7 +10,7 @@ use rowlock_engine::mysql_protocol::{
 };
 use rowlock_engine::protocol::{ExtendedAction, ExtendedStatement, Protocol, SessionReport};
 use rowlock_engine::world::Digest;
-use rowlock_model::schedule::SessionId;
+use rowlock_model::schedule::{ProtocolStep, SessionId};
 use rowlock_model::{Column, DbError, Dialect, ErrorClass, Isolation, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::parse::ast::Statement;
 
@@ -194,7 +194,7 @@ impl Protocol for MySql {
         }
         let id = self.add_statement(&statement.sql, statement);
         if statement.action == ExtendedAction::Describe {
-            self.texts[id.0 as usize] = "/* Parse */".into();
+            self.texts[id.0 as usize] = ProtocolStep::Parse.comment().into();
         }
         self.steps.insert(id, statement.clone());
         self.step_ids.insert(statement.clone(), id);

@@ -14,6 +14,7 @@ use mysql_common::collations::{Collation, CollationId};
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction, ExtendedStatement};
+use rowlock_model::schedule::ProtocolStep;
 use rowlock_model::{DbError, Dialect, ErrorClass, Value, sql_text};
 use rowlock_mysql_packets::{
     Command, Inbox, Login, OkPacket, Outbox, Parameters, error, kills_anonymous_connection,
@@ -233,8 +234,12 @@ impl MySqlConnection {
             counts_found_rows: (login.capabilities).contains(CapabilityFlags::CLIENT_FOUND_ROWS),
             resets,
         };
-        let command = if resets { "Reset" } else { "Connect" };
-        let sql = format!("/* {command} */ SET NAMES {names}");
+        let command = if resets {
+            ProtocolStep::Reset
+        } else {
+            ProtocolStep::Connect
+        };
+        let sql = format!("{} SET NAMES {names}", command.comment());
         step(action, sql.into(), Vec::new())
     }
 

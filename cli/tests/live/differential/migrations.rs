@@ -272,11 +272,7 @@ fn run(harness: &mut dyn Harness, script: &str) -> Result<Option<Vec<String>>, F
     for step in script.split("; ") {
         let session = step.as_bytes()[0] - b'a';
         if !std::mem::replace(&mut waits[usize::from(session)], true) {
-            let statement = Statement {
-                sql: step[2..].into(),
-                args: Vec::new(),
-                batch: false,
-            };
+            let statement = Statement::new(&step[2..], Vec::new());
             harness.send(SessionId(session), &statement)?;
         }
         let mut results = Vec::new();

@@ -34,11 +34,7 @@ impl Side {
 
     /// Runs a statement and returns its result.
     pub(crate) fn execute(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, Failed> {
-        let statement = Statement {
-            sql: sql.into(),
-            args: Vec::new(),
-            batch: false,
-        };
+        let statement = Statement::new(sql, Vec::new());
         self.harness.send(self.session, &statement)?;
         let mut completions = self.harness.settle(None)?;
         if completions.len() != 1 {

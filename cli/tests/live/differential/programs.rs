@@ -182,11 +182,7 @@ fn step(
     session: SessionId,
     sql: &str,
 ) -> Result<Option<String>, Failed> {
-    let statement = Statement {
-        sql: sql.into(),
-        args: Vec::<Value>::new(),
-        batch: false,
-    };
+    let statement = Statement::new(sql, Vec::<Value>::new());
     harness.send(session, &statement)?;
     let mut completions = harness.settle(None)?;
     let waited = completions.is_empty();

@@ -150,11 +150,7 @@ impl Side<'_> {
     /// Runs a statement and describes the resulting responses and blocked sessions. Returns `None`
     /// if it is unsupported.
     fn send(&mut self, session: SessionId, sql: &str) -> Result<Option<String>, Failed> {
-        let statement = Statement {
-            sql: sql.into(),
-            args: Vec::new(),
-            batch: false,
-        };
+        let statement = Statement::new(sql, Vec::new());
         self.harness.send(session, &statement)?;
         let mut lines = Vec::new();
         for completion in self.harness.settle(None)? {

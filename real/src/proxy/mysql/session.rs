@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_codec::command::tokens;
-use rowlock_model::schedule::Statement;
+use rowlock_model::schedule::{ProtocolStep, Statement};
 use rowlock_model::{DbError, Dialect, TransactionStatus, sql_text};
 use rowlock_mysql_packets::{
     ANONYMOUS_CONNECTION_ID, Command, Inbox, Login, Outbox, Parameters, kills_anonymous_connection,
@@ -15,9 +15,6 @@ use super::reply::{Form, Reply};
 use crate::mysql::decode::Format;
 use crate::proxy::connection::{Connection, Unscheduled};
 use crate::proxy::request::{Incoming, Request, RequestEnd};
-
-/// The text that stands for `COM_RESET_CONNECTION` in a schedule.
-const RESET_STEP: &str = "/* Reset */ ROLLBACK";
 
 /// The length of a chunk that is continued by the next one.
 const MAX_CHUNK_BYTES: usize = 0xff_ffff;
@@ -55,11 +52,7 @@ fn request(bytes: Vec<u8>, statement: Option<Statement>) -> Request {
 }
 
 fn text_statement(sql: &str) -> Option<Statement> {
-    Some(Statement {
-        sql: sql.into(),
-        args: Vec::new(),
-        batch: true,
-    })
+    Some(Statement::batch(sql))
 }
 
 /// Returns the request for a statement of a script. Its arguments are sent as literals.
@@ -134,7 +127,10 @@ impl Session {
             Ok(Command::ResetConnection | Command::ChangeUser(_)) => {
                 self.statements.clear();
                 request.bytes = command(COM_RESET_CONNECTION, "");
-                request.statement = text_statement(RESET_STEP);
+                request.statement = Some(Statement {
+                    batch: true,
+                    ..Statement::protocol(ProtocolStep::Reset, Some("ROLLBACK"))
+                });
                 Some(Form::Results(Format::Text))
             }
             Ok(Command::Prepare(sql)) => {
@@ -142,15 +138,11 @@ impl Session {
                 Some(Form::Prepared)
             }
             Ok(Command::Execute(id, body)) => {
-                request.statement =
-                    self.statements
-                        .get_mut(&id)
-                        .map(|(sql, parameters)| Statement {
-                            sql: Arc::clone(sql),
-                            // The arguments are only displayed.
-                            args: parameters.bind(body).unwrap_or_default(),
-                            batch: false,
-                        });
+                request.statement = self.statements.get_mut(&id).map(|(sql, parameters)| {
+                    // The arguments are only displayed.
+                    let args = parameters.bind(body).unwrap_or_default();
+                    Statement::new(Arc::clone(sql), args)
+                });
                 Some(Form::Results(Format::Binary))
             }
             Ok(Command::SendLongData(id, index, data)) => {
@@ -236,7 +228,8 @@ impl Connection {
                 (session.statements).insert(id, (Arc::clone(sql), Parameters::new(count)));
             }
             running.result = reply.decode(sql, self.status);
-            if sql == RESET_STEP && running.result.error.is_none() {
+            let is_reset = request.statement.iter().any(|s| s.is(ProtocolStep::Reset));
+            if is_reset && running.result.error.is_none() {
                 running.result.error = backend.query(&session.isolation_sql, &[]).err();
             }
             session.may_lock_tables |= mentions_lock(sql);

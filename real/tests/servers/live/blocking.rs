@@ -44,11 +44,7 @@ pub(crate) fn send(
     session: SessionId,
     sql: &str,
 ) -> Result<(), HarnessError> {
-    let statement = Statement {
-        sql: sql.into(),
-        args: Vec::new(),
-        batch: false,
-    };
+    let statement = Statement::new(sql, Vec::new());
     harness.send(session, &statement)
 }
 

@@ -53,11 +53,7 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
 }
 
 fn step(harness: &mut LiveHarness, session: SessionId, sql: &str) -> Result<QueryResult, DbError> {
-    let statement = Statement {
-        sql: sql.into(),
-        args: Vec::new(),
-        batch: false,
-    };
+    let statement = Statement::new(sql, Vec::new());
     harness.send(session, &statement).expect("an idle session");
     match harness.settle(None).expect("a server").remove(0).result {
         StatementResult::Exec(result) => result,

@@ -49,9 +49,8 @@ fn send_and_wait(
     batch: bool,
 ) -> StatementResult {
     let statement = Statement {
-        sql: sql.into(),
-        args: args.to_vec(),
         batch,
+        ..Statement::new(sql, args.to_vec())
     };
     harness
         .send(session, &statement)

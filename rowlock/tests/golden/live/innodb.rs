@@ -14,11 +14,7 @@ fn query(harness: &mut LiveHarness, sql: &str) -> Result<QueryResult> {
 }
 
 fn execute(harness: &mut LiveHarness, session: SessionId, sql: &str) -> Result<()> {
-    let statement = Statement {
-        sql: sql.into(),
-        args: Vec::new(),
-        batch: false,
-    };
+    let statement = Statement::new(sql, Vec::new());
     harness.send(session, &statement)?;
     for completion in harness.settle(None)? {
         if let StatementResult::Exec(result) = completion.result {

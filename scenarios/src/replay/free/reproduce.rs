@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::Outcome;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::schedule::Choice;
+use rowlock_model::schedule::{Choice, Statement};
 
 use super::FreeHarness;
 use super::program::Client;
@@ -158,12 +158,8 @@ fn scripted(file: &ScheduleFile, case: &Case) -> Option<(Vec<Client>, Goal)> {
     let clients = processes.map(|process| Client::scripted(process, case.database));
     let mut clients: Vec<Client> = clients.collect::<Option<_>>()?;
     for event in events {
-        let action = event
-            .statement
-            .as_ref()
-            .and_then(|s| ClientAction::parse(&s.sql));
         if let (Choice::Step(process, _), Some(option @ ClientAction::Choose(_))) =
-            (event.choice, action)
+            (event.choice, event.action().cloned())
         {
             clients.get_mut(usize::from(process.0))?.plan_option(option);
         }
@@ -175,13 +171,13 @@ fn scripted(file: &ScheduleFile, case: &Case) -> Option<(Vec<Client>, Goal)> {
 /// may have been edited since the schedule was written.
 fn is_origin(case: &Case, file: &ScheduleFile) -> bool {
     let labels = case.processes.iter().map(|process| &process.label);
-    let is_known = |sql: &str| {
+    let is_known = |sent: &Statement| {
         let sends = |step: &Step| match &step.action {
-            StepAction::Sql(bound) => bound.matches(sql),
-            StepAction::Batch(text) => *text.text == *sql,
-            StepAction::Client(action) => action.to_string() == sql,
+            StepAction::Sql(bound) => bound.matches(&sent.sql),
+            StepAction::Batch(text) => text.text == sent.sql,
+            StepAction::Client(action) => sent.action() == Some(action),
             StepAction::Choose(_) => {
-                matches!(ClientAction::parse(sql), Some(ClientAction::Choose(_)))
+                matches!(sent.action(), Some(ClientAction::Choose(_)))
             }
             StepAction::Sleep(_) | StepAction::App(_) | StepAction::Close => false,
         };
@@ -191,7 +187,7 @@ fn is_origin(case: &Case, file: &ScheduleFile) -> bool {
     let mut sent = events.filter_map(|event| event.statement.as_ref());
     case.setup.as_ref().map(|setup| &setup.text) == file.setup.as_ref()
         && labels.eq(file.processes.iter().map(|process| &process.label))
-        && sent.all(|sent| &*sent.sql == "ROLLBACK" || is_known(&sent.sql))
+        && sent.all(|sent| &*sent.sql == "ROLLBACK" || is_known(sent))
 }
 
 fn statements(process: &Process) -> impl Iterator<Item = &str> {

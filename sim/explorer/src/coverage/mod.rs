@@ -94,9 +94,12 @@ impl<'a> Coverage<'a> {
                 match node.host_request(at) {
                     request @ (HostRequest::Exec(..)
                     | HostRequest::Batch(..)
-                    | HostRequest::Client(..)) => {
-                        let sql = request.sql().expect("the request sends SQL");
-                        let statement = coverage.statement(pending.label.as_ref(), sql);
+                    | HostRequest::Client(..)
+                    | HostRequest::Receive { .. }) => {
+                        let sql =
+                            (request.sql().cloned()).or_else(|| Some(request.statement()?.sql));
+                        let sql = sql.expect("a schedule records the request");
+                        let statement = coverage.statement(pending.label.as_ref(), &sql);
                         for (id, response, child) in trie.responses(node) {
                             if id == pending.id {
                                 statement.record(response, || gives_up(trie, child));

@@ -109,6 +109,14 @@ impl Session for SimSession {
         }
     }
 
+    async fn take_notification(&mut self, waits: bool) -> Result<QueryResult, DbError> {
+        let session = self.local;
+        match RequestFuture::new(HostRequest::Receive { session, waits }).await {
+            HostResponse::Exec(result) => result,
+            other => unreachable!("unexpected response to a wait for a notification: {other:?}"),
+        }
+    }
+
     async fn close(self) -> Result<(), DbError> {
         let local = self.local;
         poll_fn(|cx| {

@@ -10,7 +10,7 @@ use std::task::Waker;
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::schedule::Statement;
+use rowlock_model::schedule::{ProtocolStep, Statement, StatementKind};
 use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Value};
 
 /// The name of a step.
@@ -33,6 +33,8 @@ pub(crate) enum HostRequest {
     Sleep(Sleep),
     /// Performs an action that uses no session.
     Local(ClientAction),
+    /// Takes a notification on a session of the process, and blocks until there is one if `waits`.
+    Receive { session: u16, waits: bool },
 }
 
 /// A request to sleep.
@@ -51,7 +53,8 @@ impl HostRequest {
         match self {
             HostRequest::Exec(session, ..)
             | HostRequest::Batch(session, _)
-            | HostRequest::Client(session, _) => Some(*session),
+            | HostRequest::Client(session, _)
+            | HostRequest::Receive { session, .. } => Some(*session),
             HostRequest::Connect
             | HostRequest::Notified(_)
             | HostRequest::Sleep(_)
@@ -59,29 +62,40 @@ impl HostRequest {
         }
     }
 
-    /// Returns the SQL that the request sends, as it appears in a schedule. A protocol step that
-    /// executes nothing is a comment.
+    /// Returns the request as a schedule records it.
     pub(crate) fn statement(&self) -> Option<Statement> {
-        let (sql, args, batch) = match self {
-            HostRequest::Exec(_, sql, args) => (Arc::clone(sql), args.to_vec(), false),
-            HostRequest::Batch(_, sql) => (Arc::clone(sql), Vec::new(), true),
-            HostRequest::Client(_, request) => match &**request {
-                ClientRequest::Query(sql) => (Arc::clone(sql), Vec::new(), true),
-                ClientRequest::Extended(step, args) => match step.action {
-                    ExtendedAction::Execute | ExtendedAction::Initialize { .. } => {
-                        (Arc::clone(&step.sql), args.to_vec(), false)
-                    }
-                    ExtendedAction::Describe => ("/* Parse */".into(), Vec::new(), true),
-                    ExtendedAction::Sync => ("/* Sync */".into(), Vec::new(), true),
-                },
-            },
-            HostRequest::Local(action) => return Some(action.to_statement()),
-            HostRequest::Notified(_) => {
-                return Some(ClientAction::WaitForNotification.to_statement());
-            }
-            HostRequest::Connect | HostRequest::Sleep(_) => return None,
+        let without_sql = |step| Statement {
+            batch: true,
+            ..Statement::protocol(step, None)
         };
-        Some(Statement { sql, args, batch })
+        Some(match self {
+            HostRequest::Exec(_, sql, args) => Statement::new(Arc::clone(sql), args.to_vec()),
+            HostRequest::Batch(_, sql) => Statement::batch(Arc::clone(sql)),
+            HostRequest::Client(_, request) => match &**request {
+                ClientRequest::Query(sql) => Statement::batch(Arc::clone(sql)),
+                ClientRequest::Extended(step, args) => {
+                    let executed = Statement::new(Arc::clone(&step.sql), args.to_vec());
+                    match step.action {
+                        ExtendedAction::Execute => executed,
+                        ExtendedAction::Initialize { resets, .. } => Statement {
+                            kind: StatementKind::Protocol(match resets {
+                                true => ProtocolStep::Reset,
+                                false => ProtocolStep::Connect,
+                            }),
+                            ..executed
+                        },
+                        ExtendedAction::Describe => without_sql(ProtocolStep::Parse),
+                        ExtendedAction::Sync => without_sql(ProtocolStep::Sync),
+                    }
+                }
+            },
+            HostRequest::Local(action) => action.to_statement(),
+            HostRequest::Notified(_) | HostRequest::Receive { waits: true, .. } => {
+                ClientAction::WaitForNotification.to_statement()
+            }
+            HostRequest::Receive { .. } => ClientAction::PollNotification.to_statement(),
+            HostRequest::Connect | HostRequest::Sleep(_) => return None,
+        })
     }
 
     /// Returns the SQL text that the server parses, to which the positions in its errors refer.
@@ -92,7 +106,8 @@ impl HostRequest {
                 ClientRequest::Query(sql) => Some(sql),
                 ClientRequest::Extended(step, _) => Some(&step.sql),
             },
-            HostRequest::Connect
+            HostRequest::Receive { .. }
+            | HostRequest::Connect
             | HostRequest::Notified(_)
             | HostRequest::Sleep(_)
             | HostRequest::Local(_) => None,
@@ -103,7 +118,7 @@ impl HostRequest {
 /// The response to a [`HostRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum HostResponse {
-    /// The response to [`HostRequest::Exec`].
+    /// The response to [`HostRequest::Exec`] and [`HostRequest::Receive`].
     Exec(Result<QueryResult, DbError>),
     /// The response to [`HostRequest::Batch`].
     Batch(Result<BatchResult, DbError>),

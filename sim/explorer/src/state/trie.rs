@@ -588,14 +588,12 @@ fn should_check_determinism(n: usize) -> bool {
 fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
     match request {
         HostRequest::Exec(session, sql, args) => {
-            match ClientAction::parse(sql).filter(ClientAction::uses_session) {
-                Some(action) => Action::Receive {
-                    local: *session,
-                    waits: action == ClientAction::WaitForNotification,
-                },
-                None => Action::Run(*session, Request::Exec(db.prepare(sql), Arc::clone(args))),
-            }
+            Action::Run(*session, Request::Exec(db.prepare(sql), Arc::clone(args)))
         }
+        &HostRequest::Receive { session, waits } => Action::Receive {
+            local: session,
+            waits,
+        },
         HostRequest::Local(action) => Action::Local(action.clone()),
         HostRequest::Batch(session, sql) => Action::Run(*session, Request::Batch(Arc::clone(sql))),
         HostRequest::Client(session, request) => {
@@ -649,16 +647,20 @@ impl Node {
 
 pub(crate) fn describe_request(request: &HostRequest) -> String {
     match request {
-        HostRequest::Exec(..) | HostRequest::Batch(..) | HostRequest::Client(..) => {
-            let statement = request.statement().expect("the request sends SQL");
+        HostRequest::Exec(..)
+        | HostRequest::Batch(..)
+        | HostRequest::Client(..)
+        | HostRequest::Receive { .. }
+        | HostRequest::Notified(_)
+        | HostRequest::Local(_) => {
+            let statement = request.statement().expect("a schedule records the request");
             let args: Vec<String> = statement.args.iter().map(ToString::to_string).collect();
             match args.is_empty() {
                 true => statement.sql.to_string(),
                 false => format!("{} [{}]", statement.sql, args.join(", ")),
             }
         }
-        HostRequest::Local(action) => action.to_string(),
-        HostRequest::Notified(_) => ClientAction::WaitForNotification.to_string(),
+
         HostRequest::Connect => "connect".to_owned(),
         HostRequest::Sleep(sleep) => format!("sleep {} us", sleep.micros),
     }

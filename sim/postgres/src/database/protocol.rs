@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Database, Progress, Response, StatementId};
 use rowlock_engine::protocol::{ExtendedAction, ExtendedStatement, Protocol, SessionReport};
-use rowlock_model::schedule::SessionId;
+use rowlock_model::schedule::{ProtocolStep, SessionId};
 use rowlock_model::{DbError, Dialect, Isolation, Value};
 
 use super::{Postgres, parse};
@@ -76,8 +76,8 @@ impl Protocol for Postgres {
             ExtendedAction::Execute | ExtendedAction::Initialize { .. } => {
                 Arc::clone(&statement.sql)
             }
-            ExtendedAction::Describe => "/* Parse */".into(),
-            ExtendedAction::Sync => "/* Sync */".into(),
+            ExtendedAction::Describe => ProtocolStep::Parse.comment().into(),
+            ExtendedAction::Sync => ProtocolStep::Sync.comment().into(),
         });
         self.extended.resize(at, None);
         self.extended.push(Some(Rc::new(statement.clone())));
