@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::preemption::{PausePoint, PreemptionPoint};
 use crate::{DbError, QueryResult};
 
 /// The outcome of one step. Its `Display` form is the text that scenario and schedule files
@@ -25,9 +26,8 @@ pub enum Outcome {
     Failed(DbError),
     /// The statement is blocked by these sessions (sorted labels; empty if unknown).
     Waits(Vec<String>),
-    /// The statement was preempted before this [point](crate::preemption::PreemptionPoint), such
-    /// as `job (0,2)` (empty if unknown).
-    Pauses(String),
+    /// The statement paused before this point, if it is known.
+    Pauses(Option<PausePoint>),
 }
 
 impl Outcome {
@@ -36,6 +36,14 @@ impl Outcome {
         match result {
             Ok(query_result) => Outcome::Done(query_result.clone()),
             Err(error) => Outcome::Failed(error.clone()),
+        }
+    }
+
+    /// Returns the point at which the statement was preempted, if it was and the point is known.
+    pub fn preemption_point(&self) -> Option<&PreemptionPoint> {
+        match self {
+            Outcome::Pauses(Some(PausePoint::Preemption(point))) => Some(point),
+            _ => None,
         }
     }
 }

@@ -1,10 +1,13 @@
 //! The points inside a statement at which other sessions can run.
 
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 /// The action before which a statement is preempted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum PointKind {
     /// The first read under a snapshot that was just taken.
     Read,
@@ -36,7 +39,7 @@ pub enum PointKind {
 /// | `Commit` | `its commit` |
 ///
 /// If one step passes equal points, the later ones have a suffix: `inserting into job #2`.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PreemptionPoint {
     /// The action that comes next.
     pub kind: PointKind,
@@ -55,7 +58,7 @@ const COMMIT: &str = "its commit";
 
 impl PreemptionPoint {
     /// Parses the `Display` form. Returns `None` if `text` names no point inside a statement.
-    pub fn parse(text: &str) -> Option<PreemptionPoint> {
+    fn parse(text: &str) -> Option<PreemptionPoint> {
         let numbered = text.rsplit_once(" #");
         let numbered = numbered.and_then(|(text, n)| Some((text, n.parse().ok()?)));
         let (text, occurrence) = numbered.unwrap_or((text, 1));
@@ -99,6 +102,43 @@ impl fmt::Display for PreemptionPoint {
     }
 }
 
+/// What a paused session does next. Its `Display` form follows `pauses before` in schedules.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum PausePoint {
+    /// Its statement was preempted at this point.
+    Preemption(PreemptionPoint),
+    /// It waits for the pooler to choose a server connection.
+    Pooler,
+}
+
+const POOLER: &str = "a server connection";
+
+impl fmt::Display for PausePoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PausePoint::Preemption(point) => write!(f, "{point}"),
+            PausePoint::Pooler => f.write_str(POOLER),
+        }
+    }
+}
+
+impl FromStr for PausePoint {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<PausePoint, String> {
+        if text == POOLER {
+            return Ok(PausePoint::Pooler);
+        }
+        let point = PreemptionPoint::parse(text).map(PausePoint::Preemption);
+        point.ok_or_else(|| {
+            format!(
+                "a statement cannot pause before `{text}`; expected a point such as `job (0,2)`, \
+                 `{INSERT}job` or `{COMMIT}`"
+            )
+        })
+    }
+}
+
 /// Selects the preemption point at which a step pauses. A step that does not reach it runs until
 /// its statement finishes or blocks.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -114,11 +154,13 @@ pub enum PauseAt {
 }
 
 impl PauseAt {
-    /// Interprets the text after `pauses before` in a schedule. Empty text selects the next row.
-    pub fn parse(text: &str) -> Option<PauseAt> {
-        match text {
-            "" => Some(PauseAt::NextRow),
-            _ => PreemptionPoint::parse(text).map(PauseAt::Point),
+    /// Selects the point that a schedule names, or the next row if it names none. Returns `None` for
+    /// a pause that is no preemption.
+    pub fn from_point(point: Option<&PausePoint>) -> Option<PauseAt> {
+        match point {
+            None => Some(PauseAt::NextRow),
+            Some(PausePoint::Preemption(point)) => Some(PauseAt::Point(point.clone())),
+            Some(PausePoint::Pooler) => None,
         }
     }
 }
@@ -142,6 +184,7 @@ mod tests {
             let point = PreemptionPoint::parse(text).unwrap();
             assert_eq!((point.kind, point.to_string().as_str()), (kind, text));
         }
-        assert_eq!(PreemptionPoint::parse("a server connection"), None);
+        assert_eq!("a server connection".parse(), Ok(PausePoint::Pooler));
+        assert!("its comit".parse::<PausePoint>().is_err());
     }
 }

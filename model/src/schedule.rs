@@ -306,6 +306,11 @@ impl Event {
     pub fn action(&self) -> Option<&ClientAction> {
         self.statement.as_ref()?.action()
     }
+
+    /// Returns the point at which the event's statement is preempted, if it names one.
+    pub fn preemption_point(&self) -> Option<&PreemptionPoint> {
+        self.outcome.as_ref()?.preemption_point()
+    }
 }
 
 /// A sequence of events, starting from the initial state.
@@ -329,11 +334,8 @@ impl Schedule {
 
     /// Returns the number of events at which a statement is preempted.
     pub fn preemptions(&self) -> u32 {
-        let is_preempted = |event: &&Event| match &event.outcome {
-            Some(Outcome::Pauses(point)) => PreemptionPoint::parse(point).is_some(),
-            _ => false,
-        };
-        self.events.iter().filter(is_preempted).count() as u32
+        let points = self.events.iter().filter_map(Event::preemption_point);
+        points.count() as u32
     }
 }
 

@@ -89,8 +89,8 @@ impl OutcomeText {
             ),
             Outcome::Waits(blockers) if blockers.is_empty() => ("waits".to_owned(), Tone::Waits),
             Outcome::Waits(blockers) => (format!("waits for {}", blockers.join(", ")), Tone::Waits),
-            Outcome::Pauses(row) if row.is_empty() => ("pauses".to_owned(), Tone::Waits),
-            Outcome::Pauses(row) => (format!("pauses before {row}"), Tone::Waits),
+            Outcome::Pauses(None) => ("pauses".to_owned(), Tone::Waits),
+            Outcome::Pauses(Some(point)) => (format!("pauses before {point}"), Tone::Waits),
         };
         OutcomeText { text, tone }
     }

@@ -242,7 +242,7 @@ fn step<'a>(
             _ => None,
         },
         outcome: event.outcome.as_ref().map(|outcome| match outcome {
-            Outcome::Pauses(row) if !row.is_empty() => format!("pauses before {row}"),
+            Outcome::Pauses(Some(point)) => format!("pauses before {point}"),
             outcome => outcome.to_string(),
         }),
         message: match &event.outcome {

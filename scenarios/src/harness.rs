@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use rowlock_model::inspection::Trace;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::{PauseAt, PreemptionPoint};
+use rowlock_model::preemption::{PauseAt, PausePoint, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{BatchResult, DbError, Dialect, Isolation, QueryResult};
@@ -94,8 +94,8 @@ pub struct Blocked {
 pub struct Paused {
     /// The session.
     pub session: SessionId,
-    /// What it will do next, such as the preemption point `job (0,2)`, or empty if unknown.
-    pub before: String,
+    /// What it will do next.
+    pub before: PausePoint,
 }
 
 /// A nondeterministic choice that a simulated harness made.

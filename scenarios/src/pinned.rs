@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::preemption::PausePoint;
 use rowlock_model::schedule::{Granularity, Loss};
 use rowlock_model::{Isolation, Outcome};
 
@@ -138,7 +139,7 @@ pub enum Expected {
     /// block it.
     Waits(Option<Vec<Arc<str>>>),
     /// The statement is preempted at the named point, or else before its next row.
-    Pauses(Option<Arc<str>>),
+    Pauses(Option<PausePoint>),
     /// The connection is lost.
     Lost,
     /// Any outcome is accepted.
@@ -157,8 +158,7 @@ impl Expected {
                 .map(|s| &**s)
                 .eq(found.iter().map(String::as_str)),
             (Expected::Pauses(expected), Outcome::Pauses(found)) => {
-                let comparable = expected.as_deref().filter(|_| !found.is_empty());
-                comparable.is_none_or(|expected| expected == found)
+                expected.is_none() || found.is_none() || expected == found
             }
             (Expected::Lost, Outcome::Failed(error)) => {
                 error.class == rowlock_model::ErrorClass::ConnectionLost
@@ -197,7 +197,7 @@ impl Expected {
             "pauses" => Ok(Expected::Pauses(None)),
             _ if is_valid => Ok(Expected::Text(text.into())),
             _ if text.starts_with("pauses before ") => Ok(Expected::Pauses(Some(
-                text["pauses before ".len()..].into(),
+                text["pauses before ".len()..].parse()?,
             ))),
             _ => {
                 let inner = text
@@ -220,7 +220,7 @@ impl fmt::Display for Expected {
             Expected::Waits(None) => f.write_str("waits"),
             Expected::Waits(Some(labels)) => write!(f, "waits ({})", labels.join(", ")),
             Expected::Pauses(None) => f.write_str("pauses"),
-            Expected::Pauses(Some(row)) => write!(f, "pauses before {row}"),
+            Expected::Pauses(Some(point)) => write!(f, "pauses before {point}"),
             Expected::Lost => f.write_str("lost"),
             Expected::Any => f.write_str("*"),
         }

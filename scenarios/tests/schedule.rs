@@ -7,6 +7,7 @@ use proptest::option;
 use proptest::prelude::*;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::plan::{PlanChoice, PlanForcing};
+use rowlock_model::preemption::{PausePoint, PointKind, PreemptionPoint};
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, ProtocolStep, RequestId, Schedule, SessionId,
     Statement,
@@ -135,12 +136,29 @@ fn error() -> impl Strategy<Value = DbError> {
         )
 }
 
+fn pause_point() -> impl Strategy<Value = PausePoint> {
+    let point = prop_oneof![
+        text().prop_map(|key| (PointKind::Row, format!("job.PRIMARY ({key})"))),
+        Just((PointKind::Insert, "job".to_owned())),
+        Just((PointKind::Commit, String::new())),
+    ];
+    let preemption = (point, 1u16..4).prop_map(|((kind, object), occurrence)| {
+        let object = object.into();
+        PausePoint::Preemption(PreemptionPoint {
+            kind,
+            object,
+            occurrence,
+        })
+    });
+    prop_oneof![Just(PausePoint::Pooler), preemption]
+}
+
 fn outcome() -> impl Strategy<Value = Outcome> {
     prop_oneof![
         reply().prop_map(Outcome::Done),
         error().prop_map(Outcome::Failed),
         vec(text().prop_map(|t| t.to_string()), 0..3).prop_map(Outcome::Waits),
-        text().prop_map(|t| Outcome::Pauses(t.to_string())),
+        option::of(pause_point()).prop_map(Outcome::Pauses),
     ]
 }
 

@@ -18,7 +18,7 @@
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
-use rowlock_model::preemption::{PointKind, PreemptionPoint};
+use rowlock_model::preemption::{PausePoint, PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Dialect, QueryResult, Session, Value};
 use rowlock_scenarios::harness::{HarnessError, Paused};
@@ -267,7 +267,7 @@ impl Gates {
                 self.passed.push((session, self.closed[at].point.clone()));
             }
             if self.closed[at].is_reached {
-                let before = self.closed[at].point.to_string();
+                let before = PausePoint::Preemption(self.closed[at].point.clone());
                 paused.push(Paused { session, before });
             }
         }

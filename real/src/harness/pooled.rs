@@ -8,6 +8,7 @@
 
 use std::sync::Arc;
 
+use rowlock_model::preemption::PausePoint;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Host, Session, Value};
 use rowlock_scenarios::harness::{HarnessError, Paused};
@@ -206,7 +207,7 @@ impl PoolController {
         }
         let paused = self.queue.iter().map(|(session, _)| Paused {
             session: *session,
-            before: "a server connection".to_owned(),
+            before: PausePoint::Pooler,
         });
         paused.collect()
     }

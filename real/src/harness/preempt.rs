@@ -1,7 +1,7 @@
 //! Preempts statements on a real server, with [gates](super::gate) or by
 //! [splitting](super::split) them.
 
-use rowlock_model::preemption::{PauseAt, PreemptionPoint};
+use rowlock_model::preemption::{PauseAt, PausePoint, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Dialect, Session, TransactionStatus};
 use rowlock_scenarios::harness::{Harness, HarnessError, Paused, StatementResult};
@@ -135,7 +135,7 @@ impl LiveHarness {
             let point = slot.split.as_ref().and_then(SplitStatement::paused_at);
             paused.extend(point.map(|point| Paused {
                 session: session_id(index),
-                before: point.to_string(),
+                before: PausePoint::Preemption(point.clone()),
             }));
         }
         paused.sort_by_key(|paused| paused.session);

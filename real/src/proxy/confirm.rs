@@ -173,10 +173,7 @@ fn evidence(case: &Case, violation: &Violation) -> Evidence {
 }
 
 fn pause_point(event: &Event) -> Option<PreemptionPoint> {
-    match &event.outcome {
-        Some(Outcome::Pauses(point)) => PreemptionPoint::parse(point),
-        _ => None,
-    }
+    event.preemption_point().cloned()
 }
 
 /// Returns whether a session label, such as `worker/2`, belongs to a process.
@@ -615,7 +612,7 @@ impl Follower<'_> {
         self.outcomes[number] = event.outcome.as_ref().map(|expected| ObservedOutcome {
             outcome: match (expected, actual) {
                 // A statement is paused by making it wait.
-                (Outcome::Pauses(_), Outcome::Waits(_)) => Outcome::Pauses(String::new()),
+                (Outcome::Pauses(_), Outcome::Waits(_)) => Outcome::Pauses(None),
                 (_, actual) => actual,
             },
             matches: is_same,

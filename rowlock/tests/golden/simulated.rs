@@ -249,7 +249,7 @@ impl Simulator {
             Progress::Paused => {
                 let pauses = self.database.engine().pauses();
                 let pause = pauses.into_iter().find(|pause| pause.session == session);
-                Status::Paused(pause.map(|pause| pause.before).unwrap_or_default())
+                Status::Paused(pause.map_or_else(String::new, |pause| pause.before.to_string()))
             }
         }
     }

@@ -28,7 +28,7 @@ pub(super) fn outcomes_match(expected: &Outcome, actual: &Outcome, ids: &mut IdM
             expected.is_empty() || is_unknown || expected == actual
         }
         (Outcome::Pauses(expected), Outcome::Pauses(actual)) => {
-            expected.is_empty() || actual.is_empty() || expected == actual
+            expected.is_none() || actual.is_none() || expected == actual
         }
         _ => false,
     }
@@ -100,7 +100,7 @@ pub(super) fn describe(outcome: &Outcome, other: &Outcome) -> String {
         Outcome::Waits(blockers) if !blockers.is_empty() => {
             format!("waits ({})", blockers.join(", "))
         }
-        Outcome::Pauses(row) if !row.is_empty() => format!("pauses before {row}"),
+        Outcome::Pauses(Some(point)) => format!("pauses before {point}"),
         _ => outcome.to_string(),
     };
     if let (Outcome::Done(result), Outcome::Done(against)) = (outcome, other)

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::preemption::{PauseAt, PointKind};
+use rowlock_model::preemption::{PauseAt, PausePoint, PointKind};
 use rowlock_model::schedule::{Choice, Event, Loss, SessionId};
 use rowlock_model::{DbError, Outcome};
 
@@ -175,8 +175,8 @@ pub(super) fn perform(
 pub(super) enum StepEnd<'a> {
     Finishes,
     Blocks,
-    /// It pauses before this point, which is empty if the schedule does not name it.
-    Pauses(&'a str),
+    /// It pauses before this point, if the schedule names one.
+    Pauses(Option<&'a PausePoint>),
 }
 
 /// Returns the point that a session's next step pauses at, given how its remaining steps end.
@@ -189,7 +189,7 @@ pub(super) fn next_pause<'a>(outcomes: impl Iterator<Item = StepEnd<'a>>) -> Opt
             StepEnd::Blocks => {}
             StepEnd::Finishes => break,
             StepEnd::Pauses(point) => {
-                let at = PauseAt::parse(point)?;
+                let at = PauseAt::from_point(point)?;
                 let commits = matches!(&at, PauseAt::Point(p) if p.kind == PointKind::Commit);
                 return (waits == 0 || commits).then_some(at);
             }

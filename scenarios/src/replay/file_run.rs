@@ -179,7 +179,7 @@ impl FileRun<'_, '_> {
             let events = self.file.schedule.events[number..].iter();
             let runs = |event: &&Event| *event.actor == *label && event.choice.as_run().is_some();
             next_pause(events.filter(runs).map(|event| match &event.outcome {
-                Some(Outcome::Pauses(point)) => StepEnd::Pauses(point),
+                Some(Outcome::Pauses(point)) => StepEnd::Pauses(point.as_ref()),
                 Some(Outcome::Waits(_)) => StepEnd::Blocks,
                 _ => StepEnd::Finishes,
             }))

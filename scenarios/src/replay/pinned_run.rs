@@ -48,7 +48,7 @@ fn step_end<'a>(
         false => &resumed.find(|(of, ..)| *of == session)?.2,
     };
     Some(match outcome {
-        Expected::Pauses(point) => StepEnd::Pauses(point.as_deref().unwrap_or_default()),
+        Expected::Pauses(point) => StepEnd::Pauses(point.as_ref()),
         Expected::Waits(_) => StepEnd::Blocks,
         _ => StepEnd::Finishes,
     })

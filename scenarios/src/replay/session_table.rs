@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::preemption::PauseAt;
+use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::{Loss, SessionId, Statement};
 use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 
@@ -55,14 +55,14 @@ pub(super) enum ResponseKind {
     /// The statement completed with this result.
     Completed(StatementResult),
     /// The statement, previously blocked, is now paused.
-    Paused(String),
+    Paused(PausePoint),
 }
 
 impl Response {
     pub(super) fn outcome(&self) -> Outcome {
         match &self.kind {
             ResponseKind::Completed(result) => to_outcome(result),
-            ResponseKind::Paused(row) => Outcome::Pauses(row.clone()),
+            ResponseKind::Paused(point) => Outcome::Pauses(Some(point.clone())),
         }
     }
 }
@@ -79,7 +79,7 @@ pub(super) struct SessionTable<'a> {
     /// Whether the schedule preempts statements.
     preempts: bool,
     /// The pauses already reported to the schedule, each as a session index and a row.
-    paused: Vec<(usize, String)>,
+    paused: Vec<(usize, PausePoint)>,
 }
 
 /// The settings needed to open a session.

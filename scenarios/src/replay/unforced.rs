@@ -112,7 +112,7 @@ impl ReplaySource<'_> {
             ReplaySource::File(file) if file.granularity == Granularity::Row => {
                 for (step, event) in file.schedule.events.iter().enumerate() {
                     if let Some(Outcome::Pauses(point)) = &event.outcome {
-                        pauses.extend(PauseAt::parse(point).map(|at| (step, at)));
+                        pauses.extend(PauseAt::from_point(point.as_ref()).map(|at| (step, at)));
                     }
                 }
             }
@@ -121,7 +121,7 @@ impl ReplaySource<'_> {
                     let resumed = event.expected.resumed.iter().map(|(.., outcome)| outcome);
                     for outcome in resumed.chain([&event.expected.own_outcome]) {
                         let at = match outcome {
-                            Expected::Pauses(Some(point)) => PauseAt::parse(point),
+                            Expected::Pauses(Some(point)) => PauseAt::from_point(Some(point)),
                             // With a pooler, the session may be waiting for a server connection.
                             Expected::Pauses(None) if case.pooler == 0 => Some(PauseAt::NextRow),
                             _ => None,

@@ -725,11 +725,12 @@ fn read_outcome(
         return Ok(Outcome::Waits(blockers));
     }
     if cursor.take_word("pauses") {
-        let row = match cursor.take(" before ") {
-            true => cursor.word()?.to_string(),
-            false => String::new(),
-        };
-        return Ok(Outcome::Pauses(row));
+        if !cursor.take(" before ") {
+            return Ok(Outcome::Pauses(None));
+        }
+        let start = cursor.at;
+        let point = cursor.word()?.parse().inspect_err(|_| cursor.at = start)?;
+        return Ok(Outcome::Pauses(Some(point)));
     }
     if cursor.take_word("error") {
         return error(cursor).map(Outcome::Failed);

@@ -308,8 +308,10 @@ fn write_outcome(
             let blockers: Vec<String> = blockers.iter().map(|b| word(b)).collect();
             writeln!(f, "  -> waits for {}", blockers.join(", "))
         }
-        Outcome::Pauses(row) if row.is_empty() => writeln!(f, "  -> pauses"),
-        Outcome::Pauses(row) => writeln!(f, "  -> pauses before {}", word(row)),
+        Outcome::Pauses(None) => writeln!(f, "  -> pauses"),
+        Outcome::Pauses(Some(point)) => {
+            writeln!(f, "  -> pauses before {}", word(&point.to_string()))
+        }
         Outcome::Failed(error) => write_error(f, error),
         Outcome::Done(result) => write_result(f, result, statement),
     }

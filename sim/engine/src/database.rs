@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::PauseAt;
+use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Isolation, QueryResult, Row, ServerVersion, Value,
@@ -139,8 +139,8 @@ pub struct Wait {
 pub struct Pause {
     /// The paused session.
     pub session: SessionId,
-    /// The session's next action, such as the preemption point `job (0,1)`.
-    pub before: String,
+    /// The session's next action.
+    pub before: PausePoint,
 }
 
 /// The objects that one step read and wrote, as 64-bit identifiers. Two steps of different sessions

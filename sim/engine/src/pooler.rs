@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::PauseAt;
+use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Dialect, Isolation, Row, ServerVersion, TransactionStatus, Value};
 use xxhash_rust::xxh3::Xxh3;
@@ -506,7 +506,7 @@ impl<D: Poolable> Database for Pooler<D> {
         if !self.free_backends().is_empty() {
             pauses.extend(self.pool.queue.iter().map(|client| Pause {
                 session: SessionId(*client),
-                before: "a server connection".to_owned(),
+                before: PausePoint::Pooler,
             }));
         }
         pauses.sort_by_key(|pause| pause.session);

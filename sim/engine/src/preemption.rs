@@ -108,7 +108,7 @@ mod tests {
     #[test]
     fn every_point_can_be_named() {
         for name in ["a (0,1)", "inserting into b #2", "its commit"] {
-            let at = PauseAt::parse(name).unwrap();
+            let at = PauseAt::from_point(Some(&name.parse().unwrap())).unwrap();
             assert_eq!(pause(at, false).unwrap(), name);
         }
     }

@@ -15,7 +15,7 @@ use rowlock_engine::protocol::{ExtendedAction, ExtendedStatement, Protocol};
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::{PauseAt, PointKind, PreemptionPoint};
+use rowlock_model::preemption::{PauseAt, PausePoint, PointKind, PreemptionPoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Isolation, QueryResult, Row, ServerVersion, Value,
@@ -757,7 +757,7 @@ impl Database for MySql {
 
     fn pauses(&self) -> Vec<Pause> {
         let pauses = self.store.sessions().filter_map(|session| {
-            let before = self.pause_point(session)?.to_string();
+            let before = PausePoint::Preemption(self.pause_point(session)?.clone());
             Some(Pause { session, before })
         });
         pauses.collect()

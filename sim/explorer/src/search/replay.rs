@@ -2,6 +2,7 @@
 
 use rowlock_engine::database::Response;
 use rowlock_model::inspection::Trace;
+use rowlock_model::preemption::PausePoint;
 use rowlock_model::schedule::{Choice, Event, Schedule};
 use rowlock_model::{Outcome, QueryResult};
 
@@ -47,7 +48,7 @@ impl GlobalState {
         recorder: Option<Recorder>,
     ) -> Result<ReplayResult, ExploreError> {
         let steps = schedule.events.iter().map(|event| match &event.outcome {
-            Some(Outcome::Pauses(point)) => (event.choice, Some(point.as_str())),
+            Some(Outcome::Pauses(point)) => (event.choice, point.as_ref()),
             _ => (event.choice, None),
         });
         self.set_preemptions(self.budget.preemptions.max(schedule.preemptions()));
@@ -57,7 +58,7 @@ impl GlobalState {
     fn replay_steps(
         &mut self,
         checks: &mut PropertyChecker,
-        choices: &[(Choice, Option<&str>)],
+        choices: &[(Choice, Option<&PausePoint>)],
         recorder: Option<Recorder>,
     ) -> Result<ReplayResult, ExploreError> {
         let mark = self.mark();
@@ -81,7 +82,7 @@ impl GlobalState {
     fn replay_from_here(
         &mut self,
         checks: &mut PropertyChecker,
-        choices: &[(Choice, Option<&str>)],
+        choices: &[(Choice, Option<&PausePoint>)],
         mut recorder: Option<Recorder>,
     ) -> Result<ReplayResult, PathAbort> {
         if let Some(recorder) = &mut recorder {
@@ -229,7 +230,7 @@ impl GlobalState {
             let pause = pauses
                 .into_iter()
                 .find(|p| self.connection_index(p.session) == conn);
-            return Some(Outcome::Pauses(pause.map_or(String::new(), |p| p.before)));
+            return Some(Outcome::Pauses(pause.map(|p| p.before)));
         }
         self.effects.response.as_ref().map(response_outcome)
     }

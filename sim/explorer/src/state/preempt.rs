@@ -10,7 +10,7 @@
 
 use rowlock_engine::database::{BoxedEngine, Footprint, Progress, Request, ServerEvent};
 use rowlock_engine::interrupt;
-use rowlock_model::preemption::PauseAt;
+use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::{Choice, Run, SessionId};
 
 use super::global::{ClientState, GlobalState};
@@ -194,14 +194,14 @@ impl GlobalState {
     }
 
     /// Returns the preemption of `run` at the point that a schedule names, if it has that point.
-    pub(crate) fn preemption_named(&mut self, run: Run, name: &str) -> Option<Choice> {
+    pub(crate) fn preemption_named(&mut self, run: Run, name: &PausePoint) -> Option<Choice> {
         let step = self.server_step(run)?;
         let points = self.candidate(run)?.prefixes.len();
         let point = (1..).take(points).find(|point| {
             let mark = self.db.mark();
             let (session, _) = step.run(&mut self.db, Some(PauseAt::Nth(*point)));
             let mut pauses = self.db.pauses().into_iter();
-            let is_named = pauses.any(|pause| pause.session == session && pause.before == name);
+            let is_named = pauses.any(|pause| pause.session == session && pause.before == *name);
             self.db.undo_to(mark);
             is_named
         })?;

@@ -18,7 +18,7 @@ use rowlock_engine::dataflow::ColumnId;
 use rowlock_engine::pooler::Poolable;
 use rowlock_engine::protocol::{ExtendedStatement, Protocol};
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::PauseAt;
+use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{
     DbError, Dialect, Isolation, Notice, PostgresVersion, QueryResult, ServerVersion,
@@ -570,7 +570,7 @@ impl Database for Postgres {
             match &pending.waiting {
                 WaitReason::Pause(point) => Some(Pause {
                     session,
-                    before: point.to_string(),
+                    before: PausePoint::Preemption(point.clone()),
                 }),
                 _ => None,
             }
