@@ -117,10 +117,11 @@ impl SearchStage {
             SearchStage::AfterPreemptions(count) => {
                 write!(f, "; no violation with up to {count} preemptions")
             }
-            SearchStage::Plan(plan) if plan.is_delayed_purge() => {
-                f.write_str(", with a delayed purge")
+
+            SearchStage::Plan(PlanChoice::Statement(plan)) => {
+                write!(f, ", with the plan `{}`", plan.name)
             }
-            SearchStage::Plan(plan) => write!(f, ", with the plan `{}`", plan.name),
+            SearchStage::Plan(_) => f.write_str(", with a delayed purge"),
             SearchStage::AfterRuns(1) => f.write_str(", after 1 run"),
             SearchStage::AfterRuns(count) => write!(f, ", after {count} runs"),
             SearchStage::Swarm {

@@ -12,9 +12,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::verdict::Violation;
 
+/// A decision of the server that differs from its default and applies to a whole run.
+///
+/// Like a plan, the timing of InnoDB's purge decides which records are locked and is explored in a
+/// search of its own.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PlanChoice {
+    /// InnoDB keeps delete-marked records instead of purging them. A replay forces this by keeping a
+    /// read view open.
+    DelayedPurge,
+    /// Like [`DelayedPurge`](Self::DelayedPurge), but the purge may also run while a session waits
+    /// for a delete-marked record. A replay cannot force this.
+    PurgeDuringWait,
+    /// A statement uses another query plan.
+    Statement(StatementPlan),
+}
+
 /// A plan other than the default one that the server may choose for a statement.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct PlanChoice {
+pub struct StatementPlan {
     /// The text of the statement, as the client sends it.
     pub sql: Arc<str>,
     /// The name of the plan among those of the statement, in the server's terms, such as
@@ -28,37 +45,44 @@ pub struct PlanChoice {
 }
 
 impl PlanChoice {
-    /// Returns the alternative in which InnoDB keeps delete-marked records instead of purging them.
-    ///
-    /// Like a plan, the timing of the purge decides which records are locked and is explored in a
-    /// search of its own. It belongs to no statement. A replay forces it by keeping a read view open.
-    pub fn delayed_purge() -> PlanChoice {
-        PlanChoice {
-            sql: "".into(),
-            name: DELAYED_PURGE.to_owned(),
-            forcing: Some(PlanForcing::default()),
+    /// Returns the query plan, unless this concerns the purge.
+    pub fn statement_plan(&self) -> Option<&StatementPlan> {
+        match self {
+            PlanChoice::DelayedPurge | PlanChoice::PurgeDuringWait => None,
+            PlanChoice::Statement(plan) => Some(plan),
         }
     }
 
-    /// Like [`PlanChoice::delayed_purge`], but the purge may also run while a session waits for a
-    /// delete-marked record. A replay cannot force that.
-    pub fn purge_during_wait() -> PlanChoice {
-        PlanChoice {
-            sql: "".into(),
-            name: PURGE_DURING_WAIT.to_owned(),
-            forcing: None,
+    /// Returns the text of the statement, unless this concerns the purge. Choices with equal results
+    /// exclude each other.
+    pub fn sql(&self) -> Option<&str> {
+        self.statement_plan().map(|plan| &*plan.sql)
+    }
+
+    /// Returns the name by which reports and schedule files refer to the choice.
+    pub fn name(&self) -> &str {
+        match self {
+            PlanChoice::DelayedPurge => "delayed purge",
+            PlanChoice::PurgeDuringWait => "purge during a wait",
+            PlanChoice::Statement(plan) => &plan.name,
         }
     }
 
-    /// Returns whether this is [`PlanChoice::delayed_purge`] or [`PlanChoice::purge_during_wait`].
-    /// A purge can be late at any table size, so a violation that needs it is never a mere warning.
+    /// Returns whether a replay can make a real server take this choice.
+    pub fn is_forcible(&self) -> bool {
+        match self {
+            PlanChoice::DelayedPurge => true,
+            PlanChoice::PurgeDuringWait => false,
+            PlanChoice::Statement(plan) => plan.forcing.is_some(),
+        }
+    }
+
+    /// Returns whether this concerns the purge. A purge can be late at any table size, so a
+    /// violation that needs it is never a mere warning.
     pub fn is_delayed_purge(&self) -> bool {
-        self.sql.is_empty() && [DELAYED_PURGE, PURGE_DURING_WAIT].contains(&self.name.as_str())
+        matches!(self, PlanChoice::DelayedPurge | PlanChoice::PurgeDuringWait)
     }
 }
-
-const DELAYED_PURGE: &str = "delayed purge";
-const PURGE_DURING_WAIT: &str = "purge during a wait";
 
 /// The SQL that makes a real server use a plan. A replay sends it in the statement's session.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -120,7 +144,7 @@ pub struct PlanCoverage {
     pub mode: PlanMode,
     /// The number of alternative plans whose search finished or found a violation.
     pub explored: u32,
-    /// Whether the search was repeated with [`PlanChoice::delayed_purge`], which `explored` does
+    /// Whether the search was repeated with [`PlanChoice::DelayedPurge`], which `explored` does
     /// not count.
     #[serde(default)]
     pub delayed_purge: bool,

@@ -9,12 +9,12 @@ use crate::style::{Palette, paint};
 
 /// Returns the lines that give the name and the statement of each plan.
 pub fn describe(plans: &[PlanChoice]) -> Vec<String> {
-    let lines = plans.iter().flat_map(|plan| match plan.is_delayed_purge() {
-        true => vec![format!(
+    let lines = plans.iter().flat_map(|plan| match plan {
+        PlanChoice::DelayedPurge | PlanChoice::PurgeDuringWait => vec![format!(
             "{}: InnoDB does not remove deleted records immediately",
-            plan.name
+            plan.name()
         )],
-        false => vec![
+        PlanChoice::Statement(plan) => vec![
             format!("plan: {}", plan.name),
             format!("statement: {}", one_line(&plan.sql)),
         ],
@@ -72,9 +72,9 @@ pub(crate) struct PlanObject<'a> {
 impl<'a> PlanObject<'a> {
     fn new(plan: &'a PlanChoice) -> PlanObject<'a> {
         PlanObject {
-            statement: &plan.sql,
-            plan: &plan.name,
-            forcible: plan.forcing.is_some(),
+            statement: plan.sql().unwrap_or_default(),
+            plan: plan.name(),
+            forcible: plan.is_forcible(),
         }
     }
 

@@ -264,7 +264,9 @@ pub use rowlock_explorer::{
     Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
 pub use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
-pub use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanForcing, PlanMode, UnexploredPlan};
+pub use rowlock_model::plan::{
+    PlanChoice, PlanCoverage, PlanForcing, PlanMode, StatementPlan, UnexploredPlan,
+};
 pub use rowlock_model::preemption::{PausePoint, PointKind, PreemptionPoint};
 pub use rowlock_model::schedule::{
     Choice, Event, Granularity, ProcessId, Run, Schedule, SessionId,

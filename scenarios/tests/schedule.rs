@@ -6,7 +6,7 @@ use proptest::collection::vec;
 use proptest::option;
 use proptest::prelude::*;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::plan::{PlanChoice, PlanForcing};
+use rowlock_model::plan::{PlanChoice, PlanForcing, StatementPlan};
 use rowlock_model::preemption::{PausePoint, PointKind, PreemptionPoint};
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, ProtocolStep, RequestId, Schedule, SessionId,
@@ -297,22 +297,25 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
                 ],
             },
             schedule: Schedule {
-                plans: (0..events.len() % 4).map(|n| plan(n, &texts)).collect(),
+                plans: (0..events.len() % 6).map(|n| plan(n, &texts)).collect(),
                 events,
             },
         }
     })
 }
 
-/// Builds a plan that cannot be forced, needs no forcing, or has every kind of forcing statement.
+/// Builds a plan that cannot be forced, needs no forcing, or has every kind of forcing statement,
+/// or a timing of the purge.
 fn plan(kind: usize, texts: &[Arc<str>]) -> PlanChoice {
     let text = |at: usize| texts[at].to_string();
-    PlanChoice {
+    PlanChoice::Statement(StatementPlan {
         sql: texts[0].clone(),
         name: text(1),
         forcing: match kind {
             0 => None,
             1 => Some(PlanForcing::default()),
+            2 => return PlanChoice::DelayedPurge,
+            3 => return PlanChoice::PurgeDuringWait,
             _ => Some(PlanForcing {
                 setup: vec![text(0)],
                 before: vec![text(1), text(2)],
@@ -320,7 +323,7 @@ fn plan(kind: usize, texts: &[Arc<str>]) -> PlanChoice {
                 after: vec![text(2)],
             }),
         },
-    }
+    })
 }
 
 proptest! {

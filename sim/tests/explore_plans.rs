@@ -4,27 +4,27 @@ use std::ops::ControlFlow;
 
 use rowlock_explorer::toy::{self, Mutant, Toy};
 use rowlock_explorer::{Checkpoints, Explorer, Progress, Random, Reductions};
-use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanForcing, PlanMode};
+use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanForcing, PlanMode, StatementPlan};
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
 use crate::explore_toy::OneHolder;
 
-fn plan(name: &str) -> PlanChoice {
-    PlanChoice {
+fn plan_with(name: &str, forcing: Option<PlanForcing>) -> PlanChoice {
+    PlanChoice::Statement(StatementPlan {
         sql: "claim".into(),
         name: name.to_owned(),
-        forcing: Some(PlanForcing::default()),
-    }
+        forcing,
+    })
+}
+
+fn plan(name: &str) -> PlanChoice {
+    plan_with(name, Some(PlanForcing::default()))
 }
 
 /// A queue that is correct under its default plan and under the plan `harmless`.
 fn queue() -> Toy {
-    let unforcible = PlanChoice {
-        forcing: None,
-        ..plan("unforcible")
-    };
     Toy::new(2)
-        .with_plan(unforcible, Mutant::ClaimIgnoresLocks)
+        .with_plan(plan_with("unforcible", None), Mutant::ClaimIgnoresLocks)
         .with_plan(plan("harmless"), Mutant::None)
         .with_plan(plan("broken"), Mutant::ClaimIgnoresLocks)
         .with_plan(plan("also broken"), Mutant::ClaimIgnoresLocks)

@@ -313,7 +313,7 @@ fn is_equal(found: &[String], expected: &[String]) -> bool {
 /// Compares a transcript with the simulator. The server's purge may have been immediate or delayed.
 fn compare(experiment: &Experiment, target: &Target, events: &[String]) -> Result<(), String> {
     compare_with(experiment, target, &[], events).or_else(|difference| {
-        compare_with(experiment, target, &[PlanChoice::delayed_purge()], events)
+        compare_with(experiment, target, &[PlanChoice::DelayedPurge], events)
             .map_err(|_| difference)
     })
 }

@@ -90,16 +90,17 @@ fn plans_and_their_locks_match_the_servers() {
         let (outcome, alternatives) = run(case, &[]);
         let mut lines = vec![format!("default | - | {outcome}")];
         for plan in alternatives {
-            lines.push(match &plan.forcing {
+            let forcing = plan.statement_plan().and_then(|plan| plan.forcing.as_ref());
+            lines.push(match forcing {
                 Some(forcing) => {
                     let (outcome, _) = run(case, std::slice::from_ref(&plan));
                     format!(
                         "{} | {} | {outcome}",
-                        plan.name,
-                        forcing_text(&plan.sql, forcing)
+                        plan.name(),
+                        forcing_text(plan.sql().unwrap_or_default(), forcing)
                     )
                 }
-                None => format!("{} | - | -", plan.name),
+                None => format!("{} | - | -", plan.name()),
             });
         }
         if lines != case.plans {

@@ -45,7 +45,7 @@ fn alternatives(isolation: Isolation, sql: &str) -> Vec<PlanChoice> {
 
 fn names(isolation: Isolation, sql: &str) -> Vec<String> {
     let plans = alternatives(isolation, sql).into_iter();
-    plans.map(|plan| plan.name).collect()
+    plans.map(|plan| plan.name().to_owned()).collect()
 }
 
 #[test]

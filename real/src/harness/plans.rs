@@ -31,12 +31,13 @@ impl ForcedPlans {
     pub(super) fn begin_run(&mut self, setup: &[String]) -> Vec<String> {
         self.unforced.clear();
         // No statement is sent for the purge, so `rewrite` would not notice it.
-        let purge = PlanChoice::purge_during_wait();
+        let purge = PlanChoice::PurgeDuringWait;
         if self.requested.contains(&purge) {
             self.unforced.push(purge);
         }
         self.pending_cleanup.clear();
-        let forcings = self.requested.iter().flat_map(|plan| &plan.forcing);
+        let plans = self.requested.iter().filter_map(PlanChoice::statement_plan);
+        let forcings = plans.flat_map(|plan| &plan.forcing);
         let extra = forcings.flat_map(|forcing| &forcing.setup);
         setup.iter().chain(extra).cloned().collect()
     }
@@ -50,7 +51,10 @@ impl ForcedPlans {
     ) -> (Vec<String>, Statement) {
         let mut before = self.pending_cleanup.remove(&session).unwrap_or_default();
         let mut rewritten = statement.clone();
-        for plan in &self.requested {
+        for choice in &self.requested {
+            let Some(plan) = choice.statement_plan() else {
+                continue;
+            };
             let is_part = statement.batch && statement.sql.contains(&*plan.sql);
             if !is_part && statement.sql != plan.sql {
                 continue;
@@ -58,8 +62,8 @@ impl ForcedPlans {
             // Behind a pooler, a setting may reach a different server connection.
             let forcing = plan.forcing.as_ref();
             let Some(forcing) = forcing.filter(|f| !is_pooled || f.before.is_empty()) else {
-                if !self.unforced.contains(plan) {
-                    self.unforced.push(plan.clone());
+                if !self.unforced.contains(choice) {
+                    self.unforced.push(choice.clone());
                 }
                 continue;
             };

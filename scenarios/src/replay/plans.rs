@@ -108,7 +108,7 @@ fn search<T>(
         };
         for alternative in alternatives {
             let mut varied = plans.clone();
-            varied.retain(|plan| plan.sql != alternative.sql);
+            varied.retain(|plan| plan.sql() != alternative.sql());
             varied.push(alternative);
             varied.sort();
             if tried.len() >= MAX_COMBINATIONS || !tried.insert(varied.clone()) {

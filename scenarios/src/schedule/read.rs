@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use rowlock_model::plan::{PlanChoice, PlanForcing};
+use rowlock_model::plan::{PlanChoice, PlanForcing, StatementPlan};
 use rowlock_model::schedule::{
     Choice, Event, Granularity, Loss, ProcessId, RequestId, Schedule, SessionId, Statement,
     StatementKind,
@@ -300,11 +300,12 @@ fn plan(
     cursor.skip_spaces();
     let name = parse_prefix(line, cursor, |c| c.word())?;
     let forcing = cursor.take(", forced").then(PlanForcing::default);
-    Ok(PlanChoice {
-        sql: text(line, cursor, lines)?,
-        name: name.to_string(),
-        forcing,
-    })
+    let sql = text(line, cursor, lines)?;
+    // The timing of the purge is written as the plan of an empty statement.
+    let mut purges = [PlanChoice::DelayedPurge, PlanChoice::PurgeDuringWait].into_iter();
+    let purge = purges.find(|purge| sql.is_empty() && purge.name() == &*name);
+    let name = name.to_string();
+    Ok(purge.unwrap_or(PlanChoice::Statement(StatementPlan { sql, name, forcing })))
 }
 
 /// Parses the rest of a `force` header, and adds it to the last of `plans`.
@@ -314,7 +315,11 @@ fn force(
     lines: &mut Lines<'_>,
     plans: &mut [PlanChoice],
 ) -> Result<(), Problem> {
-    let Some(forcing) = plans.last_mut().and_then(|plan| plan.forcing.as_mut()) else {
+    let Some(PlanChoice::Statement(StatementPlan {
+        forcing: Some(forcing),
+        ..
+    })) = plans.last_mut()
+    else {
         return Err(line.problem("`force` must follow a `plan NAME, forced` header"));
     };
     cursor.skip_spaces();

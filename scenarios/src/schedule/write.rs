@@ -186,10 +186,12 @@ impl ScheduleFile {
 
 /// Writes the `plan` header, followed by the SQL that forces the plan.
 fn write_plan(f: &mut fmt::Formatter<'_>, plan: &PlanChoice) -> fmt::Result {
-    let Some(forcing) = &plan.forcing else {
-        return writeln!(f, "plan {}{}", word(&plan.name), text(&plan.sql));
+    let forced = if plan.is_forcible() { ", forced" } else { "" };
+    let sql = text(plan.sql().unwrap_or_default());
+    writeln!(f, "plan {}{forced}{sql}", word(plan.name()))?;
+    let Some(forcing) = plan.statement_plan().and_then(|plan| plan.forcing.as_ref()) else {
+        return Ok(());
     };
-    writeln!(f, "plan {}, forced{}", word(&plan.name), text(&plan.sql))?;
     let parts = [
         ("setup", forcing.setup.as_slice()),
         ("before", forcing.before.as_slice()),

@@ -68,7 +68,7 @@ impl ActiveExploration {
         }
         let mut alternatives = self.global.db.alternative_plans();
         // Prefer a counterexample that can be confirmed on a real server.
-        alternatives.sort_by_key(|plan| (!plan.is_delayed_purge(), plan.forcing.is_none()));
+        alternatives.sort_by_key(|plan| (!plan.is_delayed_purge(), !plan.is_forcible()));
         let coverage = &mut exploration.plans;
         coverage.mode = mode;
         let mut stopped = None;
@@ -108,7 +108,7 @@ impl ActiveExploration {
                     Verdict::Violated(violation) => {
                         violation.schedule.plans = vec![plan];
                         // Prefer a counterexample without any purge, which a replay can force.
-                        let plan = PlanChoice::delayed_purge();
+                        let plan = PlanChoice::DelayedPurge;
                         let found = self.search_with_plan(&plan, limits, progress)?;
                         if let Verdict::Violated(forcible) = found.verdict {
                             *violation = forcible;
@@ -185,5 +185,5 @@ fn stopped_with(description: String, plan: PlanChoice) -> Verdict {
 /// Returns whether one of the warnings concerns the statement of `plan`.
 pub(super) fn has_warning(warnings: &[Violation], plan: &PlanChoice) -> bool {
     let mut warned = warnings.iter().flat_map(|warning| &warning.schedule.plans);
-    warned.any(|other| other.sql == plan.sql)
+    warned.any(|other| other.sql() == plan.sql())
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::{discovery, stamp};
-use rowlock_model::plan::{PlanChoice, PlanForcing};
+use rowlock_model::plan::{PlanChoice, PlanForcing, StatementPlan};
 
 /// One part of what makes a real server use a plan.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,8 +64,10 @@ impl PlanRegistry {
     /// Returns the name of the plan that the current request must use.
     pub(crate) fn in_use(&self) -> Option<&str> {
         let (search, sql) = (self.search.as_ref()?, self.request.as_ref()?);
-        let plan = search.in_use.iter().find(|plan| plan.sql == *sql)?;
-        Some(&plan.name)
+        let mut plans = search.in_use.iter();
+        plans
+            .find(|plan| plan.sql() == Some(&**sql))
+            .map(PlanChoice::name)
     }
 
     /// Returns whether [`record`](Self::record) has been called with these arguments.
@@ -98,13 +100,13 @@ impl PlanRegistry {
         };
         let found = search.found.borrow();
         let choices = found.iter().flat_map(|(sql, plans)| {
-            plans.iter().map(move |(name, forcings)| PlanChoice {
+            plans.iter().map(move |(name, forcings)| StatementPlan {
                 sql: Arc::clone(sql),
                 name: name.clone(),
                 forcing: combine(sql, forcings),
             })
         });
-        choices.collect()
+        choices.map(PlanChoice::Statement).collect()
     }
 }
 

@@ -35,9 +35,9 @@ pub(crate) enum PurgeTiming {
 impl PurgeTiming {
     /// Returns the timing for a search with these alternatives.
     pub(crate) fn from_plans(plans: &[PlanChoice]) -> PurgeTiming {
-        if plans.contains(&PlanChoice::purge_during_wait()) {
+        if plans.contains(&PlanChoice::PurgeDuringWait) {
             PurgeTiming::DuringWait
-        } else if plans.iter().any(PlanChoice::is_delayed_purge) {
+        } else if plans.contains(&PlanChoice::DelayedPurge) {
             PurgeTiming::Never
         } else {
             PurgeTiming::Explored { has_removed: false }
@@ -46,7 +46,7 @@ impl PurgeTiming {
 
     /// Returns the other timing, if it could have changed an execution so far.
     pub(crate) fn alternative(self) -> Option<PlanChoice> {
-        (self == PurgeTiming::Explored { has_removed: true }).then(PlanChoice::purge_during_wait)
+        (self == PurgeTiming::Explored { has_removed: true }).then_some(PlanChoice::PurgeDuringWait)
     }
 
     /// Returns whether a record that no read view needs is removed now, and records that it is.

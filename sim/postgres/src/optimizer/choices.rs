@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_engine::discovery;
-use rowlock_model::plan::{PlanChoice, PlanForcing};
+use rowlock_model::plan::{PlanChoice, PlanForcing, StatementPlan};
 
 use super::alternative::{Alternative, Forcing};
 use crate::session::settings::Settings;
@@ -28,10 +28,14 @@ impl PlanChoices {
     /// that this server never lists leaves the statement with its default plan.
     pub(crate) fn new(plans: &[PlanChoice]) -> PlanChoices {
         let parse =
-            |plan: &PlanChoice| Some((Arc::clone(&plan.sql), Alternative::parse(&plan.name)?));
+            |plan: &StatementPlan| Some((Arc::clone(&plan.sql), Alternative::parse(&plan.name)?));
         PlanChoices {
             is_enabled: true,
-            chosen: plans.iter().filter_map(parse).collect(),
+            chosen: plans
+                .iter()
+                .filter_map(PlanChoice::statement_plan)
+                .filter_map(parse)
+                .collect(),
             ..PlanChoices::default()
         }
     }
@@ -78,12 +82,13 @@ impl PlanChoices {
         let statements = self.found.iter();
         statements
             .flat_map(|(sql, listed)| {
-                listed.iter().map(|(alternative, forcing)| PlanChoice {
+                listed.iter().map(|(alternative, forcing)| StatementPlan {
                     sql: Arc::clone(sql),
                     name: alternative.to_string(),
                     forcing: forcing.clone(),
                 })
             })
+            .map(PlanChoice::Statement)
             .collect()
     }
 }

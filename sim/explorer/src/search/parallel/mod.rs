@@ -205,7 +205,7 @@ impl ActiveExploration {
         search.replay_discoveries(&exhausted.discoveries).ok()?;
         let plans = self.global.db.alternative_plans();
         let is_listed = |plan: &PlanChoice| {
-            (plans.iter()).any(|other| other.sql == plan.sql && other.name == plan.name)
+            (plans.iter()).any(|other| other.sql() == plan.sql() && other.name() == plan.name())
         };
         let is_known = |report: &Report| {
             let mut tries = report.histories.iter().zip(&self.global.tries);
