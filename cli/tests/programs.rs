@@ -183,6 +183,13 @@ fn hints_name_flags_instead_of_the_keys_of_a_file() {
 }
 
 #[test]
+fn a_note_quotes_the_output_of_a_program_unchanged() {
+    let command = "echo 'set `idle_after` first'";
+    let silent = run(directory().path(), &["--count", "1"], command);
+    assert_reports(&silent, 3, &["output was: set `idle_after` first"]);
+}
+
+#[test]
 fn a_failing_program_is_reported_with_its_output() {
     let directory = directory();
     let failed = run(directory.path(), &[], "echo no configuration >&2; exit 7");

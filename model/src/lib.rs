@@ -11,7 +11,8 @@
 //!   of each product.
 //! * [`schedule`] describes the choices that the explorer can make, and [`verdict`] the result of a
 //!   check.
-//! * [`inconclusive`] lists the reasons for the verdicts `incomplete` and `vacuous`.
+//! * [`inconclusive`] lists the reasons for the verdicts `incomplete` and `vacuous`, and [`note`]
+//!   describes the remarks beside a verdict.
 //! * [`scope`] states the configuration and the bounds under which a verdict applies.
 //! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.
 //! * [`plan`] describes the alternative query plans of a statement.
@@ -38,6 +39,7 @@ pub mod inconclusive;
 pub mod inspection;
 pub mod invariants;
 pub mod mysql_script;
+pub mod note;
 pub mod outcome;
 pub mod plan;
 pub mod preemption;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use crate::inconclusive::{IncompleteReason, VacuousReason};
+use crate::note::Note;
 use crate::plan::PlanCoverage;
 use crate::schedule::Schedule;
 use crate::scope::Scope;
@@ -238,7 +239,7 @@ pub struct Exploration {
     /// Everything that the verdict depends on besides the program, including the bounds.
     pub scope: Scope,
     /// Remarks on the verdict, one sentence each, such as a step that never ran.
-    pub notes: Vec<String>,
+    pub notes: Vec<Note>,
 }
 
 impl Exploration {

@@ -264,6 +264,7 @@ pub use rowlock_explorer::{
     Progress, Random, Reductions, ReplayResult, StepResult, Strategy, Worker,
 };
 pub use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
+pub use rowlock_model::note::{Note, NoteKind, Setting};
 pub use rowlock_model::plan::{
     PlanChoice, PlanCoverage, PlanForcing, PlanMode, StatementPlan, UnexploredPlan,
 };

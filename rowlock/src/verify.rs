@@ -76,7 +76,9 @@ impl Verify for Explorer {
             }
             Verdict::Violated(violation) => {
                 let notes = exploration.notes.iter();
-                let notes: String = notes.map(|note| ["note: ", note, "\n"].concat()).collect();
+                let notes: String = notes
+                    .map(|note| ["note: ", &note.to_string(), "\n"].concat())
+                    .collect();
                 let report = html_report(&metadata.file, violation, Some(&exploration), &test);
                 let message = metadata.failure_message(violation, &test);
                 fail(&format!("{message}{notes}{report}"))
@@ -245,7 +247,9 @@ fn html_report(
         status: Status::Fail,
         verdict: format!("violated: {}", violation.property),
         scope: exploration.map(|e| e.scope.to_string()),
-        notes: exploration.map(|e| e.notes.clone()).unwrap_or_default(),
+        notes: (exploration.iter().flat_map(|e| &e.notes))
+            .map(ToString::to_string)
+            .collect(),
         counts: exploration.map(|e| e.counts.clone()),
         runs: vec![Run {
             command: Some(command),

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::Outcome;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
+use rowlock_model::note::Note;
 use rowlock_model::schedule::{Event, Loss, Schedule};
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Verdict, Violation};
@@ -188,7 +189,7 @@ pub(super) fn explore(
     };
     let deployment = (case.deployment()).filter(|_| matches!(verdict, Verdict::Violated(_)));
     Ok(Search::Other(Box::new(Exploration {
-        notes: Vec::from_iter(deployment.map(|text| format!("found with {text}"))),
+        notes: Vec::from_iter(deployment.map(|text| Note::hint(format!("found with {text}")))),
         counts: explorer.progress.counts,
         ..Exploration::new(verdict, scope)
     })))

@@ -10,6 +10,7 @@ use rowlock_model::Guarantee;
 use rowlock_model::Value;
 use rowlock_model::http::Response;
 use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::program::REPORT_STEP;
 use rowlock_scenarios::Case;
@@ -95,10 +96,10 @@ impl Coverage {
 
     /// Returns the notes, one sentence each, to print next to a verdict without a violation.
     /// `requested` lists the guarantees requested in addition to those in the file.
-    pub(crate) fn notes(&self, case: &Case, requested: &[Guarantee]) -> Vec<String> {
+    pub(crate) fn notes(&self, case: &Case, requested: &[Guarantee]) -> Vec<Note> {
         let mut notes = self.unexercised_event_notes(case);
         notes.extend(no_property_note(case).filter(|_| requested.is_empty()));
-        notes
+        notes.into_iter().map(Note::coverage).collect()
     }
 
     /// Returns a note for each property that permits an event that never occurred.
@@ -126,22 +127,21 @@ impl Coverage {
 }
 
 /// Returns a hint for a `vacuous` verdict that step coverage does not explain.
-pub(crate) fn vacuous_hint(case: &Case, reason: &VacuousReason) -> Option<String> {
+pub(crate) fn vacuous_hint(case: &Case, reason: &VacuousReason) -> Option<Note> {
     let is_endless = |process: &&Process| match &process.body {
         Body::Steps(program) => program.repeat && program.until.is_none() && program.rounds == 0,
         Body::Actor { .. } | Body::External(_) => false,
     };
     if *reason == VacuousReason::NoEnd {
         let process = case.processes.iter().find(is_endless)?;
-        return Some(format!(
+        return Some(Note::hint(format!(
             "`{}` repeats forever; add an `until` condition or set `bounds = {{ rounds = 2 }}`",
             process.group
-        ));
+        )));
     }
     (*reason == VacuousReason::NoContention).then(|| {
-        "no two processes ever conflicted on a row or a lock; if this is intended, set \
-         `contention = \"none\"`"
-            .to_owned()
+        Note::hint("no two processes ever conflicted on a row or a lock; ")
+            .setting(Setting::NoContention, "")
     })
 }
 

@@ -40,6 +40,7 @@ use std::cell::RefCell;
 use std::ops::Range;
 use std::rc::Rc;
 
+use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::{Granularity, ProcessId};
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
@@ -117,7 +118,7 @@ pub struct ExploreOptions {
 )]
 pub enum CaseOutcome {
     /// The exploration reached a verdict. Also holds a copy of its notes.
-    Done(Exploration, Vec<String>),
+    Done(Exploration, Vec<Note>),
     /// The case uses a feature that the simulator does not support.
     Unsupported(Diagnostic),
     /// The file has an error that can only be detected by running it.
@@ -293,10 +294,12 @@ fn check_on(
                 notes.extend(coverage::vacuous_hint(case, reason));
             }
         }
-        Verdict::Violated(violation) => notes.extend(hints::notes(case, violation)),
+        Verdict::Violated(violation) => {
+            notes.extend(hints::notes(case, violation).into_iter().map(Note::hint));
+        }
         Verdict::Incomplete(_) => {}
     }
-    notes.extend(record.borrow().first_row_notes());
+    notes.extend(record.borrow().first_row_notes().map(Note::coverage));
     let notes = notes.clone();
     CaseOutcome::Done(exploration, notes)
 }

@@ -8,6 +8,7 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits};
 use rowlock_explorer::OnProgress;
 use rowlock_model::Guarantee;
+use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_program::Program;
@@ -65,7 +66,10 @@ pub(super) fn check_case(
         if let Verdict::Violated(violation) = &mut exploration.verdict {
             start.make_relative(violation);
             // A violation is reported without its scope.
-            notes.extend(case.deployment().map(|text| format!("found with {text}")));
+            notes.extend(
+                case.deployment()
+                    .map(|text| Note::hint(format!("found with {text}"))),
+            );
             exploration.notes.clone_from(notes);
         }
         for warning in &mut exploration.plans.warnings {

@@ -201,7 +201,7 @@ fn a_random_token_is_nondeterminism() {
     let shown = exploration
         .notes
         .iter()
-        .filter(|note| note.contains("UPDATE job SET runs = "));
+        .filter(|note| note.to_string().contains("UPDATE job SET runs = "));
     assert_eq!(shown.count(), 2, "{exploration}");
 }
 

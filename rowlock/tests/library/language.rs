@@ -59,7 +59,11 @@ fn using_the_first_of_several_rows_is_a_warning_beside_every_verdict() {
     ] {
         let text = after_pick(pick_keys, &format!("{{ {write}{keys} }}"), rest);
         let found = check(&text).expect("the scenario is valid");
-        assert_eq!(found.notes.iter().any(|n| n == warning), warns, "{text}");
+        assert_eq!(
+            found.notes.iter().any(|n| n.to_string() == warning),
+            warns,
+            "{text}"
+        );
         assert_eq!(found.verdict == Verdict::Holds, holds, "{text}");
     }
 }
@@ -183,7 +187,7 @@ fn a_process_that_waits_forever_is_stuck_or_noted() {
     let idle = "{ name = 'wake', wait_for = 'notification', may_wait_forever = true }";
     let found = check(&after_pick("", idle, "")).expect("the scenario is valid");
     assert_eq!(found.verdict, Verdict::Holds);
-    assert_eq!(found.notes[0], "`a` never wakes up from `wake`");
+    assert_eq!(found.notes[0].to_string(), "`a` never wakes up from `wake`");
 }
 
 #[test]

@@ -292,7 +292,10 @@ fn canceled_timers_are_notes() {
             worker.host.timeout(Duration::from_secs(1), read).await
         })
         .assert_holds();
-    let is_expected = |note: &String| note.starts_with("`reader` always cancels the timer at ");
+    let is_expected = |note: &rowlock::Note| {
+        note.to_string()
+            .starts_with("`reader` always cancels the timer at ")
+    };
     assert_eq!(exploration.notes.len(), 2, "{exploration}");
     assert!(exploration.notes.iter().all(is_expected), "{exploration}");
 }
@@ -344,7 +347,9 @@ fn ignored_invalid_sql_fails_the_assertion() {
     );
     let allowed = careless(INVALID).allow_invalid_sql().assert_holds();
     assert!(
-        allowed.notes[0].contains("never succeeds: 42803"),
+        allowed.notes[0]
+            .to_string()
+            .contains("never succeeds: 42803"),
         "{allowed}"
     );
 }

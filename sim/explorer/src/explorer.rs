@@ -12,6 +12,7 @@ use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, State
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
+use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::Scope;
@@ -20,7 +21,7 @@ use rowlock_model::{Dialect, Guarantee, Isolation};
 
 use crate::error::ExploreError;
 use crate::memo::Memoized;
-use crate::program::{ExternalProgram, ProcessResult, ProcessSpec, StepResult, Worker};
+use crate::program::{Cutoff, ExternalProgram, ProcessResult, ProcessSpec, StepResult, Worker};
 use crate::property::check::PropertyChecker;
 use crate::property::dependency_graph::History;
 use crate::property::monitor::{
@@ -663,7 +664,7 @@ impl ActiveExploration {
 
     /// Explains why the search is incomplete if a program stopped polling before a lease expired.
     /// With a clock budget, the expiry is also explored while the program still polls.
-    fn missed_deadline(&self) -> Option<String> {
+    fn missed_deadline(&self) -> Option<Cutoff> {
         let idle = (self.global.missed_deadline.iter()).find_map(|(process, micros)| {
             let actor = &self.global.actors[*process];
             // A program that only listens has no timer to miss.
@@ -671,11 +672,14 @@ impl ActiveExploration {
             (micros.unsigned_abs() / 1_000 > idle_after_ms).then_some(actor)
         })?;
         (self.bounds.clock == 0).then(|| {
-            format!(
-                "`{}` had stopped polling while another process slept past a possible deadline\n\
-                 set `idle_after` to exceed the longest lease, or set `bounds = {{ clock = 1 }}`",
+            let reason = format!(
+                "`{}` had stopped polling while another process slept past a possible deadline",
                 idle.name
-            )
+            );
+            let advice = Note::hint("")
+                .setting(Setting::IdleAfter, " to exceed the longest lease, or ")
+                .setting(Setting::OneClockAdvance, "");
+            Cutoff::new(&reason).notes([advice])
         })
     }
 
@@ -689,11 +693,8 @@ impl ActiveExploration {
         let cutoff = self.programs().find_map(ExternalProgram::cutoff);
         let notes = match cutoff.or_else(|| self.missed_deadline()) {
             Some(cutoff) if !is_conclusive => {
-                let mut lines = cutoff.lines().map(str::to_owned);
-                verdict = Verdict::Incomplete(IncompleteReason::Program(
-                    lines.next().unwrap_or_default(),
-                ));
-                lines.collect()
+                verdict = Verdict::Incomplete(IncompleteReason::Program(cutoff.reason));
+                cutoff.notes
             }
             _ => self.notes(&verdict),
         };

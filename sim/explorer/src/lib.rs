@@ -52,7 +52,7 @@ pub use coverage::DeclaredStep;
 pub use error::ExploreError;
 pub use explorer::{DetailedExploration, Explorer};
 pub use program::{
-    Control, ExternalProgram, Failure, ProcessResult, ProcessSpec, StepResult, Worker,
+    Control, Cutoff, ExternalProgram, Failure, ProcessResult, ProcessSpec, StepResult, Worker,
 };
 pub use property::monitor::{
     CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_model::note::Note;
 use rowlock_model::{Host, Isolation};
 
 use crate::coverage::DeclaredStep;
@@ -102,17 +103,50 @@ impl<L, E: Debug> StepResult<L> for Result<Control<L>, E> {
     }
 }
 
+/// Why the search of an external program is incomplete.
+#[derive(Clone, Debug)]
+pub struct Cutoff {
+    /// The line for the verdict.
+    pub(crate) reason: String,
+    pub(crate) notes: Vec<Note>,
+}
+
+impl Cutoff {
+    /// Creates a cutoff without advice. A verdict has one line, so any further lines of `reason`,
+    /// such as those of a quoted error, become notes.
+    pub fn new(reason: &str) -> Cutoff {
+        let (first, rest) = reason.split_once('\n').unwrap_or((reason, ""));
+        let cutoff = Cutoff {
+            reason: first.to_owned(),
+            notes: Vec::new(),
+        };
+        cutoff.hint(rest)
+    }
+
+    /// Adds a note for each line of `text`.
+    #[must_use]
+    pub fn hint(self, text: &str) -> Cutoff {
+        self.notes(text.lines().map(Note::hint))
+    }
+
+    /// Adds notes.
+    #[must_use]
+    pub fn notes(mut self, notes: impl IntoIterator<Item = Note>) -> Cutoff {
+        self.notes.extend(notes);
+        self
+    }
+}
+
 /// The explorer's interface to an unmodified program that a process stands for.
 pub trait ExternalProgram {
     /// Returns the number of times that the program has been started.
     fn runs(&self) -> u64;
 
     /// Returns the reason why some histories of the program were not followed to their end, if any.
-    /// Its first line goes into the `incomplete` verdict, and the other lines become notes.
-    fn cutoff(&self) -> Option<String>;
+    fn cutoff(&self) -> Option<Cutoff>;
 
     /// Returns the assumptions to state beside a verdict without a violation, one sentence each.
-    fn notes(&self) -> Vec<String>;
+    fn notes(&self) -> Vec<Note>;
 
     /// Returns whether its timers are explored.
     fn has_virtual_time(&self) -> bool;

@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_explorer::Cutoff;
 use rowlock_explorer::runtime::SimHost;
 use rowlock_model::Host;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
+use rowlock_model::note::Note;
 
 use super::recording::{Recording, Step};
 use super::symbols::Bindings;
@@ -71,7 +73,7 @@ fn outcomes(recording: &Recording) -> BTreeMap<&str, BTreeMap<Option<u16>, &Resp
 }
 
 /// Returns a note on the statuses with which a server has responded to each request.
-pub(super) fn notes(name: &str, recording: &Recording) -> Vec<String> {
+pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let describe = |status: &Option<u16>| status.map_or("nothing".to_owned(), |s| s.to_string());
     let outcomes = outcomes(recording);
     let timers = (recording.has_virtual_time() && !outcomes.is_empty())
@@ -81,31 +83,32 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<String> {
         let statuses = statuses.join(" or ");
         format!("`{name}` responded to {request} with {statuses}")
     });
-    notes.chain(timers).collect()
+    let notes = notes.map(Note::coverage);
+    notes.chain(timers.map(Note::assumption)).collect()
 }
 
 /// Explains why a finished search of a server shows nothing, if its requests did not reach the code
 /// that they are meant for. A wrong path or missing credentials have that effect.
-pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> Option<String> {
+pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> Option<Cutoff> {
     let outcomes = outcomes(recording);
     for by_status in outcomes.values().filter(|_| !may_fail) {
         if !by_status.values().any(|response| response.is_accepted()) {
             let response = by_status.values().next()?;
-            return Some(format!(
-                "`{name}` rejected {} in every run\n{response}\n\
-                 check the path, the headers and the body of the request",
-                response.request
-            ));
+            let reason = format!("`{name}` rejected {} in every run", response.request);
+            let cutoff = Cutoff::new(&reason).hint(&response.to_string());
+            return Some(cutoff.hint("check the path, the headers and the body of the request"));
         }
     }
     let is_serving = |step: &&Step| step.behavior.has_received_request;
     let mut serving = recording.steps().filter(is_serving);
     let is_silent = serving.all(|step| step.behavior.requests.is_empty());
     is_silent.then(|| match outcomes.is_empty() {
-        true => format!("`{name}` exited before its first request in every run"),
-        false => format!(
-            "`{name}` handled its requests without sending a statement\n\
-             a server must connect to DATABASE_URL, or use the PG* or MYSQL_* variables"
-        ),
+        true => Cutoff::new(&format!(
+            "`{name}` exited before its first request in every run"
+        )),
+        false => Cutoff::new(&format!(
+            "`{name}` handled its requests without sending a statement"
+        ))
+        .hint("a server must connect to DATABASE_URL, or use the PG* or MYSQL_* variables"),
     })
 }

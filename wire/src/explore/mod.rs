@@ -29,8 +29,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientRequest, Protocol};
-use rowlock_explorer::{ExternalProgram, ProcessSpec};
+use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec};
 use rowlock_model::DbError;
+use rowlock_model::note::Note;
 use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program, ServerState};
 
@@ -106,44 +107,49 @@ enum Stop {
 }
 
 impl Stop {
-    /// Returns a line for the verdict, followed by notes.
-    fn describe(&self, name: &str, limits: &ProgramLimits) -> String {
+    /// Explains why the search is incomplete.
+    fn describe(&self, name: &str, limits: &ProgramLimits) -> Cutoff {
         const MUST_EXIT: &str = "a program must exit when its work is done, or else run under virtual \
             time and sleep for at least 10 ms between polls";
         match self {
-            Stop::Hangs => format!(
-                "`{name}` hangs or keeps sleeping (program timeout of {:?})\n{MUST_EXIT}",
+            Stop::Hangs => Cutoff::new(&format!(
+                "`{name}` hangs or keeps sleeping (program timeout of {:?})",
                 limits.timeout
-            ),
-            Stop::ServerHangs(state) => format!(
+            ))
+            .hint(MUST_EXIT),
+            Stop::ServerHangs(state) => Cutoff::new(&format!(
                 "`{name}` {} (program timeout of {:?})",
                 state.describe_hang(),
                 limits.timeout
-            ),
-            Stop::Polls(count) => format!(
-                "`{name}` keeps polling: it repeated the same requests {count} times\n{MUST_EXIT}"
-            ),
-            Stop::TooLong(count) => format!(
-                "`{name}` sent {count} requests\n{MUST_EXIT}\n\
-                 if workers can take a job from each other forever, limit its attempts"
-            ),
-            Stop::Cancels => format!(
-                "`{name}` canceled a statement, which is not explored\n\
-                 raise or disable the client's query timeout"
-            ),
-            Stop::Differs(first, second) => format!(
+            )),
+            Stop::Polls(count) => Cutoff::new(&format!(
+                "`{name}` keeps polling: it repeated the same requests {count} times"
+            ))
+            .hint(MUST_EXIT),
+            Stop::TooLong(count) => Cutoff::new(&format!("`{name}` sent {count} requests"))
+                .hint(MUST_EXIT)
+                .hint("if workers can take a job from each other forever, limit its attempts"),
+            Stop::Cancels => Cutoff::new(&format!(
+                "`{name}` canceled a statement, which is not explored"
+            ))
+            .hint("raise or disable the client's query timeout"),
+            Stop::Differs(first, second) => Cutoff::new(&format!(
                 "`{name}` is nondeterministic: two runs that got the same replies behaved \
-                 differently\none run {first}\nanother run {second}\n\
-                 only UUIDs and timestamps may differ; seed random numbers, and do not send \
-                 process IDs or measured durations"
+                 differently"
+            ))
+            .hint(&format!("one run {first}"))
+            .hint(&format!("another run {second}"))
+            .hint(
+                "only UUIDs and timestamps may differ; seed random numbers, and do not send \
+                 process IDs or measured durations",
             ),
-            Stop::Unsupported(sql, error) => format!(
-                "`{name}` uses the protocol in a way that is {}\nthe statement is: {}",
-                error.message,
-                sql.replace('\n', " ")
-            ),
-            Stop::Failed(error) => format!("`{name}` could not be run: {error}"),
-            Stop::Limit(limit) => (*limit).to_owned(),
+            Stop::Unsupported(sql, error) => Cutoff::new(&format!(
+                "`{name}` uses the protocol in a way that is {}",
+                error.message
+            ))
+            .hint(&format!("the statement is: {}", sql.replace('\n', " "))),
+            Stop::Failed(error) => Cutoff::new(&format!("`{name}` could not be run: {error}")),
+            Stop::Limit(limit) => Cutoff::new(limit),
         }
     }
 }
@@ -200,7 +206,7 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().runs
     }
 
-    fn cutoff(&self) -> Option<String> {
+    fn cutoff(&self) -> Option<Cutoff> {
         let recording = self.recording.borrow();
         let is_silent = recording
             .steps()
@@ -222,7 +228,7 @@ impl ExternalProgram for SharedRecording {
         (recording.has_idled).then(|| recording.supervision.idle_after.as_millis() as u64)
     }
 
-    fn notes(&self) -> Vec<String> {
+    fn notes(&self) -> Vec<Note> {
         let (name, recording) = (&self.name, self.recording.borrow());
         let symbols = || recording.steps().flat_map(|step| &step.symbols);
         let readings = || recording.steps().flat_map(|step| &step.readings);
@@ -266,29 +272,26 @@ impl ExternalProgram for SharedRecording {
         ];
         let applicable = assumptions.into_iter().filter(|(applies, _)| *applies);
         applicable
-            .map(|(_, text)| format!("`{name}` {text}"))
+            .map(|(_, text)| Note::assumption(format!("`{name}` {text}")))
             .chain(supervision::notes(name, &recording))
             .chain(http::notes(name, &recording))
             .collect()
     }
 }
 
-/// Returns a line for the verdict on a program that never sent a statement, followed by notes.
-fn describe_silence(name: &str, recording: &Recording) -> String {
+/// Explains the verdict on a program that never sent a statement.
+fn describe_silence(name: &str, recording: &Recording) -> Cutoff {
     let behaviors = || recording.steps().map(|step| &step.behavior);
     let ending = match behaviors().any(|behavior| behavior.exit.is_some()) {
         true => "exited",
         false => "became idle",
     };
-    let mut lines = vec![
-        format!("`{name}` {ending} without sending a statement"),
-        "a program must connect to DATABASE_URL, or use the PG* or MYSQL_* variables".to_owned(),
-    ];
-    lines.extend(supervision::denial(name, recording));
     let output = behaviors().flat_map(|behavior| behavior.output.lines());
     let last = output.filter(|line| !line.trim().is_empty()).last();
-    lines.extend(last.map(|line| format!("its last output was: {line}")));
-    lines.join("\n")
+    Cutoff::new(&format!("`{name}` {ending} without sending a statement"))
+        .hint("a program must connect to DATABASE_URL, or use the PG* or MYSQL_* variables")
+        .notes(supervision::denial(name, recording))
+        .notes(last.map(|line| Note::hint(format!("its last output was: {line}"))))
 }
 
 fn sql_of(request: &ClientRequest) -> &str {

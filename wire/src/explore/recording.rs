@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_engine::splitmix;
+use rowlock_explorer::Cutoff;
 use rowlock_model::Value;
 use rowlock_model::program::{Supervision, VirtualTime};
 use rowlock_program::{Exit, Program};
@@ -129,7 +130,7 @@ pub(super) struct Recording {
     /// The number of times that the program was started.
     pub(super) runs: u64,
     /// The first reason why a history was not followed.
-    pub(super) cutoff: Option<String>,
+    pub(super) cutoff: Option<Cutoff>,
     /// The settings in effect. Virtual time is off if the program does not support it.
     pub(super) supervision: Supervision,
     /// Whether some history has ended because the program was idle for `idle_after`.

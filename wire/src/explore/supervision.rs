@@ -1,24 +1,27 @@
 //! States the assumptions under which a supervised program was explored.
 
+use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::VirtualTime;
 
 use super::recording::{Recording, Sharing};
 
 /// Returns a note if the program was denied access to the network.
-pub(super) fn denial(name: &str, recording: &Recording) -> Option<String> {
+pub(super) fn denial(name: &str, recording: &Recording) -> Option<Note> {
     let address = recording.steps().find_map(|step| step.behavior.denied)?;
-    Some(format!(
-        "`{name}` was denied access to {address}; to allow it, set `allow_network = true`"
-    ))
+    let note = Note::assumption(format!(
+        "`{name}` was denied access to {address}; to allow it, "
+    ));
+    Some(note.setting(Setting::AllowNetwork, ""))
 }
 
 /// Returns the notes for a verdict without a violation.
-pub(super) fn notes(name: &str, recording: &Recording) -> Vec<String> {
+pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let mut notes = Vec::from_iter(denial(name, recording));
     let mode = recording.supervision.virtual_time;
+    let note = |text: &str| Note::assumption(format!("`{name}` {text}"));
     let idle = format!(
         "was taken to be finished once it had only repeated itself for {:?}, even in the middle \
-         of a job, and no later timer fired; to change that, set `idle_after`",
+         of a job, and no later timer fired; to change that, ",
         recording.supervision.idle_after
     );
     let idle_micros = recording.supervision.idle_after.as_micros();
@@ -26,54 +29,79 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<String> {
         .any(|step| u128::from(step.behavior.waking.micros().unsigned_abs()) > idle_micros);
     let has_polled = recording.steps().any(|step| step.repetition.is_polling());
     let assumptions = [
-        (recording.has_idled, idle.as_str()),
+        (
+            recording.has_idled,
+            note(&idle).setting(Setting::IdleAfter, ""),
+        ),
         (
             recording.has_idled && has_longer_sleep,
-            "has a sleep that is longer than that, so an instance that polls may have stopped before \
-             another woke up; to explore their race, set `idle_after` above that sleep",
+            note(
+                "has a sleep that is longer than that, so an instance that polls may have stopped \
+                 before another woke up; to explore their race, ",
+            )
+            .setting(Setting::IdleAfter, " above that sleep"),
         ),
         (
             recording.has_idled_busy,
-            "was still changing rows, reporting events, sending new values or being notified when \
-             it was taken to be finished; the effects of further rounds were not explored",
+            note(
+                "was still changing rows, reporting events, sending new values or being notified \
+                 when it was taken to be finished; the effects of further rounds were not explored",
+            ),
         ),
         (
             has_polled,
-            "got its replies in one order while it repeated itself, and no sleep ended out of turn \
-             while all processes did so",
+            note(
+                "got its replies in one order while it repeated itself, and no sleep ended out of \
+                 turn while all processes did so",
+            ),
         ),
         (
             mode != VirtualTime::Off,
-            "ran with one outcome of each random choice, sleeps rounded to 10 ms, and no delay \
-             between its start or a reply and its next reading of a clock",
+            note(
+                "ran with one outcome of each random choice, sleeps rounded to 10 ms, and no delay \
+                 between its start or a reply and its next reading of a clock",
+            ),
         ),
         (
             mode == VirtualTime::Timers,
-            "saw time pass only in its own sleeps, and none of its timers fired while it awaited a \
-             reply; to explore both, set `virtual_time = \"full\"`",
+            note(
+                "saw time pass only in its own sleeps, and none of its timers fired while it \
+                 awaited a reply; to explore both, ",
+            )
+            .setting(Setting::FullVirtualTime, ""),
         ),
         (
             mode == VirtualTime::WallClock,
-            "saw monotonic time pass only in sleeps that ran to their end, and no timer fire \
-             while it awaited a reply; to explore both, set `virtual_time = \"full\"`",
+            note(
+                "saw monotonic time pass only in sleeps that ran to their end, and no timer fire \
+                 while it awaited a reply; to explore both, ",
+            )
+            .setting(Setting::FullVirtualTime, ""),
         ),
         (
             mode == VirtualTime::Full,
-            "had timers without a visible effect fire only when it next ran, and others fire while \
-             it awaited a reply only within `bounds.clock`",
+            note(
+                "had timers without a visible effect fire only when it next ran, and others fire \
+                 while it awaited a reply only within ",
+            )
+            .setting(Setting::ClockBound, ""),
         ),
         (
             recording.has_sharing(|sharing| sharing != Sharing::All),
-            "depends on random numbers, its process ID or its exact clock; each instance had one \
-             seed of its own",
+            note(
+                "depends on random numbers, its process ID or its exact clock; each instance had \
+                 one seed of its own",
+            ),
         ),
         (
             recording.has_sharing(|sharing| matches!(sharing, Sharing::Concrete(_))),
-            "sends times as numbers or values derived from them; those were a few milliseconds \
-             ahead of the server's clock",
+            note(
+                "sends times as numbers or values derived from them; those were a few milliseconds \
+                 ahead of the server's clock",
+            ),
         ),
     ];
     let applicable = assumptions.into_iter().filter(|(applies, _)| *applies);
-    notes.extend(applicable.map(|(_, text)| format!("`{name}` {text}")));
+    notes.extend(applicable.map(|(_, note)| note));
     notes
 }

@@ -119,13 +119,10 @@ impl<'a> Checker<'a> {
     pub(super) fn add_outcome(
         &self,
         selected: &SelectedCase<'_>,
-        mut outcome: CaseOutcome,
+        outcome: CaseOutcome,
         elapsed: Duration,
         report: &mut CaseReport,
     ) {
-        if self.origin == Origin::CommandLine {
-            hints::name_flags(&mut outcome);
-        }
         let expect = &selected.case.expect;
         let mut result = CaseResult {
             case: selected.named.clone(),
@@ -156,7 +153,7 @@ impl<'a> Checker<'a> {
             CaseOutcome::Done(exploration, notes) => {
                 result.found = exploration.verdict.to_string();
                 result.as_expected = meets_expectation(expect, &exploration.verdict);
-                result.notes = notes;
+                result.notes = hints::render(&notes, self.origin);
                 if let Some(directory) = &self.config.write_schedules
                     && let Err(failure) = save_all(
                         selected,

@@ -1,40 +1,29 @@
 //! Hints that depend on whether a scenario comes from a file or from the flags of `rowlock run`.
 
-use rowlock::run::CaseOutcome;
+use rowlock::{Note, Setting};
 
 use super::Origin;
 
-/// The phrases of notes and errors that name a key of a scenario file, with their equivalents for
-/// `rowlock run`.
-const FLAGS: [(&str, &str); 7] = [
-    ("set `allow_network = true`", "add `--allow-network`"),
-    ("set `idle_after`", "use `--idle-after`"),
-    ("set `virtual_time = \"full\"`", "add `--virtual-time full`"),
-    ("`bounds.sleeps`", "`--sleeps`"),
-    ("set `bounds = { clock = 1 }`", "add `--clock 1`"),
-    ("`bounds.clock`", "`--clock`"),
-    (
-        "if this is intended, set `contention = \"none\"`",
-        "make sure that `--setup` creates the rows that they compete for",
-    ),
-];
-
-/// Rewrites the hints of an outcome for a user who has no scenario file.
-pub(super) fn name_flags(outcome: &mut CaseOutcome) {
-    let texts: Vec<&mut String> = match outcome {
-        CaseOutcome::Done(exploration, notes) => {
-            notes.iter_mut().chain(&mut exploration.notes).collect()
-        }
-        CaseOutcome::Unsupported(diagnostic) | CaseOutcome::Invalid(diagnostic) => {
-            vec![&mut diagnostic.title]
-        }
-        CaseOutcome::Internal(_) => Vec::new(),
-    };
-    for text in texts {
-        for (key, flag) in FLAGS {
-            *text = text.replace(key, flag);
-        }
+/// Returns the phrase for a user of `rowlock run`, who has no scenario file.
+fn flag_phrase(setting: Setting) -> &'static str {
+    match setting {
+        Setting::AllowNetwork => "add `--allow-network`",
+        Setting::IdleAfter => "use `--idle-after`",
+        Setting::FullVirtualTime => "add `--virtual-time full`",
+        Setting::OneClockAdvance => "add `--clock 1`",
+        Setting::NoContention => "make sure that `--setup` creates the rows that they compete for",
+        Setting::SleepBound => "`--sleeps`",
+        Setting::ClockBound => "`--clock`",
     }
+}
+
+/// Returns the sentences of `notes`, which name the keys of a file or the flags of `rowlock run`.
+pub(super) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
+    let phrase = match origin {
+        Origin::Files => Setting::file_phrase,
+        Origin::CommandLine => flag_phrase,
+    };
+    notes.iter().map(|note| note.render(phrase)).collect()
 }
 
 /// Returns the error for options that select no case.

@@ -19,7 +19,7 @@ use rowlock::internals::scenarios::scenario::Expectation;
 use rowlock::live::{LiveHarness, Target as LiveTarget};
 use rowlock::report::Diagnostic;
 use rowlock::run::{Case, CaseOutcome, schedule_file};
-use rowlock::{Counts, Progress, Violation};
+use rowlock::{Counts, Note, Progress, Violation};
 
 use super::SelectedCase;
 use super::case::Checker;
@@ -137,7 +137,7 @@ impl Checker<'_> {
             }
             Ok(Search::Other(exploration)) => {
                 let mut notes = exploration.notes.clone();
-                notes.push(format!("the programs ran on {server}"));
+                notes.push(Note::hint(format!("the programs ran on {server}")));
                 CaseOutcome::Done(*exploration, notes)
             }
             Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),

@@ -4,7 +4,7 @@
 use rowlock::internals::model::scope::Scope;
 use rowlock::run::CaseOutcome;
 use rowlock::{
-    Counts, Exploration, IncompleteReason, SearchStage, Strategy, VacuousReason, Verdict,
+    Counts, Exploration, IncompleteReason, Note, SearchStage, Strategy, VacuousReason, Verdict,
 };
 
 use crate::config;
@@ -54,7 +54,9 @@ pub(super) fn combine(
     let mut swarm = match members.last() {
         Some(last) if matches!(last.verdict, Verdict::Violated(_)) => {
             let mut found = last.clone();
-            found.notes.push(how_to_repeat(config, members.len() - 1));
+            found
+                .notes
+                .push(Note::hint(how_to_repeat(config, members.len() - 1)));
             found
         }
         Some(_) if config.swarm.map(usize::from) == Some(members.len()) => {

@@ -1,5 +1,6 @@
 //! Turns coverage into the reasons for a `vacuous` verdict and into notes.
 
+use rowlock_model::note::{Note, Setting};
 use rowlock_model::sql_text::statements;
 use rowlock_model::verdict::{Bounds, Verdict};
 use rowlock_model::{DbError, Dialect, ErrorClass};
@@ -42,7 +43,7 @@ impl ActiveExploration {
     }
 
     /// Returns the notes that accompany `verdict`, one sentence each.
-    pub(crate) fn notes(&self, verdict: &Verdict) -> Vec<String> {
+    pub(crate) fn notes(&self, verdict: &Verdict) -> Vec<Note> {
         let dialect = self.global.db.dialect();
         match verdict {
             Verdict::Holds | Verdict::Vacuous(_) => {}
@@ -59,39 +60,39 @@ impl ActiveExploration {
             || (self.global.rules.has_programs && self.global.has_slept);
         let mut notes = Vec::new();
         for (coverage, left_asleep) in all.iter().zip(&self.checks.left_asleep) {
-            notes.extend(coverage.error_notes());
-            notes.extend(coverage.skipped_step_notes());
-            notes.extend(coverage.deadlock_note());
+            let unexercised = (coverage.error_notes().into_iter())
+                .chain(coverage.skipped_step_notes())
+                .chain(coverage.deadlock_note());
+            notes.extend(unexercised.map(Note::coverage));
             match &coverage.spec.external {
                 Some(program) => notes.extend(program.notes()),
                 None => notes.extend(coverage.uncommitted_note(dialect)),
             }
             notes.extend(coverage.canceled_timer_notes(bounds));
             if *left_asleep && coverage.endless_sleep(bounds).is_none() {
-                notes.push(format!(
-                    "some runs are cut off while `{}` is asleep, so their end is not checked; \
-                     `bounds.sleeps` is {}",
-                    coverage.spec.name, bounds.sleeps
+                let note = Note::assumption(format!(
+                    "some runs are cut off while `{}` is asleep, so their end is not checked; ",
+                    coverage.spec.name
                 ));
+                notes.push(note.setting(Setting::SleepBound, format!(" is {}", bounds.sleeps)));
             }
             if bounds.clock == 0 {
                 notes.extend(coverage.frozen_clock_note(has_slept));
             }
         }
-        notes.extend(self.start_time_notes());
+        notes.extend(self.start_time_notes().into_iter().map(Note::assumption));
         if self.global.db.has_clock_stopped() {
-            notes.push(
+            notes.push(Note::assumption(
                 "the clock stops in some runs, because they store the time too often; \
-                 later statements then see the same `now()`"
-                    .to_owned(),
-            );
+                 later statements then see the same `now()`",
+            ));
         }
         if self.checks.left_to_server_timer && bounds.clock > 0 {
-            notes.push(format!(
+            let note = Note::assumption(
                 "some runs are cut off while a statement waits for a sleep in SQL or for a server \
-                 timeout, so their end is not checked; `bounds.clock` is {}",
-                bounds.clock
-            ));
+                 timeout, so their end is not checked; ",
+            );
+            notes.push(note.setting(Setting::ClockBound, format!(" is {}", bounds.clock)));
         }
         notes
     }
@@ -161,19 +162,19 @@ impl Coverage<'_> {
     }
 
     /// Returns a note for each timer that was always canceled before it fired.
-    fn canceled_timer_notes(&self, bounds: &Bounds) -> Vec<String> {
+    fn canceled_timer_notes(&self, bounds: &Bounds) -> Vec<Note> {
         let never_fires =
             |entry: &&SleepCoverage| entry.sleep.micros > 0 && !entry.ended && entry.canceled;
         let note = |entry: &SleepCoverage| {
             let (bound, value) = match entry.sleep.is_timeout {
-                true => ("clock", bounds.clock),
-                false => ("sleeps", bounds.sleeps),
+                true => (Setting::ClockBound, bounds.clock),
+                false => (Setting::SleepBound, bounds.sleeps),
             };
-            format!(
-                "`{}` always cancels {} before it ends; `bounds.{bound}` is {value}",
-                self.spec.name,
-                entry.name()
-            )
+            let (process, timer) = (&self.spec.name, entry.name());
+            Note::coverage(format!(
+                "`{process}` always cancels {timer} before it ends; "
+            ))
+            .setting(bound, format!(" is {value}"))
         };
         self.sleeps.iter().filter(never_fires).map(note).collect()
     }
@@ -263,7 +264,7 @@ impl Coverage<'_> {
     }
 
     /// Returns a note if the process begins a transaction and never ends it.
-    fn uncommitted_note(&self, dialect: Dialect) -> Option<String> {
+    fn uncommitted_note(&self, dialect: Dialect) -> Option<Note> {
         let declared = self.spec.steps.iter().filter_map(|step| step.sql.as_ref());
         let (texts, closes): (Vec<_>, _) = match declared.clone().next() {
             Some(_) => {
@@ -285,32 +286,32 @@ impl Coverage<'_> {
         let has = |keywords: &[&str]| words.iter().any(|word| keywords.contains(&word.as_str()));
         let ends = closes || has(&["COMMIT", "END", "ROLLBACK", "ABORT"]);
         (has(&["BEGIN", "START"]) && !ends).then(|| {
-            format!(
+            Note::coverage(format!(
                 "`{}` begins a transaction but never commits it, so no other session sees its \
                  writes",
                 self.spec.name
-            )
+            ))
         })
     }
 
     /// Returns a note if a `WHERE` clause reads the clock, for a search without a clock budget.
-    fn frozen_clock_note(&self, has_slept: bool) -> Option<String> {
+    fn frozen_clock_note(&self, has_slept: bool) -> Option<Note> {
         let reads_clock = |statement: &&StatementCoverage| {
             let source = self.declared(statement).and_then(|step| step.sql.as_ref());
             let sql = source.unwrap_or(&statement.sql).to_lowercase();
             let condition = sql.find("where").map_or("", |at| &sql[at..]);
             CLOCK_READS.iter().any(|read| condition.contains(read))
         };
-        Some(format!(
-            "`{}` of `{}` reads the clock, but the clock {}; set `bounds = {{ clock = 1 }}` to \
-             allow one advance",
+        let note = Note::assumption(format!(
+            "`{}` of `{}` reads the clock, but the clock {}; ",
             self.statements.iter().find(reads_clock)?.name(),
             self.spec.name,
             match has_slept {
                 true => "advances only to end a sleep",
                 false => "never advances",
             }
-        ))
+        ));
+        Some(note.setting(Setting::OneClockAdvance, " to allow one advance"))
     }
 }
 

@@ -19,7 +19,7 @@ use rowlock::internals::output::secrets;
 use rowlock::internals::scenarios::files::require_regular;
 use rowlock::report::Diagnostic;
 use rowlock::run::CaseOutcome;
-use rowlock::{Exploration, Verdict, Violation};
+use rowlock::{Exploration, Note, Verdict, Violation};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
@@ -127,7 +127,7 @@ struct Record {
 #[serde(remote = "CaseOutcome")]
 #[expect(clippy::large_enum_variant, reason = "this type is never instantiated")]
 enum StoredOutcome {
-    Done(Exploration, Vec<String>),
+    Done(Exploration, Vec<Note>),
     Unsupported(#[serde(with = "StoredDiagnostic")] Diagnostic),
     Invalid(#[serde(with = "StoredDiagnostic")] Diagnostic),
     Internal(#[serde(with = "StoredDiagnostic")] Diagnostic),

@@ -1,0 +1,114 @@
+//! Remarks on a verdict, and the settings that they refer to.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A remark on a verdict, in one sentence.
+///
+/// A setting is spelled differently in a scenario file and on the command line, so a note holds the
+/// settings that it refers to apart from its text. `Display` uses the spelling of a scenario file.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Note {
+    /// What the note is about.
+    pub kind: NoteKind,
+    /// The text before the first setting.
+    text: String,
+    /// Each setting, with the text that follows it.
+    settings: Vec<(Setting, String)>,
+}
+
+/// The subject of a [`Note`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NoteKind {
+    /// Part of the code under test never ran, or did not do what it seems meant to do.
+    Coverage,
+    /// The search assumed something or left something out.
+    Assumption,
+    /// How the verdict came about, or what to do about it.
+    Hint,
+}
+
+/// A setting that a [`Note`] recommends, or a bound that it names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Setting {
+    /// Recommends allowing a program to use the network.
+    AllowNetwork,
+    /// Recommends changing the time after which a polling program counts as finished.
+    IdleAfter,
+    /// Recommends exploring all timers of a program.
+    FullVirtualTime,
+    /// Recommends allowing one clock advance.
+    OneClockAdvance,
+    /// Recommends declaring that the processes need not conflict.
+    NoContention,
+    /// Names the bound on sleeps.
+    SleepBound,
+    /// Names the bound on clock advances.
+    ClockBound,
+}
+
+impl Setting {
+    /// Returns the phrase for the author of a scenario file.
+    pub fn file_phrase(self) -> &'static str {
+        match self {
+            Setting::AllowNetwork => "set `allow_network = true`",
+            Setting::IdleAfter => "set `idle_after`",
+            Setting::FullVirtualTime => "set `virtual_time = \"full\"`",
+            Setting::OneClockAdvance => "set `bounds = { clock = 1 }`",
+            Setting::NoContention => "if this is intended, set `contention = \"none\"`",
+            Setting::SleepBound => "`bounds.sleeps`",
+            Setting::ClockBound => "`bounds.clock`",
+        }
+    }
+}
+
+impl Note {
+    /// Creates a note that refers to no setting.
+    pub fn new(kind: NoteKind, text: impl Into<String>) -> Note {
+        Note {
+            kind,
+            text: text.into(),
+            settings: Vec::new(),
+        }
+    }
+
+    /// Creates a note of the kind [`NoteKind::Coverage`].
+    pub fn coverage(text: impl Into<String>) -> Note {
+        Note::new(NoteKind::Coverage, text)
+    }
+
+    /// Creates a note of the kind [`NoteKind::Assumption`].
+    pub fn assumption(text: impl Into<String>) -> Note {
+        Note::new(NoteKind::Assumption, text)
+    }
+
+    /// Creates a note of the kind [`NoteKind::Hint`].
+    pub fn hint(text: impl Into<String>) -> Note {
+        Note::new(NoteKind::Hint, text)
+    }
+
+    /// Continues the sentence with the phrase for `setting`, and then with `rest`.
+    #[must_use]
+    pub fn setting(mut self, setting: Setting, rest: impl Into<String>) -> Note {
+        self.settings.push((setting, rest.into()));
+        self
+    }
+
+    /// Returns the sentence, with each setting spelled by `phrase`.
+    pub fn render(&self, phrase: fn(Setting) -> &'static str) -> String {
+        let mut text = self.text.clone();
+        for (setting, rest) in &self.settings {
+            text.extend([phrase(*setting), rest]);
+        }
+        text
+    }
+}
+
+impl fmt::Display for Note {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.render(Setting::file_phrase))
+    }
+}
