@@ -124,9 +124,11 @@ impl ReplayItem<'_> {
             ReplayError::Harness(error) => {
                 ReplayFailure::Fatal(Failure::Environment(error.message))
             }
-            ReplayError::ScriptFailed { description, error } => {
+            ReplayError::ScriptFailed {
+                is_setup, error, ..
+            } => {
                 if let (Some((_, case)), Some(at)) = (self.scenario, error.position)
-                    && let Some(setup) = case.setup.as_ref().filter(|_| description == "the setup")
+                    && let Some(setup) = case.setup.as_ref().filter(|_| is_setup)
                 {
                     let (source, span) = setup.locate(Some(at));
                     diagnostic.path = source.path.to_string();

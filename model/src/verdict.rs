@@ -197,8 +197,32 @@ pub struct Unsupported {
     pub what: String,
     /// The statement that used it, if any.
     pub sql: Option<Arc<str>>,
-    /// The byte offset in the statement.
+    /// The byte offset in the statement, or in the SQL of `owner`.
     pub position: Option<usize>,
+    /// Where the SQL that used it comes from, if that is not a step of a process.
+    pub owner: Option<SqlOwner>,
+}
+
+/// The source of SQL that is not a step of a process.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum SqlOwner {
+    /// The setup script.
+    Setup,
+    /// The query of the property with this name.
+    Property(String),
+    /// The connect script of the process or session with this label.
+    ConnectScript(String),
+}
+
+impl fmt::Display for SqlOwner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SqlOwner::Setup => f.write_str("the setup"),
+            SqlOwner::Property(name) => write!(f, "the query of property `{name}`"),
+            SqlOwner::ConnectScript(label) => write!(f, "the connect script of `{label}`"),
+        }
+    }
 }
 
 impl fmt::Display for Unsupported {

@@ -274,7 +274,7 @@ pub use rowlock_model::schedule::{
 };
 pub use rowlock_model::scope::Scope;
 pub use rowlock_model::verdict::{
-    Bounds, Counts, Exploration, Interleavings, Limits, Unsupported, Verdict, Violation,
+    Bounds, Counts, Exploration, Interleavings, Limits, SqlOwner, Unsupported, Verdict, Violation,
 };
 pub use rowlock_model::version::{
     DatabaseName, DefaultVersions, MariaDbVersion, PostgresVersion, ServerVersion, VersionError,

@@ -43,7 +43,7 @@ use std::rc::Rc;
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
 use rowlock_model::schedule::{Granularity, ProcessId};
-use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
+use rowlock_model::verdict::{Exploration, Limits, SqlOwner, Unsupported, Verdict};
 use rowlock_model::{DbError, Guarantee};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
@@ -347,11 +347,8 @@ fn run(
 fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> CaseOutcome {
     let mut diagnostic = Diagnostic::file(&*scenario.source.path, error.to_string());
     match error {
-        ExploreError::Sql {
-            context: description,
-            error,
-        } => {
-            let found = locate_non_step_sql(scenario, case, description, error.position);
+        ExploreError::Sql { owner, error } => {
+            let found = locate_non_step_sql(scenario, case, owner, error.position);
             if let Some((source, span)) = found {
                 point_at(&mut diagnostic, source, span);
             }
@@ -383,7 +380,8 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
         _ => None,
     });
     let found = match &description.sql {
-        None => locate_non_step_sql(scenario, case, &description.what, description.position),
+        None => (description.owner.as_ref())
+            .and_then(|owner| locate_non_step_sql(scenario, case, owner, description.position)),
         Some(_) => (spans.chain(rendered).next()).map(|span| (&scenario.source, span)),
     };
     if let Some((source, span)) = found {
@@ -407,31 +405,25 @@ fn point_at(diagnostic: &mut Diagnostic, source: &Source, span: Range<usize>) {
     diagnostic.span = Some(span);
 }
 
-/// Locates SQL that is not part of a step: the setup, a property's query or a connect script. The
-/// explorer names the failing SQL at the start of `description`.
+/// Locates SQL that is not part of a step: the setup, a property's query or a connect script.
 fn locate_non_step_sql<'a>(
     scenario: &'a Scenario,
     case: &'a Case,
-    description: &str,
+    owner: &SqlOwner,
     at: Option<usize>,
 ) -> Option<(&'a Source, Range<usize>)> {
-    let is = |kind: &str, name: &str| description.starts_with(&format!("{kind} `{name}`"));
-    let property = case
-        .properties
-        .iter()
-        .find(|property| is("the query of property", &property.name));
-    let text = match property.map(|property| &property.test) {
-        Some(Test::Sql(text)) => text,
-        // Bindings are rewritten to placeholders, so error positions do not match the source text.
-        Some(Test::Event(event)) => {
-            return Some((&scenario.source, event.query.as_ref()?.span.clone()));
-        }
-        None if description.starts_with("the setup") => {
-            return Some(case.setup.as_ref()?.locate(at));
-        }
-        None => {
-            let mut processes = case.processes.iter();
-            let process = processes.find(|p| is("the connect script of", &p.label))?;
+    let text = match owner {
+        SqlOwner::Setup => return Some(case.setup.as_ref()?.locate(at)),
+        SqlOwner::Property(name) => match &case.properties.iter().find(|p| *p.name == **name)?.test
+        {
+            Test::Sql(text) => text,
+            // Bindings are rewritten to placeholders, so error positions do not match the source.
+            Test::Event(event) => {
+                return Some((&scenario.source, event.query.as_ref()?.span.clone()));
+            }
+        },
+        SqlOwner::ConnectScript(label) => {
+            let process = case.processes.iter().find(|p| *p.label == **label)?;
             process.connect.as_ref()?
         }
     };

@@ -59,6 +59,8 @@ pub enum ReplayError {
     ScriptFailed {
         /// A description of the script.
         description: String,
+        /// Whether it is the setup script.
+        is_setup: bool,
         /// The server's error.
         error: rowlock_model::DbError,
     },
@@ -80,6 +82,7 @@ impl From<HarnessError> for ReplayError {
         if let Some(error) = error.setup_error {
             return ReplayError::ScriptFailed {
                 description: "the setup".to_owned(),
+                is_setup: true,
                 error: *error,
             };
         }

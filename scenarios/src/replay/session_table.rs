@@ -159,7 +159,11 @@ impl<'a> SessionTable<'a> {
             for completion in self.harness.settle(None)? {
                 if let Outcome::Failed(error) = to_outcome(&completion.result) {
                     let description = format!("the connect script of {label}");
-                    return Err(ReplayError::ScriptFailed { description, error });
+                    return Err(ReplayError::ScriptFailed {
+                        description,
+                        is_setup: false,
+                        error,
+                    });
                 }
             }
         }

@@ -1,6 +1,7 @@
 //! Errors that prevent an exploration from running.
 
 use rowlock_engine::interrupt;
+use rowlock_model::verdict::{SqlOwner, Unsupported};
 
 /// An error that prevented the exploration. It is not a verdict about the code under test.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -33,17 +34,17 @@ pub enum ExploreError {
         span: std::ops::Range<usize>,
     },
     /// A setup script or a property's query failed.
-    #[error("{context}: {error}")]
+    #[error("{owner}: {error}")]
     Sql {
-        /// A description of the SQL that was run.
-        context: String,
+        /// Where the SQL comes from.
+        owner: SqlOwner,
         /// The server's error.
         error: rowlock_model::DbError,
     },
     /// An unsupported feature was encountered by an operation that has no verdict to report it in,
     /// such as collecting outcomes.
     #[error("unsupported: {0}")]
-    Unsupported(rowlock_model::verdict::Unsupported),
+    Unsupported(Unsupported),
     /// There is nothing to explore, because this verdict was reached before the first step.
     #[error("before the first step: {0}")]
     Start(String),

@@ -16,7 +16,7 @@ use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::Scope;
-use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, Verdict, Violation};
+use rowlock_model::verdict::{Bounds, Counts, Exploration, Limits, SqlOwner, Verdict, Violation};
 use rowlock_model::{Dialect, Guarantee, Isolation};
 
 use crate::error::ExploreError;
@@ -616,7 +616,7 @@ fn run_setup(db: &mut BoxedEngine, sql: &str, setup: &[String]) -> Result<(), Pa
     let now = db.now_micros();
     db.set_now_micros(now);
     match error {
-        Some(error) => Err(PathAbort::from_sql_error("the setup".to_owned(), error)),
+        Some(error) => Err(PathAbort::from_sql_error(SqlOwner::Setup, error)),
         None => Ok(()),
     }
 }

@@ -4,6 +4,7 @@
 use rowlock_engine::database::{BoxedEngine, ServerEvent, StatementId};
 use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::schedule::Choice;
+use rowlock_model::verdict::SqlOwner;
 use rowlock_model::{Row, Value};
 
 use super::monitor::{PropertyKind, StateProperty};
@@ -179,7 +180,7 @@ impl PropertyChecker {
 
 /// Describes the query of a property for the report of an interrupt or a panic.
 pub(crate) fn describe_query(property: &str, sql: &str) -> String {
-    interrupt::describe_statement(format_args!("the query of property `{property}`"), sql)
+    interrupt::describe_statement(SqlOwner::Property(property.to_owned()), sql)
 }
 
 fn describe_value(value: &Value) -> String {

@@ -518,6 +518,7 @@ impl GlobalState {
             what: error.full_message().into_owned(),
             sql,
             position: error.position,
+            owner: None,
         }
     }
 

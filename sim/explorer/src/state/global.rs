@@ -14,7 +14,7 @@ use rowlock_engine::interrupt;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
-use rowlock_model::verdict::{Bounds, Unsupported};
+use rowlock_model::verdict::{Bounds, SqlOwner, Unsupported};
 use rowlock_model::{DbError, ErrorClass, Isolation};
 use rustc_hash::FxHashMap;
 
@@ -150,26 +150,25 @@ impl PathAbort {
             what: feature,
             sql: None,
             position: None,
+            owner: None,
         })
     }
 
     /// Creates an abort for a failed property query.
     pub(crate) fn from_query_error(property: &str, error: DbError) -> PathAbort {
-        PathAbort::from_sql_error(format!("the query of property `{property}`"), error)
+        PathAbort::from_sql_error(SqlOwner::Property(property.to_owned()), error)
     }
 
     /// Creates an abort for failed SQL that belongs to no process.
-    pub(crate) fn from_sql_error(feature: String, error: DbError) -> PathAbort {
+    pub(crate) fn from_sql_error(owner: SqlOwner, error: DbError) -> PathAbort {
         match error.class {
             ErrorClass::Unsupported => PathAbort::Unsupported(Unsupported {
-                what: format!("{feature}: {}", error.message),
+                what: format!("{owner}: {}", error.message),
                 sql: None,
                 position: error.position,
+                owner: Some(owner),
             }),
-            _ => PathAbort::Error(ExploreError::Sql {
-                context: feature,
-                error,
-            }),
+            _ => PathAbort::Error(ExploreError::Sql { owner, error }),
         }
     }
 }
@@ -961,9 +960,9 @@ pub(crate) fn open_session(
     let Some(script) = &actor.connect else {
         return Ok(session);
     };
-    let description = || format!("the connect script of `{}`", actor.name);
+    let owner = || SqlOwner::ConnectScript(actor.name.to_string());
     let progress = interrupt::during(
-        || interrupt::describe_statement(description(), script),
+        || interrupt::describe_statement(owner(), script),
         || db.submit(session, &Request::Batch(Arc::clone(script))),
     );
     let error = match progress {
@@ -976,7 +975,7 @@ pub(crate) fn open_session(
     };
     match error {
         None => Ok(session),
-        Some(error) => Err(PathAbort::from_sql_error(description(), error)),
+        Some(error) => Err(PathAbort::from_sql_error(owner(), error)),
     }
 }
 
