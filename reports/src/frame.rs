@@ -61,6 +61,31 @@ pub struct OutcomeText {
     pub text: String,
     /// The category, which determines the style.
     pub tone: Tone,
+    /// What explanations and timelines need to know besides the category.
+    pub detail: OutcomeDetail,
+}
+
+/// The facts about an outcome that its [`Tone`] does not distinguish.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum OutcomeDetail {
+    /// There are none.
+    None,
+    /// The step was the victim of a deadlock.
+    Deadlock,
+    /// The step is blocked by the sessions with these labels, of which there is at least one.
+    BlockedBy(Vec<String>),
+    /// The step is paused.
+    Paused,
+}
+
+impl OutcomeDetail {
+    /// Returns the detail of a step that failed with this error code.
+    pub(crate) fn from_error_code(code: &str) -> OutcomeDetail {
+        match code {
+            "40P01" | "1213" => OutcomeDetail::Deadlock,
+            _ => OutcomeDetail::None,
+        }
+    }
 }
 
 /// The category of an outcome, for styling.
@@ -92,7 +117,15 @@ impl OutcomeText {
             Outcome::Pauses(None) => ("pauses".to_owned(), Tone::Waits),
             Outcome::Pauses(Some(point)) => (format!("pauses before {point}"), Tone::Waits),
         };
-        OutcomeText { text, tone }
+        let detail = match outcome {
+            Outcome::Failed(error) => OutcomeDetail::from_error_code(&error.code),
+            Outcome::Waits(blockers) if !blockers.is_empty() => {
+                OutcomeDetail::BlockedBy(blockers.clone())
+            }
+            Outcome::Pauses(_) => OutcomeDetail::Paused,
+            Outcome::Done(_) | Outcome::Waits(_) => OutcomeDetail::None,
+        };
+        OutcomeText { text, tone, detail }
     }
 }
 

@@ -5,7 +5,7 @@ use rowlock_model::schedule::Statement;
 use rowlock_scenarios::pinned::{Expected, Pinned, PinnedAction, SessionRef, session_label};
 use rowlock_scenarios::scenario::{Step, StepAction};
 
-use crate::frame::{EventKind, Frame, OutcomeText, Tone};
+use crate::frame::{EventKind, Frame, OutcomeDetail, OutcomeText, Tone};
 
 /// Returns the frames of a pinned schedule. Each event is followed by the waiters that it unblocks.
 pub fn frames(pinned: &Pinned) -> Vec<Frame> {
@@ -118,10 +118,17 @@ fn outcome_text(expected: &Expected) -> Option<OutcomeText> {
             (format!("waits for {}", blockers.join(", ")), Tone::Waits)
         }
         Expected::Pauses(_) => (expected.to_string(), Tone::Waits),
-        Expected::Text(text) if text.starts_with("error ") => (text.to_string(), Tone::Failed),
+        Expected::Text(text) if expected.error_code().is_some() => (text.to_string(), Tone::Failed),
         Expected::Text(text) => (text.to_string(), Tone::Done),
     };
-    Some(OutcomeText { text, tone })
+    let detail = match expected {
+        Expected::Waits(Some(labels)) => {
+            OutcomeDetail::BlockedBy(labels.iter().map(ToString::to_string).collect())
+        }
+        Expected::Pauses(_) => OutcomeDetail::Paused,
+        _ => (expected.error_code()).map_or(OutcomeDetail::None, OutcomeDetail::from_error_code),
+    };
+    Some(OutcomeText { text, tone, detail })
 }
 
 #[cfg(test)]

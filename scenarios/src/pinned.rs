@@ -170,6 +170,14 @@ impl Expected {
         }
     }
 
+    /// Returns the code of the error that the file expects, if it names one.
+    pub fn error_code(&self) -> Option<&str> {
+        match self {
+            Expected::Text(text) => text.strip_prefix("error "),
+            _ => None,
+        }
+    }
+
     /// Parses an expected outcome in the syntax of `docs/scenario.md`.
     pub(crate) fn parse(text: &str) -> Result<Expected, String> {
         // A long outcome may span several lines.

@@ -10,7 +10,7 @@ mod sentence;
 use rowlock_model::inspection::{DependencyKind, Trace};
 use rowlock_model::schedule::{Loss, SessionId};
 
-use crate::frame::{EventKind, Frame, Tone};
+use crate::frame::{EventKind, Frame, OutcomeDetail, Tone};
 use crate::html::{Finding, Run};
 use crate::layout::duration;
 use history::{Read, Write};
@@ -87,9 +87,8 @@ pub(crate) fn process(label: &str) -> &str {
 }
 
 fn is_deadlock_victim(frame: &Frame) -> bool {
-    let codes = ["error 40P01", "error 1213"];
-    let text = frame.outcome.as_ref().map_or("", |outcome| &outcome.text);
-    frame.kind == EventKind::Deadlock || codes.iter().any(|code| text.starts_with(code))
+    let detail = frame.outcome.as_ref().map(|outcome| &outcome.detail);
+    frame.kind == EventKind::Deadlock || detail == Some(&OutcomeDetail::Deadlock)
 }
 
 /// Explains a deadlock that is part of the violation or that ends the run.
@@ -233,8 +232,10 @@ fn last_effects(run: &Run, trace: &Trace, writes: &[Write<'_>]) -> Vec<Phrase> {
 /// Returns a clause that names the sessions for which a resumed statement last waited.
 fn preceding_wait(run: &Run, step: usize, frame: &Frame) -> Option<Phrase> {
     let (_, earlier) = frames(run).rfind(|(at, f)| *at < step && f.actor == frame.actor)?;
-    let blockers = earlier.outcome.as_ref()?.text.strip_prefix("waits for ")?;
-    let blockers = list(blockers.split(", ").map(session));
+    let OutcomeDetail::BlockedBy(blockers) = &earlier.outcome.as_ref()?.detail else {
+        return None;
+    };
+    let blockers = list(blockers.iter().map(|label| session(label)));
     (frame.kind == EventKind::Resume).then(|| phrase![", after waiting for ", blockers])
 }
 

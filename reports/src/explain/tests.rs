@@ -15,6 +15,11 @@ fn step(actor: &str, kind: EventKind, sql: &str, outcome: &str) -> Step {
         Some("waits") => Tone::Waits,
         _ => Tone::Done,
     };
+    let detail = match outcome.split([' ', ':']).collect::<Vec<_>>()[..] {
+        ["error", code, ..] => OutcomeDetail::from_error_code(code),
+        ["waits", "for", blocker] => OutcomeDetail::BlockedBy(vec![blocker.to_owned()]),
+        _ => OutcomeDetail::None,
+    };
     let frame = Frame {
         actor: actor.into(),
         kind,
@@ -23,6 +28,7 @@ fn step(actor: &str, kind: EventKind, sql: &str, outcome: &str) -> Step {
         outcome: (!outcome.is_empty()).then(|| OutcomeText {
             text: outcome.into(),
             tone,
+            detail,
         }),
     };
     Step {

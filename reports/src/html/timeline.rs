@@ -6,7 +6,7 @@ use rowlock_model::schedule::Loss;
 
 use super::Action;
 use super::text::{self, View};
-use crate::frame::{EventKind, Frame, Tone};
+use crate::frame::{EventKind, Frame, OutcomeDetail, Tone};
 use crate::layout::duration;
 use crate::shorten::shorten_statement;
 
@@ -49,7 +49,7 @@ fn row(view: &View<'_>, number: usize, at: usize, activities: &mut [Activity]) -
     if let Some(column) = column {
         activities[column] = match &frame.outcome {
             Some(outcome) if outcome.tone != Tone::Waits => Activity::Idle,
-            Some(outcome) if outcome.text.starts_with("pauses") => Activity::Preempted,
+            Some(outcome) if outcome.detail == OutcomeDetail::Paused => Activity::Preempted,
             Some(_) => Activity::Blocked,
             None if matches!(frame.kind, EventKind::Notice | EventKind::Kill) => Activity::Idle,
             None => activities[column],
