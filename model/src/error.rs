@@ -6,6 +6,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+/// The beginning of the message of an `unsupported` error.
+const NOT_MODELED: &str = "not modeled: ";
+
 /// A portable error category. Errors are grouped by how the caller should react, so that one retry
 /// loop works for every server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -187,10 +190,16 @@ impl DbError {
         let mut error = DbError::new(
             ErrorClass::Unsupported,
             "unsupported",
-            format!("not modeled: {feature}"),
+            format!("{NOT_MODELED}{feature}"),
         );
         error.position = position;
         error
+    }
+
+    /// Returns the feature that was passed to [`DbError::unsupported`], or the whole message of any
+    /// other error.
+    pub fn feature(&self) -> &str {
+        self.message.trim_start_matches(NOT_MODELED)
     }
 
     /// Returns the SQLSTATE, or `HY000` if the error has none.

@@ -137,8 +137,7 @@ fn summarize(first: DbError, problems: &[DbError], script: &str) -> DbError {
             let mut text = format!("{} statements", problems.len());
             for problem in problems {
                 let place = setup_script::describe_position(script, problem.position.unwrap_or(0));
-                let feature = problem.message.trim_start_matches("not modeled: ");
-                text.push_str(&format!("\n  {place}: {feature}"));
+                text.push_str(&format!("\n  {place}: {}", problem.feature()));
             }
             DbError::unsupported(text, leading.position)
         }

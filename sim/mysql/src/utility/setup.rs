@@ -264,10 +264,10 @@ impl MySql {
         let Some((object, name)) = subject else {
             return false;
         };
-        let message = error.message.lines().next().unwrap_or_default();
+
         let feature = match error.is_parser_failure() {
             true => "syntax that the parser does not know",
-            false => message.trim_start_matches("not modeled: "),
+            false => error.feature().lines().next().unwrap_or_default(),
         };
         let references = (0..words.0.len()).filter(|at| words.is(*at, "REFERENCES"));
         let parents = references.filter_map(|at| words.name_after(at));

@@ -51,11 +51,6 @@ fn uses_whole_row(source: &str) -> bool {
     })
 }
 
-/// Returns the reason in an `unsupported` error.
-pub(super) fn reason_of(error: &DbError) -> &str {
-    error.message.trim_start_matches("not modeled: ")
-}
-
 impl Binder<'_> {
     /// Records that the statement depends on the object that `description` names.
     pub(super) fn depend_on(&self, description: impl ToString) {
@@ -400,7 +395,7 @@ impl Binder<'_> {
             Ok(_) => {}
             Err(error) if error.class == ErrorClass::Unsupported => {
                 if self.dependencies.borrow().len() > known {
-                    self.depend_on(reason_of(error));
+                    self.depend_on(error.feature());
                 }
             }
             Err(error) => {
@@ -431,7 +426,7 @@ impl Binder<'_> {
         match self.settle(known, result) {
             Ok(value) => Ok(Ok(value)),
             Err(error) if error.class == ErrorClass::Unsupported => {
-                Ok(Err(reason_of(&error).to_owned()))
+                Ok(Err(error.feature().to_owned()))
             }
             Err(error) => Err(error),
         }

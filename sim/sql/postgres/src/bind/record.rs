@@ -6,7 +6,6 @@ use rowlock_model::{DbError, ErrorClass, Value};
 use sqlparser::ast;
 
 use super::ddl::bound_ddl;
-use super::depend::reason_of;
 use super::table::NewTable;
 use super::{Binder, BoundStatement};
 use crate::parse::control::{RelationName, TableLockMode};
@@ -86,7 +85,7 @@ impl Binder<'_> {
             && outline.kind == ObjectKind::Function
             && self.catalog.is_loading();
         let reason = if error.class == ErrorClass::Unsupported {
-            reason_of(&error)
+            error.feature()
         } else if is_unparsed_body {
             "a body that is invalid or unsupported"
         } else {
