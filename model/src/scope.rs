@@ -83,67 +83,71 @@ impl Scope {
             false => allowed.join(", "),
         }
     }
+
+    /// Returns one clause for each limit of the search, such as `no faults`, and for each option
+    /// that is in effect. Brief clauses do not say that a bound applies to each process.
+    pub fn clauses(&self, is_brief: bool) -> Vec<String> {
+        let bounds = &self.bounds;
+        let each = if is_brief { "" } else { " per process" };
+        let mut clauses = Vec::from_iter(self.deployment.clone());
+        clauses.push(self.faults());
+        if bounds.clock > 0 {
+            clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
+        }
+        match bounds.sleeps {
+            _ if self.has_programs && !self.has_virtual_time => {
+                clauses.push("timers and threads of programs not explored".to_owned());
+            }
+            sleeps if self.has_programs => {
+                let sleeps = counted(sleeps, "sleep ends", "sleeps end");
+                clauses.push(format!("{sleeps} out of turn{each}"));
+                clauses.push("threads of programs not explored".to_owned());
+            }
+            0 => clauses.push("no sleeps".to_owned()),
+            sleeps => clauses.push(counted(sleeps, "sleep", "sleeps") + each),
+        }
+        if let Some(ms) = self.idle_after_ms {
+            clauses.push(format!("polling ends after {} s idle", ms as f64 / 1_000.0));
+        }
+        if bounds.rounds > 0 {
+            clauses.push(counted(bounds.rounds, "round", "rounds") + each);
+        }
+        clauses.push(match bounds.preemptions {
+            0 => "atomic statements".to_owned(),
+            count => counted(count, "preemption", "preemptions"),
+        });
+        clauses.push(match self.plans {
+            None => "default plans only".to_owned(),
+            Some(count) => counted(count, "alternative plan", "alternative plans"),
+        });
+        if self.delayed_purge {
+            clauses.push("immediate and delayed purge".to_owned());
+        }
+        if self.allows_blocked_forever {
+            clauses.push("processes may block forever".to_owned());
+        }
+        if let Some(count) = self.random_runs {
+            clauses.push(counted(count, "random schedule", "random schedules") + " only");
+        }
+        clauses
+    }
+
+    /// Returns the words that follow the name of the server if it is behind a pooler.
+    pub fn pooler(&self) -> Option<String> {
+        let connections = counted(self.pool_size, "connection", "connections");
+        (self.pool_size > 0).then(|| format!("behind a pooler with {connections}"))
+    }
 }
 
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let bounds = &self.bounds;
         f.write_str(&self.server)?;
-        if self.pool_size > 0 {
-            let connections = counted(self.pool_size, "connection", "connections");
-            write!(f, " behind a pooler with {connections}")?;
+        if let Some(pooler) = self.pooler() {
+            write!(f, " {pooler}")?;
         }
         for (at, (name, count)) in self.processes.iter().enumerate() {
             write!(f, "{} {count} {name}", if at == 0 { ';' } else { ',' })?;
         }
-        if let Some(deployment) = &self.deployment {
-            write!(f, "; {deployment}")?;
-        }
-        write!(f, "; {}", self.faults())?;
-        if bounds.clock > 0 {
-            let advances = counted(bounds.clock, "clock advance", "clock advances");
-            write!(f, "; {advances}")?;
-        }
-        match bounds.sleeps {
-            _ if self.has_programs && !self.has_virtual_time => {
-                f.write_str("; timers and threads of programs not explored")?
-            }
-            sleeps if self.has_programs => {
-                let sleeps = counted(sleeps, "sleep ends", "sleeps end");
-                write!(f, "; {sleeps} out of turn per process")?;
-                f.write_str("; threads of programs not explored")?;
-            }
-            0 => f.write_str("; no sleeps")?,
-            sleeps => write!(f, "; {} per process", counted(sleeps, "sleep", "sleeps"))?,
-        }
-        if let Some(ms) = self.idle_after_ms {
-            write!(f, "; polling ends after {} s idle", ms as f64 / 1_000.0)?;
-        }
-        if bounds.rounds > 0 {
-            let rounds = counted(bounds.rounds, "round", "rounds");
-            write!(f, "; {rounds} per process")?;
-        }
-        match bounds.preemptions {
-            0 => f.write_str("; atomic statements")?,
-            count => write!(f, "; {}", counted(count, "preemption", "preemptions"))?,
-        }
-        match self.plans {
-            None => f.write_str("; default plans only")?,
-            Some(count) => {
-                let plans = counted(count, "alternative plan", "alternative plans");
-                write!(f, "; {plans}")?;
-            }
-        }
-        if self.delayed_purge {
-            f.write_str("; immediate and delayed purge")?;
-        }
-        if self.allows_blocked_forever {
-            f.write_str("; processes may block forever")?;
-        }
-        if let Some(count) = self.random_runs {
-            let runs = counted(count, "random schedule", "random schedules");
-            write!(f, "; {runs} only")?;
-        }
-        Ok(())
+        write!(f, "; {}", self.clauses(false).join("; "))
     }
 }

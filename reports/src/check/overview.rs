@@ -128,18 +128,9 @@ fn default_scope() -> Scope {
     }
 }
 
-/// Returns the parts of a scope's text, such as `no faults`.
-fn clauses(scope: &Scope) -> Vec<String> {
-    let text = scope.to_string();
-    let clauses = text.split("; ").map(str::trim).filter(|c| !c.is_empty());
-    clauses.map(str::to_owned).collect()
-}
-
 /// Returns the number of processes, and the parts of `scope` that differ from the default.
 fn compact_scope(scope: &Scope, database: Dialect) -> String {
     let mut rest = Scope {
-        server: String::new(),
-        processes: Vec::new(),
         // Alternative plans and a delayed purge only add to what a verdict covers.
         plans: scope.plans.map(|_| 0),
         delayed_purge: false,
@@ -148,15 +139,16 @@ fn compact_scope(scope: &Scope, database: Dialect) -> String {
     if database == Dialect::Sqlite {
         rest.bounds.preemptions = Bounds::default().preemptions;
     }
-    let defaults = clauses(&default_scope());
-    let mut parts = clauses(&rest);
+    let defaults = default_scope().clauses(true);
+    let mut parts = Vec::from_iter(rest.pooler());
+    parts.extend(rest.clauses(true));
     parts.retain(|clause| !defaults.contains(clause));
     let processes = match scope.processes.iter().map(|(_, n)| n).sum::<usize>() {
         1 => "1 process".to_owned(),
         count => format!("{count} processes"),
     };
     parts.insert(0, processes);
-    parts.join(", ").replace(" per process", "")
+    parts.join(", ")
 }
 
 /// Counts the distinct notes and the warnings of the cases that succeeded. The other cases are
@@ -184,8 +176,10 @@ pub fn footnotes(run: &RunReport, options: &RenderOptions) -> String {
         |text: &str, style: Style| out.push_str(&(paragraph(text, style, options) + "\n"));
     if !servers.is_empty() {
         let names: Vec<&str> = servers.iter().map(|(_, name)| *name).collect();
-        let mut bounds = clauses(&default_scope());
-        bounds.retain(|clause| !clause.contains("plans"));
+        let mut bounds = default_scope().clauses(false);
+        // Leave out the clause on plans, in which the two defaults differ.
+        let common = Scope::default().clauses(false);
+        bounds.retain(|clause| common.contains(clause));
         if servers
             .iter()
             .any(|(dialect, _)| *dialect == Dialect::Sqlite)
