@@ -57,6 +57,28 @@ fn check_alone(command: &str, forbidden: &str, options: &[&str]) -> (i32, String
     run(directory().path(), &[&common, options].concat(), command)
 }
 
+/// The number of a system call on x86-64.
+const PIDFD_GETFD: u32 = 438;
+
+/// Runs Rowlock on a shell command while a system call fails with `EPERM`, as in a container.
+pub(crate) fn run_without(call: u32, arguments: &[&str], command: &str) -> (i32, String) {
+    // The two calls of `prctl` set `no_new_privs` and install the filter.
+    let deny = r#"$rules = pack("(SCCL)4", 32, 0, 0, 0, 21, 0, 1, shift,
+            6, 0, 0, 0x50001, 6, 0, 0, 0x7fff0000);
+        syscall(157, 38, 1, 0, 0, 0);
+        syscall(157, 22, 2, $filter = pack("Sx6P", 4, $rules)) == 0 and exec @ARGV; die $!"#;
+    let directory = directory();
+    let output = Command::new("perl")
+        .args(["-e", deny, &call.to_string(), env!("CARGO_BIN_EXE_rowlock")])
+        .args(arguments)
+        .args(["--", "sh", "-c", command])
+        .current_dir(directory.path())
+        .output()
+        .unwrap();
+    let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
 #[test]
 fn a_new_value_or_uuid_is_not_a_repetition() {
     let counts = (1..=8).map(|n| format!("UPDATE counter SET n = {n}; sleep 30; "));
@@ -123,7 +145,16 @@ fn alarms_interval_timers_and_timerfds_are_virtual() {
     let after = shell_command(
         "SELECT round(extract(epoch FROM now() - due)) FROM counter; report slept :last",
     );
-    let checked = check_alone(&format!("({before}); {waits}; {after}"), "slept *", &[]);
+    let script = format!("({before}); {waits}; {after}");
+    let checked = check_alone(&script, "slept *", &[]);
+    assert_reports(&checked, 1, &["(report slept 1230)"]);
+    let arguments = [
+        "run",
+        "--count=1",
+        "--setup=schema.sql",
+        "--never-reports=slept *",
+    ];
+    let checked = run_without(PIDFD_GETFD, &arguments, &script);
     assert_reports(&checked, 1, &["(report slept 1230)"]);
 }
 

@@ -59,10 +59,13 @@ pub struct NetworkUse {
 }
 
 /// Returns whether programs can be supervised. The first call tries it, because a container or a
-/// debugger can rule out ptrace.
+/// debugger can rule out ptrace, seccomp or access to the memory of another process.
 pub fn is_available() -> bool {
     static AVAILABLE: OnceLock<bool> = OnceLock::new();
     *AVAILABLE.get_or_init(|| {
+        if !platform::can_access_memory() {
+            return false;
+        }
         let mut command = Command::new("/bin/sh");
         command.args(["-c", "exit $(($$ < 5000000))"]);
         command.stdin(Stdio::null()).stderr(Stdio::null());

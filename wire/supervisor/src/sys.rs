@@ -103,8 +103,15 @@ mod linux {
         };
     }
 
-    /// Makes a timerfd of another process expire at once, or disarms it.
-    pub(crate) fn set_timerfd(process: Pid, descriptor: RawFd, expires: bool) -> nix::Result<()> {
+    /// Returns whether `process_vm_readv` or `process_vm_writev` succeeds for no bytes.
+    pub(crate) fn permits_empty_transfer(number: i64) -> bool {
+        let (pid, none) = (libc::c_long::from(Pid::this().as_raw()), 0_usize);
+        // SAFETY: Both lists of buffers are empty.
+        unsafe { libc::syscall(number, pid, none, none, none, none, none) == 0 }
+    }
+
+    /// Duplicates a descriptor of another process.
+    pub(crate) fn copy_descriptor(process: Pid, descriptor: RawFd) -> nix::Result<OwnedFd> {
         let own = |result: libc::c_long| {
             // SAFETY: Both callers pass the result of a call that returns a new descriptor.
             Errno::result(result).map(|fd| unsafe { OwnedFd::from_raw_fd(fd as RawFd) })
@@ -113,7 +120,11 @@ mod linux {
         let pidfd = own(unsafe { libc::syscall(libc::SYS_pidfd_open, process.as_raw(), 0) })?;
         let pidfd = pidfd.as_raw_fd();
         // SAFETY: The call takes integers.
-        let timer = own(unsafe { libc::syscall(libc::SYS_pidfd_getfd, pidfd, descriptor, 0) })?;
+        own(unsafe { libc::syscall(libc::SYS_pidfd_getfd, pidfd, descriptor, 0) })
+    }
+
+    /// Makes a timerfd expire at once, or disarms it.
+    pub(crate) fn set_timerfd(timer: &OwnedFd, expires: bool) -> nix::Result<()> {
         let ticks = 1_u64;
         // This wakes the reader before it returns, so the program cannot be mistaken for idle. A
         // kernel without `CONFIG_CHECKPOINT_RESTORE` lacks it.

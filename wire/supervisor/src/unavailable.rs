@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use crate::{Config, NetworkUse};
 
+pub(crate) fn can_access_memory() -> bool {
+    false
+}
+
 /// A supervised program. This system cannot start one.
 #[derive(Debug)]
 pub struct Supervisor(Infallible);

@@ -12,13 +12,14 @@ use seccompiler::{
 use super::identity::TAKES_PID;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
 
-const EMULATED: [i64; 13] = [
+const EMULATED: [i64; 14] = [
     libc::SYS_clock_gettime,
     libc::SYS_gettimeofday,
     libc::SYS_time,
     libc::SYS_alarm,
     libc::SYS_setitimer,
     libc::SYS_getitimer,
+    libc::SYS_timerfd_create,
     libc::SYS_timerfd_settime,
     libc::SYS_timerfd_gettime,
     libc::SYS_getrandom,

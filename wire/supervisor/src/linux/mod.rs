@@ -2,13 +2,14 @@
 //!
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
-//! * `time`, `identity` and `network` answer the calls.
+//! * `time`, `timerfd`, `identity` and `network` answer the calls.
 
 mod filter;
 mod identity;
 mod memory;
 mod network;
 mod time;
+mod timerfd;
 mod tracer;
 
 use std::io;
@@ -17,6 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use nix::libc;
 use nix::unistd::{Pid, gettid};
 
 use self::tracer::State;
@@ -37,6 +39,13 @@ pub struct Supervisor {
 
 fn lock(state: &Mutex<State>) -> MutexGuard<'_, State> {
     state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Returns whether the system permits the calls that access the memory of a program.
+pub(crate) fn can_access_memory() -> bool {
+    [libc::SYS_process_vm_readv, libc::SYS_process_vm_writev]
+        .into_iter()
+        .all(sys::permits_empty_transfer)
 }
 
 impl Supervisor {

@@ -300,7 +300,7 @@ impl State {
             let value = memory.read_time(new + 16, unit)?;
             let mut delay = value;
             if timer == descriptor {
-                sys::set_timerfd(process, first as i32, false)?;
+                self.set_timerfd(process, first as i32, false)?;
                 if second as i32 & libc::TFD_TIMER_ABSTIME != 0 {
                     delay = self.clock.until(value);
                 }
@@ -348,7 +348,7 @@ impl State {
                 Ok(())
             }
             Timer::Alarm(process) => kill(process, Signal::SIGALRM),
-            Timer::Descriptor(process, descriptor) => sys::set_timerfd(process, descriptor, true),
+            Timer::Descriptor(process, descriptor) => self.set_timerfd(process, descriptor, true),
         };
         // The program has closed the descriptor.
         if delivered.is_err() {

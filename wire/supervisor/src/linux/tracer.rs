@@ -4,6 +4,7 @@
 //! ignored, because its exit is reported next.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::PipeReader;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -75,6 +76,8 @@ pub(super) enum Answer {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum OnExit {
     EndWait(Wait),
+    /// The result stands.
+    Keep,
     TranslatePid,
     /// The call has created a process, whose ID it returns.
     TranslateChild,
@@ -94,6 +97,8 @@ pub(super) struct Thread {
     pub(super) interrupted: Option<(Call, Wait)>,
     /// The number of times in a row that it has stopped to read a clock.
     pub(super) clock_streak: u32,
+    /// The pipe that it was last told to open in place of a timerfd.
+    pub(super) timer_pipe: Option<PipeReader>,
 }
 
 /// Everything that is known about a program.
@@ -104,6 +109,8 @@ pub(super) struct State {
     pub(super) threads: BTreeMap<Pid, Thread>,
     /// All processes so far, in order of creation.
     pub(super) processes: Vec<Pid>,
+    /// The inode numbers of the pipes that stand for timerfds.
+    pub(super) timer_pipes: BTreeSet<u64>,
     pub(super) network: NetworkUse,
     pub(super) exit_status: Option<ExitStatus>,
     /// New threads that stopped before their creator reported them.
@@ -135,6 +142,7 @@ impl State {
             clock,
             threads: BTreeMap::new(),
             processes: Vec::new(),
+            timer_pipes: BTreeSet::new(),
             network: NetworkUse::default(),
             exit_status: None,
             unannounced: BTreeSet::new(),
@@ -159,6 +167,7 @@ impl State {
             pending: None,
             interrupted: None,
             clock_streak: 0,
+            timer_pipe: None,
         };
         self.threads.insert(tid, thread);
         self.processes.extend((tid == process).then_some(tid));
@@ -276,6 +285,7 @@ impl State {
             | libc::SYS_getitimer
             | libc::SYS_timerfd_settime
             | libc::SYS_timerfd_gettime => self.use_timer(call),
+            libc::SYS_timerfd_create => self.create_timerfd(call),
             libc::SYS_getrandom => self.fill_random(call.tid, call.args[0], call.args[1]),
             libc::SYS_read => self.read_device(call),
             libc::SYS_getpid => Ok(Answer::Return(self.virtual_pid(process.as_raw().into()))),
@@ -295,6 +305,7 @@ impl State {
         let result = registers.rax as i64;
         registers.rax = match on_exit {
             OnExit::EndWait(wait) => self.end_wait(&call, wait, result),
+            OnExit::Keep => result,
             OnExit::TranslatePid => self.translate_result(&call, result),
             OnExit::TranslateChild => self.virtual_pid(result),
         } as u64;

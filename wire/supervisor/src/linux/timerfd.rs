@@ -1,0 +1,75 @@
+//! Makes the timerfds of a program expire.
+//!
+//! That takes a copy of the descriptor, and container runtimes forbid `pidfd_getfd` by default.
+//! There the program gets a pipe instead, which can be opened through `/proc`. It reads the number
+//! of expirations from either.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::sync::LazyLock;
+
+use nix::errno::Errno;
+use nix::libc;
+use nix::sys::ptrace;
+use nix::unistd::Pid;
+
+use super::tracer::{Answer, Call, OnExit, State};
+use crate::sys;
+
+/// The part of the stack below its pointer that a function may use, in the x86-64 ABI.
+const RED_ZONE_BYTES: u64 = 128;
+
+static CAN_COPY_DESCRIPTORS: LazyLock<bool> = LazyLock::new(|| {
+    io::pipe()
+        .is_ok_and(|(reader, _)| sys::copy_descriptor(Pid::this(), reader.as_raw_fd()).is_ok())
+});
+
+fn errno(error: io::Error) -> Errno {
+    error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
+}
+
+impl State {
+    /// Answers `timerfd_create`.
+    pub(super) fn create_timerfd(&mut self, call: &Call) -> nix::Result<Answer> {
+        if *CAN_COPY_DESCRIPTORS {
+            return Ok(Answer::Proceed);
+        }
+        let (pipe, _) = io::pipe().map_err(errno)?;
+        let path = format!("/proc/{}/fd/{}", Pid::this(), pipe.as_raw_fd());
+        (self.timer_pipes).insert(fs::metadata(&path).map_err(errno)?.ino());
+        let address = ptrace::getregs(call.tid)?.rsp - RED_ZONE_BYTES - path.len() as u64 - 1;
+        call.memory().write(address, (path + "\0").as_bytes())?;
+        self.thread(call.tid).timer_pipe = Some(pipe);
+        // As a writer of its own pipe, the program never reads the end of the file.
+        let flags = libc::O_RDWR | (call.args[1] as i32 & (libc::O_NONBLOCK | libc::O_CLOEXEC));
+        let open = Call {
+            number: libc::SYS_openat,
+            args: [libc::AT_FDCWD as u64, address, flags as u64, 0, 0, 0],
+            ..*call
+        };
+        Ok(Answer::Change(open, OnExit::Keep))
+    }
+
+    /// Makes a timerfd of a process expire at once, or disarms it.
+    pub(super) fn set_timerfd(&self, process: Pid, timer: RawFd, expires: bool) -> nix::Result<()> {
+        if *CAN_COPY_DESCRIPTORS {
+            return sys::set_timerfd(&sys::copy_descriptor(process, timer)?, expires);
+        }
+        let path = format!("/proc/{process}/fd/{timer}");
+        let file = fs::metadata(&path).map_err(|_| Errno::EBADF)?;
+        if file.mode() & libc::S_IFMT != libc::S_IFIFO || !self.timer_pipes.contains(&file.ino()) {
+            return Err(Errno::EINVAL);
+        }
+        let mut options = File::options();
+        (options.read(true).write(true)).custom_flags(libc::O_NONBLOCK);
+        let mut pipe = options.open(path).map_err(errno)?;
+        // This discards an expiration that the program has not read.
+        let _ = pipe.read(&mut [0; 8]);
+        match expires {
+            true => pipe.write_all(&1_u64.to_ne_bytes()).map_err(errno),
+            false => Ok(()),
+        }
+    }
+}
