@@ -1,20 +1,24 @@
-//! The file to which a program appends its events, one per line.
+//! The pipe to which a program writes its events, one per line.
 //!
-//! Unlike a pipe, a file never blocks the program, and a descendant that has not inherited the
-//! descriptor can open it by its path.
+//! Unlike a file, a pipe needs no disk space and cannot be truncated, so no event is lost. It has a
+//! path, by which a descendant that has not inherited the descriptor can open it.
 
 use std::fs::File;
 use std::io;
-use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
-use tempfile::{NamedTempFile, TempPath};
+use nix::libc::O_NONBLOCK;
+use nix::sys::stat::Mode;
+use rustix::event::{PollFd, PollFlags};
+use tempfile::TempDir;
 
-use crate::procfs;
+use crate::sockets::read_available;
+use crate::{ProgramError, procfs};
 
-/// The variable that holds the path of the file.
+/// The variable that holds the path of the pipe.
 pub(crate) const PATH_VARIABLE: &str = "ROWLOCK_EVENT_FILE";
 
 /// The variable that holds the number of the descriptor, and that number.
@@ -23,57 +27,82 @@ const DESCRIPTOR: (&str, i32) = ("ROWLOCK_EVENT_FD", 3);
 /// The longest line that is reported in one piece.
 const LINE_BYTES_MAX: usize = 4_096;
 
+/// How much one run of a program may report.
+pub(crate) const TOTAL_BYTES_MAX: usize = 1 << 20;
+
 #[derive(Debug)]
 pub(crate) struct Events {
-    file: File,
+    reader: File,
+    writer: OwnedFd,
     pub(crate) path: PathBuf,
-    /// Removes the file where it needs a name.
-    _name: Option<TempPath>,
-    /// The number of bytes that have been taken.
-    taken: u64,
+    /// Holds the pipe where it needs a name.
+    _directory: Option<TempDir>,
+    /// The bytes that have been read, and how many of them have been taken.
+    bytes: Vec<u8>,
+    taken: usize,
 }
 
 impl Events {
     pub(crate) fn create() -> io::Result<Events> {
-        let mut builder = tempfile::Builder::new();
-        let named: NamedTempFile = builder.prefix("rowlock-events-").append(true).tempfile()?;
-        let (file, name) = named.into_parts();
-        // A file without a name is not left behind if this process is killed.
-        let (path, name) = match procfs::is_available() {
-            true => {
-                let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-                (path.into(), None)
-            }
-            false => (name.to_path_buf(), Some(name)),
+        // A pipe without a name is not left behind if this process is killed.
+        let (reader, writer, path, directory) = if procfs::is_available() {
+            let (reader, writer) = io::pipe()?;
+            rustix::io::ioctl_fionbio(&reader, true)?;
+            let path = format!("/proc/{}/fd/{}", std::process::id(), writer.as_raw_fd());
+            let reader = File::from(OwnedFd::from(reader));
+            (reader, OwnedFd::from(writer), PathBuf::from(path), None)
+        } else {
+            let directory = TempDir::with_prefix("rowlock-events-")?;
+            let path = directory.path().join("events");
+            nix::unistd::mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR)?;
+            let reader = (File::options().read(true).custom_flags(O_NONBLOCK)).open(&path)?;
+            let writer = File::options().write(true).open(&path)?;
+            (reader, OwnedFd::from(writer), path, Some(directory))
         };
         Ok(Events {
-            file,
+            reader,
+            writer,
             path,
-            _name: name,
+            _directory: directory,
+            bytes: Vec::new(),
             taken: 0,
         })
     }
 
-    /// Passes the file to a command.
+    /// Passes the pipe to a command.
     pub(crate) fn configure(&self, command: &mut Command) -> io::Result<()> {
         let (variable, number) = DESCRIPTOR;
-        rowlock_supervisor::inherit_descriptor(command, self.file.try_clone()?.into(), number);
+        rowlock_supervisor::inherit_descriptor(command, self.writer.try_clone()?, number);
         command.env(variable, number.to_string());
         command.env(PATH_VARIABLE, &self.path);
         Ok(())
     }
 
-    /// Returns the new lines that are not blank, including a last one without a line break.
-    pub(crate) fn take(&mut self) -> Vec<String> {
-        let mut lines = Vec::new();
-        let mut buffer = [0; LINE_BYTES_MAX];
-        while let Ok(count @ 1..) = self.file.read_at(&mut buffer, self.taken) {
-            let end = buffer[..count].iter().position(|byte| *byte == b'\n');
-            let length = end.map_or(count, |at| at + 1);
-            self.taken += length as u64;
-            let line = String::from_utf8_lossy(&buffer[..length]).trim().to_owned();
-            lines.extend((!line.is_empty()).then_some(line));
+    pub(crate) fn interest(&self) -> PollFd<'_> {
+        PollFd::new(&self.reader, PollFlags::IN)
+    }
+
+    /// Empties the pipe. Returns whether it held anything, which may have unblocked the program.
+    pub(crate) fn read(&mut self) -> Result<bool, ProgramError> {
+        let known = self.bytes.len();
+        while self.bytes.len() <= TOTAL_BYTES_MAX {
+            let length = self.bytes.len();
+            read_available(&self.reader, &mut self.bytes);
+            if self.bytes.len() == length {
+                return Ok(length > known);
+            }
         }
-        lines
+        Err(ProgramError::TooManyEvents)
+    }
+
+    /// Returns the lines that have been read since the last call and are not blank, including a
+    /// last one without a line break.
+    pub(crate) fn take(&mut self) -> Vec<String> {
+        let new = &self.bytes[std::mem::replace(&mut self.taken, self.bytes.len())..];
+        (new.split(|byte| *byte == b'\n'))
+            .flat_map(|line| line.chunks(LINE_BYTES_MAX))
+            .map(|line| String::from_utf8_lossy(line).trim().to_owned())
+            .filter(|line| !line.is_empty())
+            .collect()
     }
 }

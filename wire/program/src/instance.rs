@@ -140,8 +140,8 @@ impl Instance {
     ///
     /// # Errors
     ///
-    /// Fails if a connection cannot be accepted, if the fork server has gone, or after
-    /// [`kill_all`](crate::kill_all).
+    /// Fails if a connection cannot be accepted, if the fork server has gone, if the program has
+    /// reported too many events, or after [`kill_all`](crate::kill_all).
     pub fn poll(&mut self, timeout: Duration) -> Result<Vec<Activity>, ProgramError> {
         let start = Instant::now();
         loop {
@@ -274,7 +274,11 @@ impl Instance {
             return Ok(false);
         }
         let (has_output, exit) = match &mut self.runner {
-            Runner::Process(process) => (process.read_output(), process.try_wait()?),
+            Runner::Process(process) => {
+                // The pipes are read last, so that they are empty once the program has ended.
+                let exit = process.try_wait()?;
+                (process.read_output() | process.events.read()?, exit)
+            }
             Runner::Task(task) => (false, task.try_wait()),
         };
         let has_traffic = self.sockets.transfer(&mut self.activities)?;

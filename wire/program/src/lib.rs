@@ -221,6 +221,9 @@ pub enum ProgramError {
     /// The fork server is unreachable, or rejected the request.
     #[error("the fork server failed: {0}")]
     ForkServer(String),
+    /// The program has reported more events than are kept.
+    #[error("it reported more than {} MiB of events in one run", events::TOTAL_BYTES_MAX >> 20)]
+    TooManyEvents,
     /// The program was killed by [`kill_all`].
     #[error("interrupted")]
     Interrupted,

@@ -217,6 +217,7 @@ impl Process {
     /// Adds the events to wait for, and returns how soon to check for an exit that none announces.
     pub(crate) fn interests<'a>(&'a self, interests: &mut Vec<PollFd<'a>>) -> Duration {
         interests.extend(self.pipe.iter().map(|p| PollFd::new(p, PollFlags::IN)));
+        interests.push(self.events.interest());
         match (&self.leader, &self.leader_exit) {
             (Leader::Forked(control), None) => interests.push(PollFd::new(control, PollFlags::IN)),
             // An exiting process closes its output shortly before it can be reaped.

@@ -276,6 +276,22 @@ fn dropping_a_task_drops_its_future() {
 }
 
 #[test]
+fn no_event_is_lost_and_their_size_is_bounded() {
+    // A file would be truncated by `>`, and could not grow under this limit.
+    let script = "trap '' XFSZ; ulimit -f 0; echo first >$ROWLOCK_EVENT_FILE; \
+                  echo second >$ROWLOCK_EVENT_FILE; seq 30000 >&$ROWLOCK_EVENT_FD";
+    let mut instance = shell(script).start().unwrap();
+    let activities = instance.poll(PATIENCE).unwrap();
+    assert_eq!(activities, [Activity::Exited(Exit::Success)]);
+    let events = instance.take_events();
+    assert_eq!(events[..3], ["first", "second", "1"]);
+    assert_eq!(events.len(), 30_002);
+    let mut endless = shell("yes >&$ROWLOCK_EVENT_FD").start().unwrap();
+    let result = endless.poll(PATIENCE);
+    assert!(matches!(result, Err(ProgramError::TooManyEvents)));
+}
+
+#[test]
 fn programs_that_cannot_start_say_why() {
     let error = |program: Program| program.start().unwrap_err().to_string();
     assert_eq!(
