@@ -674,6 +674,9 @@ pub(crate) struct Serve {
     /// Database to simulate: sim:postgres, sim:mysql or sim:mariadb, optionally with a version
     #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
     pub(crate) on: String,
+    /// Let the command connect to addresses other than Rowlock's
+    #[arg(long, requires = "command")]
+    pub(crate) allow_network: bool,
     /// Command to run, with its arguments
     #[arg(last = true, value_name = "COMMAND")]
     pub(crate) command: Vec<std::ffi::OsString>,

@@ -9,6 +9,8 @@ mod cmd;
 mod formats;
 mod hostile;
 mod html_option;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod network;
 mod output_safety;
 mod plans;
 mod programs;

@@ -1,7 +1,6 @@
 //! Tests supervised programs: their timers, randomness, events and network access.
 
 use std::fs;
-use std::net::TcpListener;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -189,29 +188,6 @@ fn instances_have_different_random_numbers_and_the_servers_time() {
     ];
     let checked = run(directory().path(), &options, &worker);
     assert_reports(&checked, 0, &["each instance had one seed of its own"]);
-}
-
-#[test]
-fn the_network_is_denied_unless_allowed() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    let (directory, worker) = (
-        directory(),
-        shell_command(&format!("SELECT 1; connect {address}")),
-    );
-    let denied = run(directory.path(), &["--count", "1"], &worker);
-    assert_reports(&denied, 1, &[&format!("denied access to {address}")]);
-    let at_start = format!("bash -c ': >/dev/tcp/127.0.0.1/{}'", address.port());
-    for (command, code) in [(at_start.clone(), 1), (format!("{at_start}; true"), 3)] {
-        let denied = run(directory.path(), &["--count", "1"], &command);
-        assert_reports(&denied, code, &[&format!("denied access to {address}")]);
-    }
-    let allowed = run(
-        directory.path(),
-        &["--count", "1", "--allow-network"],
-        &worker,
-    );
-    assert_reports(&allowed, 0, &[" holds "]);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 import os
 import re
+import signal
 import subprocess
 
 import pytest
@@ -15,3 +16,21 @@ def real_server():
     is_installed = re.search(r"^postgres +PostgreSQL \d", servers, re.MULTILINE)
     if not is_installed and os.environ.get("ROWLOCK_REQUIRE_LIVE", "0") == "0":
         pytest.skip("PostgreSQL is not installed")
+
+
+@pytest.fixture
+def own_server(tmp_path_factory):
+    """Yields a function that starts a stand-in for the user's database and returns its URL."""
+    servers = []
+
+    def start(*options):
+        setup = tmp_path_factory.mktemp("own") / "setup.sql"
+        setup.write_text("CREATE TABLE counter (n int); INSERT INTO counter VALUES (100)")
+        command = [find_binary(), "serve", f"--setup={setup}", *options]
+        servers.append(subprocess.Popen(command, stdout=subprocess.PIPE, text=True))
+        return servers[-1].stdout.readline().strip()
+
+    yield start
+    for server in servers:
+        server.send_signal(signal.SIGINT)
+        server.communicate()

@@ -52,7 +52,9 @@ pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> 
             false => Exit::Passed,
         });
     };
-    let status = server.run_command(Command::new(program).args(arguments));
+    let mut command = Command::new(program);
+    command.args(arguments);
+    let status = server.run_command(command, args.allow_network);
     let status = status.map_err(failure)?;
     if has_panicked.get() {
         return Ok(Exit::Internal);

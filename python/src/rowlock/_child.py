@@ -1,24 +1,21 @@
 """What runs in a forked child."""
 
 import asyncio
-import contextlib
 import gc
 import inspect
 import io
 import logging
 import os
 import signal
-import stat
 import sys
 import threading
 import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from rowlock import _django
+from rowlock import _django, _network
 
 _URL_PARAMETER_SUFFIXES = ("url", "uri", "dsn", "conninfo")
-_STANDARD_DESCRIPTORS = 3
 
 
 class Function:
@@ -58,9 +55,10 @@ def main(
         gc.freeze()
         signal.set_wakeup_fd(-1)
         _inherited_streams = _redirect_output(output)
-        _disconnect_inherited_sockets()
-        # Without a list of variables to unset, the request has the whole environment.
-        for name in request.get("unset", list(os.environ)):
+        if "supervisor" in request:
+            _network.restrict(request["supervisor"], output)
+        _network.disconnect_inherited_sockets()
+        for name in request["unset"]:
             os.environ.pop(name, None)
         os.environ.update(request["environment"])
         _django.redirect()
@@ -94,7 +92,8 @@ def _call(function: Function, url: str) -> int:
             if frames.tb_frame.f_globals is globals():
                 start = frames.tb_next
             frames = frames.tb_next
-        traceback.print_exception(type(error), error, start)
+        text = "".join(traceback.format_exception(type(error), error, start))
+        print(text, _network.explain(text), sep="", end="", file=sys.stderr)
         return 1
     return 0
 
@@ -129,16 +128,3 @@ def _redirect_output(output: int) -> tuple[object, ...]:
             elif type(handler) is logging.StreamHandler and handler.stream in inherited:
                 handler.stream = sys.stderr
     return inherited
-
-
-def _disconnect_inherited_sockets() -> None:
-    """Keeps the child from using or ending the parent's sessions, which may be on a real server.
-
-    The descriptors stay allocated, so that their owners cannot close an unrelated file later.
-    """
-    null = os.open(os.devnull, os.O_RDWR)
-    for descriptor in map(int, os.listdir("/dev/fd")):
-        with contextlib.suppress(OSError):
-            if descriptor >= _STANDARD_DESCRIPTORS and stat.S_ISSOCK(os.fstat(descriptor).st_mode):
-                os.dup2(null, descriptor, inheritable=False)
-    os.close(null)

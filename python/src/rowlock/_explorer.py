@@ -5,13 +5,12 @@ from __future__ import annotations
 import hashlib
 import os
 import re
-import sys
 import tempfile
 import warnings
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from rowlock import _child, _django, _files, _toml
+from rowlock import _child, _django, _files, _network, _toml
 from rowlock._binary import find_binary
 from rowlock._fork_server import ForkServer
 from rowlock._http import Request
@@ -83,7 +82,8 @@ class Explorer:
                 The timers of a function are not explored.
             idle_after: For a command, the simulated seconds after which a worker that only
                 repeats itself counts as finished. The default is 60.
-            allow_network: Whether a command may connect to addresses other than Rowlock's.
+            allow_network: Whether it may connect to addresses other than Rowlock's, which
+                include your own databases. The setup command then may too.
         """
         keys: dict[str, object] = {"count": count, "may_fail": may_fail}
         keys["allow_network"] = allow_network
@@ -113,7 +113,8 @@ class Explorer:
             count: How often each request is sent.
             single_server: Whether one server gets all requests. By default, each request goes to
                 a replica of its own.
-            allow_network: Whether a command may connect to addresses other than Rowlock's.
+            allow_network: Whether it may connect to addresses other than Rowlock's, which
+                include your own databases. The setup command then may too.
             name: The name of the server in reports.
             may_fail: Whether to accept a status of 500 or above, or a missing response.
         """
@@ -253,6 +254,8 @@ class Explorer:
         if self._setup_command is not None:
             programs[_SETUP_FUNCTION] = self._setup_command
         functions = {name: p for name, p in programs.items() if isinstance(p, _child.Function)}
+        if not all(keys["allow_network"] for _, keys in self._processes.values()):
+            _network.warn_if_unrestricted(binary)
         _django.preload(self._database())
         with tempfile.TemporaryDirectory(prefix="rowlock-") as temporary:
             socket = Path(temporary, "fork")
@@ -342,8 +345,7 @@ class Explorer:
         if self._bounds:
             keys["bounds"] = self._bounds
         if isinstance(self._setup_command, _child.Function):
-            relay = str(Path(__file__).with_name("_relay.py"))
-            keys["setup_command"] = [sys.executable, "-IS", relay, str(socket), _SETUP_FUNCTION]
+            keys["setup_command"] = {"socket": str(socket), "function": _SETUP_FUNCTION}
         elif self._setup_command is not None:
             keys["setup_command"] = _in_current_directory(self._setup_command)
         if self._setup:

@@ -152,7 +152,12 @@ impl Database {
         if let Some(harness) = self.mysql() {
             self.runtime.block_on(harness.borrow_mut().reset(&[]))?;
             if let Some(command) = &case.setup_command {
-                Execution::run_setup_command(self, command, interrupt)?;
+                Execution::run_setup_command(
+                    self,
+                    command,
+                    case.setup_allows_network(),
+                    interrupt,
+                )?;
             }
             let setup: Vec<String> = case
                 .setup
@@ -174,7 +179,7 @@ impl Database {
             self.runtime.block_on(harness.reset(&[]))?;
         }
         if let Some(command) = &case.setup_command {
-            Execution::run_setup_command(self, command, interrupt)?;
+            Execution::run_setup_command(self, command, case.setup_allows_network(), interrupt)?;
         }
         if let Some(setup) = &case.setup {
             let target = self.postgres().target();

@@ -9,7 +9,7 @@ use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_mysql_packets::Login;
 use rowlock_program::{ConnectionId, Environment, Exit, Program};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, CommandLine, Launch, Step, StepAction};
+use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
 
 use super::backend::Backend;
@@ -108,8 +108,13 @@ impl Member {
     }
 }
 
-fn program(command: &CommandLine) -> Program {
-    Program::command(command.argv.clone(), command.directory.clone())
+fn program(launch: &Launch) -> Program {
+    match launch {
+        Launch::Command(line) => Program::command(line.argv.clone(), line.directory.clone()),
+        Launch::Fork {
+            socket, function, ..
+        } => Program::forked(socket.clone(), function.clone()),
+    }
 }
 
 fn clock(skew_micros: i64) -> impl Fn() -> i64 {
@@ -135,13 +140,7 @@ impl Execution<'_> {
             }
             let client = match (&process.body, Script::for_process(process, case.database)) {
                 (Body::External(external), _) => {
-                    let program = match &external.launch {
-                        Launch::Command(command) => program(command),
-                        Launch::Fork {
-                            socket, function, ..
-                        } => Program::forked(socket.clone(), function.clone()),
-                    };
-                    let program = program
+                    let program = program(&external.launch)
                         .serving(&external.requests)
                         .speaking(self.database.protocol());
                     let group = self.policy.reuses_histories.then_some(&process.group);
@@ -194,14 +193,16 @@ impl Execution<'_> {
     /// Runs a setup command to its end, releasing each request as it arrives.
     pub(super) fn run_setup_command(
         database: &Database,
-        command: &CommandLine,
+        command: &Launch,
+        allows_network: bool,
         interrupt: Interrupt<'_>,
     ) -> Result<(), Halt> {
         let mut histories = Histories::default();
         let mut run = Execution::new(database, Policy::default(), &mut histories, interrupt)?;
         let label: Arc<str> = "the setup command".into();
         let program = program(command).speaking(database.protocol());
-        let runner = Runner::new(Arc::clone(&label), program, None, run.histories);
+        let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
+        (runner.allows_network, runner.is_setup) = (allows_network, true);
         run.members.push(Member {
             label,
             phase: Phase::Running,

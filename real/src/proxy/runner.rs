@@ -172,6 +172,8 @@ pub(super) struct Runner {
     /// The virtual environment to give the program, if any.
     pub(super) environment: Option<Environment>,
     pub(super) allows_network: bool,
+    /// Whether it is the setup command, which is not under test.
+    pub(super) is_setup: bool,
     instance: Option<Instance>,
     /// The position in the trie, or `None` after the program has left it.
     node: Option<usize>,
@@ -198,7 +200,8 @@ impl Runner {
             label,
             program,
             environment: None,
-            allows_network: true,
+            allows_network: false,
+            is_setup: false,
             instance: None,
             node: group.map(|group| histories.root(group)),
             skipped: Vec::new(),
@@ -228,13 +231,27 @@ impl Runner {
         self.catch_up(histories, interrupt)?;
         let expected = known.map(|at| &histories.nodes[at]);
         let expected = expected.filter(|node| node.agreement != Agreement::Varies);
-        let reaction = self.react(&edge, expected.map(|node| &node.reaction), interrupt)?;
+        let reaction = self.react(&edge, expected.map(|node| &node.reaction), interrupt);
+        self.check_denials()?;
+        let reaction = reaction?;
         self.node = match (self.node, known) {
             (_, Some(at)) => histories.compare(at, &reaction)?.then_some(at),
             (Some(parent), None) => histories.extend(parent, edge, &reaction),
             (None, None) => None,
         };
         Ok(reaction)
+    }
+
+    /// Fails if the program was denied a connection, after which its behavior proves nothing.
+    fn check_denials(&self) -> Result<(), Halt> {
+        for denial in self.instance.iter().flat_map(Instance::denials) {
+            if denial.is_connection() && !self.is_setup {
+                let (label, advice) = (&self.label, denial.advice());
+                return Err(Halt::Limit(format!("{label} {denial}; {advice}")));
+            }
+            denial.warn(&self.label);
+        }
+        Ok(())
     }
 
     /// Stops recording and reusing reactions for the rest of this run.

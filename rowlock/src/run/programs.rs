@@ -1,7 +1,5 @@
 //! Connects the external programs of a case to the simulated server.
 
-use std::io::{Read, Seek};
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use rowlock_engine::database::BoxedEngine;
@@ -13,7 +11,7 @@ use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
-use rowlock_scenarios::scenario::{Body, CommandLine, Launch, Process};
+use rowlock_scenarios::scenario::{Body, Launch, Process};
 use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::{Client, ProgramLimits, StartTime};
 use rowlock_wire::{ServeError, serve_command};
@@ -44,7 +42,8 @@ pub(super) fn check_case(
     let mut start = StartTime::now();
     if let Some(command) = &case.setup_command {
         let _limits = limits::enforce(&options.limits);
-        if let Err(outcome) = run_setup_command(path, command, &limits_from_now(options), &mut db) {
+        let (limits, allows_network) = (limits_from_now(options), case.setup_allows_network());
+        if let Err(outcome) = run_setup_command(path, command, allows_network, &limits, &mut db) {
             return *outcome;
         }
         start = start.after_setup();
@@ -114,7 +113,8 @@ fn program(launch: &Launch) -> Program {
 
 fn run_setup_command(
     path: &str,
-    line: &CommandLine,
+    line: &Launch,
+    allows_network: bool,
     limits: &ProgramLimits,
     db: &mut BoxedEngine,
 ) -> Result<(), Box<CaseOutcome>> {
@@ -122,17 +122,8 @@ fn run_setup_command(
         let message = format!("the setup command `{line}` {message}");
         Box::new(CaseOutcome::Invalid(Diagnostic::file(path, message)))
     };
-    let not_run = |error: &dyn std::fmt::Display| invalid(format!("could not be run: {error}"));
-    let mut log = tempfile::tempfile().map_err(|error| not_run(&error))?;
-    let output = || log.try_clone().map_err(|error| not_run(&error));
-    let mut command = Command::new(&line.argv[0]);
-    command.args(&line.argv[1..]).stdin(Stdio::null());
-    command.stdout(output()?).stderr(output()?);
-    if let Some(directory) = &line.directory {
-        command.current_dir(directory);
-    }
     db.set_loading(true);
-    let served = serve_command(db, &mut command, || {
+    let served = serve_command(db, &program(line), allows_network, || {
         limits.must_stop() || interrupt::is_pending()
     });
     let stopped = || {
@@ -145,7 +136,7 @@ fn run_setup_command(
     let served = served.map_err(|error| match error {
         ServeError::Stopped => stopped(),
         ServeError::Panic(panic) => Box::new(internal_error(path, &panic)),
-        error => not_run(&error),
+        error => invalid(format!("could not be run: {error}")),
     })?;
     if interrupt::is_pending() {
         return Err(stopped());
@@ -166,11 +157,12 @@ fn run_setup_command(
         return Err(Box::new(CaseOutcome::Unsupported(diagnostic)));
     }
     if served.status.success() {
+        for denial in &served.denials {
+            denial.warn("the setup command");
+        }
         return Ok(());
     }
-    let mut bytes = Vec::new();
-    (log.rewind().and_then(|()| log.read_to_end(&mut bytes))).map_err(|error| not_run(&error))?;
-    let text = String::from_utf8_lossy(&bytes);
+    let text = served.output;
     let skipped = text.lines().count().saturating_sub(OUTPUT_LINES_SHOWN);
     let tail = text.lines().skip(skipped).flat_map(|line| ["\n  ", line]);
     let tail: String = tail.collect();

@@ -41,6 +41,16 @@ pub enum Launch {
     },
 }
 
+/// Shows the command, or the name of the function.
+impl fmt::Display for Launch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Launch::Command(line) => line.fmt(f),
+            Launch::Fork { function, .. } => f.write_str(function),
+        }
+    }
+}
+
 /// A command with its arguments. No shell interprets them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandLine {
@@ -68,17 +78,7 @@ pub(super) fn external(
 ) -> Option<External> {
     let command = command_line(table, "command", database, reader);
     let fork_span = table.key_span("fork");
-    let fork = table.table(reader, "fork", "fork").and_then(|mut fork| {
-        let socket = fork.required_text(reader, "socket");
-        let function = fork.required_text(reader, "function");
-        fork.finish(reader);
-        check_database(database, fork_span.clone(), reader);
-        Some(Launch::Fork {
-            socket: PathBuf::from(&*socket?.text),
-            function: function?.text.to_string(),
-            span: fork_span.clone(),
-        })
-    });
+    let fork = fork(table, "fork", database, reader);
     if command.is_some() && fork.is_some() {
         reader.problem(fork_span, "a process cannot have both `command` and `fork`");
     }
@@ -107,6 +107,37 @@ pub(super) fn external(
     })
 }
 
+/// Parses the key `setup_command`, which has the form of either `command` or `fork`.
+pub(super) fn setup_command(
+    table: &mut Table<'_>,
+    database: Dialect,
+    reader: &mut Reader,
+) -> Option<Launch> {
+    match table.holds_table("setup_command") {
+        true => fork(table, "setup_command", database, reader),
+        false => command_line(table, "setup_command", database, reader).map(Launch::Command),
+    }
+}
+
+fn fork(
+    table: &mut Table<'_>,
+    key: &'static str,
+    database: Dialect,
+    reader: &mut Reader,
+) -> Option<Launch> {
+    let span = table.key_span(key);
+    let mut fork = table.table(reader, key, key)?;
+    let socket = fork.required_text(reader, "socket");
+    let function = fork.required_text(reader, "function");
+    fork.finish(reader);
+    check_database(database, span.clone(), reader);
+    Some(Launch::Fork {
+        socket: PathBuf::from(&*socket?.text),
+        function: function?.text.to_string(),
+        span,
+    })
+}
+
 /// Parses the key `report` of a property, a pattern in which `*` stands for any word, and returns
 /// the equivalent `event`.
 pub(super) fn report_pattern(table: &mut Table<'_>, reader: &mut Reader) -> Option<Text> {
@@ -132,7 +163,7 @@ pub(super) fn report_pattern(table: &mut Table<'_>, reader: &mut Reader) -> Opti
 }
 
 /// Parses a key whose value is a program with its arguments.
-pub(super) fn command_line(
+fn command_line(
     table: &mut Table<'_>,
     key: &'static str,
     database: Dialect,

@@ -88,7 +88,7 @@ struct CaseKeys {
     /// A script that creates the initial tables and rows.
     setup: Option<Sql>,
     /// A program, with its arguments, that runs once before `setup_file` and `setup`.
-    setup_command: Option<Vec<String>>,
+    setup_command: Option<SetupCommand>,
     /// The fault budget, and other limits of the search.
     bounds: Option<Bounds>,
     /// Whether statements can be preempted between rows (the default), or are atomic.
@@ -404,6 +404,13 @@ struct Final {
 enum Sql {
     Common(String),
     ByDatabase(BTreeMap<String, String>),
+}
+
+#[derive(JsonSchema)]
+#[schemars(untagged)]
+enum SetupCommand {
+    Command(Vec<String>),
+    Fork(Fork),
 }
 
 #[derive(JsonSchema)]

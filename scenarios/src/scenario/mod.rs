@@ -115,7 +115,7 @@ pub struct Case {
     /// The script that creates the initial state: the files of `setup_file`, then `setup`.
     pub setup: Option<Setup>,
     /// A program that runs once before `setup`, such as an application's migrations.
-    pub setup_command: Option<CommandLine>,
+    pub setup_command: Option<Launch>,
     /// The faults that an exploration may inject.
     pub bounds: Bounds,
     /// The names or labels of the only processes that may crash, or none if all may.
@@ -149,6 +149,13 @@ impl Case {
     pub fn has_programs(&self) -> bool {
         let is_external = |process: &Process| matches!(process.body, Body::External(_));
         self.setup_command.is_some() || self.processes.iter().any(is_external)
+    }
+
+    /// Returns whether the setup command may use the network, which it may if one of the programs may.
+    pub fn setup_allows_network(&self) -> bool {
+        self.processes.iter().any(|process| {
+            matches!(&process.body, Body::External(external) if external.supervision.allows_network)
+        })
     }
 
     /// Returns whether `bounds.crashes` applies to a process.

@@ -13,7 +13,7 @@ use rowlock_model::{DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation
 use toml::de::{DeTable, DeValue};
 
 use super::coordination;
-use super::external::command_line;
+use super::external::setup_command;
 use super::levels::{databases, overlap};
 use super::process::{Context, check_results, processes};
 use super::property::{Groups, property};
@@ -201,7 +201,7 @@ fn case(
     let database = name.dialect();
     table.ignore(&["databases", "isolation"]);
     let setup = super::setup::setup(&mut table, database, reader);
-    let setup_command = command_line(&mut table, "setup_command", database, reader);
+    let setup_command = setup_command(&mut table, database, reader);
     let (bounds, crash_only) = bounds(&mut table, reader);
     let granularity = granularity(&mut table, reader).unwrap_or_default();
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;

@@ -1,6 +1,9 @@
 //! How a program finds its server.
 
+use std::net::Ipv4Addr;
 use std::process::Command;
+
+use rowlock_supervisor::Address;
 
 const HOST: &str = "127.0.0.1";
 
@@ -70,6 +73,11 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Returns the address of its socket.
+    pub fn address(&self) -> Address {
+        Address::Ip((Ipv4Addr::LOCALHOST, self.port).into())
+    }
+
     /// Returns the connection URL. It has no query parameters, because drivers disagree on them.
     pub fn url(&self) -> String {
         match self.protocol {

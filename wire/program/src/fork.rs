@@ -10,20 +10,26 @@
 //!
 //! The second connection becomes the child's standard output and standard error. If the client
 //! closes the first connection, the server kills the child's process group.
+//!
+//! A request with `"supervisor": {"pid": PID, "filter": [BYTE, ..]}` restricts the child's network
+//! access. Before anything else, the child lets that process trace it, installs the seccomp filter,
+//! writes a null byte to the second connection, and waits for a byte in return.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io::{BufRead, BufReader, ErrorKind, Write};
+use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
+use std::process::ExitStatus;
 use std::time::Duration;
 
+use rowlock_supervisor::{Address, Supervisor};
 use rustix::process::Pid;
 use serde::Deserialize;
 
-use crate::process::exit_of;
-use crate::{Endpoint, Exit, ProgramError};
+use crate::{Endpoint, ProgramError};
 
 const FORK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -42,6 +48,7 @@ pub(crate) struct Control {
     stream: BufReader<UnixStream>,
     /// The part of the next message that has arrived.
     line: Vec<u8>,
+    pub(crate) supervisor: Option<Supervisor>,
 }
 
 impl Control {
@@ -52,6 +59,7 @@ impl Control {
         endpoint: Endpoint,
         http_port: Option<u16>,
         variables: [(&str, &str); 2],
+        only_server: Option<Address>,
     ) -> Result<(Control, OwnedFd, Pid), ProgramError> {
         let connect = || {
             UnixStream::connect(socket)
@@ -61,18 +69,23 @@ impl Control {
         let mut environment: BTreeMap<_, _> = endpoint.environment().into_iter().collect();
         environment.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
         environment.extend(http_port.map(|port| ("PORT".to_owned(), port.to_string())));
-        let request = serde_json::json!({
+        let mut request = serde_json::json!({
             "function": function,
             "url": endpoint.url(),
             "environment": environment,
             "unset": endpoint.removed_variables(),
         });
+        if only_server.is_some() {
+            let (pid, filter) = (std::process::id(), Supervisor::network_filter()?);
+            request["supervisor"] = serde_json::json!({ "pid": pid, "filter": filter });
+        }
         stream.set_read_timeout(Some(FORK_TIMEOUT))?;
         let request = format!("{request}\n");
         stream.write_all(request.as_bytes()).map_err(failure)?;
         let mut control = Control {
             stream: BufReader::new(stream),
             line: Vec::new(),
+            supervisor: None,
         };
         let pid = match control.receive()? {
             // Signaling process group 1 would reach every process.
@@ -82,15 +95,19 @@ impl Control {
         };
         let pid = pid.ok_or_else(|| failure("it did not report a process ID"))?;
         control.stream.get_ref().set_nonblocking(true)?;
+        if let Some(server) = only_server {
+            let supervisor = supervise(pid, &output, server).map_err(ProgramError::Unrestricted)?;
+            control.supervisor = Some(supervisor);
+        }
         Ok((control, output.into(), pid))
     }
 
     /// Returns how the child ended, or `None` while it runs.
-    pub(crate) fn try_wait(&mut self) -> Result<Option<Exit>, ProgramError> {
+    pub(crate) fn try_wait(&mut self) -> Result<Option<ExitStatus>, ProgramError> {
         match self.receive()? {
             None => Ok(None),
-            Some(Message::Exited(code)) => Ok(Some(exit_of(Some(code), None))),
-            Some(Message::Signaled(signal)) => Ok(Some(exit_of(None, Some(signal)))),
+            Some(Message::Exited(code)) => Ok(Some(ExitStatus::from_raw(code << 8))),
+            Some(Message::Signaled(signal)) => Ok(Some(ExitStatus::from_raw(signal))),
             Some(message) => Err(failure(format!("unexpected message {message:?}"))),
         }
     }
@@ -111,6 +128,22 @@ impl AsFd for Control {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.stream.get_ref().as_fd()
     }
+}
+
+/// Attaches a supervisor to the child once it is ready, and lets it continue.
+fn supervise(child: Pid, mut output: &UnixStream, server: Address) -> io::Result<Supervisor> {
+    output.set_read_timeout(Some(FORK_TIMEOUT))?;
+    let mut ready = [0];
+    output.read_exact(&mut ready)?;
+    if ready != [0] {
+        // The child has printed an error instead, and exits.
+        let mut text = String::new();
+        ready.chain(output).read_to_string(&mut text)?;
+        return Err(io::Error::other(text.lines().last().unwrap_or_default()));
+    }
+    let supervisor = Supervisor::attach(child.as_raw_nonzero().get(), server)?;
+    output.write_all(&ready)?;
+    Ok(supervisor)
 }
 
 fn failure(reason: impl Display) -> ProgramError {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
 
-use rowlock_supervisor::{Config, Environment, Supervisor};
+use rowlock_supervisor::{Environment, Supervisor};
 use rustix::event::{PollFd, Timespec};
 use rustix::io::Errno;
 
@@ -14,7 +14,7 @@ use crate::process::Process;
 use crate::procfs::{self, ThreadId};
 use crate::sockets::{Backlog, Sockets};
 use crate::task::Task;
-use crate::{Activity, ConnectionId, Endpoint, Exit, Kind, ProgramError, WireProtocol};
+use crate::{Activity, ConnectionId, Denial, Endpoint, Exit, Kind, ProgramError, WireProtocol};
 
 /// How much of a program's output is kept.
 const OUTPUT_LIMIT_BYTES: usize = 64 << 10;
@@ -76,22 +76,12 @@ impl Instance {
         };
         let http_port = http.as_ref().map(Client::port);
         let runner = match kind {
-            Kind::Server(..) => unreachable!("a server is given its requests once"),
-            Kind::Command { argv, directory } => {
-                let config = Config {
-                    environment,
-                    only_port: (!allows_network).then_some(endpoint.port),
-                };
-                let is_needed = environment.is_some() || !allows_network;
-                let config = (is_needed && crate::is_supervision_available()).then_some(config);
-                let process =
-                    Process::spawn(argv, directory.as_deref(), endpoint, http_port, config)?;
-                Runner::Process(Box::new(process))
-            }
-            Kind::Forked { socket, function } => Runner::Process(Box::new(Process::fork(
-                socket, function, endpoint, http_port,
-            )?)),
             Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint)?),
+            kind => {
+                let process =
+                    Process::start(kind, endpoint, http_port, environment, allows_network);
+                Runner::Process(Box::new(process?))
+            }
         };
         Ok(Instance {
             runner,
@@ -115,6 +105,14 @@ impl Instance {
         match &self.runner {
             Runner::Process(process) => process.supervisor(),
             Runner::Task(_) => None,
+        }
+    }
+
+    /// Returns the program's distinct attempts to reach other servers, in order.
+    pub fn denials(&self) -> Vec<Denial> {
+        match &self.runner {
+            Runner::Process(process) => process.denials(),
+            Runner::Task(_) => Vec::new(),
         }
     }
 
@@ -211,11 +209,14 @@ impl Instance {
 
     /// Returns the last 64 KiB of the program's standard output and standard error, interleaved.
     /// The output of a task consists of its panic messages. That of an HTTP server is empty until
-    /// it has ended with a failure, and has its numbers masked.
+    /// it has ended with a failure, and has its numbers masked. A line explains each [`Denial`].
     pub fn output(&mut self) -> String {
         let output = self.raw_output();
         match &self.http {
-            Some(client) => client.visible_output(&output),
+            Some(client) => {
+                let denials: String = self.denials().iter().map(Denial::output_line).collect();
+                denials + &client.visible_output(&output)
+            }
             None => output,
         }
     }
@@ -251,9 +252,9 @@ impl Instance {
 
     fn raw_output(&mut self) -> String {
         match &mut self.runner {
+            Runner::Process(process) if self.http.is_none() => process.explained_output(),
             Runner::Process(process) => {
                 process.read_output();
-                process.explain_denials();
                 process.output.text()
             }
             Runner::Task(task) => task.output(),

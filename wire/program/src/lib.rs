@@ -22,6 +22,7 @@ mod fork;
 mod http;
 mod idle;
 mod instance;
+mod network;
 mod peer;
 mod process;
 mod procfs;
@@ -39,7 +40,8 @@ use rowlock_model::http::{Request, Response};
 pub use endpoint::{Endpoint, WireProtocol};
 pub use http::ServerState;
 pub use instance::Instance;
-pub use rowlock_supervisor::{Environment, Supervisor};
+pub use network::Denial;
+pub use rowlock_supervisor::{Address, Environment, Supervisor};
 pub use supervised::Supervised;
 pub use task::report;
 pub use watchdog::kill_all;
@@ -144,7 +146,9 @@ impl Program {
     }
 
     /// Like [`start`](Self::start), but with a virtual `environment` if the program supports one,
-    /// and without access to the network unless `allows_network`. Only a command can be denied that.
+    /// and without access to the network unless `allows_network`. A task cannot be denied that.
+    /// Where [supervision is unavailable](is_supervision_available), no program can, and the first
+    /// call prints a warning before it starts the program.
     ///
     /// # Errors
     ///
@@ -218,6 +222,12 @@ pub enum ProgramError {
         /// The error of the operating system.
         error: io::Error,
     },
+    /// A forked function could not be kept from reaching other servers, so it was not called.
+    #[error(
+        "cannot keep the function away from your own databases: {0}; to run it without that \
+         protection, set ROWLOCK_SUPERVISOR=off"
+    )]
+    Unrestricted(io::Error),
     /// The fork server is unreachable, or rejected the request.
     #[error("the fork server failed: {0}")]
     ForkServer(String),
@@ -239,7 +249,7 @@ pub fn has_exact_idle_detection() -> bool {
     procfs::is_available()
 }
 
-/// Returns whether commands can run under a [`Supervisor`]. Setting the variable
+/// Returns whether commands and forked functions can run under a [`Supervisor`]. Setting the variable
 /// `ROWLOCK_SUPERVISOR` to `off` rules that out.
 pub fn is_supervision_available() -> bool {
     std::env::var_os("ROWLOCK_SUPERVISOR").is_none_or(|value| value != "off")

@@ -5,10 +5,10 @@ use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::{self, Path};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rowlock_supervisor::{Config, Supervisor};
+use rowlock_supervisor::{Address, Config, Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::Pid;
 
@@ -18,7 +18,7 @@ use crate::instance::Output;
 use crate::procfs::ThreadId;
 use crate::sockets::read_available;
 use crate::tree::Tree;
-use crate::{Endpoint, Exit, ProgramError, watchdog};
+use crate::{Denial, Endpoint, Exit, Kind, ProgramError, network, watchdog};
 
 /// Python would otherwise lose buffered output when it is killed, and order sets at random.
 const DEFAULT_VARIABLES: [(&str, &str); 2] = [("PYTHONUNBUFFERED", "1"), ("PYTHONHASHSEED", "0")];
@@ -40,19 +40,43 @@ pub(crate) struct Process {
     pub(crate) events: Events,
     /// The number of denied addresses that the output mentions.
     denials: usize,
-    leader_exit: Option<Exit>,
+    leader_exit: Option<ExitStatus>,
     /// Whether all processes have ended, after which their IDs may belong to others.
     has_ended: bool,
     is_interrupted: bool,
 }
 
 impl Process {
-    pub(crate) fn spawn(
+    /// Starts a command or a forked function in a new process group, and collects its output.
+    pub(crate) fn start(
+        kind: &Kind,
+        endpoint: Endpoint,
+        http_port: Option<u16>,
+        environment: Option<Environment>,
+        allows_network: bool,
+    ) -> Result<Process, ProgramError> {
+        let only_server = network::restriction(endpoint.address(), allows_network);
+        match kind {
+            Kind::Command { argv, directory } => {
+                let config = Config {
+                    environment,
+                    only_server,
+                };
+                Process::spawn(argv, directory.as_deref(), endpoint, http_port, config)
+            }
+            Kind::Forked { socket, function } => {
+                Process::fork(socket, function, endpoint, http_port, only_server)
+            }
+            Kind::Task(_) | Kind::Server(..) => unreachable!("not a command or a forked function"),
+        }
+    }
+
+    fn spawn(
         argv: &[String],
         directory: Option<&Path>,
         endpoint: Endpoint,
         http_port: Option<u16>,
-        supervision: Option<Config>,
+        config: Config,
     ) -> Result<Process, ProgramError> {
         let port = http_port.map(|port| port.to_string());
         let with_port = |word: &String| word.replace("{port}", port.as_deref().unwrap_or("{port}"));
@@ -81,31 +105,44 @@ impl Process {
             .envs(DEFAULT_VARIABLES.into_iter().filter(is_unset))
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)
-            .stderr(writer);
-        let executable = executable.clone();
+            .stderr(writer)
+            .process_group(0);
+        let events = Events::create()?;
+        events.configure(&mut command)?;
+        Process::launch(command, config, events)?.with_output(reader.into())
+    }
+
+    /// Starts `command` as it is, under the watchdog's protection. It has a supervisor unless
+    /// `config` asks for nothing.
+    pub(crate) fn launch(
+        mut command: Command,
+        config: Config,
+        events: Events,
+    ) -> Result<Process, ProgramError> {
+        let executable = command.get_program().to_string_lossy().into_owned();
         let on_error = |error: io::Error| match error.kind() {
             ErrorKind::NotFound => ProgramError::NotFound(executable),
             _ => ProgramError::Spawn { executable, error },
         };
-        let events = Events::create()?;
-        events.configure(&mut command)?;
-        let Some(config) = supervision else {
-            let (child, tree) = spawn_group(&mut command, on_error)?;
-            return Process::new(Leader::Child(child), tree, reader.into(), events);
-        };
-        let (supervisor, tree) = watchdog::register(|name, value| {
-            command.process_group(0).env(name, value);
+        let (leader, tree) = watchdog::register(|name, value| {
+            command.env(name, value);
+            if config.environment.is_none() && config.only_server.is_none() {
+                let child = command.spawn().map_err(on_error)?;
+                let pid = Pid::from_child(&child);
+                return Ok((Leader::Child(child), pid));
+            }
             let supervisor = Supervisor::spawn(command, config).map_err(on_error)?;
             let pid = Pid::from_raw(supervisor.id()).expect("a process ID is positive");
-            Ok((supervisor, pid))
+            Ok((Leader::Traced(supervisor), pid))
         })?;
-        Process::new(Leader::Traced(supervisor), tree, reader.into(), events)
+        Ok(Process::new(leader, tree, events))
     }
 
     pub(crate) fn supervisor(&self) -> Option<&Supervisor> {
         match &self.leader {
             Leader::Traced(supervisor) => Some(supervisor),
-            Leader::Child(_) | Leader::Forked(_) => None,
+            Leader::Forked(control) => control.supervisor.as_ref(),
+            Leader::Child(_) => None,
         }
     }
 
@@ -121,11 +158,12 @@ impl Process {
         threads
     }
 
-    pub(crate) fn fork(
+    fn fork(
         socket: &Path,
         function: &str,
         endpoint: Endpoint,
         http_port: Option<u16>,
+        only_server: Option<Address>,
     ) -> Result<Process, ProgramError> {
         let events = Events::create()?;
         let path = events.path.to_string_lossy().into_owned();
@@ -136,19 +174,15 @@ impl Process {
                 endpoint,
                 http_port,
                 [(name, value), (events::PATH_VARIABLE, &path)],
+                only_server,
             )?;
             Ok(((control, pipe), pid))
         })?;
-        Process::new(Leader::Forked(control), tree, pipe, events)
+        Process::new(Leader::Forked(control), tree, events).with_output(pipe)
     }
 
-    fn new(
-        leader: Leader,
-        tree: Tree,
-        pipe: OwnedFd,
-        events: Events,
-    ) -> Result<Process, ProgramError> {
-        let mut process = Process {
+    fn new(leader: Leader, tree: Tree, events: Events) -> Process {
+        Process {
             leader,
             tree,
             pipe: None,
@@ -158,10 +192,13 @@ impl Process {
             leader_exit: None,
             has_ended: false,
             is_interrupted: false,
-        };
+        }
+    }
+
+    fn with_output(mut self, pipe: OwnedFd) -> Result<Process, ProgramError> {
         rustix::io::ioctl_fionbio(&pipe, true).map_err(io::Error::from)?;
-        process.pipe = Some(pipe.into());
-        Ok(process)
+        self.pipe = Some(pipe.into());
+        Ok(self)
     }
 
     /// Collects output. Returns whether there was any, which may have unblocked the program.
@@ -177,29 +214,48 @@ impl Process {
         !bytes.is_empty()
     }
 
-    /// Explains the new denials of network access in the output, where the program's errors are.
-    pub(crate) fn explain_denials(&mut self) {
-        let denied = self.supervisor().map(|s| s.network_use().denied);
-        for address in denied.iter().flatten().skip(self.denials) {
-            let line = format!("[Rowlock denied access to {address}; see `allow_network`]\n");
-            self.output.append(line.as_bytes());
+    /// Returns the distinct attempts to reach other servers, in order.
+    pub(crate) fn denials(&self) -> Vec<Denial> {
+        let is_function = matches!(self.leader, Leader::Forked(_));
+        let attempts = self
+            .supervisor()
+            .into_iter()
+            .flat_map(|s| s.network_use().denied);
+        attempts
+            .map(|attempt| Denial {
+                attempt,
+                is_function,
+            })
+            .collect()
+    }
+
+    /// Returns the output so far. It explains each denial, next to the program's own errors.
+    pub(crate) fn explained_output(&mut self) -> String {
+        self.read_output();
+        for denial in self.denials().iter().skip(self.denials) {
+            self.output.append(denial.output_line().as_bytes());
             self.denials += 1;
         }
+        self.output.text()
+    }
+
+    /// Returns how the first process ended, or `None` while it runs.
+    pub(crate) fn leader_exit(&mut self) -> Result<Option<ExitStatus>, ProgramError> {
+        if self.leader_exit.is_none() {
+            self.leader_exit = match &mut self.leader {
+                Leader::Child(child) => child.try_wait()?,
+                Leader::Traced(traced) => traced.exit_status(),
+                Leader::Forked(control) => control.try_wait()?,
+            };
+        }
+        Ok(self.leader_exit)
     }
 
     /// Returns how the program ended, or `None` while it runs.
     pub(crate) fn try_wait(&mut self) -> Result<Option<Exit>, ProgramError> {
-        if self.leader_exit.is_none() {
-            self.leader_exit = match &mut self.leader {
-                Leader::Child(child) => child.try_wait()?.map(|s| exit_of(s.code(), s.signal())),
-                Leader::Traced(traced) => {
-                    traced.exit_status().map(|s| exit_of(s.code(), s.signal()))
-                }
-                Leader::Forked(control) => control.try_wait()?,
-            };
-        }
+        let exit = self.leader_exit()?.map(exit_of);
         if !self.has_ended {
-            match self.leader_exit {
+            match exit {
                 // A launcher may leave the real work to a background process.
                 Some(Exit::Success) if self.tree.has_ended() => {}
                 Some(Exit::Failure(_)) => self.tree.kill(),
@@ -210,7 +266,7 @@ impl Process {
         }
         match self.is_interrupted {
             true => Err(ProgramError::Interrupted),
-            false => Ok(self.leader_exit.clone()),
+            false => Ok(exit),
         }
     }
 
@@ -233,46 +289,17 @@ impl Drop for Process {
         if self.has_ended {
             return;
         }
-        let child = match &mut self.leader {
-            Leader::Child(child) => Some(child),
-            Leader::Traced(_) | Leader::Forked(_) => None,
-        };
-        kill_group(&mut self.tree, child);
+        self.tree.kill();
+        watchdog::unregister(self.tree.leader());
+        if let Leader::Child(child) = &mut self.leader {
+            let _ = child.kill();
+            let _ = child.wait();
+        }
     }
 }
 
-/// Starts `command` as the leader of a new process group that the watchdog protects.
-pub(crate) fn spawn_group(
-    command: &mut Command,
-    on_error: impl FnOnce(io::Error) -> ProgramError,
-) -> Result<(Child, Tree), ProgramError> {
-    spawn_watched(command.process_group(0), on_error)
-}
-
-/// Starts `command` under the watchdog's protection.
-pub(crate) fn spawn_watched(
-    command: &mut Command,
-    on_error: impl FnOnce(io::Error) -> ProgramError,
-) -> Result<(Child, Tree), ProgramError> {
-    watchdog::register(|name, value| {
-        let child = command.env(name, value).spawn().map_err(on_error)?;
-        let pid = Pid::from_child(&child);
-        Ok((child, pid))
-    })
-}
-
-/// Kills a process tree, and reaps its leader if that is a child of this process.
-pub(crate) fn kill_group(tree: &mut Tree, leader: Option<&mut Child>) {
-    tree.kill();
-    watchdog::unregister(tree.leader());
-    if let Some(child) = leader {
-        let _ = child.kill();
-        let _ = child.wait();
-    }
-}
-
-pub(crate) fn exit_of(code: Option<i32>, signal: Option<i32>) -> Exit {
-    match (code, signal) {
+fn exit_of(status: ExitStatus) -> Exit {
+    match (status.code(), status.signal()) {
         (Some(0), _) => Exit::Success,
         (Some(code), _) => Exit::Failure(format!("exit status {code}")),
         (None, Some(signal)) => Exit::Failure(format!("killed by signal {signal}")),

@@ -1,64 +1,69 @@
-//! A command that is not observed, but must not outlive its supervisor.
+//! A program that is not observed, but must not reach other servers or outlive this process.
 
-use std::io;
-use std::os::unix::process::CommandExt;
-use std::process::{Child, Command, ExitStatus};
+use std::process::{Command, ExitStatus};
 
-use crate::ProgramError;
-use crate::process::{kill_group, spawn_watched};
-use crate::tree::Tree;
+use rowlock_supervisor::{Address, Config};
 
-/// A child process that is killed with its descendants when it is dropped, or when this process
-/// ends.
+use crate::events::Events;
+use crate::process::Process;
+use crate::{Denial, Endpoint, Program, ProgramError, network};
+
+/// A process that is killed with its descendants when it is dropped, or when this process ends.
+/// Its network access is restricted as by [`Program::start_supervised`].
 #[derive(Debug)]
-pub struct Supervised {
-    child: Child,
-    tree: Tree,
-}
+pub struct Supervised(Process);
 
 impl Supervised {
-    /// Starts `command` in a new process group.
+    /// Starts a program that finds its server at `endpoint`.
     ///
     /// # Errors
-    /// Fails as [`Command::spawn`] does.
-    pub fn spawn(command: &mut Command) -> io::Result<Supervised> {
-        Supervised::spawn_in_foreground(command.process_group(0))
+    /// As for [`Program::start`].
+    ///
+    /// # Panics
+    /// Panics if the program is a task or an HTTP server.
+    pub fn start(
+        program: &Program,
+        endpoint: Endpoint,
+        allows_network: bool,
+    ) -> Result<Supervised, ProgramError> {
+        Process::start(&program.0, endpoint, None, None, allows_network).map(Supervised)
     }
 
-    /// Starts `command` without changing its process group, so that it can use the terminal. It is
-    /// then found only where `/proc` exists, if this process is killed.
+    /// Starts `command` without changing its process group or its output, so that it can use the
+    /// terminal. It is then found only where `/proc` exists, if this process is killed.
     ///
     /// # Errors
-    /// Fails as [`Command::spawn`] does.
-    pub fn spawn_in_foreground(command: &mut Command) -> io::Result<Supervised> {
-        match spawn_watched(command, ProgramError::Io) {
-            Ok((child, tree)) => Ok(Supervised { child, tree }),
-            Err(ProgramError::Io(error)) => Err(error),
-            Err(error) => Err(io::Error::other(error)),
-        }
+    /// As for [`Program::start`].
+    pub fn spawn_in_foreground(
+        command: Command,
+        server: Address,
+        allows_network: bool,
+    ) -> Result<Supervised, ProgramError> {
+        let config = Config {
+            environment: None,
+            only_server: network::restriction(server, allows_network),
+        };
+        Process::launch(command, config, Events::create()?).map(Supervised)
     }
 
-    /// Returns the exit status, or `None` while the command runs.
+    /// Returns the exit status of the first process, or `None` while it runs. The program may block
+    /// on its output until the next call.
     ///
     /// # Errors
-    /// Fails as [`Child::try_wait`] does.
-    pub fn try_wait(&mut self) -> io::Result<Option<ExitStatus>> {
-        self.child.try_wait()
+    /// As for [`Instance::poll`](crate::Instance::poll).
+    pub fn try_wait(&mut self) -> Result<Option<ExitStatus>, ProgramError> {
+        self.0.read_output();
+        self.0.events.read()?;
+        self.0.leader_exit()
     }
 
-    /// Kills the command unless it has exited, and returns its exit status.
-    ///
-    /// # Errors
-    /// Fails as [`Child::wait`] does.
-    pub fn stop(mut self) -> io::Result<ExitStatus> {
-        self.tree.kill();
-        self.child.kill()?;
-        self.child.wait()
+    /// Returns its output, as [`Instance::output`](crate::Instance::output) does.
+    pub fn output(&mut self) -> String {
+        self.0.explained_output()
     }
-}
 
-impl Drop for Supervised {
-    fn drop(&mut self) {
-        kill_group(&mut self.tree, Some(&mut self.child));
+    /// Returns its distinct attempts to reach other servers, in order.
+    pub fn denials(&self) -> Vec<Denial> {
+        self.0.denials()
     }
 }

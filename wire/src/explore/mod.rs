@@ -211,12 +211,16 @@ impl ExternalProgram for SharedRecording {
         let is_silent = recording
             .steps()
             .all(|step| step.behavior.requests.is_empty());
-        recording.cutoff.clone().or_else(|| {
+        let cutoff = recording.cutoff.clone().or_else(|| {
             if self.is_server {
                 return http::unexercised(&self.name, &recording, self.may_fail);
             }
             is_silent.then(|| describe_silence(&self.name, &recording))
-        })
+        });
+        match cutoff {
+            Some(cutoff) => Some(cutoff.notes(recording.denials.note(&self.name))),
+            None => recording.denials.cutoff(&self.name),
+        }
     }
 
     fn has_virtual_time(&self) -> bool {
@@ -290,7 +294,6 @@ fn describe_silence(name: &str, recording: &Recording) -> Cutoff {
     let last = output.filter(|line| !line.trim().is_empty()).last();
     Cutoff::new(&format!("`{name}` {ending} without sending a statement"))
         .hint("a program must connect to DATABASE_URL, or use the PG* or MYSQL_* variables")
-        .notes(supervision::denial(name, recording))
         .notes(last.map(|line| Note::hint(format!("its last output was: {line}"))))
 }
 

@@ -26,6 +26,7 @@ use rowlock_program::{Exit, Program};
 
 use self::repetition::Repetition;
 use super::run::{Behavior, Run, Waking};
+use super::supervision::Denials;
 use super::symbols::{Side, Symbol, unify};
 use super::tokens::{SECOND, Tokens};
 use super::virtual_clock::{LEADS, VirtualClock};
@@ -131,6 +132,7 @@ pub(super) struct Recording {
     pub(super) runs: u64,
     /// The first reason why a history was not followed.
     pub(super) cutoff: Option<Cutoff>,
+    pub(super) denials: Denials,
     /// The settings in effect. Virtual time is off if the program does not support it.
     pub(super) supervision: Supervision,
     /// Whether some history has ended because the program was idle for `idle_after`.
@@ -163,6 +165,7 @@ impl Recording {
             suspended: VecDeque::new(),
             runs: 0,
             cutoff: None,
+            denials: Denials::default(),
             supervision,
             has_idled: false,
             has_idled_busy: false,
@@ -320,6 +323,7 @@ impl Recording {
             &self.greeting,
             virtuality,
             self.supervision.allows_network,
+            self.denials.clone(),
         )
     }
 

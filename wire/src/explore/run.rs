@@ -6,7 +6,6 @@
 mod timers;
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -19,6 +18,7 @@ use rowlock_program::{Activity, ConnectionId, Environment, Exit, Instance, Progr
 
 pub(super) use self::timers::Waking;
 use super::clock::real_time_micros;
+use super::supervision::Denials;
 use super::symbols::Bindings;
 use super::tokens::Tokens;
 use super::virtual_clock::VirtualClock;
@@ -58,8 +58,6 @@ pub(super) struct Behavior {
     pub(super) waking: Waking,
     /// Whether it read its virtual wall clock.
     pub(super) has_read_clock: bool,
-    /// The first address to which it has been denied access, in this step or an earlier one.
-    pub(super) denied: Option<SocketAddr>,
     /// How long the program was idle without waiting for the database.
     pub(super) slept: Duration,
 }
@@ -79,6 +77,7 @@ struct Link {
 pub(super) struct Run {
     instance: Instance,
     greeting: Greeting,
+    denials: Denials,
     links: BTreeMap<ConnectionId, Link>,
     sessions: usize,
     closed: Vec<usize>,
@@ -115,6 +114,7 @@ impl Run {
         greeting: &Greeting,
         virtuality: Option<(VirtualClock, u64)>,
         allows_network: bool,
+        denials: Denials,
     ) -> Result<Run, Stop> {
         let environment = virtuality.as_ref().map(|(clock, seed)| Environment {
             seed: *seed,
@@ -124,6 +124,7 @@ impl Run {
         Ok(Run {
             instance: program.start_supervised(environment, allows_network)?,
             greeting: greeting.clone(),
+            denials,
             links: BTreeMap::new(),
             sessions: 0,
             closed: Vec::new(),
@@ -180,6 +181,12 @@ impl Run {
 
     /// Returns how long the program hung or slept in real time on the way.
     fn wait_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
+        let slept = self.follow_until_idle(limits);
+        self.denials.record(self.instance.denials());
+        slept
+    }
+
+    fn follow_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
         let start = Instant::now();
         let mut slept = Duration::ZERO;
         let mut interval = POLL_INTERVALS.0;
@@ -358,8 +365,6 @@ impl Run {
             events: std::mem::take(&mut self.events),
             waking: Waking::None,
             has_read_clock: std::mem::take(&mut self.has_read_clock),
-            denied: (self.instance.supervisor())
-                .and_then(|s| s.network_use().denied.first().copied()),
             slept,
         }
     }

@@ -1,22 +1,53 @@
 //! States the assumptions under which a supervised program was explored.
 
+use std::cell::RefCell;
+use std::rc::Rc;
+
+use rowlock_explorer::Cutoff;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::VirtualTime;
+use rowlock_program::Denial;
 
 use super::recording::{Recording, Sharing};
 
-/// Returns a note if the program was denied access to the network.
-pub(super) fn denial(name: &str, recording: &Recording) -> Option<Note> {
-    let address = recording.steps().find_map(|step| step.behavior.denied)?;
-    let note = Note::assumption(format!(
-        "`{name}` was denied access to {address}; to allow it, "
-    ));
-    Some(note.setting(Setting::AllowNetwork, ""))
+/// The denial to report for all runs of a program: the first connection, or else the first attempt.
+#[derive(Clone, Default)]
+pub(super) struct Denials(Rc<RefCell<Option<Denial>>>);
+
+impl Denials {
+    pub(super) fn record(&self, denials: Vec<Denial>) {
+        let mut first = self.0.borrow_mut();
+        let all = first.take().into_iter().chain(denials);
+        *first = all.min_by_key(|denial| !denial.is_connection());
+    }
+
+    /// Returns why the search is incomplete, if a connection was denied. Even if the program handled
+    /// the error, the code that uses the connection has not been checked.
+    pub(super) fn cutoff(&self, name: &str) -> Option<Cutoff> {
+        let denial = self.0.borrow().clone().filter(Denial::is_connection)?;
+        Some(Cutoff::new(&format!("`{name}` {denial}")).notes([advise("", &denial)]))
+    }
+
+    /// Returns a note if the program was denied access to the network.
+    pub(super) fn note(&self, name: &str) -> Option<Note> {
+        let denial = self.0.borrow().clone()?;
+        Some(advise(&format!("`{name}` {denial}; "), &denial))
+    }
+}
+
+fn advise(start: &str, denial: &Denial) -> Note {
+    match denial.is_function() {
+        true => Note::assumption(format!("{start}{}", denial.advice())),
+        false => Note::assumption(format!(
+            "{start}use the DATABASE_URL that Rowlock sets; for another service, "
+        ))
+        .setting(Setting::AllowNetwork, ""),
+    }
 }
 
 /// Returns the notes for a verdict without a violation.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
-    let mut notes = Vec::from_iter(denial(name, recording));
+    let mut notes = Vec::from_iter(recording.denials.note(name));
     let mode = recording.supervision.virtual_time;
     let note = |text: &str| Note::assumption(format!("`{name}` {text}"));
     let idle = format!(

@@ -19,7 +19,7 @@ use rowlock_engine::{interrupt, limits};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::verdict::Limits;
 use rowlock_model::{DbError, ErrorClass};
-use rowlock_program::Supervised;
+use rowlock_program::{Denial, Program, ProgramError, Supervised};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use self::client::Client;
@@ -42,8 +42,8 @@ pub enum ServeError {
     #[error("could not listen for connections: {0}")]
     Socket(#[source] io::Error),
     /// The command could not be started or waited for.
-    #[error("could not run `{0}`: {1}")]
-    Command(String, #[source] io::Error),
+    #[error(transparent)]
+    Command(#[from] ProgramError),
     /// The caller stopped the command before it had ended.
     #[error("the command was stopped")]
     Stopped,
@@ -57,6 +57,10 @@ pub enum ServeError {
 pub struct Served {
     /// The command's exit status.
     pub status: ExitStatus,
+    /// The end of its output.
+    pub output: String,
+    /// Its attempts to reach other servers.
+    pub denials: Vec<Denial>,
     /// Each distinct statement that was answered with `unsupported`, and its error.
     pub unsupported: Vec<(Arc<str>, DbError)>,
 }
@@ -67,31 +71,32 @@ type OnUnsupported<'a> = dyn FnMut(&Arc<str>, &DbError) + 'a;
 /// Receives a panic that ended one connection.
 type OnPanic<'a> = dyn FnMut(&Panic) + 'a;
 
-/// Serves `engine` on loopback while `command` runs, then terminates the remaining sessions. The
-/// command finds the server through [`Listener::configure`]. No process that it starts outlives the
-/// call.
+/// Serves `engine` on loopback while a command or a forked function runs, then terminates the
+/// remaining sessions. It can reach no other server unless `allows_network`, and no process that it
+/// starts outlives the call.
 ///
 /// # Errors
 /// Fails if the server or the command cannot be started, if the engine panics, or if `should_stop`
 /// returns true before the command ends.
 pub fn serve_command(
     engine: &mut BoxedEngine,
-    command: &mut Command,
+    program: &Program,
+    allows_network: bool,
     mut should_stop: impl FnMut() -> bool,
 ) -> Result<Served, ServeError> {
     let listener = Listener::tcp(protocol_of(engine.dialect()), 0).map_err(ServeError::Socket)?;
-    listener.configure(command);
-    let name = command.get_program().to_string_lossy().into_owned();
-    let failed = |error| ServeError::Command(name.clone(), error);
+    let endpoint = listener.endpoint();
     let mut unsupported = Vec::new();
     let server = Server::new(engine, listener, |sql, error| {
         unsupported.push((Arc::clone(sql), error.clone()));
     })?;
-    let mut child = Supervised::spawn(command).map_err(failed)?;
+    let mut child = Supervised::start(program, endpoint, allows_network)?;
     server.run(|| !matches!(child.try_wait(), Ok(None)) || should_stop())?;
-    let status = child.try_wait().map_err(failed)?;
+    let status = child.try_wait()?;
     Ok(Served {
         status: status.ok_or(ServeError::Stopped)?,
+        output: child.output(),
+        denials: child.denials(),
         unsupported,
     })
 }
@@ -227,22 +232,35 @@ impl<'a> Server<'a> {
     }
 
     /// Serves clients while `command` runs with the variables of [`Listener::configure`].
+    /// It can reach no other server unless `allows_network`, and each attempt prints a warning.
     ///
     /// # Errors
     /// Fails if the command cannot be started, or as [`run`](Self::run) does. In the second case,
     /// the command is killed unless it exits within a second.
-    pub fn run_command(self, command: &mut Command) -> Result<ExitStatus, ServeError> {
-        let name = command.get_program().to_string_lossy().into_owned();
-        let failed = |error| ServeError::Command(name.clone(), error);
-        self.listener.configure(command);
-        let mut child = Supervised::spawn_in_foreground(command).map_err(failed)?;
-        let outcome = self.run(|| !matches!(child.try_wait(), Ok(None)));
+    pub fn run_command(
+        self,
+        mut command: Command,
+        allows_network: bool,
+    ) -> Result<ExitStatus, ServeError> {
+        self.listener.configure(&mut command);
+        let address = self.listener.address();
+        let mut child = Supervised::spawn_in_foreground(command, address, allows_network)?;
+        let mut warned = 0;
+        let outcome = self.run(|| {
+            let has_ended = !matches!(child.try_wait(), Ok(None));
+            for denial in child.denials().iter().skip(warned) {
+                denial.warn("the command");
+                warned += 1;
+            }
+            has_ended
+        });
         // Give the command time to print the error that it has received.
         let stopped = Instant::now();
         while matches!(child.try_wait(), Ok(None)) && stopped.elapsed().as_secs() < 1 {
             std::thread::sleep(std::time::Duration::from_micros(TICK_MICROS as u64));
         }
-        outcome.and(child.stop().map_err(failed))
+        outcome?;
+        child.try_wait()?.ok_or(ServeError::Stopped)
     }
 
     fn protocol(&mut self) -> &mut dyn Protocol {

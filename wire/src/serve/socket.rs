@@ -8,7 +8,7 @@ use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rowlock_program::{Endpoint, WireProtocol};
+use rowlock_program::{Address, Endpoint, WireProtocol};
 
 /// A connected socket of either kind.
 pub(super) trait Stream: Read + Write + AsFd {}
@@ -98,6 +98,17 @@ impl Listener {
     /// Returns the port number. For a Unix socket, it is the protocol's default.
     pub fn port(&self) -> u16 {
         self.1.port
+    }
+
+    pub(super) fn endpoint(&self) -> Endpoint {
+        self.1
+    }
+
+    pub(super) fn address(&self) -> Address {
+        match &self.0 {
+            Socket::Tcp(_) => self.1.address(),
+            Socket::Unix(_, directory) => Address::Path(socket_file(directory, self.1.protocol)),
+        }
     }
 
     /// Sets the environment variables that direct the drivers of `command` to this socket, as

@@ -1,5 +1,5 @@
 //! Gives a process and its descendants a virtual clock, seeded randomness and fixed process IDs,
-//! and denies them network access.
+//! and keeps them from connecting to other servers.
 //!
 //! A seccomp filter stops the program at the system calls that concern these, and a thread of this
 //! process answers them through ptrace(2). The vDSO is hidden, so that reading a clock is a system
@@ -22,7 +22,9 @@ mod platform;
 mod platform;
 mod sys;
 
+use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -31,13 +33,43 @@ pub use platform::Supervisor;
 pub use sys::inherit_descriptor;
 
 /// The settings of a [`Supervisor`].
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Config {
     /// The virtual environment, or `None` to leave clocks, randomness and process IDs alone.
     pub environment: Option<Environment>,
-    /// The only port that the program may connect to, on the loopback interface. `None` allows all
-    /// addresses. Unix sockets and incoming connections are always allowed.
-    pub only_port: Option<u16>,
+    /// The only server that the program may connect to, or `None` to allow all. It may also connect
+    /// to itself, and to the Unix sockets that are not recognized as those of a database server.
+    pub only_server: Option<Address>,
+}
+
+/// The address of a socket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Address {
+    /// An IP address and a port.
+    Ip(SocketAddr),
+    /// The path of a Unix socket.
+    Path(PathBuf),
+    /// The name of a Unix socket in Linux's abstract namespace.
+    Abstract(String),
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Address::Ip(address) => write!(f, "{address}"),
+            Address::Path(path) => write!(f, "{}", path.display()),
+            Address::Abstract(name) => write!(f, "@{name}"),
+        }
+    }
+}
+
+/// An attempt to reach an address that is not allowed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Attempt {
+    /// The address, as the program gave it.
+    pub address: Address,
+    /// Whether it was a connection to a service, as opposed to a datagram or a name lookup.
+    pub is_connection: bool,
 }
 
 /// The initial state of a virtual environment.
@@ -52,10 +84,10 @@ pub struct Environment {
 /// A program's use of the network so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkUse {
-    /// The distinct addresses that it has connected or sent to, in order.
+    /// The distinct IP addresses that it has connected or sent to while all were allowed, in order.
     pub allowed: Vec<SocketAddr>,
-    /// The distinct addresses that it was denied, in order.
-    pub denied: Vec<SocketAddr>,
+    /// The distinct attempts that were denied, in order.
+    pub denied: Vec<Attempt>,
 }
 
 /// Returns whether programs can be supervised. The first call tries it, because a container or a
@@ -75,7 +107,7 @@ pub fn is_available() -> bool {
         });
         let config = Config {
             environment,
-            only_port: None,
+            only_server: None,
         };
         let Ok(supervisor) = Supervisor::spawn(command, config) else {
             return false;

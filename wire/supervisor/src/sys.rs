@@ -35,6 +35,7 @@ pub(crate) use linux::*;
 
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod linux {
+    use std::ffi::CStr;
     use std::io;
     use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
     use std::os::unix::process::CommandExt;
@@ -42,6 +43,7 @@ mod linux {
     use std::time::Duration;
     use std::{ptr, thread};
 
+    use nix::NixPath;
     use nix::errno::Errno;
     use nix::libc;
     use nix::sys::personality::{self, Persona};
@@ -108,6 +110,16 @@ mod linux {
         let (pid, none) = (libc::c_long::from(Pid::this().as_raw()), 0_usize);
         // SAFETY: Both lists of buffers are empty.
         unsafe { libc::syscall(number, pid, none, none, none, none, none) == 0 }
+    }
+
+    /// Returns whether the link in `/proc` for a descriptor leads to a UDP socket.
+    pub(crate) fn is_udp_socket(link: &str) -> bool {
+        let mut protocol = [0_u8; 32];
+        let (buffer, size) = (protocol.as_mut_ptr().cast(), protocol.len());
+        let name = c"system.sockprotoname".as_ptr();
+        // SAFETY: Both strings are terminated, and the buffer of that size outlives the call.
+        let read = |link: &CStr| unsafe { libc::getxattr(link.as_ptr(), name, buffer, size) };
+        link.with_nix_path(read).is_ok() && protocol.starts_with(b"UDP")
     }
 
     /// Duplicates a descriptor of another process.

@@ -5,7 +5,7 @@ use std::io;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use crate::{Config, NetworkUse};
+use crate::{Address, Config, NetworkUse};
 
 pub(crate) fn can_access_memory() -> bool {
     false
@@ -18,6 +18,14 @@ pub struct Supervisor(Infallible);
 #[expect(missing_docs, reason = "documented in the implementation for Linux")]
 impl Supervisor {
     pub fn spawn(_: Command, _: Config) -> io::Result<Supervisor> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn network_filter() -> io::Result<Vec<u8>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn attach(_: i32, _: Address) -> io::Result<Supervisor> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

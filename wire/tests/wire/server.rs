@@ -3,9 +3,9 @@
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::panic::resume_unwind;
-use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 
+use rowlock_program::Program;
 use rowlock_wire::serve::{Listener, Server};
 use rowlock_wire::{ServeError, serve_command};
 
@@ -128,19 +128,13 @@ fn sessions_are_reused_without_limit() {
 
 #[test]
 fn a_command_gets_the_url_and_returns_its_status() {
-    let mut command = Command::new("sh");
-    command.args([
-        "-c",
-        "case $DATABASE_URL in *127.0.0.1:$PGPORT*) exit 7; esac",
-    ]);
-    assert_eq!(
-        serve_command(&mut engine(), &mut command, || false)
-            .unwrap()
-            .status
-            .code(),
-        Some(7)
-    );
-    let missing = serve_command(&mut engine(), &mut Command::new("/nonexistent"), || false);
+    let serve = |argv: &[&str]| {
+        let program = Program::command(argv.iter().map(|&word| word.into()).collect(), None);
+        serve_command(&mut engine(), &program, false, || false)
+    };
+    let script = "case $DATABASE_URL in *127.0.0.1:$PGPORT*) exit 7; esac";
+    assert_eq!(serve(&["sh", "-c", script]).unwrap().status.code(), Some(7));
+    let missing = serve(&["/nonexistent"]);
     assert!(matches!(missing, Err(ServeError::Command(..))));
 }
 

@@ -18,10 +18,14 @@ pub(super) struct Memory(pub(super) Pid);
 impl Memory {
     pub(super) fn read<const N: usize>(self, address: u64) -> nix::Result<[u8; N]> {
         let mut bytes = [0; N];
-        let base = address as usize;
-        let remote = [RemoteIoVec { base, len: N }];
-        let count = process_vm_readv(self.0, &mut [IoSliceMut::new(&mut bytes)], &remote)?;
-        (count == N).then_some(bytes).ok_or(Errno::EFAULT)
+        self.read_into(address, &mut bytes).map(|()| bytes)
+    }
+
+    pub(super) fn read_into(self, address: u64, bytes: &mut [u8]) -> nix::Result<()> {
+        let (base, len) = (address as usize, bytes.len());
+        let remote = [RemoteIoVec { base, len }];
+        let count = process_vm_readv(self.0, &mut [IoSliceMut::new(bytes)], &remote)?;
+        (count == len).then_some(()).ok_or(Errno::EFAULT)
     }
 
     pub(super) fn write(self, address: u64, bytes: &[u8]) -> nix::Result<()> {

@@ -3,9 +3,11 @@
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity` and `network` answer the calls.
+//! * `listeners` finds out who listens at an address.
 
 mod filter;
 mod identity;
+mod listeners;
 mod memory;
 mod network;
 mod time;
@@ -22,7 +24,7 @@ use nix::libc;
 use nix::unistd::{Pid, gettid};
 
 use self::tracer::State;
-use crate::{Config, NetworkUse, sys};
+use crate::{Address, Config, NetworkUse, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -56,19 +58,53 @@ impl Supervisor {
     pub fn spawn(mut command: Command, config: Config) -> io::Result<Supervisor> {
         let filter = filter::compile(config.environment.is_some()).map_err(io::Error::other)?;
         sys::trace_on_exec(&mut command, filter);
+        Supervisor::start(config, move |state| {
+            let leader = Pid::from_raw(command.spawn()?.id() as i32);
+            state.add_leader(leader);
+            Ok(leader)
+        })
+    }
+
+    /// Returns the seccomp filter that [`attach`](Self::attach) needs, as an array of `sock_filter`.
+    ///
+    /// # Errors
+    /// Fails if the filter cannot be compiled.
+    pub fn network_filter() -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        for instruction in filter::compile(false).map_err(io::Error::other)? {
+            bytes.extend(instruction.code.to_ne_bytes());
+            bytes.extend([instruction.jt, instruction.jf]);
+            bytes.extend(instruction.k.to_ne_bytes());
+        }
+        Ok(bytes)
+    }
+
+    /// Restricts a running process to `only_server`; see [`Config::only_server`]. The process must
+    /// have installed [`network_filter`](Self::network_filter), under which it cannot connect at
+    /// all until it is supervised.
+    ///
+    /// # Errors
+    /// Fails if this process may not trace it.
+    pub fn attach(pid: i32, only_server: Address) -> io::Result<Supervisor> {
+        let config = Config {
+            environment: None,
+            only_server: Some(only_server),
+        };
+        let leader = Pid::from_raw(pid);
+        Supervisor::start(config, move |state| state.seize(leader).map(|()| leader))
+    }
+
+    /// Calls `begin` on a new thread, which then serves the tracees. No other thread may do that.
+    fn start(
+        config: Config,
+        begin: impl FnOnce(&mut State) -> io::Result<Pid> + Send + 'static,
+    ) -> io::Result<Supervisor> {
         let state = Arc::new(Mutex::new(State::new(config)));
         let shared = Arc::clone(&state);
         let (send_leader, leader) = mpsc::channel();
-        // Only the thread that started a tracee may trace it.
         let trace = move || {
-            let leader = command
-                .spawn()
-                .map(|child| Pid::from_raw(child.id() as i32));
-            // The command holds the program's ends of its pipes.
-            drop(command);
-            if let Ok(leader) = leader {
-                lock(&shared).add_leader(leader);
-            }
+            // This consumes the command, which holds the program's ends of its pipes.
+            let leader = begin(&mut lock(&shared));
             let _ = send_leader.send((leader, gettid()));
             tracer::run(&shared);
         };

@@ -4,7 +4,7 @@
 //! ignored, because its exit is reported next.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::PipeReader;
+use std::io::{self, PipeReader};
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -19,6 +19,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
 use super::identity::TAKES_PID;
+use super::listeners::numbered_entries;
 use super::lock;
 use super::memory::Memory;
 use super::time::{Clock, UNAVAILABLE, Wait};
@@ -157,6 +158,19 @@ impl State {
         self.add_thread(leader, leader, None, ChaCha8Rng::seed_from_u64(seed));
     }
 
+    /// Begins to trace the threads of a running process.
+    pub(super) fn seize(&mut self, leader: Pid) -> io::Result<()> {
+        ptrace::seize(leader, OPTIONS)?;
+        self.has_options = true;
+        self.add_leader(leader);
+        for tid in numbered_entries(&format!("/proc/{leader}/task")) {
+            if tid != leader && ptrace::seize(tid, OPTIONS).is_ok() {
+                self.add_thread(tid, leader, None, ChaCha8Rng::seed_from_u64(0));
+            }
+        }
+        Ok(())
+    }
+
     fn add_thread(&mut self, tid: Pid, process: Pid, parent: Option<Pid>, random: ChaCha8Rng) {
         self.threads_created += 1;
         let thread = Thread {
@@ -209,6 +223,8 @@ impl State {
         let _ = match (status >> 16, libc::WSTOPSIG(status)) {
             (libc::PTRACE_EVENT_SECCOMP, _) => self.enter_call(tid),
             (libc::PTRACE_EVENT_EXEC, _) => self.start_program(tid),
+            // This starts each new thread of a process that was seized.
+            (libc::PTRACE_EVENT_STOP, _) => Ok(()),
             (1.., _) => self.add_child(tid),
             (_, SYSCALL_STOP) => self.exit_call(tid),
             (_, libc::SIGTRAP) if !self.has_options => {

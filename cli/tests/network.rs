@@ -1,0 +1,174 @@
+//! Tests that programs reach no server but Rowlock's.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::net::TcpListener;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::fs::symlink;
+use std::os::unix::net::{SocketAddr, UnixListener};
+use std::process::{Command, Stdio};
+
+use crate::programs::{assert_reports, directory, rowlock, run, shell_command};
+use crate::virtual_time::run_without;
+
+/// The numbers of system calls on x86-64.
+const PTRACE: u32 = 101;
+const PROCESS_VM_READV: u32 = 310;
+
+/// Returns a listener that stands for the user's own server, and a command that connects to it.
+fn own_server() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let port = listener.local_addr().unwrap().port();
+    (listener, format!("bash -c ': >/dev/tcp/127.0.0.1/{port}'"))
+}
+
+fn denied(listener: &TcpListener) -> String {
+    format!("denied access to {}", listener.local_addr().unwrap())
+}
+
+#[test]
+fn the_network_is_denied_unless_allowed() {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let (directory, worker) = (
+        directory(),
+        shell_command(&format!("SELECT 1; connect {address}")),
+    );
+    let denied = run(directory.path(), &["--count", "1"], &worker);
+    assert_reports(&denied, 1, &[&format!("denied access to {address}")]);
+    let at_start = format!("bash -c ': >/dev/tcp/127.0.0.1/{}'", address.port());
+    for (command, code) in [(at_start.clone(), 1), (format!("{at_start}; true"), 3)] {
+        let denied = run(directory.path(), &["--count", "1"], &command);
+        assert_reports(&denied, code, &[&format!("denied access to {address}")]);
+    }
+    let allowed = run(
+        directory.path(),
+        &["--count", "1", "--allow-network"],
+        &worker,
+    );
+    assert_reports(&allowed, 0, &[" holds "]);
+}
+
+#[test]
+fn a_check_does_not_hold_if_a_program_ignores_a_denied_connection() {
+    let (listener, connect) = own_server();
+    let worker = shell_command("SELECT 1");
+    for level in ["off", "wall-clock"] {
+        let options = ["--count=1", "--virtual-time", level];
+        let checked = run(
+            directory().path(),
+            &options,
+            &format!("{connect}; {worker}"),
+        );
+        assert_reports(&checked, 3, &[&denied(&listener), "--allow-network"]);
+    }
+    assert!(listener.accept().is_err());
+    let metric = format!("bash -c 'echo 1 >/dev/udp/127.0.0.1/8125'; {worker}");
+    let checked = run(directory().path(), &["--count=1"], &metric);
+    assert_reports(&checked, 0, &["denied access to 127.0.0.1:8125"]);
+}
+
+#[test]
+fn setup_commands_and_served_commands_are_restricted() {
+    let ((listener, connect), directory) = (own_server(), directory());
+    let set_up = |command: &str, option: &str| {
+        let options = ["--count=1", "--setup-command", command, option];
+        run(directory.path(), &options, &shell_command("SELECT 1"))
+    };
+    let serve = |option: &str| {
+        rowlock(
+            directory.path(),
+            &["serve", option, "--", "sh", "-c", &connect],
+        )
+    };
+    let expected = [&*denied(&listener), "--allow-network"];
+    assert_reports(&set_up(&connect, "--may-fail"), 2, &expected);
+    assert_reports(
+        &set_up(&format!("{connect}; true"), "--may-fail"),
+        0,
+        &expected,
+    );
+    assert_reports(&serve("--port=0"), 1, &expected);
+    assert!(listener.accept().is_err());
+    assert_reports(&set_up(&connect, "--allow-network"), 0, &[" holds "]);
+    assert_reports(&serve("--allow-network"), 0, &[]);
+    assert!(listener.accept().is_ok() && listener.accept().is_ok());
+}
+
+#[test]
+fn database_sockets_are_denied_under_any_name() {
+    let directory = directory();
+    let path = |name: &str| directory.path().join(name);
+    let _listeners = [".s.PGSQL.5433", "mysqld.sock", "cache.sock"]
+        .map(|name| UnixListener::bind(path(name)).unwrap());
+    let unnamed = format!("{}/.s.PGSQL.1", directory.path().display());
+    let _unnamed =
+        UnixListener::bind_addr(&SocketAddr::from_abstract_name(&unnamed).unwrap()).unwrap();
+    symlink(".s.PGSQL.5433", path("symbolic")).unwrap();
+    fs::hard_link(path("mysqld.sock"), path("hard")).unwrap();
+    let listen = r#"$0 = "mariadbd"; socket($s, 1, 1, 0); bind($s, pack("Sa*", 1, "unusual"));
+        listen($s, 1); syswrite(STDOUT, "\n"); <STDIN>"#;
+    let mut server = Command::new("perl")
+        .args(["-e", listen])
+        .current_dir(directory.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut output = BufReader::new(server.stdout.take().unwrap());
+    output.read_line(&mut String::new()).unwrap();
+    let connect = r#"socket($own, 1, 1, 0); bind($own, pack("Sa*", 1, "mysql-own")); listen($own, 1);
+        for (@ARGV) { socket(my $s, 1, 1, 0);
+            print "reached $_\n" if connect($s, pack("Sa*", 1, s/^@/\0/r)) }"#;
+    let (absolute, unnamed) = (path(".s.PGSQL.5433"), format!("@{unnamed}"));
+    let absolute = absolute.to_str().unwrap();
+    let forbidden = [
+        absolute,
+        &unnamed,
+        "mysqld.sock",
+        "symbolic",
+        "hard",
+        "unusual",
+    ];
+    let allowed = [".s.PGSQL.5432", "cache.sock", "mysql-own"];
+    let command = ["serve", "--socket=.", "--", "perl", "-e", connect];
+    let (_, text) = rowlock(
+        directory.path(),
+        &[&command[..], &forbidden, &allowed].concat(),
+    );
+    server.wait().unwrap();
+    let reached = text
+        .lines()
+        .filter_map(|line| line.strip_prefix("reached "));
+    assert_eq!(reached.collect::<Vec<_>>(), allowed, "{text}");
+    for name in forbidden {
+        assert!(
+            text.contains(&format!("denied access to {name};")),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_program_can_reach_itself_but_not_other_loopback_addresses() {
+    let connect = r#"sub to { pack("SnC4x8", 2, shift, 127, 0, 0, shift) }
+        socket($own, 2, 1, 0); bind($own, to(0, 1)); listen($own, 1);
+        socket($s, 2, 1, 0); connect($s, getsockname($own)) or die "own: $!";
+        socket($other, 2, 1, 0); bind($other, to($ENV{PGPORT}, 2)); listen($other, 1);
+        socket($t, 2, 1, 0); connect($t, to($ENV{PGPORT}, 2)) and die "same port";
+        socket($u, 10, 1, 0); connect($u, pack("Snx19Cx4", 10, 5432, 1))"#;
+    let served = rowlock(directory().path(), &["serve", "--", "perl", "-e", connect]);
+    assert_reports(&served, 0, &["denied access to [::1]:5432"]);
+}
+
+#[test]
+fn a_warning_precedes_the_first_program_that_cannot_be_restricted() {
+    let (_, text) = run_without(PTRACE, &["serve"], "echo started >&2");
+    let (warning, rest) = text.split_once('\n').unwrap();
+    assert!(warning.starts_with("warning: Rowlock cannot keep programs away"));
+    assert_eq!(rest, "started\n");
+    let worker = shell_command("SELECT 1");
+    let (code, text) = run_without(PROCESS_VM_READV, &["run", "--count=1"], &worker);
+    assert_eq!((code, text.matches(warning).count()), (0, 1), "{text}");
+}

@@ -1,0 +1,82 @@
+"""Checks that functions cannot reach the user's own database."""
+
+import contextlib
+import subprocess
+import sys
+import tempfile
+from urllib.parse import urlsplit
+
+import psycopg
+import pytest
+from test_explorer import INCREMENT, increment, two
+
+from rowlock import Explorer, RowlockError
+
+
+def value(url):
+    with psycopg.connect(url) as connection:
+        return connection.execute("SELECT n FROM counter").fetchone()[0]
+
+
+def test_a_url_that_was_read_earlier_is_denied(own_server):
+    own = own_server()
+    advice = [f"denied access to 127.0.0.1:{urlsplit(own).port}", "after_fork"]
+
+    def ignores_the_error(url):
+        with contextlib.suppress(psycopg.OperationalError):
+            increment(own)
+        increment(url)
+
+    failed = two(Explorer(), lambda: increment(own)).check()
+    ignored = two(Explorer(), ignores_the_error).check()
+    assert (failed.verdict, ignored.verdict) == ("violated", "incomplete")
+    with pytest.raises(RowlockError) as setup:
+        two(Explorer(), increment).setup_command(lambda: increment(own)).check()
+    for report in [failed.report, ignored.report, str(setup.value)]:
+        assert all(part in report for part in advice), report
+    assert value(own) == 100
+    Explorer().process(lambda: increment(own), allow_network=True).check()
+    assert value(own) > 100
+
+
+def test_a_child_of_a_function_is_denied_a_unix_socket(rowlock, own_server):
+    with tempfile.TemporaryDirectory() as directory:
+        own = own_server(f"--socket={directory}")
+        script = "import socket; socket.socket(socket.AF_UNIX).connect('.s.PGSQL.5432')"
+        command = ["sh", "-c", '"$@"; exit', "sh", sys.executable, "-IS", "-c", script]
+        result = two(rowlock, lambda: subprocess.run(command, cwd=directory, check=True)).check()
+        assert "denied access to .s.PGSQL.5432" in result.report
+        assert value(own) == 100
+
+
+@pytest.mark.usefixtures("real_server")
+def test_the_same_applies_on_a_real_server(rowlock, own_server):
+    own = own_server()
+
+    def migrate():
+        with contextlib.suppress(psycopg.OperationalError):
+            increment(own)
+
+    result = two(rowlock, lambda: increment(own)).setup_command(migrate).on("postgres").check()
+    assert result.verdict == "incomplete" and "after_fork" in result.detail
+    assert "the setup command was denied access" in result.report
+    assert value(own) == 100
+
+
+def test_an_inherited_connection_is_unusable_and_unharmed(rowlock, own_server):
+    with psycopg.connect(own_server(), autocommit=True) as connection:
+
+        def worker():
+            with connection:
+                connection.execute(INCREMENT)
+
+        assert "`after_fork`" in two(rowlock, worker).assert_violated().report
+        assert connection.execute("SELECT n FROM counter").fetchone() == (100,)
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_warning_precedes_the_first_unrestricted_run(rowlock, monkeypatch, tmp_path):
+    monkeypatch.setenv("ROWLOCK_SUPERVISOR", "off")
+    with pytest.raises(RuntimeWarning, match="cannot keep programs away"):
+        two(rowlock, lambda: (tmp_path / "ran").touch()).check()
+    assert not (tmp_path / "ran").exists()

@@ -1,0 +1,86 @@
+//! Keeps programs from reaching other servers, and tells the user what was denied or cannot be.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::io::{self, Write};
+use std::sync::{Mutex, PoisonError};
+
+use rowlock_supervisor::{Address, Attempt};
+
+const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own databases here, because \
+    that needs ptrace on Linux on x86-64, and ROWLOCK_SUPERVISOR must not be `off`. A program that \
+    does not use the DATABASE_URL that Rowlock sets can change real data";
+
+/// A program's attempt to reach an address other than Rowlock's. It is displayed as the predicate
+/// of a sentence about the program.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Denial {
+    pub(crate) attempt: Attempt,
+    pub(crate) is_function: bool,
+}
+
+impl Denial {
+    /// Returns whether it was a connection to a service, as opposed to a datagram or a name lookup.
+    pub fn is_connection(&self) -> bool {
+        self.attempt.is_connection
+    }
+
+    /// Returns whether the program is a forked function.
+    pub fn is_function(&self) -> bool {
+        self.is_function
+    }
+
+    /// Returns what the user can do about it.
+    pub fn advice(&self) -> &'static str {
+        match self.is_function {
+            true => {
+                "use the DATABASE_URL that is set while the function runs, and replace a URL that \
+                 was read earlier in `after_fork`; for another service, pass `allow_network=True`"
+            }
+            false => {
+                "use the DATABASE_URL that Rowlock sets; for another service, pass \
+                 `--allow-network`, or `allow_network = true` in a scenario"
+            }
+        }
+    }
+
+    /// Prints it as a warning about `subject`, for a program whose run has no verdict.
+    pub fn warn(&self, subject: &str) {
+        warn_once(format!("{subject} {self}; {}", self.advice()));
+    }
+
+    /// Returns the line that explains it in the output of the program.
+    pub(crate) fn output_line(&self) -> String {
+        let (address, advice) = (&self.attempt.address, self.advice());
+        format!("[Rowlock denied access to {address}; {advice}]\n")
+    }
+}
+
+impl fmt::Display for Denial {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "was denied access to {}", self.attempt.address)
+    }
+}
+
+/// Returns the only server that a program about to start may reach, or `None` if it is not
+/// restricted. Warns if it should be restricted and cannot be.
+pub(crate) fn restriction(server: Address, allows_network: bool) -> Option<Address> {
+    if allows_network {
+        return None;
+    }
+    let is_available = crate::is_supervision_available();
+    if !is_available {
+        warn_once(UNAVAILABLE.to_owned());
+    }
+    is_available.then_some(server)
+}
+
+/// Writes to standard error. A warning cannot wait for the result, which may come too late.
+fn warn_once(message: String) {
+    static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
+    let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
+    if !printed.contains(&message) {
+        let _ = writeln!(io::stderr(), "warning: {message}");
+        printed.insert(message);
+    }
+}
