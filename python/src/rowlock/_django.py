@@ -5,6 +5,8 @@ import sys
 from importlib import import_module
 from typing import Any
 
+from rowlock._drivers import SERVER_OPTIONS, vendor_of
+
 # The variables that hold each connection setting, by Django's name for the database.
 _VARIABLES = {
     "postgresql": {"HOST": "PGHOST", "PORT": "PGPORT", "NAME": "PGDATABASE", "USER": "PGUSER"},
@@ -16,25 +18,6 @@ _VARIABLES = {
     },
 }
 
-# The prefixes of the drivers' parameters that select a server or determine how to log in to it.
-_SERVER_OPTIONS = (
-    "auth_plugin",
-    "channel_binding",
-    "database",
-    "db",
-    "gss",
-    "host",
-    "pass",
-    "port",
-    "read_default",
-    "require",
-    "service",
-    "ssl",
-    "target_session_attrs",
-    "unix_socket",
-    "user",
-)
-
 # Finalizing one of the parent's connections or pools could block, or affect the parent.
 _inherited: list[object] = []
 
@@ -44,7 +27,7 @@ def preload(database: str) -> None:
     connections = _connections()
     if connections is not None:
         for settings in connections.settings.values():
-            import_module(f"{_engine(settings, _vendor(database))}.base")
+            import_module(f"{_engine(settings, vendor_of(database))}.base")
         import_module("django.db.models.sql.compiler")
 
 
@@ -56,7 +39,7 @@ def redirect() -> None:
     for connection in connections.all(initialized_only=True):
         _inherited.append(connection)
         del connections[connection.alias]
-    vendor = _vendor(os.environ["DATABASE_URL"])
+    vendor = vendor_of(os.environ["DATABASE_URL"])
     for settings in connections.settings.values():
         engine = _engine(settings, vendor)
         options = settings["OPTIONS"] if engine == settings["ENGINE"] else {}
@@ -64,7 +47,7 @@ def redirect() -> None:
             {key: os.environ[variable] for key, variable in _VARIABLES[vendor].items()},
             ENGINE=engine,
             PASSWORD="",
-            OPTIONS={k: v for k, v in options.items() if not k.startswith(_SERVER_OPTIONS)},
+            OPTIONS={k: v for k, v in options.items() if not k.startswith(SERVER_OPTIONS)},
         )
         pools = getattr(_wrapper(engine), "_connection_pools", {})
         _inherited.extend(pools.values())
@@ -81,11 +64,6 @@ def _connections() -> Any:
     if import_module("django.conf").settings.configured or os.environ.get("DJANGO_SETTINGS_MODULE"):
         return sys.modules["django.db"].connections
     return None
-
-
-def _vendor(database: str) -> str:
-    """Returns Django's name for a database, given Rowlock's name or a URL."""
-    return "mysql" if database.startswith(("mysql", "mariadb")) else "postgresql"
 
 
 def _engine(settings: dict[str, Any], vendor: str) -> str:

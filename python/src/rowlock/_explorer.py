@@ -10,7 +10,7 @@ import warnings
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from rowlock import _child, _django, _files, _network, _toml
+from rowlock import _child, _django, _files, _network, _sqlalchemy, _toml
 from rowlock._binary import find_binary
 from rowlock._fork_server import ForkServer
 from rowlock._http import Request
@@ -257,6 +257,7 @@ class Explorer:
         if not all(keys["allow_network"] for _, keys in self._processes.values()):
             _network.warn_if_unrestricted(binary)
         _django.preload(self._database())
+        hooks = [_sqlalchemy.prepare(self._database()), *self._hooks]
         with tempfile.TemporaryDirectory(prefix="rowlock-") as temporary:
             socket = Path(temporary, "fork")
             file = Path(temporary, file_stem(self._title) + ".toml")
@@ -265,7 +266,7 @@ class Explorer:
             command = [str(binary), "check", file.name, *self._arguments]
             command += ["--allow-programs", "--draw", f"--html={report}"]
             command += [f"{option}={value}" for option, value in self._options.items()]
-            with ForkServer(socket, functions, self._hooks) as server:
+            with ForkServer(socket, functions, hooks) as server:
                 confirm = ["--confirm"] if self._confirms else []
                 run = server.run([*command, "--format=json", *confirm], file.parent)
             objects = parse_objects(run.stdout)

@@ -1,0 +1,107 @@
+"""Points SQLAlchemy at Rowlock's server. Does nothing unless the application uses SQLAlchemy."""
+
+import contextlib
+import functools
+import gc
+import os
+import sys
+from collections.abc import Callable
+from importlib import import_module
+from typing import Any
+
+from rowlock._drivers import SERVER_OPTIONS, vendor_of
+
+# The drivers for an engine of another database, by vendor and by whether it is asynchronous.
+_DRIVERS = {
+    ("postgresql", False): ("psycopg", "psycopg2", "pg8000"),
+    ("postgresql", True): ("asyncpg", "psycopg_async"),
+    ("mysql", False): ("mysqldb", "pymysql", "mysqlconnector"),
+    ("mysql", True): ("asyncmy", "aiomysql"),
+}
+
+# Finalizing one of the parent's pools or sessions could block, or affect the parent.
+_inherited: list[object] = []
+
+
+def prepare(database: str) -> Callable[[], None]:
+    """Finds the engines in the parent, and returns the function that redirects them in a child."""
+    if "sqlalchemy" not in sys.modules:
+        return lambda: None
+    objects = gc.get_objects()
+
+    def instances(module: str, name: str) -> list[Any]:
+        # `isinstance` would evaluate lazy objects.
+        kind = getattr(sys.modules.get(module), name, ())
+        return [each for each in objects if issubclass(type(each), kind)]
+
+    # An engine whose constructor failed has no pool.
+    engines = [each for each in instances("sqlalchemy", "Engine") if hasattr(each, "pool")]
+    registries = [each.registry for each in instances("sqlalchemy.orm", "scoped_session")]
+    return functools.partial(_redirect, vendor_of(database), engines, registries)
+
+
+def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
+    sqlalchemy = import_module("sqlalchemy")
+    url = sqlalchemy.make_url(os.environ["DATABASE_URL"])
+    # This also covers the engines that the function creates from a URL that was read earlier.
+    sqlalchemy.event.listen(sqlalchemy.Engine, "do_connect", functools.partial(_connect, url))
+    # An engine from `execution_options` shares the pool of its origin.
+    for engine in engines:
+        if not hasattr(engine, "_proxied"):
+            _rebind(engine, vendor, url)
+    for engine in engines:
+        origin = engine
+        while hasattr(origin, "_proxied"):
+            origin = origin._proxied
+        engine.url, engine.dialect = origin.url, origin.dialect
+    for registry in registries:
+        # The function that determines the scope may fail outside a request.
+        with contextlib.suppress(Exception):
+            if registry.has() and registry().in_transaction():
+                _inherited.append(registry())
+                registry.clear()
+
+
+def _connect(url: Any, dialect: Any, _record: Any, args: list[Any], params: dict[str, Any]) -> None:
+    """Changes the arguments with which an engine is about to call its driver."""
+    is_ours = (params.get("host"), str(params.get("port"))) == (url.host, str(url.port))
+    if is_ours or not _is_for(dialect, vendor_of(url.drivername)):
+        return
+    args[:], ours = dialect.create_connect_args(url)
+    for name in [name for name in params if name.startswith(SERVER_OPTIONS)]:
+        del params[name]
+    params.update({name: value for name, value in ours.items() if name.startswith(SERVER_OPTIONS)})
+
+
+def _is_for(dialect: Any, vendor: str) -> bool:
+    return dialect.name in {"postgresql": ["postgresql"], "mysql": ["mysql", "mariadb"]}[vendor]
+
+
+def _rebind(engine: Any, vendor: str, url: Any) -> None:
+    """Gives an engine an empty pool whose connections lead to `url`."""
+    _inherited.append(engine.pool)
+    if not _is_for(engine.dialect, vendor):
+        fresh = _create(vendor, _DRIVERS[vendor, engine.dialect.is_async], url)
+        engine.url, engine.dialect, engine.pool = fresh.url, fresh.dialect, fresh.pool
+        return
+    engine.url = url.set(drivername=engine.url.drivername)
+    engine.pool = engine.pool.recreate()
+    # With `creator=`, the application calls the driver itself.
+    if getattr(engine.pool._creator, "__module__", None) != "sqlalchemy.engine.create":
+        driver = engine.dialect.driver
+        if driver == "psycopg" and engine.dialect.is_async:
+            driver = "psycopg_async"
+        engine.pool._creator = _create(vendor, (driver,), url).pool._creator
+
+
+def _create(vendor: str, drivers: tuple[str, ...], url: Any) -> Any:
+    """Returns an engine with the first driver that is installed, or else one that fails on use."""
+    create_engine = import_module("sqlalchemy").create_engine
+    for driver in drivers:
+        with contextlib.suppress(ImportError):
+            return create_engine(url.set(drivername=f"{vendor}+{driver}"))
+
+    def fail() -> None:
+        raise ImportError(f"this engine needs one of these drivers: {', '.join(drivers)}")
+
+    return create_engine("sqlite://", creator=fail)
