@@ -34,10 +34,10 @@ pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, F
         Dialect::MySql => &grammar::MYSQL,
         Dialect::MariaDb => &grammar::MARIADB,
         Dialect::Sqlite => &grammar::SQLITE,
-        Dialect::Postgres => return Err("there is no expression grammar for PostgreSQL".into()),
+        Dialect::Postgres => &grammar::POSTGRES,
     };
     let mut pair = server.pair(grammar.setup)?;
-    if server.dialect() != Dialect::Sqlite {
+    if matches!(server.dialect(), Dialect::MySql | Dialect::MariaDb) {
         synchronize_clocks(&mut pair)?;
     }
     let mut rng = Rng::new(seed);

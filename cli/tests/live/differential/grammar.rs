@@ -78,6 +78,180 @@ impl Grammar {
     }
 }
 
+/// PostgreSQL converts few types implicitly, so most ill-typed expressions compare error codes. Text
+/// is limited to lowercase letters and digits, whose order is the same in every collation.
+pub(crate) const POSTGRES: Grammar = Grammar {
+    setup: "CREATE TYPE mood AS ENUM ('sad', 'ok', 'happy'); \
+        CREATE TABLE t (id int PRIMARY KEY, si smallint, i int, b bigint, d numeric(8,2), \
+        f float8, v varchar(10), x text, ok boolean, dt date, ts timestamp, tz timestamptz, \
+        iv interval, j jsonb, l int[], u uuid, m mood); \
+        INSERT INTO t VALUES \
+        (1, 1, 1, 10, 1.50, 0.5, 'abc', 'xyz', true, '2026-11-30', '2026-11-30 12:00:01', \
+         '2026-11-30 12:00:01.123456+00', '90 minutes', '{\"a\": 1, \"b\": [1, 2]}', '{1,2}', \
+         '00000000-0000-4000-8000-000000000001', 'happy'), \
+        (2, 300, -7, 3000000000, 12.25, 100, '12', '', false, '2024-02-29', \
+         '2024-02-29 23:59:59.5', '2024-02-29 23:59:59+02', '1 day', '[1, \"x\"]', '{}', \
+         'ffffffff-0000-4000-8000-000000000002', 'sad'), \
+        (3, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, NULL, \
+         NULL, NULL), \
+        (4, -5, 0, -1, 0, -2.5, 'ab', 'b', true, '1999-12-31', '1999-12-31 00:00:00', \
+         '1999-12-31 00:00:00+00', '-30 seconds', '\"s\"', '{3,NULL}', \
+         '00000000-0000-4000-8000-000000000001', 'ok')",
+    families: &[
+        Family {
+            letter: b'n',
+            leaves: &[
+                "si",
+                "i",
+                "b",
+                "d",
+                "f",
+                "0",
+                "1",
+                "(-2)",
+                "3",
+                "0.5",
+                "2.25",
+                "NULL",
+                "2147483647",
+                "12345678901",
+            ],
+            templates: &[
+                "({n} + {n})",
+                "({n} - {n})",
+                "({n} * {n})",
+                "({n} / {n})",
+                "({n} % {n})",
+                "(- {n})",
+                "abs({n})",
+                "round({n})",
+                "round({n}, 1)",
+                "floor({n})",
+                "ceil({n})",
+                "coalesce({n}, {n})",
+                "nullif({n}, {n})",
+                "greatest({n}, {n})",
+                "least({n}, {n}, {n})",
+                "length({s})",
+                "strpos({s}, {s})",
+                "CAST({n} AS int)",
+                "CAST({n} AS bigint)",
+                "CAST({n} AS numeric(10,2))",
+                "CAST({n} AS float8)",
+                "extract(epoch FROM {d})",
+                "extract(year FROM {d})",
+                "cardinality(l)",
+                "l[1]",
+                "CASE WHEN {b} THEN {n} ELSE {n} END",
+                "(SELECT max({n} + w.i) FROM t w)",
+            ],
+        },
+        Family {
+            letter: b's',
+            leaves: &["v", "x", "'abc'", "'12'", "''", "'b'", "m::text", "u::text"],
+            templates: &[
+                "({s} || {s})",
+                "({s} || {n})",
+                "concat({s}, {a})",
+                "concat_ws('z', {s}, {a})",
+                "lower({s})",
+                "left({s}, 2)",
+                "substring({s} FROM 2)",
+                "substr({s}, 1, 2)",
+                "trim({s})",
+                "replace({s}, 'a', 'bb')",
+                "split_part({s}, 'b', 1)",
+                "md5({s})",
+                "coalesce({s}, {s})",
+                "nullif({s}, {s})",
+                "CAST({a} AS text)",
+                "CAST({s} AS varchar(2))",
+                "({j} ->> 'a')",
+                "jsonb_typeof({j})",
+            ],
+        },
+        Family {
+            letter: b'd',
+            leaves: &[
+                "dt",
+                "ts",
+                "tz",
+                "DATE '2026-01-31'",
+                "TIMESTAMP '2026-01-31 10:00:00'",
+            ],
+            templates: &[
+                "({d} + iv)",
+                "({d} + INTERVAL '1 month')",
+                "({d} - INTERVAL '90 minutes')",
+                "({d} + si * INTERVAL '1 second')",
+                "({d} + make_interval(secs => {n}))",
+                "({d} + ({d} - {d}))",
+                "date_trunc('hour', {d})",
+                "({d} AT TIME ZONE 'UTC')",
+                "CAST({d} AS date)",
+                "CAST({d} AS timestamp(0))",
+                "CAST({d} AS timestamptz)",
+                "coalesce({d}, {d})",
+                "least({d}, {d})",
+            ],
+        },
+        Family {
+            letter: b'j',
+            leaves: &["j", "'{\"a\": 1, \"b\": [1, 2]}'::jsonb", "'[1, 2]'::jsonb"],
+            templates: &[
+                "({j} -> 'b')",
+                "({j} -> 1)",
+                "({j} || {j})",
+                "({j} - 'a')",
+                "jsonb_build_object('k', {n}, 'l', {j})",
+                "jsonb_build_array({n}, {s})",
+                "jsonb_set({j}, ARRAY['a'], {j})",
+                "to_jsonb({n})",
+                "coalesce({j}, {j})",
+            ],
+        },
+        Family {
+            letter: b'b',
+            leaves: &["TRUE", "FALSE", "ok", "NULL", "(i = 1)", "(m > 'sad')"],
+            templates: &[
+                "({n} = {n})",
+                "({s} = {s})",
+                "({d} = {d})",
+                "({n} <> {n})",
+                "({n} < {n})",
+                "({d} <= {d})",
+                "({s} > {s})",
+                "({n} IS DISTINCT FROM {n})",
+                "({b} AND {b})",
+                "({b} OR {b})",
+                "(NOT {b})",
+                "({n} BETWEEN {n} AND {n})",
+                "({n} IN ({n}, {n}))",
+                "({s} NOT IN ({s}, {s}))",
+                "({n} = ANY (l))",
+                "({a} IS NULL)",
+                "({b} IS NOT FALSE)",
+                "({s} LIKE '%b_')",
+                "({s} ILIKE {s})",
+                "({s} ~ '^a')",
+                "({j} @> {j})",
+                "({j} ? 'a')",
+                "(({n}, {s}) < ({n}, {s}))",
+                "EXISTS (SELECT 1 FROM t w WHERE w.i = {n})",
+                "({n} NOT IN (SELECT i FROM t w))",
+            ],
+        },
+    ],
+    queries: &[
+        "SELECT {e} FROM t ORDER BY id",
+        "SELECT {e} FROM t ORDER BY id",
+        "SELECT {e} FROM t ORDER BY id",
+        "SELECT id FROM t WHERE {e} IS NOT NULL ORDER BY id",
+        "SELECT id FROM t ORDER BY coalesce({e}), id",
+        "SELECT count({e}), count(DISTINCT {e}) FROM t",
+    ],
+};
+
 pub(crate) const SQLITE: Grammar = Grammar {
     setup: "CREATE TABLE t (i INTEGER, r REAL, x TEXT, n NUMERIC, b BLOB, d, c TEXT COLLATE NOCASE, \
         v VARCHAR(10), j TEXT); \

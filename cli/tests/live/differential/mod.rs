@@ -2,7 +2,7 @@
 //!
 //! * `expressions`: the types, values and error codes of expressions over columns of many types.
 //! * `statements`: the results of single-session queries and writes.
-//! * `shapes`: the results of joins, subqueries and writes of many shapes, also on PostgreSQL.
+//! * `shapes`: the results of joins, subqueries and writes of many shapes.
 //! * `migrations`: each schema change combined with each kind of lock (a sample; `deep` runs all).
 //! * `programs`: several sessions on one SQLite file, comparing every result and busy error.
 //! * `projects`: fixed SQL from real-world queues, locks and schedulers.
@@ -173,6 +173,7 @@ const GENERATED: [Generated; 6] = [
         name: "expressions",
         compare: expressions::compare,
         servers: &[
+            (Server::Postgres, 500, at_most(2.0, 5.0)),
             (Server::MySql, 300, at_most(5.0, 3.0)),
             (Server::MariaDb, 300, at_most(4.0, 2.5)),
             (Server::MariaDb11, 300, at_most(4.0, 2.5)),
@@ -184,6 +185,7 @@ const GENERATED: [Generated; 6] = [
         name: "statements",
         compare: statements::compare,
         servers: &[
+            (Server::Postgres, 300, at_most(1.0, 2.0)),
             (Server::MySql, 150, at_most(1.5, 0.5)),
             (Server::MariaDb, 150, at_most(1.5, 0.5)),
             (Server::MariaDb11, 150, at_most(1.5, 0.5)),
@@ -220,7 +222,8 @@ const GENERATED: [Generated; 6] = [
     },
 ];
 
-const PROJECT_SERVERS: [Server; 5] = [
+const PROJECT_SERVERS: [Server; 6] = [
+    Server::Postgres,
     Server::MySql,
     Server::MariaDb,
     Server::MariaDb11,

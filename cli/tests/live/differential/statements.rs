@@ -21,6 +21,8 @@ struct Program {
     /// run after the random ones, each group on freshly filled tables.
     fixed: &'static [&'static [&'static str]],
     lists: &'static [(char, &'static [&'static str])],
+    /// Pairs of MySQL's spelling in the lists and this product's.
+    spellings: &'static [(&'static str, &'static str)],
 }
 
 const SETUP: &[&str] = &[
@@ -228,6 +230,69 @@ const MYSQL: Program = Program {
         ],
     ],
     lists: LISTS,
+    spellings: &[],
+};
+
+const POSTGRES: Program = Program {
+    setup: &[
+        "CREATE TABLE p (id serial PRIMARY KEY, k int UNIQUE, n int NOT NULL DEFAULT 0 \
+         CHECK (n >= 0), s varchar(5) COLLATE \"C\", d numeric(6,2), t timestamp)",
+        "CREATE TABLE q (a int, b varchar(5) COLLATE \"C\", c int, PRIMARY KEY (a, b))",
+    ],
+    reset: &[
+        "TRUNCATE p, q",
+        RESET[2],
+        RESET[3],
+        "SELECT setval('p_id_seq', 4)",
+    ],
+    statements: &[
+        "SELECT {c}, {e} FROM p WHERE {w} ORDER BY id{l}",
+        "SELECT * FROM p WHERE {w} ORDER BY {o}, id{l} FOR UPDATE SKIP LOCKED",
+        "SELECT {e} AS x FROM p ORDER BY x NULLS FIRST, id{l}",
+        "SELECT n, {g}, {g} FROM p WHERE {w} GROUP BY n ORDER BY n{l}",
+        "SELECT n, {g} FILTER (WHERE {w}) FROM p GROUP BY 1 HAVING count(*) < {#} ORDER BY n",
+        "SELECT {g}, {g} FROM p WHERE {w}",
+        "SELECT DISTINCT {e} FROM p ORDER BY 1{l}",
+        "SELECT DISTINCT ON (n) n, id FROM p WHERE {w} ORDER BY n, id DESC",
+        "SELECT p.id, q.a, q.b, q.c FROM p {j} q ON p.id = q.a ORDER BY p.id, q.a, q.b{l}",
+        "SELECT p.id, x.c FROM p LEFT JOIN LATERAL (SELECT c FROM q WHERE a = p.id ORDER BY b LIMIT 1) x ON true ORDER BY p.id",
+        "SELECT x.n, x.m FROM (SELECT n, {g} AS m FROM p GROUP BY n) x ORDER BY x.n{l}",
+        "WITH RECURSIVE r AS (SELECT 1 AS n UNION ALL SELECT n + 1 FROM r WHERE n < {#}) SELECT n FROM r",
+        "(SELECT n FROM p WHERE {w}) {u} (SELECT a FROM q) ORDER BY 1",
+        "SELECT id, {f}, {f} FROM p WHERE {w} ORDER BY id",
+        "INSERT INTO p (k, n) VALUES ({v}, {v}) RETURNING *",
+        "INSERT INTO p (s, d) VALUES ({v}, {v})",
+        "INSERT INTO p (id, t) VALUES ({#}, {v}) ON CONFLICT DO NOTHING RETURNING id",
+        "INSERT INTO p (id, k, n) VALUES ({#}, {v}, 1), (DEFAULT, {v}, 2)",
+        "INSERT INTO p (k, n) SELECT a * 10, coalesce(c, 0) FROM q ORDER BY a, b ON CONFLICT (k) DO NOTHING",
+        "INSERT INTO p (id, k) VALUES ({#}, {v}) ON CONFLICT (id) DO UPDATE SET n = p.n + 1 WHERE p.n < {#}",
+        "INSERT INTO p (k, n) VALUES ({#}0, 3), ({#}0, 4) ON CONFLICT (k) DO UPDATE SET n = excluded.n RETURNING id, n",
+        "INSERT INTO q VALUES ({#}, {x}, {v}), (1, 'z', 0)",
+        "UPDATE p SET n = {e} WHERE {w}",
+        "UPDATE p SET k = {v} WHERE {w}",
+        "UPDATE p SET (s, d) = ({v}, {v}) WHERE id = {#} RETURNING s, d",
+        "UPDATE p SET n = n - {#}, k = n WHERE id = {#}",
+        "UPDATE p SET n = q.c FROM q WHERE q.a = p.id AND q.b = {x}",
+        "UPDATE p SET n = n + 1 WHERE id = (SELECT id FROM p WHERE {w} ORDER BY {o}, id LIMIT 1 FOR UPDATE) RETURNING id",
+        "UPDATE p SET t = {v} WHERE id = {#}",
+        "DELETE FROM p WHERE {w}",
+        "DELETE FROM p USING q WHERE p.id = q.a AND q.b = {x}",
+        "DELETE FROM q WHERE (a, b) IN ((1, {x}), (2, {x}))",
+        "WITH gone AS (DELETE FROM p WHERE {w} RETURNING id, n) INSERT INTO q SELECT id, {x}, n FROM gone",
+        "MERGE INTO p USING (SELECT {#} AS a) x ON p.id = x.a WHEN MATCHED THEN UPDATE SET n = {e} WHEN NOT MATCHED THEN INSERT (id) VALUES (x.a)",
+        "SELECT * FROM p WHERE ({e}) = ({e}) ORDER BY id",
+        "SELECT nope FROM p",
+        "SELECT id FROM p GROUP BY n",
+        "SELECT count(*) FROM p WHERE count(*) > 1",
+        "INSERT INTO p (k) VALUES (1, 2)",
+    ],
+    fixed: &[],
+    lists: LISTS,
+    spellings: &[
+        ("IFNULL", "COALESCE"),
+        ("GROUP_CONCAT(s", "string_agg(s, ','"),
+        ("LIMIT 1, 2", "LIMIT 2 OFFSET 1"),
+    ],
 };
 
 const SQLITE: Program = Program {
@@ -302,6 +367,12 @@ const SQLITE: Program = Program {
     ],
     fixed: &[],
     lists: LISTS,
+    spellings: &[
+        ("INSERT IGNORE", "INSERT OR IGNORE"),
+        ("UPDATE IGNORE", "UPDATE OR IGNORE"),
+        ("GROUP_CONCAT(s ORDER BY id)", "group_concat(s)"),
+        ("DEFAULT", "1"),
+    ],
 };
 
 /// Generates a statement.
@@ -319,13 +390,8 @@ fn statement(program: &Program, rng: &mut Rng) -> String {
         rest = &rest[hole + 3..];
     }
     text.push_str(rest);
-    let sqlite = program.setup[0].contains("AUTOINCREMENT");
-    if sqlite {
-        text = text
-            .replace("INSERT IGNORE", "INSERT OR IGNORE")
-            .replace("UPDATE IGNORE", "UPDATE OR IGNORE")
-            .replace("GROUP_CONCAT(s ORDER BY id)", "group_concat(s)")
-            .replace("DEFAULT", "1");
+    for (mysql, own) in program.spellings {
+        text = text.replace(mysql, own);
     }
     text
 }
@@ -333,11 +399,12 @@ fn statement(program: &Program, rng: &mut Rng) -> String {
 /// Runs `count` random statements and the fixed ones on both sides.
 pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, Failed> {
     let program = match server {
+        Server::Postgres => &POSTGRES,
         Server::Sqlite => &SQLITE,
         _ => &MYSQL,
     };
     let mut pair = server.pair("")?;
-    if !matches!(server, Server::Sqlite) {
+    if !matches!(server, Server::Postgres | Server::Sqlite) {
         // The result of a multi-table `UPDATE` can depend on the join order, so the statistics must
         // not change in the background.
         pair.real
