@@ -22,6 +22,7 @@ jobs:
       - uses: actions/checkout@v5
       - run: rustup component add clippy rustfmt
       - run: apt-get update
+      - uses: Swatinem/rust-cache@v2
       - run: .ci/run
 
   licenses:

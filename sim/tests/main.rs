@@ -28,6 +28,13 @@ mod settings;
 mod shuttle_tasks;
 mod specs;
 
+/// Scales the number of random inputs of a test by `ROWLOCK_SWEEP_PERCENT`, if that is set.
+fn sweep_size(full: u32) -> u32 {
+    let percent = std::env::var("ROWLOCK_SWEEP_PERCENT").ok();
+    let percent = percent.map_or(100, |text| text.parse().expect("a whole number"));
+    (full * percent).div_ceil(100)
+}
+
 /// Returns whether tests should use their full input sizes, which need optimized engines. `./test`
 /// builds those with debug assertions, and therefore sets the environment variable.
 fn is_full_run() -> bool {

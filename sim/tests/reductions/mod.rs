@@ -282,7 +282,7 @@ fn check<S: Strategy>(
     S::Value: std::fmt::Debug,
 {
     let config = Config {
-        cases,
+        cases: crate::sweep_size(cases),
         failure_persistence: None,
         max_global_rejects: cases,
         ..Config::default()

@@ -274,28 +274,29 @@ fn mutex_before_the_connection_does_not_deadlock() {
 #[test]
 #[ignore = "takes minutes in release"]
 fn passing_tests_pass_in_many_executions() {
-    assert_passes(DEEP_EXECUTIONS, || {
+    let executions = crate::sweep_size(DEEP_EXECUTIONS as u32) as usize;
+    assert_passes(executions, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::Never),
             3,
             10,
         );
     });
-    assert_passes(DEEP_EXECUTIONS, || {
+    assert_passes(executions, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::Never),
             3,
             1,
         );
     });
-    assert_passes(DEEP_EXECUTIONS, || {
+    assert_passes(executions, || {
         tower(
             rules(CacheRule::PublishAfterCommit, MutexOrder::BeforeConnection),
             1,
             10,
         );
     });
-    assert_passes(DEEP_EXECUTIONS, || graph(true, 1));
+    assert_passes(executions, || graph(true, 1));
 }
 
 /// Adds an edge while nodes without edges are being pruned.
