@@ -402,3 +402,29 @@ fn a_file_runs_programs_only_with_the_flag() {
         assert_eq!(workspace.path("in/ran").exists(), keys.contains("touch"));
     }
 }
+
+#[test]
+fn junit_has_only_characters_that_xml_allows() {
+    // The production `Char` of XML 1.0. A `char` is never a surrogate.
+    let is_allowed =
+        |c: char| matches!(c, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..=char::MAX);
+    let forbidden: String = ('\0'..=char::MAX).filter(|c| !is_allowed(*c)).collect();
+    assert_eq!(forbidden.chars().count(), 31);
+    // Neither SQL text nor the name of a file can contain a NUL.
+    let text = format!("key{}", &forbidden[1..]);
+    let workspace = Workspace::with_race(&text);
+    workspace.input(&format!("{text}.toml"), &format!("title = {forbidden}"));
+    let sql = "SELECT 'key' || char(0, 1, 65534, 65535)";
+    workspace.input(
+        "row.toml",
+        &format!(
+            "title = 't'\ndatabases = ['sqlite']\nnever = [{{ name = 'n', sql = {sql:?} }}]\n\
+             process = [{{ name = 'p', step = [{{ sql = 'SELECT 1' }}] }}]"
+        ),
+    );
+    let (_, document, _) = workspace.words("check in --format junit");
+    assert_eq!(document.matches("<failure").count(), 2, "{document}");
+    assert_eq!(document.matches("<error").count(), 1, "{document}");
+    assert_eq!(document.chars().find(|c| !is_allowed(*c)), None);
+    assert!(document.contains("\u{fffd}\u{fffd}"), "{document}");
+}

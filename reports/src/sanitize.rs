@@ -145,10 +145,11 @@ fn style_len(text: &str) -> Option<usize> {
     (rest[end..].starts_with('m') && rest[..end].split(';').all(is_harmless)).then_some(end + 3)
 }
 
-/// Returns whether a character controls a terminal or overrides the direction of text.
+/// Returns whether a character controls a terminal, overrides the direction of text, or is not
+/// allowed in XML 1.0.
 fn is_unsafe(c: char) -> bool {
     c.is_control() && !matches!(c, '\n' | '\t')
-        || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+        || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}')
 }
 
 /// Replaces control characters with their symbols, such as `␛`.
