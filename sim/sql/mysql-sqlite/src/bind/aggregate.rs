@@ -2,12 +2,16 @@
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::Binder;
 use super::rules::{self, TypedExpr};
+use super::{Binder, Clause};
 use crate::errors;
 use crate::parse::ast::Call;
 use crate::plan::expr::{Aggregate, AggregateKind, Arithmetic, Comparison, Expr};
 use crate::plan::query::{Kind, SortBy, SortKey, Ty};
+use crate::plan::walk;
+
+pub(super) const SQLITE_GROUP_BY_ERROR: &str =
+    "aggregate functions are not allowed in the GROUP BY clause";
 
 impl Binder<'_> {
     pub(super) fn aggregate_call(
@@ -17,25 +21,24 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<TypedExpr, DbError> {
         let name = &call.name.name;
-        let level = self.levels.last();
-        if !level.is_some_and(|level| level.can_aggregate && !level.no_aggregates) {
-            return Err(errors::for_dialect(
-                self.dialect,
-                1111,
-                "HY000",
-                "Invalid use of group function",
-                format!("misuse of aggregate function {name}()"),
-            )
-            .at(at));
+        if self.levels.is_empty() {
+            return Err(self.misplaced_aggregate(name).at(at));
         }
-        self.level().no_aggregates = true;
+        let is_forbidden = std::mem::replace(&mut self.level().no_aggregates, true);
         let bound = self.aggregate(call, kind);
-        self.level().no_aggregates = false;
-        let (aggregate, ty) = bound?;
+        self.level().no_aggregates = is_forbidden;
+        let (mut aggregate, ty) = bound?;
+        if self.belongs_to_outer_query(&mut aggregate) {
+            return errors::unsupported("an aggregate over the rows of an enclosing query", at);
+        }
+        if is_forbidden || !self.level().can_aggregate {
+            return Err(self.misplaced_aggregate(name).at(at));
+        }
         let level = self.level();
         let found = level.aggregates.iter().position(|a| *a == aggregate);
         let index = found.unwrap_or_else(|| {
             level.aggregates.push(aggregate);
+            level.aggregate_names.push(name.clone());
             level.aggregates.len() - 1
         });
         Ok(TypedExpr {
@@ -46,6 +49,39 @@ impl Binder<'_> {
             ty,
             at,
         })
+    }
+
+    /// Returns the error for a call of the aggregate `name` where none is allowed.
+    fn misplaced_aggregate(&self, name: &str) -> DbError {
+        let is_aggregated =
+            (self.levels.last()).is_some_and(|level| level.grouped || !level.aggregates.is_empty());
+        let sqlite = match self.clause {
+            Clause::Group => SQLITE_GROUP_BY_ERROR.to_owned(),
+            Clause::Where if is_aggregated => format!("misuse of aggregate: {name}()"),
+            _ => format!("misuse of aggregate function {name}()"),
+        };
+        let mysql = "Invalid use of group function";
+        errors::for_dialect(self.dialect, 1111, "HY000", mysql, sqlite)
+    }
+
+    /// Returns whether an aggregate reads only columns of enclosing queries, and the server computes
+    /// it in one of them. MySQL and MariaDB do so only where that query allows an aggregate.
+    fn belongs_to_outer_query(&self, aggregate: &mut Aggregate) -> bool {
+        if self.levels.len() == 1 || aggregate.kind == AggregateKind::First {
+            return false;
+        }
+        let mut nearest: Option<u32> = None;
+        walk::aggregate(aggregate, 0, &mut |part, depth| {
+            if let Expr::Column { level, .. } | Expr::Rowid { level, .. } = *part
+                && let Some(levels_up) = level.checked_sub(depth)
+            {
+                nearest = Some(nearest.map_or(levels_up, |nearest| nearest.min(levels_up)));
+            }
+            true
+        });
+        let outer = nearest.filter(|levels_up| *levels_up > 0);
+        let outer = outer.and_then(|levels_up| self.levels.iter().rev().nth(levels_up as usize));
+        outer.is_some_and(|level| self.is_sqlite() || (level.can_aggregate && !level.no_aggregates))
     }
 
     pub(super) fn aggregate(

@@ -2,6 +2,7 @@
 //! decisions.
 
 mod aggregate;
+mod alias;
 mod call;
 mod cast;
 mod compare;
@@ -161,6 +162,8 @@ enum Clause {
     Having,
     Order,
     From,
+    WindowPartition,
+    WindowOrder,
 }
 
 impl Clause {
@@ -173,6 +176,8 @@ impl Clause {
             Clause::Having => "having clause",
             Clause::Order => "order clause",
             Clause::From => "from clause",
+            Clause::WindowPartition => "window partition by",
+            Clause::WindowOrder => "window order by",
         }
     }
 }
@@ -316,9 +321,9 @@ impl<'c> Binder<'c> {
             (Dialect::MariaDb, Clause::Fields) => self.field_list_name,
             (Dialect::MariaDb, Clause::Where) => "WHERE",
             (Dialect::MariaDb, Clause::On) => "ON",
-            (Dialect::MariaDb, Clause::Group) => "GROUP BY",
+            (Dialect::MariaDb, Clause::Group | Clause::WindowPartition) => "GROUP BY",
             (Dialect::MariaDb, Clause::Having) => "HAVING",
-            (Dialect::MariaDb, Clause::Order) => "ORDER BY",
+            (Dialect::MariaDb, Clause::Order | Clause::WindowOrder) => "ORDER BY",
             (Dialect::MariaDb, Clause::From) => "FROM",
             _ => clause.name(),
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rowlock_model::{DbError, Value};
 
 use super::Binder;
+use super::alias::Reference;
 use super::rules::{self, TypedExpr};
 use crate::catalog::{Relation, Table};
 use crate::errors;
@@ -36,16 +37,25 @@ pub(super) struct Level {
     pub(super) merged: Vec<(usize, usize)>,
     /// Aliases of the select list, with their expressions.
     pub(super) aliases: Vec<(Arc<str>, TypedExpr)>,
-    /// `None` if aliases are not visible; otherwise, whether they take precedence over columns.
+    /// `None` if aliases are not visible; otherwise, whether they take precedence over columns
+    /// outside aggregates.
     pub(super) alias_first: Option<bool>,
+    /// Whether the sort or grouping key that is being bound is just a name.
+    pub(super) key_is_name: bool,
     /// The aggregates found so far.
     pub(super) aggregates: Vec<Aggregate>,
+    /// Their function names, as written.
+    pub(super) aggregate_names: Vec<Arc<str>>,
     /// `WINDOW name AS (..)`.
     pub(super) named_windows: Vec<(Ident, Over)>,
     /// Whether window functions are allowed, which is only in a `SELECT`.
     pub(super) allows_windows: bool,
     /// The window functions found so far.
     pub(super) windows: Vec<Window>,
+    /// Their function names, as written.
+    pub(super) window_names: Vec<Arc<str>>,
+    /// While a window function is being bound, the name of its window.
+    pub(super) current_window: Option<Arc<str>>,
     /// Whether this is the select list of a `SELECT` or a later clause, the only places for an
     /// aggregate.
     pub(super) can_aggregate: bool,
@@ -194,29 +204,34 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<Option<TypedExpr>, DbError> {
         for (levels_up, level) in self.levels.iter().rev().enumerate() {
-            let alias = || {
-                let mut aliases = level.aliases.iter();
-                let found = aliases.find(|(name, _)| name.eq_ignore_ascii_case(&column.name));
-                found.map(|(_, typed)| typed.clone())
-            };
-            let by_alias = levels_up == 0 && qualifier.is_none();
-            if by_alias
+            let is_visible = qualifier.is_none() && level.alias_first.is_some();
+            let aliases = if is_visible { &level.aliases[..] } else { &[] };
+            let alias = (aliases.iter()).find(|(name, _)| name.eq_ignore_ascii_case(&column.name));
+            let hides_columns = alias.is_some()
+                && levels_up == 0
                 && level.alias_first == Some(true)
-                && let Some(typed) = alias()
-            {
-                return Ok(Some(TypedExpr { at, ..typed }));
-            }
-            if let Some(typed) =
-                self.find_column_in_level(level, levels_up as u32, qualifier, column, at)?
+                && !level.no_aggregates;
+            if !hides_columns
+                && let Some(typed) =
+                    self.find_column_in_level(level, levels_up as u32, qualifier, column, at)?
             {
                 return Ok(Some(typed));
             }
-            if by_alias
-                && level.alias_first == Some(false)
-                && let Some(typed) = alias()
-            {
-                return Ok(Some(TypedExpr { at, ..typed }));
+            let Some((name, item)) = alias.cloned() else {
+                continue;
+            };
+            if levels_up > 0 {
+                // The item is itself a column of a query that is further out.
+                if matches!(item.expr, Expr::Column { level: 1.., .. }) {
+                    continue;
+                }
+                return errors::unsupported("an alias of an enclosing select list", at);
             }
+            let reference = match level.key_is_name {
+                true => Reference::Key,
+                false => Reference::Operand,
+            };
+            return (self.select_item(&name, TypedExpr { at, ..item }, reference)).map(Some);
         }
         Ok(None)
     }

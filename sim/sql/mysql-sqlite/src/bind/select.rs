@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect};
 
-use super::aggregate::sort_key;
+use super::aggregate::{aggregate_kind, sort_key};
+use super::alias::Reference;
 use super::from::conjunct;
 use super::group::GroupContext;
 use super::query::plain_query;
@@ -14,7 +15,7 @@ use crate::errors;
 use crate::limits;
 use crate::parse::ast::{self, Node, NodeKind, SelectItem};
 use crate::plan::cache::AccessPathCache;
-use crate::plan::expr::{Expr, Unary, WindowKind};
+use crate::plan::expr::{AggregateKind, Comparison, Expr, Unary, WindowKind};
 use crate::plan::query::{
     Body, Conjunct, Grouping, KeyCondition, KeyOp, LockStrength, OutputColumn, Query, RangeKind,
     Select, SortBy, SortKey, Source,
@@ -44,15 +45,11 @@ impl Binder<'_> {
         let from = self.from(&select.from)?;
         self.apply_plan_hints(select.at, from.as_ref())?;
         self.apply_locking_clauses(&query.locks)?;
-        let filter = match &select.filter {
-            Some(filter) => {
-                self.level().no_aggregates = true;
-                let filter = self.in_clause(Clause::Where, |binder| binder.conjuncts(filter));
-                self.level().no_aggregates = false;
-                filter?
-            }
-            None => Vec::new(),
-        };
+        // Only SQLite lets `WHERE` refer to the select list.
+        let mut filter = Vec::new();
+        if !self.is_sqlite() {
+            filter = self.filter(select.filter.as_ref())?;
+        }
         self.level().can_aggregate = true;
         self.level().grouped = !select.group.is_empty();
         self.named_windows(&select.windows)?;
@@ -63,22 +60,28 @@ impl Binder<'_> {
         self.level().aliases = names
             .map(|(item, c)| (c.name.clone(), item.clone()))
             .collect();
+        if self.is_sqlite() {
+            self.level().alias_first = Some(false);
+            filter = self.filter(select.filter.as_ref())?;
+        }
         let keys = self.group_keys(select, &items)?;
         let having = match &select.having {
-            Some(having) => {
-                self.level().alias_first = Some(false);
-                let having = self.in_clause(Clause::Having, |binder| binder.expr(having));
-                self.level().alias_first = None;
-                Some(having?)
-            }
+            Some(having) => Some(self.having(having, &keys)?),
             None => None,
         };
+        self.level().alias_first = None;
         let mut targets = items;
-        // MySQL discards the ORDER BY of a query that returns a single row.
+        // MySQL checks the ORDER BY of a query that returns a single row, and then discards it.
         let has_one_row = select.group.is_empty() && !self.level().aggregates.is_empty();
-        let sort = match has_one_row && self.dialect == Dialect::MySql {
-            true => Vec::new(),
-            false => self.sort_select(query, &mut targets, visible, select.distinct)?,
+        let sort = if has_one_row && self.dialect == Dialect::MySql {
+            let counts = (self.level().aggregates.len(), self.level().windows.len());
+            self.sort_select(query, &mut targets, visible, false)?;
+            targets.truncate(visible);
+            self.level().aggregates.truncate(counts.0);
+            self.level().windows.truncate(counts.1);
+            Vec::new()
+        } else {
+            self.sort_select(query, &mut targets, visible, select.distinct)?
         };
         self.finish_select(
             SelectParts {
@@ -394,32 +397,76 @@ impl Binder<'_> {
         &mut self,
         select: &ast::Select,
         items: &[TypedExpr],
-    ) -> Result<Vec<(Expr, crate::plan::expr::Comparison)>, DbError> {
+    ) -> Result<Vec<(Expr, Comparison)>, DbError> {
         let mut keys = Vec::new();
         for node in &select.group {
-            let typed = match &node.kind {
+            let position = match &node.kind {
                 NodeKind::Integer(text) => {
                     let key = ast::Order {
                         expr: node.clone(),
                         descending: false,
                         nulls_first: None,
                     };
-                    let position = self.position(text, items.len(), &key, keys.len())?;
-                    items[position].clone()
+                    Some(self.position(text, items.len(), &key, keys.len())?)
                 }
-                _ => {
-                    self.level().alias_first = Some(false);
-                    self.level().no_aggregates = true;
-                    let typed = self.in_clause(Clause::Group, |binder| binder.expr(node));
-                    self.level().alias_first = None;
-                    self.level().no_aggregates = false;
-                    typed?
+                // MySQL's error for an aggregate names the item that is equal to it.
+                NodeKind::Call(call) if self.dialect == Dialect::MySql && call.over.is_none() => {
+                    let kind = aggregate_kind(&call.name.name.to_ascii_uppercase(), self.dialect);
+                    match kind.filter(|kind| *kind != AggregateKind::First) {
+                        Some(_) => {
+                            let key = self.in_clause(Clause::Group, |binder| binder.expr(node))?;
+                            items.iter().position(|item| item.expr == key.expr)
+                        }
+                        None => None,
+                    }
                 }
+                _ => None,
             };
+            self.level().no_aggregates = true;
+            let typed = self.in_clause(Clause::Group, |binder| match position {
+                Some(position) => {
+                    let (name, item) = binder.level().aliases[position].clone();
+                    let at = node.at;
+                    binder.select_item(&name, TypedExpr { at, ..item }, Reference::Position)
+                }
+                None => binder.in_key(node, Some(false), |binder| binder.expr(node)),
+            });
+            self.level().no_aggregates = false;
+            let typed = typed?;
             let by = rules::same_type_comparison(&typed.ty, self.dialect);
             keys.push((typed.expr, by));
         }
         Ok(keys)
+    }
+
+    /// Binds `HAVING`. On MySQL and MariaDB, an alias hides a column unless it is a grouping key.
+    fn having(&mut self, having: &Node, keys: &[(Expr, Comparison)]) -> Result<TypedExpr, DbError> {
+        let is_sqlite = self.is_sqlite();
+        let level = self.level();
+        if is_sqlite && !level.grouped && level.aggregates.is_empty() {
+            return Err(errors::sqlite(1, "HAVING clause on a non-aggregate query").at(having.at));
+        }
+        let is_key = |name: &str| {
+            keys.iter().any(|(key, _)| match *key {
+                Expr::Column {
+                    level: 0,
+                    entry,
+                    column,
+                } => {
+                    let column = &level.range[entry as usize].columns[column as usize];
+                    column.name.eq_ignore_ascii_case(name)
+                }
+                _ => false,
+            })
+        };
+        let mut visible = level.aliases.clone();
+        visible
+            .retain(|(name, item)| !is_key(name) || keys.iter().any(|(key, _)| *key == item.expr));
+        let all = std::mem::replace(&mut level.aliases, visible);
+        level.alias_first = Some(!is_sqlite);
+        let having = self.in_clause(Clause::Having, |binder| binder.expr(having));
+        self.level().aliases = all;
+        having
     }
 
     fn sort_select(
@@ -453,10 +500,7 @@ impl Binder<'_> {
                     }
                 }
             } else {
-                self.level().alias_first = Some(true);
-                let typed = self.in_clause(Clause::Order, |binder| binder.expr(&key.expr));
-                self.level().alias_first = None;
-                let mut typed = typed?;
+                let mut typed = self.sort_expr(&key.expr, sort.len() + 1)?;
                 if !typed.ty.sorts_as_text() {
                     typed = self.in_numeric_context(typed);
                 }
@@ -482,13 +526,34 @@ impl Binder<'_> {
         }
         Ok(sort)
     }
+
+    /// Binds the key of `ORDER BY` that has this number, starting at 1.
+    fn sort_expr(&mut self, key: &Node, number: usize) -> Result<TypedExpr, DbError> {
+        let is_aggregated = self.level().grouped || !self.level().aggregates.is_empty();
+        let typed = self.in_clause(Clause::Order, |binder| {
+            binder.in_key(key, Some(true), |binder| binder.expr(key))
+        })?;
+        // Only on MariaDB can `ORDER BY` make a query aggregate its rows.
+        let dialect = self.dialect;
+        match self.level().aggregate_names.first() {
+            Some(name) if !is_aggregated && dialect != Dialect::MariaDb => {
+                let mysql = format!(
+                    "Expression #{number} of ORDER BY contains aggregate function and applies to \
+                     the result of a non-aggregated query"
+                );
+                let sqlite = format!("misuse of aggregate: {name}()");
+                Err(errors::for_dialect(dialect, 3029, "HY000", mysql, sqlite).at(key.at))
+            }
+            _ => Ok(typed),
+        }
+    }
 }
 
 /// The parts of a `SELECT` before grouping is resolved.
 struct SelectParts {
     from: Option<crate::plan::query::From>,
     filter: Vec<Conjunct>,
-    keys: Vec<(Expr, crate::plan::expr::Comparison)>,
+    keys: Vec<(Expr, Comparison)>,
     having: Option<TypedExpr>,
     targets: Vec<TypedExpr>,
 }

@@ -6,7 +6,7 @@ use super::aggregate::aggregate_kind;
 use super::rules::{self, TypedExpr};
 use super::{Binder, Clause};
 use crate::errors;
-use crate::parse::ast::{Call, Ident, NodeKind, Over};
+use crate::parse::ast::{Call, Ident, Node, NodeKind, Over};
 use crate::plan::expr::{AggregateKind, Expr, FrameBound, Window, WindowFrame, WindowKind};
 use crate::plan::query::Kind;
 
@@ -21,44 +21,82 @@ impl Binder<'_> {
         over: &Over,
         at: usize,
     ) -> Result<TypedExpr, DbError> {
-        self.check_window_context(name, at)?;
-        // Window functions cannot be nested.
-        self.level().allows_windows = false;
+        if !self.allows_window() {
+            return Err(self.misplaced_window(&call.name.name).at(at));
+        }
+        let window_name = over.base.as_ref().filter(|_| over.is_named);
+        self.level().current_window =
+            Some(window_name.map_or_else(|| UNNAMED.into(), |base| base.name.clone()));
         let window = self.window_call(call, name, over, at);
-        self.level().allows_windows = true;
+        self.level().current_window = None;
         window
     }
 
-    /// Checks that a window function appears in the select list or the `ORDER BY` of a `SELECT`.
-    fn check_window_context(&mut self, name: &str, at: usize) -> Result<(), DbError> {
-        let clause = self.clause;
-        let in_valid_clause = matches!(clause, Clause::Fields | Clause::Order);
-        let level = self.levels.last();
-        let (allows_windows, in_aggregate) =
-            level.map_or((false, false), |l| (l.allows_windows, l.no_aggregates));
-        if in_valid_clause && allows_windows && !in_aggregate {
-            return Ok(());
+    /// Returns whether this is the select list or the `ORDER BY` of a `SELECT`, outside aggregates
+    /// and window functions.
+    pub(super) fn allows_window(&self) -> bool {
+        matches!(self.clause, Clause::Fields | Clause::Order)
+            && self.levels.last().is_some_and(|level| {
+                level.allows_windows && !level.no_aggregates && level.current_window.is_none()
+            })
+    }
+
+    /// Returns the error for a call of the window function `name` where none is allowed.
+    fn misplaced_window(&self, name: &str) -> DbError {
+        let window = (self.levels.last()).and_then(|level| level.current_window.as_deref());
+        match (self.dialect, self.clause, window) {
+            (Dialect::Sqlite, ..) => {
+                errors::sqlite(1, format!("misuse of window function {name}()"))
+            }
+            (Dialect::MariaDb, ..) => self.mariadb_window_error(),
+            (_, Clause::WindowPartition | Clause::WindowOrder, Some(window)) => {
+                let message = format!(
+                    "You cannot nest a window function in the specification of window '{window}'."
+                );
+                errors::mysql(3595, "HY000", message)
+            }
+            _ => {
+                let name = name.to_lowercase();
+                let message =
+                    format!("You cannot use the window function '{name}' in this context.'");
+                errors::mysql(3593, "HY000", message)
+            }
         }
-        let name = name.to_lowercase();
-        Err(match self.dialect {
-            Dialect::Sqlite => errors::sqlite(1, format!("misuse of window function {name}()")),
-            Dialect::MariaDb if in_valid_clause && allows_windows => errors::mysql(
+    }
+
+    /// Returns MariaDB's error for a window function where none is allowed.
+    pub(super) fn mariadb_window_error(&self) -> DbError {
+        let is_argument = self.levels.last().is_some_and(|level| {
+            let is_in_call = level.no_aggregates || level.current_window.is_some();
+            let has_calls = matches!(self.clause, Clause::Fields | Clause::Having | Clause::Order);
+            level.allows_windows && has_calls && is_in_call
+        });
+        let (code, message) = match is_argument {
+            true => (
                 4074,
-                "HY000",
                 "Window functions can not be used as arguments to group functions.",
             ),
-            Dialect::MariaDb => errors::mysql(
+            false => (
                 4015,
-                "HY000",
                 "Window function is allowed only in SELECT list and ORDER BY clause",
             ),
-            _ => errors::mysql(
-                3593,
-                "HY000",
-                format!("You cannot use the window function '{name}' in this context.'"),
-            ),
-        }
-        .at(at))
+        };
+        errors::mysql(code, "HY000", message)
+    }
+
+    /// Binds a key of a window's `PARTITION BY` or `ORDER BY`.
+    fn in_window_key<T>(
+        &mut self,
+        clause: Clause,
+        key: &Node,
+        bind: impl FnOnce(&mut Self) -> Result<T, DbError>,
+    ) -> Result<T, DbError> {
+        let alias_first = match self.dialect {
+            Dialect::Sqlite => Some(false),
+            Dialect::MariaDb => Some(true),
+            _ => None,
+        };
+        self.in_clause(clause, |binder| binder.in_key(key, alias_first, bind))
     }
 
     fn window_call(
@@ -86,13 +124,13 @@ impl Binder<'_> {
         }
         let mut partition = Vec::new();
         for key in &over.partition {
-            let typed = self.expr(key)?;
+            let typed = self.in_window_key(Clause::WindowPartition, key, |b| b.expr(key))?;
             let by = rules::same_type_comparison(&typed.ty, self.dialect);
             partition.push((typed.expr, by));
         }
         let mut order = Vec::new();
         for key in &over.order {
-            order.push(self.order_key(key)?);
+            order.push(self.in_window_key(Clause::WindowOrder, &key.expr, |b| b.order_key(key))?);
         }
         let frame = self.frame(&over)?;
         let level = self.level();
@@ -103,6 +141,7 @@ impl Binder<'_> {
             order,
             frame,
         });
+        level.window_names.push(call.name.name.clone());
         let index = level.windows.len() as u32 - 1;
         Ok(TypedExpr {
             expr: Expr::Window(index),
