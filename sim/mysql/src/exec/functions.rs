@@ -49,6 +49,11 @@ impl Handler<'_> {
         }
     }
 
+    pub(super) fn live_user_variable(&self, name: &str) -> Value {
+        let variables = &self.store.session(self.session).variables;
+        variables.get(name).cloned().unwrap_or(Value::Null)
+    }
+
     /// Validates and normalizes a user lock name. Returns `None` if the SQL function should return
     /// NULL.
     fn lock_name(&mut self, value: &Value, function: &str) -> Result<Option<String>, Stop> {
@@ -191,7 +196,11 @@ impl Handler<'_> {
         Err(Stop::Wait)
     }
 
-    fn live_call(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Stop> {
+    pub(super) fn live_call(
+        &mut self,
+        function: HostFunction,
+        args: &[Value],
+    ) -> Result<Value, Stop> {
         use HostFunction as F;
         let reads_clock = matches!(
             function,
@@ -332,10 +341,7 @@ impl Host for Handler<'_> {
     fn user_variable(&mut self, name: &str) -> Value {
         // The statement's own assignments change the variable, so a replay must read the original
         // values from the journal.
-        let live = |handler: &mut Self| {
-            let variables = &handler.store.session(handler.session).variables;
-            Ok(variables.get(name).cloned().unwrap_or(Value::Null))
-        };
+        let live = |handler: &mut Self| Ok(handler.live_user_variable(name));
         self.journaled_value(live).unwrap_or(Value::Null)
     }
 

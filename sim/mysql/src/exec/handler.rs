@@ -14,7 +14,7 @@ use rowlock_sql_mysql_sqlite::exec::storage::{
 };
 use rowlock_sql_mysql_sqlite::exec::time_zone::shift_row;
 use rowlock_sql_mysql_sqlite::plan::Upsert;
-use rowlock_sql_mysql_sqlite::plan::expr::Expr;
+use rowlock_sql_mysql_sqlite::plan::expr::{Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::plan::program::TriggerTiming;
 use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, LockStrength};
 
@@ -438,6 +438,15 @@ impl Storage for Handler<'_> {
 
     fn is_traced(&self) -> bool {
         self.store.world.trace.traces_rows()
+    }
+
+    // These two bypass the journal, whose entries must be the same with and without tracing.
+    fn call_for_trace(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Stop> {
+        self.live_call(function, args)
+    }
+
+    fn user_variable_for_trace(&mut self, name: &str) -> Value {
+        self.live_user_variable(name)
     }
 
     fn trace_scan(

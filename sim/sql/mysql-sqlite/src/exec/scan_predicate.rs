@@ -105,8 +105,8 @@ impl<S: Storage> Executor<'_, S> {
                     columns.extend(table.rowid_alias);
                     is_in_row &= table.rowid_alias.is_some();
                 }
-                _ if depth == 0 && is_stable(e) => {
-                    if let Ok(value) = eval(e, frame, self) {
+                _ if depth == 0 => {
+                    if let Some(value) = self.stable_value(e, frame) {
                         *e = Expr::Const(value);
                     }
                 }
@@ -119,29 +119,40 @@ impl<S: Storage> Executor<'_, S> {
             columns,
         }
     }
-}
 
-/// Returns whether an expression outside the scanned row is constant during the scan and has no
-/// side effects.
-fn is_stable(expr: &Expr) -> bool {
-    use HostFunction as F;
-    match expr {
-        Expr::Param(_)
-        | Expr::Column { .. }
-        | Expr::Rowid { .. }
-        | Expr::Group { .. }
-        | Expr::UserVariable { assign: None, .. } => true,
-        Expr::Host { function, args } => match function {
-            F::Now
-            | F::UtcTimestamp
-            | F::CurrentDate
-            | F::CurrentTime
-            | F::UnixTimestamp
-            | F::JulianNow => args.iter().all(|arg| matches!(arg, Expr::Const(_))),
-            F::LastInsertId | F::ConnectionId => args.is_empty(),
-            _ => false,
-        },
-        _ => false,
+    /// Returns the value of an expression outside the scanned row, if it is constant during the scan
+    /// and has no side effects.
+    fn stable_value(&mut self, expr: &Expr, frame: &Frame<'_>) -> Option<Value> {
+        use HostFunction as F;
+        match expr {
+            Expr::Param(_) | Expr::Column { .. } | Expr::Rowid { .. } | Expr::Group { .. } => {
+                eval(expr, frame, self).ok()
+            }
+            Expr::UserVariable { name, assign: None } => {
+                Some(self.storage.user_variable_for_trace(name))
+            }
+            Expr::Host { function, args } => {
+                let is_stable = match function {
+                    F::Now
+                    | F::UtcTimestamp
+                    | F::CurrentDate
+                    | F::CurrentTime
+                    | F::UnixTimestamp
+                    | F::JulianNow => true,
+                    F::LastInsertId | F::ConnectionId => args.is_empty(),
+                    _ => false,
+                };
+                let constants = args.iter().map(|arg| match arg {
+                    Expr::Const(value) => Some(value.clone()),
+                    _ => None,
+                });
+                let args = constants
+                    .collect::<Option<Vec<_>>>()
+                    .filter(|_| is_stable)?;
+                self.storage.call_for_trace(*function, &args).ok()
+            }
+            _ => None,
+        }
     }
 }
 

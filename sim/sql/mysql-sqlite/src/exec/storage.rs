@@ -259,6 +259,21 @@ pub trait Storage: Host {
         false
     }
 
+    /// Like [`Host::call`], for a function without side effects whose value only the trace needs.
+    /// A statement may be traced in one step and not in the next, so the call must not change how
+    /// the statement continues.
+    ///
+    /// # Errors
+    /// Fails if the server does not have the function.
+    fn call_for_trace(&mut self, function: HostFunction, args: &[Value]) -> Result<Value, Stop> {
+        self.call(function, args)
+    }
+
+    /// Like [`call_for_trace`](Self::call_for_trace), for the value of a user variable.
+    fn user_variable_for_trace(&mut self, name: &str) -> Value {
+        self.user_variable(name)
+    }
+
     /// Records a scan that has finished or must wait, with its predicate and the returned rows that
     /// count as read.
     fn trace_scan(
