@@ -28,13 +28,13 @@ pub trait Clients: Sized {
         Fut: Future + 'static,
         Fut::Output: ProcessResult;
 
-    /// Adds a process that runs a command, which finds the simulated PostgreSQL server in
+    /// Adds a process that runs a command, which finds the simulated server in
     /// `DATABASE_URL`. On Linux, its timers are explored and its network access is denied. Monitors
     /// receive each line that it writes to the descriptor in `ROWLOCK_EVENT_FD` as an event named
     /// `report`.
     ///
     /// # Panics
-    /// Panics if the database is not a simulated PostgreSQL server without a pooler.
+    /// Panics if the database is SQLite, or has a pooler.
     #[must_use]
     #[track_caller]
     fn command(self, name: impl Into<String>, argv: &[&str]) -> Self;

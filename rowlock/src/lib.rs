@@ -21,7 +21,7 @@
 //! | Feature | Default | Provides |
 //! | --- | --- | --- |
 //! | `postgres` | yes | The simulated PostgreSQL, and `Clients` |
-//! | `mysql` | yes | The simulated MySQL and MariaDB |
+//! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
 //! | `sqlite` | yes | The simulated SQLite |
 //! | `live` | no | Sessions on real servers, through sqlx and Tokio |
 //!
@@ -236,7 +236,7 @@
 //! - The number of states grows exponentially. Start with two processes and two rows.
 //!   [`Explorer::random`] samples interleavings when an exhaustive search is too large.
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_programs")]
 mod client;
 mod database;
 mod effects;
@@ -247,7 +247,7 @@ mod setup;
 mod threads;
 mod verify;
 
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_programs")]
 pub use client::Clients;
 #[cfg(feature = "sqlite")]
 pub use database::sqlite;
@@ -283,7 +283,7 @@ pub use rowlock_model::{
     BatchResult, Column, DbError, Dialect, Elapsed, ErrorClass, Guarantee, Host, Isolation, Notice,
     Outcome, QueryResult, Row, Session, Task, TransactionStatus, Value,
 };
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_programs")]
 pub use rowlock_program::report;
 pub use setup::SetupFile;
 pub use threads::Threads;
@@ -368,7 +368,7 @@ pub mod internals {
     pub use rowlock_mysql as mysql;
     #[cfg(feature = "postgres")]
     pub use rowlock_postgres as postgres;
-    #[cfg(feature = "postgres")]
+    #[cfg(feature = "_programs")]
     pub use rowlock_program as program;
     #[cfg(feature = "live")]
     pub use rowlock_real as real;
@@ -377,7 +377,7 @@ pub mod internals {
     pub use rowlock_sim as sim;
     #[cfg(feature = "sqlite")]
     pub use rowlock_sqlite as sqlite;
-    #[cfg(feature = "postgres")]
+    #[cfg(feature = "_programs")]
     pub use rowlock_wire as wire;
 }
 

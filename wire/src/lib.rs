@@ -2,14 +2,17 @@
 //!
 //! A connection is a state machine without I/O. It turns a client's bytes into requests, and the
 //! server's replies into bytes. It is driven either by a server on the real clock or by the
-//! explorer.
+//! explorer. Each protocol has a Cargo feature, `postgres` or `mysql`.
 
 pub mod explore;
+#[cfg(feature = "mysql")]
 mod mysql;
+#[cfg(feature = "postgres")]
 mod postgres;
 mod protocol;
 pub mod serve;
 
-pub use self::postgres::{Connection, Demand, Greeting};
-pub use self::protocol::{ClientConnection, protocol_of};
+#[cfg(feature = "postgres")]
+pub use self::postgres::Connection;
+pub use self::protocol::{ClientConnection, Demand, Greeting, protocol_of};
 pub use self::serve::{ServeError, Served, serve_command};

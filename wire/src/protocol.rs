@@ -2,12 +2,42 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::protocol::{ClientReply, Notification, Protocol};
+use rowlock_engine::protocol::{ClientReply, ClientRequest, Notification, Protocol};
 use rowlock_model::{DbError, Dialect};
 use rowlock_program::WireProtocol;
 
-use crate::mysql::MySqlConnection;
-use crate::{Connection, Demand, Greeting};
+/// The server parameters that a client receives when it connects.
+#[derive(Clone, Debug)]
+pub struct Greeting {
+    /// The database product, which determines the protocol.
+    pub dialect: Dialect,
+    /// The settings to report with `ParameterStatus`.
+    pub settings: Vec<(Arc<str>, Arc<str>)>,
+    /// The process ID of the session.
+    pub pid: i32,
+    /// The key that a cancel request must contain.
+    pub secret: i32,
+}
+
+/// Something that a [`ClientConnection`] needs from its caller.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Demand {
+    /// Execute this request, and pass the reply to [`ClientConnection::complete`].
+    Request(ClientRequest),
+    /// The client connected only to cancel the request of another connection. Close it afterwards.
+    Cancel {
+        /// The process ID of the other connection.
+        pid: i32,
+        /// The key of the other connection.
+        secret: i32,
+    },
+    /// The connection itself, rather than the server, has answered this statement with an
+    /// `unsupported` error. It remains usable, but the client no longer sees what a real server
+    /// would send, so no verdict may rest on this run.
+    Unsupported(Arc<str>, DbError),
+    /// Send the remaining output, then close the connection and terminate its session.
+    Close,
+}
 
 /// The server's side of one connection. It performs no I/O and reads no clock.
 ///
@@ -65,55 +95,37 @@ impl Greeting {
     /// histories of a program.
     pub(crate) fn anonymous(server: &dyn Protocol) -> Greeting {
         let pid = match protocol_of(server.protocol_dialect()) {
-            WireProtocol::Postgres => 1,
+            #[cfg(feature = "mysql")]
             WireProtocol::MySql => rowlock_mysql_packets::ANONYMOUS_CONNECTION_ID as i32,
+            _ => 1,
         };
         Greeting::new(server, pid, 0)
     }
 
     /// Creates the connection for a client that has just connected.
+    ///
+    /// # Panics
+    /// Panics if the Cargo feature of the server's protocol is disabled.
     pub fn accept(&self) -> Box<dyn ClientConnection> {
         match protocol_of(self.dialect) {
-            WireProtocol::Postgres => Box::new(Connection::new(self.clone())),
-            WireProtocol::MySql => Box::new(MySqlConnection::new(self)),
+            #[cfg(feature = "postgres")]
+            WireProtocol::Postgres => Box::new(crate::Connection::new(self.clone())),
+            #[cfg(feature = "mysql")]
+            WireProtocol::MySql => Box::new(crate::mysql::MySqlConnection::new(self)),
+            #[cfg(not(all(feature = "postgres", feature = "mysql")))]
+            _ => panic!(
+                "the protocol of {} is not among the enabled Cargo features",
+                self.dialect
+            ),
         }
     }
 
     /// Returns the value of a setting, or the empty string.
+    #[cfg(feature = "mysql")]
     pub(crate) fn setting(&self, name: &str) -> Arc<str> {
         let found = self.settings.iter().find(|(known, _)| **known == *name);
         found
             .map(|(_, value)| Arc::clone(value))
             .unwrap_or_default()
-    }
-}
-
-impl ClientConnection for Connection {
-    fn receive(&mut self, bytes: &[u8]) {
-        Connection::receive(self, bytes);
-    }
-
-    fn poll(&mut self) -> Option<Demand> {
-        Connection::poll(self)
-    }
-
-    fn complete(&mut self, reply: &ClientReply) {
-        Connection::complete(self, reply);
-    }
-
-    fn terminate(&mut self, error: &DbError) {
-        Connection::terminate(self, error);
-    }
-
-    fn take_output(&mut self) -> Vec<u8> {
-        Connection::take_output(self)
-    }
-
-    fn notify(&mut self, notifications: &[Notification]) {
-        Connection::notify(self, notifications);
-    }
-
-    fn application_name(&self) -> Option<&str> {
-        Connection::application_name(self)
     }
 }

@@ -32,7 +32,7 @@ mod checkpoint;
 mod coverage;
 mod hints;
 pub(crate) mod permission;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_programs")]
 mod programs;
 mod schedule;
 
@@ -60,7 +60,7 @@ use rowlock_explorer::{
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
 use rowlock_sim::scenario::Actors;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_programs")]
 pub use rowlock_wire::explore::ProgramLimits;
 pub use schedule::{schedule_file, schedule_file_name};
 
@@ -106,7 +106,7 @@ pub struct ExploreOptions {
     /// `fork`. They run with the privileges of this process. If not, such a case is invalid.
     pub allow_programs: bool,
     /// When to stop following an external program.
-    #[cfg(feature = "postgres")]
+    #[cfg(feature = "_programs")]
     pub programs: ProgramLimits,
 }
 
@@ -164,7 +164,7 @@ fn check_on_simulator(
         );
         return CaseOutcome::Unsupported(Diagnostic::file(&*scenario.source.path, message));
     };
-    #[cfg(feature = "postgres")]
+    #[cfg(feature = "_programs")]
     if case.has_programs() {
         return programs::check_case(scenario, case, options, db, on_progress);
     }

@@ -24,7 +24,7 @@ use rowlock_engine::protocol::{
     ClientReply, ClientRequest, ColumnDescription, Description, ExtendedAction, ExtendedStatement,
     Notification,
 };
-use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, TransactionStatus, Value};
+use rowlock_model::{DbError, ErrorClass, QueryResult, TransactionStatus, Value};
 
 use self::backend::Outbox;
 use self::copy::CopyIn;
@@ -32,45 +32,13 @@ use self::copy_format::CopyOptions;
 use self::extended::{Execution, Portal, Statement};
 use self::frontend::{Frontend, Inbox};
 use self::startup::StartupSettings;
+use crate::{ClientConnection, Demand, Greeting};
 
 /// A statement that fails. It aborts the server's transaction after an error that the connection
 /// detected itself.
 const ABORT_SQL: &str = "DO $$BEGIN RAISE 'protocol-level error'; END$$";
 
 const RESULT_TYPE_CHANGED: &str = "cached plan must not change result type";
-
-/// The server parameters that a client receives when it connects.
-#[derive(Clone, Debug)]
-pub struct Greeting {
-    /// The database product, which determines the protocol.
-    pub dialect: Dialect,
-    /// The settings to report with `ParameterStatus`.
-    pub settings: Vec<(Arc<str>, Arc<str>)>,
-    /// The process ID of the session.
-    pub pid: i32,
-    /// The key that a cancel request must contain.
-    pub secret: i32,
-}
-
-/// Something that a [`Connection`] needs from its caller.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Demand {
-    /// Execute this request, and pass the reply to [`Connection::complete`].
-    Request(ClientRequest),
-    /// The client connected only to cancel the request of another connection. Close it afterwards.
-    Cancel {
-        /// The process ID of the other connection.
-        pid: i32,
-        /// The key of the other connection.
-        secret: i32,
-    },
-    /// The connection itself, rather than the server, has answered this statement with an
-    /// `unsupported` error. It remains usable, but the client no longer sees what a real server
-    /// would send, so no verdict may rest on this run.
-    Unsupported(Arc<str>, DbError),
-    /// Send the remaining output, then close the connection and terminate its session.
-    Close,
-}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
@@ -420,6 +388,36 @@ impl Connection {
             )),
             _ => Ok(()),
         }
+    }
+}
+
+impl ClientConnection for Connection {
+    fn receive(&mut self, bytes: &[u8]) {
+        Connection::receive(self, bytes);
+    }
+
+    fn poll(&mut self) -> Option<Demand> {
+        Connection::poll(self)
+    }
+
+    fn complete(&mut self, reply: &ClientReply) {
+        Connection::complete(self, reply);
+    }
+
+    fn terminate(&mut self, error: &DbError) {
+        Connection::terminate(self, error);
+    }
+
+    fn take_output(&mut self) -> Vec<u8> {
+        Connection::take_output(self)
+    }
+
+    fn notify(&mut self, notifications: &[Notification]) {
+        Connection::notify(self, notifications);
+    }
+
+    fn application_name(&self) -> Option<&str> {
+        Connection::application_name(self)
     }
 }
 
