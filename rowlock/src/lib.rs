@@ -24,6 +24,7 @@
 //! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
 //! | `sqlite` | yes | The simulated SQLite |
 //! | `live` | no | Sessions on real servers, through sqlx and Tokio |
+//! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
 //!
 //! # A first test
 //!
@@ -303,8 +304,7 @@ pub mod servers {
 
 /// Production code for job queues, advisory-lock guards and transaction retries.
 ///
-/// A service should depend on `rowlock-claims` directly, which compiles neither the model checker
-/// nor the deliberate bugs that it is tested with.
+/// A service should depend on `rowlock-claims` directly, which does not compile the model checker.
 pub mod claims {
     pub use rowlock_claims::claim::{
         Advisory, AdvisoryDelivery, AdvisoryOptions, ClaimError, ClaimIsolation, ClaimStrategy,

@@ -5,10 +5,11 @@
 //! deterministic and single-threaded.
 //!
 //! * [`scenario`] builds an explorer from one case of a scenario file.
-//! * [`actor`] implements the scenario processes that are written in Rust.
+//! * `actor` implements the scenario processes that are written in Rust (feature `actors`).
 //! * [`harness`] replays a given schedule.
 //! * `spec_harness` runs PostgreSQL's isolation specs (feature `postgres`).
 
+#[cfg(feature = "actors")]
 pub mod actor;
 pub mod harness;
 pub mod scenario;

@@ -18,11 +18,11 @@ use rowlock_scenarios::report::events_of_report;
 use rowlock_scenarios::scenario::{Body, Case, Event, Process, Step, StepAction, Test, When};
 use rowlock_scenarios::script::{self, PropertyEvent, Script, ScriptState};
 
+#[cfg(feature = "actors")]
 use crate::actor;
 
 /// Builds the processes that are not scripts: Rust actors and external programs. Returns the process
-/// specification, or an error about its parameters, or `None` to fall back to the built-in actors
-/// in [`crate::actor`].
+/// specification, or an error about its parameters, or `None` to fall back to the built-in actors.
 pub type Actors<'a> = dyn Fn(&Process) -> Option<Result<ProcessSpec, String>> + 'a;
 
 /// An error in a case that prevents its exploration.
@@ -39,7 +39,7 @@ pub struct CaseError {
 /// the limits, the search mode and the progress reporting.
 ///
 /// # Errors
-/// Fails if an actor does not exist or rejects its parameters.
+/// Fails if an actor does not exist, rejects its parameters or needs the feature `actors`.
 pub fn explorer(
     case: &Case,
     mut db: BoxedEngine,
@@ -75,14 +75,15 @@ pub fn explorer(
         explorer = explorer.add(spec.exempt_from_crashes(exempt));
         processes = &processes[count..];
     }
-    let bodies = case.processes.iter().map(|process| &process.body);
-    explorer = actor::add_monitors(
-        explorer,
-        bodies.filter_map(|body| match body {
+    #[cfg(feature = "actors")]
+    {
+        let bodies = case.processes.iter().map(|process| &process.body);
+        let actors = bodies.filter_map(|body| match body {
             Body::Actor { name, params } => Some((&*name.text, params)),
             Body::Steps(_) | Body::External(_) => None,
-        }),
-    );
+        });
+        explorer = actor::add_monitors(explorer, actors);
+    }
     for guarantee in &case.guarantees {
         explorer = explorer.guarantee(*guarantee);
     }
@@ -123,11 +124,21 @@ fn process_spec(
                 process,
             )
         }
+        #[cfg(feature = "actors")]
         Body::Actor { name, params } => match actors(process) {
             Some(spec) => spec.map_err(failed)?,
             None => actor::process(&name.text, &process.label, params)
                 .map_err(|error| failed(error.message))?,
         },
+        #[cfg(not(feature = "actors"))]
+        Body::Actor { name, .. } => actors(process)
+            .unwrap_or_else(|| {
+                let name = &name.text;
+                Err(format!(
+                    "the actor `{name}` needs the Cargo feature `actors` of `rowlock`"
+                ))
+            })
+            .map_err(failed)?,
         Body::External(_) => actors(process)
             .unwrap_or_else(|| Err("external programs cannot be run here".to_owned()))
             .map_err(failed)?,

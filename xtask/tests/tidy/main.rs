@@ -1,5 +1,6 @@
 //! Checks the conventions of this repository. Each failure names the file to fix.
 
+mod features;
 mod public_api;
 mod structure;
 

@@ -1,0 +1,58 @@
+//! Checks what a user of the `rowlock` library compiles with each Cargo feature.
+
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use crate::root;
+
+/// Returns the name of each crate that `feature` alone compiles, and `CRATE/FEATURE` for each of
+/// their features.
+fn compiled_with(feature: &str) -> BTreeSet<String> {
+    let output = Command::new(env!("CARGO"))
+        .args(["tree", "--locked", "--offline", "--package", "rowlock"])
+        .args(["--no-default-features", "--features", feature])
+        .args(["--edges", "normal", "--prefix", "none"])
+        .args(["--format", "{p}|{f}|"])
+        .env("CARGO_RESOLVER_FEATURE_UNIFICATION", "selected")
+        .current_dir(root())
+        .output()
+        .unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{errors}");
+    let mut compiled = BTreeSet::new();
+    for line in String::from_utf8_lossy(&output.stdout).lines() {
+        let name = line.split(' ').next().unwrap();
+        let features = line.rsplit('|').nth(1).unwrap().split(',');
+        compiled.insert(name.to_owned());
+        compiled.extend(features.map(|feature| format!("{name}/{feature}")));
+    }
+    compiled
+}
+
+#[test]
+fn a_feature_compiles_only_what_it_provides() {
+    // Each of these must be compiled with exactly the features that follow it.
+    let expected = [
+        ("rowlock-sql-postgres", "postgres"),
+        ("rowlock-wire/postgres", "postgres"),
+        ("pgwire", "postgres"),
+        ("rowlock-sql-mysql-sqlite", "mysql sqlite"),
+        ("rowlock-wire/mysql", "mysql"),
+        ("mysql_common", "mysql"),
+        ("rowlock/_programs", "postgres mysql"),
+        ("rowlock-claims/mutations", "actors"),
+        ("rowlock-lnd", "actors"),
+        ("rowlock-explorer/selfcheck", ""),
+        ("sqlx", ""),
+    ];
+    for feature in ["postgres", "mysql", "sqlite", "actors"] {
+        let compiled = compiled_with(feature);
+        for (item, features) in expected {
+            assert_eq!(
+                compiled.contains(item),
+                features.split(' ').any(|name| name == feature),
+                "whether the feature `{feature}` compiles {item}"
+            );
+        }
+    }
+}
