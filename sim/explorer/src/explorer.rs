@@ -41,6 +41,7 @@ use crate::state::trie::Trie;
 /// A model checker for concurrent processes that share one database.
 ///
 /// ```
+/// # #[cfg(feature = "selfcheck")] {
 /// # use rowlock_explorer::Explorer;
 /// # use rowlock_explorer::toy::{self, Toy};
 /// let exploration = Explorer::new(Toy::new(2))
@@ -48,6 +49,7 @@ use crate::state::trie::Trie;
 ///     .count(3)
 ///     .run()?;
 /// assert_eq!(exploration.verdict, rowlock_model::verdict::Verdict::Holds);
+/// # }
 /// # Ok::<(), rowlock_explorer::ExploreError>(())
 /// ```
 pub struct Explorer {

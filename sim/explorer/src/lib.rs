@@ -17,7 +17,8 @@
 //! * `recorder` records the rows and locks at each step of a run, for reports.
 //! * `coverage` finds the parts of a program that a search never exercised.
 //! * `selfcheck` tests the assumptions behind the reductions. It requires the `selfcheck` feature.
-//! * [`toy`] is a minimal database for testing and benchmarking the explorer without an SQL engine.
+//! * `toy` is a minimal database for testing and benchmarking the explorer without an SQL engine.
+//!   It requires the same feature.
 //!
 //! # Choices
 //!
@@ -46,6 +47,7 @@ mod search;
 #[cfg(feature = "selfcheck")]
 mod selfcheck;
 mod state;
+#[cfg(feature = "selfcheck")]
 pub mod toy;
 
 pub use coverage::DeclaredStep;
