@@ -86,7 +86,6 @@ pub(crate) enum Command {
     Replay(Replay),
     Mirror(Mirror),
     Spec(Spec),
-    Mysqltest(Mysqltest),
     Show(Show),
     List(List),
     Serve(Serve),
@@ -106,8 +105,7 @@ impl Command {
             | Command::Merge(_)
             | Command::Replay(_)
             | Command::Mirror(_)
-            | Command::Spec(_)
-            | Command::Mysqltest(_) => true,
+            | Command::Spec(_) => true,
             Command::Show(_) | Command::List(_) | Command::Servers(_) | Command::Bench(_) => false,
             Command::Serve(_) | Command::Init(_) | Command::Schema(_) | Command::Completions(_) => {
                 false
@@ -563,32 +561,6 @@ pub(crate) struct Spec {
     #[arg(long, value_name = "FORMAT", default_value = "human")]
     pub(crate) format: Format,
     #[command(flatten, next_help_heading = "Limits per spec file")]
-    pub(crate) resources: Resources,
-}
-
-/// Run MySQL and MariaDB mysqltest scripts, and compare with their result files
-///
-/// The result file of a script is NAME.result, either in the same directory or, for a script in
-/// `t`, in the sibling directory `r`. Options in NAME-master.opt are passed to a temporary server.
-/// Run `./provision mysql-tests mariadb-tests` to fetch the test suites.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  rowlock mysqltest mysql-test/suite/innodb/t/iodku.test --on mysql
-  rowlock mysqltest mysql-test/main/locking_clause.test --on mariadb:10.11 --print")]
-pub(crate) struct Mysqltest {
-    /// mysqltest scripts to run
-    #[arg(required = true, value_name = "PATH")]
-    pub(crate) paths: Vec<PathBuf>,
-    #[command(flatten)]
-    pub(crate) target: Target,
-    /// Root of the test tree, used to resolve included files; detected automatically if possible
-    #[arg(long, value_name = "DIR")]
-    pub(crate) root: Option<PathBuf>,
-    /// Print the output of the scripts instead of comparing it
-    #[arg(long)]
-    pub(crate) print: bool,
-    #[command(flatten, next_help_heading = "Limits per script")]
     pub(crate) resources: Resources,
 }
 

@@ -8,7 +8,7 @@ use rowlock::internals::scenarios::harness::{Harness, HarnessError};
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::live::{LiveHarness, Sandbox, Target as LiveTarget};
 use rowlock::servers::{MySql, Pooler};
-use rowlock::{BoxedEngine, DbError, ServerVersion};
+use rowlock::{BoxedEngine, ServerVersion};
 
 use crate::config::{self, Target};
 use crate::exit::Failure;
@@ -17,7 +17,7 @@ use crate::output::Output;
 use crate::scripts::{ReplayItem, select_items};
 
 /// Returns an empty simulated MySQL or MariaDB database with default settings.
-pub(crate) fn simulated_mysql(version: ServerVersion) -> MySql {
+fn simulated_mysql(version: ServerVersion) -> MySql {
     match version {
         ServerVersion::MariaDb(version) => rowlock::mariadb_version(version),
         _ => rowlock::mysql(),
@@ -46,26 +46,6 @@ pub(crate) fn simulated(version: ServerVersion) -> Box<dyn Harness> {
         }
         ServerVersion::Sqlite => SimHarness::new(name, rowlock::sqlite),
     })
-}
-
-/// Returns a harness for a simulated MySQL or MariaDB server started with `options`.
-///
-/// # Errors
-/// Fails if an option affects behavior and is not supported.
-pub(crate) fn simulated_with(
-    version: ServerVersion,
-    options: &[String],
-) -> Result<Box<dyn Harness>, DbError> {
-    simulated_mysql(version).started_with(options)?;
-    let options = options.to_vec();
-    let fresh = move || {
-        let server = simulated_mysql(version).started_with(&options);
-        server.expect("the options were validated above")
-    };
-    Ok(Box::new(SimHarness::new(
-        format!("simulated {version}"),
-        fresh,
-    )))
 }
 
 /// A harness, and the simulated version that is closest to its server.

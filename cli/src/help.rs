@@ -18,7 +18,7 @@ const SECTIONS: [(&str, &[&str]); 4] = [
     ("Other commands", &[]),
     (
         "Conformance tools, for testing the simulators",
-        &["spec", "mysqltest", "mirror"],
+        &["spec", "mirror"],
     ),
 ];
 

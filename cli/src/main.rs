@@ -64,7 +64,6 @@ fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Fa
         args::Command::Mirror(args) => {
             command::mirror::run(config::Replay::from_args(args.replay)?, output)
         }
-        args::Command::Mysqltest(args) => command::mysqltest::run(args, output),
         args::Command::Spec(args) => command::spec::run(&config::Spec::from_args(args)?, output),
         args::Command::Bench(args::Bench::Claims(args)) => command::bench::run(&args, output),
         args::Command::List(args) => command::list::run(&args.paths, output),

@@ -211,7 +211,7 @@ fn help_lists_every_command_once_and_the_conformance_tools_last() {
         .filter_map(|entry| entry.split(' ').next())
         .collect();
     listed.retain(|name| !name.is_empty());
-    assert!(listed.ends_with(&["spec", "mysqltest", "mirror"]), "{help}");
+    assert!(listed.ends_with(&["spec", "mirror"]), "{help}");
 
     // The completion script is generated from the definitions, so it has every command.
     let script = rowlock(".", "completions bash").stdout;

@@ -232,7 +232,6 @@ fn every_command_stops_an_endless_statement() {
     inputs.add("a.schedule", &schedule("", LOOP));
     inputs.add("a.spec", &format!("session a\nstep s {{ {LOOP} }}\n"));
     inputs.add("a.sql", LOOP);
-    inputs.add("a.test", "let $i = 1;\nwhile ($i)\n{\n}\n");
     let step = format!(", in step `s` of process `p`: {LOOP}");
     let setup = format!(", in the setup: {LOOP}");
     for (arguments, activity) in [
@@ -246,7 +245,6 @@ fn every_command_stops_an_endless_statement() {
         ("check connect.toml", ", in the connect script of `p`: DO"),
         ("replay a.schedule --on sim", ", in session `p`: DO"),
         ("spec a.spec --on sim", ", in session `isolation/a/a`: DO"),
-        ("mysqltest a.test --on sim --print", ""),
         ("locks --setup a.sql VALUES(1)", &setup),
         ("init a.sql --database postgres", &setup),
         ("serve --setup a.sql", &setup),
@@ -325,7 +323,7 @@ fn hostile_scenario_files_are_rejected_with_a_position() {
 }
 
 #[test]
-fn hostile_schedules_specs_and_scripts_are_rejected() {
+fn hostile_schedules_and_specs_are_rejected() {
     let array = format!("SELECT $1\n  args {}", nested("[", "1", "]", 100_000));
     let processes = numbered(300, |n| format!("process q{n}\n"));
     let session = |steps| {
@@ -334,41 +332,19 @@ fn hostile_schedules_specs_and_scripts_are_rejected() {
                 + &numbered(steps, |n| format!("step s{s}x{n} {{ SELECT 1 }}\n"))
         }
     };
-    let blocks = nested("if (1)\n{\n", "", "}\n", 10_000);
-    let doubling = "let $a = x;\nwhile (1)\n{\nlet $a = $a$a$a$a;\n}\n".to_owned();
-    for (command, text, code, message) in [
-        ("replay", schedule("", &array), 2, "nested too deeply"),
+    for (command, text, message) in [
+        ("replay", schedule("", &array), "nested too deeply"),
         (
             "replay",
             schedule(&processes, "SELECT 1"),
-            2,
             "at most 200 sessions",
         ),
-        ("spec", numbered(6, session(6)), 2, "too many interleavings"),
-        (
-            "spec",
-            numbered(1, session(20_000)),
-            2,
-            "at most 1000 steps",
-        ),
-        ("spec", numbered(300, session(1)), 2, "at most 100 sessions"),
-        (
-            "mysqltest",
-            "source input;\n".to_owned(),
-            1,
-            "nested too deeply",
-        ),
-        ("mysqltest", blocks, 1, "nested too deeply"),
-        ("mysqltest", doubling, 1, "the variables are too large"),
-        (
-            "mysqltest",
-            "sleep -1;\n".to_owned(),
-            1,
-            "invalid time to sleep",
-        ),
+        ("spec", numbered(6, session(6)), "too many interleavings"),
+        ("spec", numbered(1, session(20_000)), "at most 1000 steps"),
+        ("spec", numbered(300, session(1)), "at most 100 sessions"),
     ] {
         let run = Inputs::with("input", &text).run(&format!("{command} input --on sim"));
-        run.expect(code, &[message]);
+        run.expect(2, &[message]);
     }
 }
 
@@ -490,19 +466,17 @@ mod panics {
     }
 
     #[test]
-    fn a_panic_affects_only_its_spec_script_or_schedule() {
+    fn a_panic_affects_only_its_spec_or_schedule() {
         let inputs = Inputs::new();
         for (name, sql) in [("a", LARGE), ("b", "SELECT 123456")] {
             inputs.add(
                 &format!("{name}.spec"),
                 &format!("session a\nstep s {{ {sql} }}\n"),
             );
-            inputs.add(&format!("{name}.test"), &format!("{sql};\n"));
             inputs.add(&format!("{name}.schedule"), &schedule("", sql));
         }
         for (arguments, other) in [
             ("spec a.spec b.spec --on sim", "123456"),
-            ("mysqltest a.test b.test --on sim --print", "123456"),
             ("replay a.schedule b.schedule --on sim", "1 confirmed"),
         ] {
             run(&inputs, arguments).expect(5, &["internal error: injected", LARGE, other]);

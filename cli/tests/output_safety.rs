@@ -145,7 +145,7 @@ fn commands(workspace: &Workspace, parent: &[&str]) -> Vec<(Vec<String>, String)
 fn required_arguments(command: &str) -> &'static [&'static str] {
     match command {
         "check" | "show" | "list" => &["in/race.toml"],
-        "replay" | "spec" | "mysqltest" => &["in/race.toml", "--on", "sim"],
+        "replay" | "spec" => &["in/race.toml", "--on", "sim"],
         "mirror" => &["in/race.toml", "--on", "sqlite"],
         "init" => &["in/schema.sql", "--step", "SELECT 1"],
         "locks" => &["--setup", "in/schema.sql", "SELECT 1"],
@@ -225,15 +225,11 @@ fn no_format_repeats_a_password_from_a_file() {
         workspace.assert_silent(&["check", "in", "--color", "always", "--verbose"], &[]);
         workspace.assert_silent(&["show", "in/race.toml"], &[]);
         workspace.assert_silent(&["list", "in"], &[]);
-        for name in ["a.schedule", "a.spec", "a.test", "a.sql"] {
+        for name in ["a.schedule", "a.spec", "a.sql"] {
             workspace.input(name, connection);
         }
         workspace.assert_silent(&["replay", "in/a.schedule", "--on", "sim"], &[]);
         workspace.assert_silent(&["spec", "in/a.spec", "--on", "sim"], &[]);
-        workspace.assert_silent(
-            &["mysqltest", "in/a.test", "--on", "sim:mysql", "--print"],
-            &[],
-        );
         workspace.assert_silent(&["init", "in/a.sql"], &[]);
         workspace.assert_silent(&["serve", "--setup", "in/a.sql", "--", "true"], &[]);
     }

@@ -9,7 +9,6 @@ pub mod expr;
 pub mod files;
 pub mod harness;
 pub mod monitor;
-pub mod mysqltest;
 pub mod pinned;
 pub mod replay;
 pub mod report;

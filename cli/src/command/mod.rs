@@ -7,7 +7,6 @@ pub(crate) mod init;
 pub(crate) mod list;
 pub(crate) mod locks;
 pub(crate) mod mirror;
-pub(crate) mod mysqltest;
 pub(crate) mod replay;
 pub(crate) mod run;
 pub(crate) mod schema;

@@ -15,8 +15,8 @@ use rowlock::internals::model::DbError;
 use rowlock::internals::mysql::MySql;
 use rowlock::internals::mysql::flavor::Flavor;
 use rowlock::internals::real::server;
-use rowlock::internals::scenarios::mysqltest;
 use rowlock::internals::sim::harness::SimHarness;
+use rowlock_testing::mysqltest;
 
 const FILES: &str = include_str!("mysqltest/simulated.txt");
 
@@ -46,7 +46,10 @@ fn files() -> Vec<File> {
 pub(crate) fn trials(arguments: &Arguments) -> Vec<Trial> {
     let required = crate::is_live_required();
     let mut roots: Vec<(&str, Option<PathBuf>)> = Vec::new();
-    let mut trials = Vec::new();
+    let mut trials = vec![Trial::test(
+        "mysqltest::invalid_scripts",
+        reject_invalid_scripts,
+    )];
     for file in files() {
         let name = format!("mysqltest::{}/{}", file.tree, file.path);
         let placeholder = Trial::test(name.clone(), || Ok(()));
@@ -78,6 +81,26 @@ pub(crate) fn trials(arguments: &Arguments) -> Vec<Trial> {
         });
     }
     trials
+}
+
+fn reject_invalid_scripts() -> Result<(), Failed> {
+    let root = tempfile::tempdir()?;
+    let script = root.path().join("input");
+    let blocks = "if (1)\n{\n".repeat(10_000) + &"}\n".repeat(10_000);
+    let doubling = "let $a = x;\nwhile (1)\n{\nlet $a = $a$a$a$a;\n}\n";
+    for (text, message) in [
+        ("source input;\n", "nested too deeply"),
+        (&blocks, "nested too deeply"),
+        (doubling, "the variables are too large"),
+        ("sleep -1;\n", "invalid time to sleep"),
+    ] {
+        std::fs::write(&script, text)?;
+        let mut harness = SimHarness::new("simulated mysql", rowlock::mysql);
+        let error = mysqltest::run(&mut harness, &script, root.path()).error;
+        let error = error.ok_or("the script has succeeded")?.to_string();
+        assert!(error.contains(message), "{error}");
+    }
+    Ok(())
 }
 
 /// Returns the root of a test tree, fetching the tree if necessary.

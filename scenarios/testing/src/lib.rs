@@ -2,6 +2,7 @@
 //! only as a dev-dependency.
 
 pub mod anomaly;
+pub mod mysqltest;
 pub mod portable;
 
 use std::fmt::Display;

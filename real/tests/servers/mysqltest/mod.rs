@@ -12,8 +12,7 @@ use std::sync::{Arc, Mutex};
 use libtest_mimic::{Arguments, Failed, Trial};
 use rowlock_real::server::{self, Flavor, Installed, MySqlServer};
 use rowlock_real::{LiveHarness, Sandbox};
-use rowlock_scenarios::mysqltest;
-use rowlock_testing::is_live_required;
+use rowlock_testing::{is_live_required, mysqltest};
 
 use crate::needs::needs;
 

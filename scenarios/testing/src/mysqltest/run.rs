@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult};
+use rowlock_scenarios::SESSIONS_MAX;
+use rowlock_scenarios::harness::{Harness, StatementResult};
 
 use super::TestError;
 use super::parse::{Block, Command, Node, parse};
 use super::print::{ResultFormat, text};
-use crate::SESSIONS_MAX;
-use crate::harness::{Harness, StatementResult};
 
 /// The maximum time to wait for a statement's result.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(120);
@@ -119,7 +119,7 @@ impl<'a> Tester<'a> {
     }
 
     fn run_file(&mut self, path: &Path) -> Result<(), TestError> {
-        let bytes = crate::files::read_named(path)
+        let bytes = rowlock_scenarios::files::read_named(path)
             .map_err(|error| TestError::File(format!("{}: {error}", path.display())))?;
         let nodes = parse(&String::from_utf8_lossy(&bytes))?;
         let directory = path.parent().unwrap_or(Path::new("")).to_owned();

@@ -11,7 +11,7 @@ mod run;
 
 use std::path::{Path, PathBuf};
 
-use crate::harness::{Harness, HarnessError};
+use rowlock_scenarios::harness::{Harness, HarnessError};
 
 /// The reason that a script stopped early.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -82,17 +82,8 @@ pub fn result_file(script: &Path) -> Option<PathBuf> {
 pub fn server_options(script: &Path) -> Vec<String> {
     let name = script.file_stem().unwrap_or_default().to_string_lossy();
     let file = script.with_file_name(format!("{name}-master.opt"));
-    let text = crate::files::read_text(&file).unwrap_or_default();
+    let text = rowlock_scenarios::files::read_text(&file).unwrap_or_default();
     text.split_whitespace().map(str::to_owned).collect()
-}
-
-/// Returns the root of a script's test tree: the outermost ancestor that contains an `include`
-/// directory. Suites have their own `include` directories, which are skipped.
-pub fn test_root(script: &Path) -> Option<&Path> {
-    let tops = script
-        .ancestors()
-        .filter(|top| top.join("include").is_dir());
-    tops.last()
 }
 
 /// Returns the first line that differs: its number, starting at 1, and the expected and actual
