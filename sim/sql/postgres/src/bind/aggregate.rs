@@ -4,7 +4,7 @@ use rowlock_model::{DbError, PostgresVersion};
 use sqlparser::ast;
 
 use super::call::Call;
-use super::names::ExprContext;
+use super::names::{ExprContext, WindowPart};
 use super::{Binder, Typed, error, reject_if, unsupported};
 use crate::plan::catalog::Table;
 use crate::plan::expr::{
@@ -44,13 +44,11 @@ impl Binder<'_> {
         if let Some(over) = call.over {
             return self.window_call(call, over);
         }
-        if self.level().in_aggregate {
-            return error(
-                "42803",
-                "aggregate function calls cannot be nested",
-                call.at,
-            );
-        }
+        // The arguments come first, because they determine the query that the call belongs to.
+        let is_nested = std::mem::replace(&mut self.level().in_aggregate, true);
+        let aggregate = self.aggregate(call);
+        self.level().in_aggregate = is_nested;
+        let aggregate = aggregate?;
         if let ExprContext::Clause(clause) = self.level().context {
             return error(
                 "42803",
@@ -58,10 +56,13 @@ impl Binder<'_> {
                 call.at,
             );
         }
-        self.level().in_aggregate = true;
-        let aggregate = self.aggregate(call);
-        self.level().in_aggregate = false;
-        let aggregate = aggregate?;
+        if is_nested {
+            return error(
+                "42803",
+                "aggregate function calls cannot be nested",
+                call.at,
+            );
+        }
         let ty = aggregate.ty;
         let level = self.level();
         let index = match level.aggregates.iter().position(|a| *a == aggregate) {
@@ -99,7 +100,8 @@ impl Binder<'_> {
         }
         let filter = match call.filter {
             Some(tree) => {
-                let typed = self.expr(tree)?;
+                let typed =
+                    self.in_context(ExprContext::Clause("FILTER"), |this| this.expr(tree))?;
                 Some(self.condition(typed, "FILTER")?)
             }
             None => None,
@@ -287,13 +289,32 @@ impl Binder<'_> {
     }
 
     fn window_call(&mut self, call: &Call<'_>, over: &ast::WindowType) -> Result<Typed, DbError> {
-        if let ExprContext::Clause(clause) = self.level().context {
-            return error(
-                "42P20",
-                format!("window functions are not allowed in {clause}"),
-                call.at,
-            );
+        let not_allowed = |place| {
+            let message = format!("window functions are not allowed in {place}");
+            error("42P20", message, call.at)
+        };
+        let level = self.level();
+        match (level.context, level.in_window) {
+            (ExprContext::Clause(clause), _) => not_allowed(clause),
+            (ExprContext::Having, _) => not_allowed("HAVING"),
+            (_, Some(WindowPart::Definition)) => not_allowed("window definitions"),
+            _ if level.in_aggregate => {
+                let message = "aggregate function calls cannot contain window function calls";
+                error("42803", message, call.at)
+            }
+            (_, Some(WindowPart::Arguments)) => {
+                error("42P20", "window function calls cannot be nested", call.at)
+            }
+            (_, None) => {
+                level.in_window = Some(WindowPart::Arguments);
+                let window = self.window(call, over);
+                self.level().in_window = None;
+                window
+            }
         }
+    }
+
+    fn window(&mut self, call: &Call<'_>, over: &ast::WindowType) -> Result<Typed, DbError> {
         let ast::WindowType::WindowSpec(ast::WindowSpec {
             window_name: None,
             partition_by,
@@ -319,6 +340,7 @@ impl Binder<'_> {
             }
             _ => return unsupported(format!("the window function {}", call.name), call.at),
         };
+        self.level().in_window = Some(WindowPart::Definition);
         let mut partition = Vec::with_capacity(partition_by.len());
         for tree in partition_by {
             let typed = self.expr(tree)?;

@@ -50,6 +50,13 @@ impl Namespace {
     }
 }
 
+/// A part of a window function call.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum WindowPart {
+    Arguments,
+    Definition,
+}
+
 /// One query level of the statement being bound.
 #[derive(Debug)]
 pub(super) struct Level {
@@ -67,6 +74,8 @@ pub(super) struct Level {
     pub(super) context: ExprContext,
     /// Whether the binder is inside the arguments of an aggregate of this level.
     pub(super) in_aggregate: bool,
+    /// The part of a window function call of this level that the binder is inside.
+    pub(super) in_window: Option<WindowPart>,
     /// The entry of a set-returning function in the select list, which is joined last.
     pub(super) target_srf: Option<usize>,
     /// Whether the functions that are added to the range table come from the select list, where a
@@ -90,6 +99,7 @@ impl Level {
             windows: Vec::new(),
             context,
             in_aggregate: false,
+            in_window: None,
             target_srf: None,
             binds_target_sets: false,
             inlined: Vec::new(),

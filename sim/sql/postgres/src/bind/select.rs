@@ -5,6 +5,7 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
+use super::expr::strip_parens;
 use super::names::ExprContext;
 use super::query::QueryTail;
 use super::{
@@ -426,7 +427,7 @@ impl Binder<'_> {
             return Ok(None);
         }
         let mut keys = Vec::with_capacity(list.len());
-        for tree in list {
+        for tree in list.iter().map(strip_parens) {
             if let ast::Expr::Rollup(_) | ast::Expr::Cube(_) | ast::Expr::GroupingSets(_) = tree {
                 return unsupported("grouping sets", start_offset(tree, self.begin));
             }
@@ -434,18 +435,43 @@ impl Binder<'_> {
                 Some(i) => targets.list[i].clone(),
                 None => self.group_key(tree, targets)?,
             };
-            if contains_aggregate(&key.expr) {
-                return error(
-                    "42803",
-                    "aggregate functions are not allowed in GROUP BY",
-                    start_offset(tree, self.begin),
-                );
-            }
+            self.check_group_key(&key.expr, start_offset(tree, self.begin))?;
             if keys.iter().all(|(other, _)| *other != key.expr) {
                 keys.push((key.expr, key.ty));
             }
         }
         Ok(Some(keys))
+    }
+
+    /// Rejects a key that refers to a target with an aggregate or a window function.
+    fn check_group_key(&mut self, key: &Expr, at: usize) -> Result<(), DbError> {
+        let (mut has_aggregate, mut windows) = (false, Vec::new());
+        let is_aggregate =
+            |e: &Expr, depth| matches!(e, Expr::Group { level, .. } if *level == depth);
+        walk::expr(&mut key.clone(), 0, &mut |e, depth| {
+            has_aggregate |= is_aggregate(e, depth);
+            if let (Expr::Window(index), 0) = (&*e, depth) {
+                windows.push(*index as usize);
+            }
+            true
+        });
+        for index in &windows {
+            walk::window(&mut self.level().windows[*index], 0, &mut |e, depth| {
+                has_aggregate |= is_aggregate(e, depth);
+                true
+            });
+        }
+        if has_aggregate {
+            return error(
+                "42803",
+                "aggregate functions are not allowed in GROUP BY",
+                at,
+            );
+        }
+        if !windows.is_empty() {
+            return error("42P20", "window functions are not allowed in GROUP BY", at);
+        }
+        Ok(())
     }
 
     /// Binds a `GROUP BY` expression. A bare name resolves to an input column before an output
@@ -496,6 +522,7 @@ impl Binder<'_> {
         visible: usize,
         clause: &str,
     ) -> Result<usize, DbError> {
+        let tree = strip_parens(tree);
         if let ast::Expr::Identifier(name) = tree {
             let folded = ident(name);
             let mut matching = (0..visible).filter(|i| *targets.names[*i] == *folded);
@@ -627,15 +654,6 @@ pub(super) fn conjuncts(expr: Expr) -> Vec<Conjunct> {
             expr,
         })
         .collect()
-}
-
-fn contains_aggregate(expr: &Expr) -> bool {
-    let mut found = false;
-    walk::expr(&mut expr.clone(), 0, &mut |e, depth| {
-        found |= matches!(e, Expr::Group { level, .. } if *level == depth);
-        true
-    });
-    found
 }
 
 /// Returns the entries on the nullable side of an outer join.
