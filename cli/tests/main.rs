@@ -7,6 +7,7 @@
 
 mod cmd;
 mod formats;
+mod guarantees;
 mod hostile;
 mod html_option;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
