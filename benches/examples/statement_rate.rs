@@ -6,7 +6,9 @@
 
 use std::time::Instant;
 
-use rowlock::internals::engine::database::{Backtrack, Database, Progress, Request, Response};
+use rowlock::internals::engine::database::{
+    Backtrack, Configure, Database, Progress, Request, Response,
+};
 use rowlock::internals::model::Value;
 use rowlock::internals::postgres::Postgres;
 
@@ -23,6 +25,7 @@ fn main() {
     assert!(
         matches!(response, Progress::Done(Response::Batch(Ok(ref batch))) if batch.error.is_none())
     );
+    database.track_only_observed();
     let mut exec = |sql: &str, args: Vec<Value>| Request::Exec(database.prepare(sql), args.into());
     let claim = exec(CLAIM, vec![Value::text("worker-1")]);
     let begin = exec("BEGIN", vec![]);

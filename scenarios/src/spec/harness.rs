@@ -70,12 +70,6 @@ pub trait SpecHarness {
     /// Fails if the server is unreachable or unusable.
     fn open(&mut self, names: &[String]) -> Result<(), HarnessError>;
 
-    /// Declares SQL that will be sent later. It is called before anything is sent, so that a
-    /// simulator can keep state that only some statements observe.
-    fn declare_sql(&mut self, sql: &str) {
-        let _ = sql;
-    }
-
     /// Starts a permutation with the current connections and database. `more` is false for the last
     /// one. A harness that recognizes the current state may return memoized results for as long as
     /// it receives the same queries as before.

@@ -117,19 +117,6 @@ impl Spec {
         parse::parse_unexpanded(source)
     }
 
-    /// Returns all SQL in the spec, including setups and teardowns.
-    pub fn sql_texts(&self) -> Vec<&str> {
-        let mut texts: Vec<&Text> = Vec::new();
-        texts.extend(&self.setups);
-        texts.extend(&self.teardown);
-        for session in &self.sessions {
-            texts.extend(&session.setup);
-            texts.extend(session.steps.iter().map(|step| &step.sql));
-            texts.extend(&session.teardown);
-        }
-        texts.into_iter().map(|text| &*text.text).collect()
-    }
-
     /// Returns every step with its ID, in file order.
     pub fn steps(&self) -> impl Iterator<Item = (StepId, &Step)> {
         self.sessions.iter().enumerate().flat_map(|(session, of)| {

@@ -74,9 +74,6 @@ pub fn run(
         }
         if !is_open {
             harness.open(&names)?;
-            for sql in spec.sql_texts() {
-                harness.declare_sql(sql);
-            }
         }
         harness.begin_permutation(Some(i + 1) != last);
         let mut tester = Tester::new(spec, harness, permutation);

@@ -17,6 +17,7 @@ use rowlock_model::{
 };
 
 use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use crate::observation::Observation;
 use crate::protocol::Protocol;
 use crate::trace::{Tracer, VolatileInputs};
 use crate::uncommitted;
@@ -323,10 +324,15 @@ pub trait Configure {
     /// Returns the last value passed to [`set_found_rows`](Self::set_found_rows).
     fn counts_found_rows(&self) -> bool;
 
-    /// Makes the server maintain the data for its system views (locks, sessions), so that they can
-    /// be queried at any time. Not affected by undo. The call is unnecessary if the server always
-    /// maintains the data, or if a statement that reads the views is prepared.
+    /// Makes the server maintain the data for its system views (locks, sessions), and include it in
+    /// the fingerprint, as if a statement had read them. Not affected by undo.
     fn enable_system_views(&mut self);
+
+    /// Lets the server stop maintaining data that no statement has [observed](crate::observation).
+    /// The first statement that needs such data then fails as unsupported, and changes
+    /// [`Backtrack::rules_version`]. The caller must undo all steps since this call and take them
+    /// again. Not affected by undo.
+    fn track_only_observed(&mut self);
 
     /// Declares whether the following statements belong to the setup. The server then assumes that
     /// their rows satisfy the types and constraints that it does not model, where it would report a
@@ -415,6 +421,10 @@ pub trait Audit {
     /// Returns whether the clock has ever failed to tick after a statement that stored the time,
     /// because the server bounds such ticks to keep the state space finite. Not affected by undo.
     fn has_clock_stopped(&self) -> bool;
+
+    /// Returns the first statement after the setup that made each kind of observation. Not affected
+    /// by undo.
+    fn observations(&self) -> Arc<[Observation]>;
 
     /// Describes the current rows, transactions and locks, for a report. The call has no effect on
     /// the state, its fingerprint or any footprint.

@@ -7,6 +7,7 @@
 //! * [`discovery`] counts the facts that a search learns.
 //! * [`clock`] tracks whether a statement depends on absolute time.
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
+//! * [`observation`] records the statements that observe sessions, IDs or diagnostics.
 //! * [`interrupt`] stops a statement at a time or memory limit, and [`stack`] bounds its nesting.
 //! * [`limits`] measures time and memory, and [`panics`] turns a panic into a report.
 //! * [`preemption`] decides where a statement pauses.
@@ -33,6 +34,7 @@ pub mod json;
 pub mod like;
 pub mod limits;
 pub mod mysql_protocol;
+pub mod observation;
 pub mod panics;
 pub mod pooler;
 pub mod preemption;

@@ -28,6 +28,7 @@ use crate::database::{
 };
 use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use crate::inspection::{rename_sessions, wait_edges};
+use crate::observation::Observation;
 use crate::protocol::Protocol;
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 
@@ -570,6 +571,10 @@ impl<D: Poolable> Configure for Pooler<D> {
         self.db.enable_system_views();
     }
 
+    fn track_only_observed(&mut self) {
+        self.db.track_only_observed();
+    }
+
     fn is_preemptible(&self) -> bool {
         self.db.is_preemptible()
     }
@@ -642,6 +647,10 @@ impl<D: Poolable> Audit for Pooler<D> {
 
     fn has_clock_stopped(&self) -> bool {
         self.db.has_clock_stopped()
+    }
+
+    fn observations(&self) -> Arc<[Observation]> {
+        self.db.observations()
     }
 
     fn inspect(&mut self) -> ServerState {

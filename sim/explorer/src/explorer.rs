@@ -484,6 +484,7 @@ impl Explorer {
         let global = GlobalState::new(self.db, &self.specs, &self.bounds, self.monitors, prompt);
         let mut output = Vec::new();
         let started = global.and_then(|mut global| {
+            global.db.track_only_observed();
             global.memo_mode = match self.reductions.memo_mode(self.injected_bug) {
                 MemoMode::On if self.verifies_memoization => MemoMode::Verified,
                 mode => mode,

@@ -23,6 +23,7 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_engine::inspection::wait_edges;
+use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::{LockEntry, ServerState};
@@ -580,6 +581,8 @@ impl Configure for Toy {
 
     fn enable_system_views(&mut self) {}
 
+    fn track_only_observed(&mut self) {}
+
     fn set_loading(&mut self, _is_loading: bool) {}
 
     fn is_preemptible(&self) -> bool {
@@ -655,6 +658,10 @@ impl Audit for Toy {
 
     fn has_clock_stopped(&self) -> bool {
         false
+    }
+
+    fn observations(&self) -> Arc<[Observation]> {
+        Arc::default()
     }
 
     fn inspect(&mut self) -> ServerState {

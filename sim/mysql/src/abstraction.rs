@@ -8,10 +8,9 @@ use rowlock_engine::dataflow::{
     AbstractState, ColumnUsage, RowSurvey, UsageOptions, UsageSummary, View,
 };
 use rowlock_engine::world::{Inclusion, Object as _};
-use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_mysql_sqlite::catalog::TableId;
-use rowlock_sql_mysql_sqlite::parse::ast::Control;
+use rowlock_sql_mysql_sqlite::parse::ast::{Control, NodeKind, SetItem};
 use rowlock_sql_mysql_sqlite::plan::dataflow::schema_flow;
 
 use crate::storage::object::Object;
@@ -19,6 +18,27 @@ use crate::{MySql, Store};
 
 /// `NOW()` is truncated to whole seconds, so only a shift by whole seconds preserves behavior.
 const SHIFT_UNIT_MICROS: i64 = 1_000_000;
+
+/// Returns whether an item of `SET` assigns a constant or another system variable to a system
+/// variable.
+fn sets_constant(item: &SetItem) -> bool {
+    use NodeKind as N;
+    let SetItem::System { value, .. } = item else {
+        return false;
+    };
+    matches!(
+        value.kind,
+        N::Null
+            | N::Bool(_)
+            | N::Integer(_)
+            | N::Decimal(_)
+            | N::Float(_)
+            | N::Text(_)
+            | N::Name(_)
+            | N::SystemVariable(_)
+            | N::Default(None)
+    )
+}
 
 impl Store {
     /// Records an operation that the analysis does not cover.
@@ -29,7 +49,7 @@ impl Store {
     }
 
     /// Records a statement without a plan. Most of them touch no row.
-    pub(crate) fn record_control(&mut self, control: &Control, text: &str, args: &[Value]) {
+    pub(crate) fn record_control(&mut self, control: &Control) {
         use Control as C;
         let touches_no_row = match control {
             C::Begin { .. }
@@ -40,8 +60,7 @@ impl Store {
             | C::RollbackTo { .. }
             | C::Release { .. }
             | C::SetTransaction { .. } => true,
-            // Only system variables that are set to constants.
-            C::Set(_) => args.is_empty() && !text.replace("@@", "").contains(['(', '@']),
+            C::Set(items) => items.iter().all(sets_constant),
             _ => false,
         };
         if !touches_no_row {
@@ -79,8 +98,8 @@ impl MySql {
         let mut summary =
             (store.usage.as_ref()).map_or_else(UsageSummary::default, |u| u.summary());
         // Warnings quote values, and the system views show absolute times.
-        summary.has_projection &= !store.world.is_exact() && !store.views_observed;
-        summary.exposes_sessions = store.views_observed || store.draws.has_drawn_number();
+        summary.has_projection &= !store.world.is_exact() && !store.views_observed();
+        summary.exposes_sessions = store.sessions_observed() || store.draws.has_drawn_number();
         summary
     }
 }

@@ -11,6 +11,7 @@ use rowlock_engine::database::{
 };
 use rowlock_engine::dataflow::{ColumnId, ResultUse};
 use rowlock_engine::interrupt;
+use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::{ExtendedAction, ExtendedStatement, Protocol};
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
@@ -62,40 +63,6 @@ pub struct MySql {
 
 /// The initial clock value of a new server: 2030-01-01 00:00:00 UTC.
 const START_MICROS: i64 = 1_893_456_000_000_000;
-
-/// Returns whether the SQL may read server-wide views, distinguish sessions by ID, or act on
-/// another session. The check is conservative: a false positive only causes every order to be
-/// explored.
-pub(super) fn may_observe_sessions(sql: &str) -> bool {
-    const SIGNS: [&str; 9] = [
-        "performance_schema",
-        "information_schema",
-        "processlist",
-        "connection_id",
-        "thread",
-        "is_used_lock",
-        "innodb status",
-        "kill",
-        "temporary",
-    ];
-    SIGNS.iter().any(|sign| sql.contains(sign))
-}
-
-/// Returns whether the SQL may read session diagnostics beyond the last result: row counts, the
-/// insert ID or warnings. The check is conservative, like [`may_observe_sessions`].
-fn may_observe_diagnostics(sql: &str) -> bool {
-    const SIGNS: [&str; 8] = [
-        "row_count",
-        "found_rows",
-        "last_insert_id",
-        "identity",
-        "warning",
-        "error",
-        "diagnostics",
-        "variables",
-    ];
-    SIGNS.iter().any(|sign| sql.contains(sign))
-}
 
 /// A request that is being executed.
 struct ActiveRequest {
@@ -219,7 +186,6 @@ impl MySql {
         if let Some(script) = self.scripts.get(text) {
             return Rc::clone(script);
         }
-        self.record_observed_state(text);
         let parsed = parse::parse(text, self.store.flavor.dialect());
         let script: Script = parsed
             .into_iter()
@@ -229,16 +195,6 @@ impl MySql {
             self.scripts.insert(text.into(), Rc::clone(&script));
         }
         script
-    }
-
-    /// Checks whether the SQL can observe state that is otherwise abstracted away, and makes that
-    /// state observable if so.
-    pub(super) fn record_observed_state(&mut self, text: &str) {
-        let text = text.to_ascii_lowercase();
-        self.store.views_observed |= may_observe_sessions(&text);
-        if may_observe_diagnostics(&text) {
-            self.store.track_diagnostics();
-        }
     }
 
     fn run_request(&mut self, session: SessionId, mut active: ActiveRequest) -> Progress {
@@ -260,6 +216,10 @@ impl MySql {
             self.store.trx_mut(session).wait = None;
             active.journal.rewind();
         };
+        self.store.observations.attribute(match &active.request {
+            Request::Exec(id, _) => &self.texts[id.0 as usize],
+            Request::Batch(text) => text,
+        });
         let progress = match result {
             Ok(response) => Progress::Done(response),
             Err(waiting) => {
@@ -863,8 +823,11 @@ impl Configure for MySql {
 
     fn enable_system_views(&mut self) {}
 
+    fn track_only_observed(&mut self) {}
+
     fn set_loading(&mut self, is_loading: bool) {
         self.is_loading = is_loading;
+        self.store.observations.set_loading(is_loading);
     }
 
     fn is_preemptible(&self) -> bool {
@@ -932,6 +895,10 @@ impl Audit for MySql {
         false
     }
 
+    fn observations(&self) -> Arc<[Observation]> {
+        self.store.observations.list()
+    }
+
     fn inspect(&mut self) -> ServerState {
         self.server_state()
     }
@@ -966,7 +933,7 @@ impl Backtrack for MySql {
     fn rules_version(&self) -> u64 {
         let store = &self.store;
         let deadlines = store.usage.as_ref().map_or(0, |u| u.deadline_version());
-        u64::from(store.views_observed) + 2 * u64::from(store.world.is_exact()) + 4 * deadlines
+        u64::from(store.views_observed()) + 2 * u64::from(store.world.is_exact()) + 4 * deadlines
     }
 
     fn fingerprint_rules(&self) -> u64 {

@@ -41,7 +41,7 @@ impl Reduce for MySql {
     }
 
     fn exposes_session_ids(&self) -> bool {
-        self.store.views_observed || self.store.draws.exposes_session_ids()
+        self.store.sessions_observed() || self.store.draws.exposes_session_ids()
     }
 
     fn track_usage(&mut self, options: UsageOptions) {

@@ -8,6 +8,7 @@ use rowlock_engine::database::{
     Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
 };
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use rowlock_engine::observation::{Observation, Observed};
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_engine::{interrupt, stack};
@@ -56,7 +57,12 @@ impl Sqlite {
     }
 
     fn drive_request(&mut self, session: SessionId, mut request_state: RequestState) -> Progress {
-        match self.run_request(session, &mut request_state) {
+        let result = self.run_request(session, &mut request_state);
+        self.observations.attribute(match &request_state.request {
+            Request::Exec(id, _) => &self.texts[id.0 as usize],
+            Request::Batch(text) => text,
+        });
+        match result {
             Ok(response) => Progress::Done(response),
             Err(need) => {
                 let now = self.now();
@@ -246,7 +252,6 @@ impl Database for Sqlite {
         if let Some(id) = self.ids.get(sql) {
             return *id;
         }
-        self.track_counter_reads(sql);
         let script = self.script(sql);
         let id = StatementId::new(self.prepared.len(), sql);
         self.prepared.push(script);
@@ -261,9 +266,6 @@ impl Database for Sqlite {
     }
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
-        if let Request::Batch(text) = request {
-            self.track_counter_reads(text);
-        }
         assert!(
             !self.is_busy(session),
             "session {} received a request while another is in flight",
@@ -419,7 +421,11 @@ impl Configure for Sqlite {
 
     fn enable_system_views(&mut self) {}
 
-    fn set_loading(&mut self, _is_loading: bool) {}
+    fn track_only_observed(&mut self) {}
+
+    fn set_loading(&mut self, is_loading: bool) {
+        self.observations.set_loading(is_loading);
+    }
 
     fn is_preemptible(&self) -> bool {
         false
@@ -506,6 +512,10 @@ impl Audit for Sqlite {
 
     fn has_clock_stopped(&self) -> bool {
         false
+    }
+
+    fn observations(&self) -> Arc<[Observation]> {
+        self.observations.list()
     }
 
     fn inspect(&mut self) -> ServerState {
@@ -635,18 +645,11 @@ impl Reduce for Sqlite {
 }
 
 impl Sqlite {
-    /// Makes the counters part of the fingerprint if a statement may observe them.
-    fn track_counter_reads(&mut self, text: &str) {
-        let lower = text.to_ascii_lowercase();
-        let names = [
-            "changes",
-            "last_insert_rowid",
-            "wal_checkpoint",
-            "data_version",
-        ];
-        if names.iter().any(|name| lower.contains(name)) {
-            let slot = self.clock;
-            self.world.set_exact(slot);
+    /// Records that the running statement reads the counters of a connection or of the WAL, which
+    /// makes them part of the fingerprint.
+    pub(super) fn observe_counters(&mut self) {
+        if self.observations.record(Observed::Diagnostics) {
+            self.world.set_exact(self.clock);
         }
     }
 

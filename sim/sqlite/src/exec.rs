@@ -56,6 +56,8 @@ pub(super) struct Exec<'a> {
     pub(super) writes: BTreeSet<TableId>,
     /// Whether the statement read the clock.
     pub(super) read_clock: bool,
+    /// Whether the statement read `counts`.
+    pub(super) read_counts: bool,
     /// The nesting depth of foreign key actions.
     pub(super) depth: u32,
     /// The recorder of row reads and writes, if tracing is enabled.
@@ -99,12 +101,18 @@ impl<'a> Exec<'a> {
             reads: BTreeSet::new(),
             writes: BTreeSet::new(),
             read_clock: false,
+            read_counts: false,
             depth: 0,
             tracing: None,
             rows_written: 0,
             firing: Vec::new(),
             ignored: false,
         }
+    }
+
+    fn read_counts(&mut self) -> Counts {
+        self.read_counts = true;
+        self.counts
     }
 
     fn random(&mut self) -> u64 {
@@ -380,9 +388,9 @@ impl Host for Exec<'_> {
                 self.read_clock = true;
                 Value::Int(EPOCH_JULIAN_MS + self.now_micros.div_euclid(1_000))
             }
-            HostFunction::LastInsertId => Value::Int(self.counts.last_insert_rowid),
-            HostFunction::RowCount => Value::Int(self.counts.changes),
-            HostFunction::TotalChanges => Value::Int(self.counts.total_changes),
+            HostFunction::LastInsertId => Value::Int(self.read_counts().last_insert_rowid),
+            HostFunction::RowCount => Value::Int(self.read_counts().changes),
+            HostFunction::TotalChanges => Value::Int(self.read_counts().total_changes),
             HostFunction::Version => Value::text(crate::VERSION),
             HostFunction::RandomInteger => Value::Int(self.random().cast_signed()),
             HostFunction::RandomBlob => self.random_blob(args)?,

@@ -40,6 +40,7 @@ mod wal;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::observation::Observations;
 use rowlock_model::schedule::SessionId;
 use rustc_hash::FxHashMap;
 
@@ -76,6 +77,7 @@ pub struct Sqlite {
     plans: FxHashMap<usize, CachedPlan>,
     /// Whether a statement has read the clock since the setup. Not affected by undo.
     has_read_clock: bool,
+    observations: Observations,
 }
 
 /// A cached plan and the schema that it was made for.
@@ -109,6 +111,7 @@ impl Sqlite {
             scripts: FxHashMap::default(),
             plans: FxHashMap::default(),
             has_read_clock: false,
+            observations: Observations::default(),
         }
     }
 

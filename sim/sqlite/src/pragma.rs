@@ -244,10 +244,12 @@ impl Sqlite {
                 Ok(pragma_result(&word, Some(Value::text("ok"))))
             }
             ("wal_checkpoint", mode) => {
+                self.observe_counters();
                 let mode = CheckpointMode::from_name(mode.unwrap_or(""));
                 self.checkpoint(session, mode)
             }
             ("data_version", None) => {
+                self.observe_counters();
                 self.read_file(session)?;
                 let (changes, _) = self.session(session).data_version;
                 Ok(pragma_result("data_version", int(1 + changes)))

@@ -230,6 +230,9 @@ impl Sqlite {
         for table in &writes {
             self.record_table(*table, true);
         }
+        if exec.read_counts {
+            self.observe_counters();
+        }
         if exec.read_clock {
             self.has_read_clock = true;
             self.record_clock(false);

@@ -180,10 +180,6 @@ impl SimSpecHarness {
 }
 
 impl SpecHarness for SimSpecHarness {
-    fn declare_sql(&mut self, sql: &str) {
-        self.db.expect_text(sql);
-    }
-
     fn open(&mut self, names: &[String]) -> Result<(), HarnessError> {
         *self = SimSpecHarness::new(self.version, self.isolation);
         self.db.keep_notices();

@@ -6,7 +6,7 @@
 //! the server is rolled back to the point of divergence and normal execution resumes.
 //!
 //! Only simple exchanges are cached: one message that completes immediately while no session waits.
-//! If a spec can observe transaction ids or object ids, which keep growing, no state ever recurs
+//! Once a spec has observed transaction ids or object ids, which keep growing, no state ever recurs
 //! and the cache is not used.
 
 use rowlock_engine::database::{Backtrack, Mark, Response};

@@ -12,6 +12,7 @@ mod fingerprint;
 mod guarantees;
 mod independence;
 mod necessity;
+mod observations;
 mod programs;
 mod queues;
 mod rare;

@@ -96,7 +96,16 @@ impl Queue {
     }
 
     pub(super) fn explorer(&self, properties: &str) -> Explorer {
-        let source = Source::new("queue.toml", self.text() + properties);
+        self.explorer_for(self.text() + properties)
+    }
+
+    /// Returns an explorer for the scenario after `rewrite` has changed its text.
+    pub(super) fn rewritten_explorer(&self, rewrite: fn(&str) -> String) -> Explorer {
+        self.explorer_for(rewrite(&self.text()))
+    }
+
+    fn explorer_for(&self, text: String) -> Explorer {
+        let source = Source::new("queue.toml", text);
         let scenario = Scenario::parse(source).unwrap_or_else(|e| panic!("{e}\n{}", self.text()));
         let server: BoxedEngine = match self.server {
             Server::Postgres => Box::new(Postgres::default()),

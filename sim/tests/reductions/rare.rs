@@ -149,7 +149,7 @@ fn programs(dialect: Dialect) -> impl Strategy<Value = Program> {
 /// Collects every sequence of results that a session can receive. If `reductions` is `None`, every
 /// interleaving is executed separately.
 fn possible_results<D: Engine + Clone>(
-    mut db: D,
+    db: D,
     program: &Program,
     reductions: Option<Reductions>,
 ) -> Result<BTreeSet<String>, String> {
@@ -159,11 +159,6 @@ fn possible_results<D: Engine + Clone>(
         Dialect::Sqlite => "INTEGER PRIMARY KEY AUTOINCREMENT",
     };
     let setup = format!("CREATE TABLE t (id {key}, v INT); INSERT INTO t (v) VALUES (0), (1)");
-    // Prepare all statements up front. The search restarts when a statement observes hidden state,
-    // which would invalidate the results collected so far.
-    for statement in program.sessions.iter().flatten() {
-        db.prepare(statement);
-    }
     let mut explorer = Explorer::new(db)
         .granularity(Granularity::Statement)
         .plans(PlanMode::Default)

@@ -11,6 +11,7 @@ use rowlock_engine::database::{
     query_committed,
 };
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_explorer::{Control, Explorer, ProcessSpec, Worker};
@@ -171,6 +172,8 @@ impl Configure for Registers {
 
     fn enable_system_views(&mut self) {}
 
+    fn track_only_observed(&mut self) {}
+
     fn set_loading(&mut self, _is_loading: bool) {}
 
     fn is_preemptible(&self) -> bool {
@@ -225,6 +228,10 @@ impl Audit for Registers {
 
     fn has_clock_stopped(&self) -> bool {
         false
+    }
+
+    fn observations(&self) -> Arc<[Observation]> {
+        Arc::default()
     }
 
     fn inspect(&mut self) -> rowlock_model::inspection::ServerState {

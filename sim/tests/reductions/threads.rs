@@ -311,3 +311,9 @@ fn the_state_limit_has_the_same_effect_on_any_number_of_threads() {
     assert!(matches!(one.verdict, Verdict::Incomplete(_)));
     assert_eq!(one, three);
 }
+
+#[test]
+fn threads_start_again_after_the_first_read_of_untracked_data() {
+    let case = Case(Arc::new(|| super::observations::late_reader(2)), None);
+    case.check_outcomes().unwrap();
+}

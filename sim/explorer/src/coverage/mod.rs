@@ -6,6 +6,7 @@
 //! the same in every search mode.
 
 mod notes;
+mod reductions;
 
 use std::sync::Arc;
 

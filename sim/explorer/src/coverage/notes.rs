@@ -27,7 +27,7 @@ const CLOCK_READS: [&str; 11] = [
 const SQL_SHOWN_MAX: usize = 60;
 
 impl ActiveExploration {
-    fn coverage(&self) -> Vec<Coverage<'_>> {
+    pub(super) fn coverage(&self) -> Vec<Coverage<'_>> {
         let programs = self.specs.iter().zip(&self.global.tries);
         programs
             .map(|(spec, trie)| Coverage::new(spec, trie))
@@ -52,6 +52,7 @@ impl ActiveExploration {
                     .filter_map(|coverage| coverage.uncommitted_note(dialect))
                     .collect();
             }
+            Verdict::Incomplete(_) => return self.reduction_notes(),
             _ => return Vec::new(),
         }
         let bounds = &self.scope.bounds;
@@ -94,6 +95,7 @@ impl ActiveExploration {
             );
             notes.push(note.setting(Setting::ClockBound, format!(" is {}", bounds.clock)));
         }
+        notes.extend(self.reduction_notes());
         notes
     }
 
@@ -317,15 +319,17 @@ impl Coverage<'_> {
 
 impl StatementCoverage {
     /// Returns the name of the step, or the beginning of its SQL if it has none.
-    fn name(&self) -> String {
-        if let Some(label) = &self.label {
-            return label.to_string();
-        }
-        let sql = self.sql.split_whitespace().collect::<Vec<_>>().join(" ");
-        match sql.char_indices().nth(SQL_SHOWN_MAX) {
-            Some((end, _)) => format!("{} ...", sql[..end].trim_end()),
-            None => sql,
-        }
+    pub(super) fn name(&self) -> String {
+        (self.label.as_ref()).map_or_else(|| abbreviate(&self.sql), ToString::to_string)
+    }
+}
+
+/// Returns the beginning of an SQL text, on one line.
+pub(super) fn abbreviate(sql: &str) -> String {
+    let sql = sql.split_whitespace().collect::<Vec<_>>().join(" ");
+    match sql.char_indices().nth(SQL_SHOWN_MAX) {
+        Some((end, _)) => format!("{} ...", sql[..end].trim_end()),
+        None => sql,
     }
 }
 

@@ -23,6 +23,7 @@ use rowlock_engine::database::{
     SubmitResult, Wait,
 };
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
@@ -225,6 +226,10 @@ impl Configure for Memoized {
         self.0.get_mut().configure(|db| db.enable_system_views());
     }
 
+    fn track_only_observed(&mut self) {
+        self.0.get_mut().configure(|db| db.track_only_observed());
+    }
+
     fn is_preemptible(&self) -> bool {
         self.0.borrow().db.is_preemptible()
     }
@@ -298,6 +303,10 @@ impl Audit for Memoized {
 
     fn has_clock_stopped(&self) -> bool {
         self.0.borrow().db.has_clock_stopped()
+    }
+
+    fn observations(&self) -> Arc<[Observation]> {
+        self.0.borrow().db.observations()
     }
 
     fn inspect(&mut self) -> ServerState {

@@ -83,11 +83,19 @@ impl<'a> DelayBoundedSearch<'a> {
         bound: u32,
         progress: &mut OnProgress<'_>,
     ) -> Result<BoundedResult, PathAbort> {
-        self.best_budget.clear();
-        let mark = self.global.mark();
-        let found = self.search(bound, mark, progress);
-        self.global.undo_to(mark);
-        found
+        loop {
+            self.best_budget.clear();
+            let (mark, observed) = (self.global.mark(), self.global.observation_count());
+            let found = self.search(bound, mark, progress);
+            self.global.undo_to(mark);
+            let has_failed = matches!(
+                found,
+                Ok(BoundedResult::Violated(_)) | Err(PathAbort::Unsupported(_))
+            );
+            if !has_failed || self.global.observation_count() == observed {
+                return found;
+            }
+        }
     }
 
     fn search(

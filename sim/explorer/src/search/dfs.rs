@@ -189,9 +189,13 @@ impl<'a> Search<'a> {
     ) -> Result<SearchResult, ExploreError> {
         let mark = self.begin();
         let result = loop {
+            let observed = self.global.observation_count();
             let result = self.explore(mark, progress);
             self.global.undo_to(mark);
+            let is_stale = self.global.observation_count() != observed
+                && self.global.rules_version() != self.rules_version;
             match result {
+                Ok(()) | Err(Stop::Abort(PathAbort::Unsupported(_))) if is_stale => self.restart(),
                 Err(Stop::Restart) => self.restart(),
                 Err(Stop::Abort(abort)) => break Err(abort),
                 Ok(()) => break Ok(()),

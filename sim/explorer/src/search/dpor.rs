@@ -150,6 +150,13 @@ impl<'a> DporSearch<'a> {
             self.rules = self.global.rules_version();
             let result = self.explore(&mut Vec::new(), None, progress);
             self.global.undo_to(mark);
+            let result = match result {
+                // The step may only have lacked data that the server tracks from now on.
+                Err(PathAbort::Unsupported(_)) if self.global.rules_version() != self.rules => {
+                    Ok(SearchStatus::Restart)
+                }
+                other => other,
+            };
             match result {
                 Ok(SearchStatus::Restart) => {
                     let transitions = self.outcomes.transitions;

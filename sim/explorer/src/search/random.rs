@@ -63,6 +63,8 @@ pub(crate) struct SampleResult {
     pub(crate) violation: Option<Vec<Choice>>,
     pub(crate) stopped: Option<String>,
     pub(crate) unsupported: Option<Unsupported>,
+    /// Whether an execution failed after a new observation, so that the search must start again.
+    is_stale: bool,
 }
 
 impl ActiveExploration {
@@ -74,8 +76,13 @@ impl ActiveExploration {
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
         self.global.set_preemptions(self.bounds.preemptions);
-        let sampler = Sampler::new(&mut self.global, &mut self.checks, random, limits);
-        let sampled = sampler.run(random.executions, progress)?;
+        let sampled = loop {
+            let sampler = Sampler::new(&mut self.global, &mut self.checks, random, limits);
+            let sampled = sampler.run(random.executions, progress)?;
+            if !sampled.is_stale {
+                break sampled;
+            }
+        };
         let mut counts = self.counts();
         counts.states = sampled.coverage.map_or(0, |coverage| coverage.distinct);
         counts.transitions = sampled.transitions;
@@ -163,6 +170,7 @@ impl<'a> Sampler<'a> {
         while self.result.executions < executions {
             path.clear();
             self.scheduler.begin(&mut self.scheduling, self.length);
+            let observed = self.global.observation_count();
             let abort = self.execute(&mut path, &mut choices).err();
             self.global.undo_to(mark);
             self.result.executions += 1;
@@ -174,6 +182,10 @@ impl<'a> Sampler<'a> {
                     break;
                 }
                 Some(PathAbort::Error(error)) => return Err(error),
+                Some(_) if self.global.observation_count() != observed => {
+                    self.result.is_stale = true;
+                    break;
+                }
                 Some(PathAbort::Unsupported(unsupported)) => {
                     self.result.unsupported = Some(unsupported);
                     break;

@@ -61,11 +61,16 @@ impl GlobalState {
         choices: &[(Choice, Option<&PausePoint>)],
         recorder: Option<Recorder>,
     ) -> Result<ReplayResult, ExploreError> {
+        // A recorder makes the server track everything from the start.
+        let observed = recorder.is_none().then(|| self.observation_count());
         let mark = self.mark();
         self.recording = true;
         let result = self.replay_from_here(checks, choices, recorder);
         self.recording = false;
         self.undo_to(mark);
+        if observed.is_some_and(|count| count != self.observation_count()) {
+            return self.replay_steps(checks, choices, None);
+        }
         match result {
             Ok(replayed) => Ok(replayed),
             Err(PathAbort::Error(error)) => Err(error),

@@ -633,6 +633,12 @@ impl GlobalState {
         2 * self.db.rules_version() + u64::from(advances_further)
     }
 
+    /// Returns the number of kinds of state that statements have observed. If it grows during a run,
+    /// the run may have lacked data that the server did not track yet, so its failure proves nothing.
+    pub(crate) fn observation_count(&self) -> usize {
+        self.db.observations().len()
+    }
+
     /// Returns the fingerprint of the global state.
     #[inline(always)]
     pub(crate) fn fingerprint(&mut self) -> u128 {

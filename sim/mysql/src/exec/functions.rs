@@ -1,6 +1,7 @@
 //! SQL functions and variables that depend on server or session state, such as `NOW()`,
 //! `GET_LOCK()` and `LAST_INSERT_ID()`.
 
+use rowlock_engine::observation::Observed;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::{server_ids, uncommitted};
 use rowlock_model::Value;
@@ -216,6 +217,13 @@ impl Handler<'_> {
         } else if let Some(usage) = &mut self.store.usage {
             usage.record_clock_read();
         }
+        match (function, args) {
+            (F::LastInsertId, []) | (F::RowCount | F::FoundRows, _) => {
+                self.store.observe(Observed::Diagnostics);
+            }
+            (F::ConnectionId | F::IsUsedLock, _) => self.store.observe(Observed::Sessions),
+            _ => {}
+        }
         let session = self.session;
         let fsp = args.first().and_then(Value::as_int).unwrap_or(0);
         let fsp = u8::try_from(fsp.clamp(0, 6)).unwrap_or(0);
@@ -356,6 +364,7 @@ impl Host for Handler<'_> {
     fn system_variable(&mut self, name: &str, global: bool) -> Result<Value, Stop> {
         self.journaled_value(|handler| {
             handler.store.record_globals_read();
+            crate::session::variables::observe(handler.store, name);
             let value =
                 crate::session::variables::get(handler.store, handler.session, name, global)?;
             Ok(value)

@@ -191,12 +191,3 @@ impl Handler<'_> {
         Err(Stop::Wait)
     }
 }
-
-/// Returns whether a statement may read the clock, whose value is fixed when the statement starts.
-/// A false positive only adds a preemption point.
-pub(crate) fn may_read_clock(sql: &str) -> bool {
-    let sql = sql.to_ascii_lowercase();
-    ["now", "timestamp", "curtime", "current_time", "localtime"]
-        .iter()
-        .any(|name| sql.contains(name))
-}

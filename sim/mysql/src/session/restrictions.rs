@@ -67,7 +67,7 @@ impl MySql {
     ) -> Result<(), DbError> {
         let settings = &self.store.session(session).settings;
         let concatenates =
-            settings.sql_mode.contains(SqlMode::PIPES_AS_CONCAT) && parsed.text.contains("||");
+            settings.sql_mode.contains(SqlMode::PIPES_AS_CONCAT) && parsed.tree.has_pipes;
         reject_if(concatenates, "|| with the SQL mode PIPES_AS_CONCAT", parsed)?;
         let text = Value::Text(parsed.text.clone());
         reject_if(
@@ -134,7 +134,7 @@ impl MySql {
         }
         let is_low_priority = match parsed.tree.tree {
             Statement::Insert(_) | Statement::Update(_) | Statement::Delete(_) => {
-                settings.low_priority_updates || parsed.has_low_priority
+                settings.low_priority_updates || parsed.tree.has_low_priority
             }
             _ => false,
         };

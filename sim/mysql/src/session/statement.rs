@@ -30,7 +30,6 @@ use crate::errors;
 use crate::exec::execute::UsedTables;
 use crate::exec::handler::StatementInfo;
 use crate::lock::mdl::MdlMode;
-use crate::lock::pause::may_read_clock;
 use crate::storage::catalog::NameResolver;
 use crate::storage::journal::StatementJournal;
 
@@ -41,8 +40,6 @@ pub(crate) struct ParsedStatement {
     pub(crate) tree: Parsed,
     /// The SQL text of this statement alone.
     pub(crate) text: Arc<str>,
-    /// Whether the text mentions the `LOW_PRIORITY` modifier.
-    pub(crate) has_low_priority: bool,
     plan: RefCell<Option<CachedPlan>>,
 }
 
@@ -97,10 +94,6 @@ impl ParsedStatement {
     pub(crate) fn new(tree: Parsed) -> ParsedStatement {
         ParsedStatement {
             text: tree.statement_text().into(),
-            has_low_priority: tree
-                .statement_text()
-                .to_ascii_uppercase()
-                .contains("LOW_PRIORITY"),
             tree,
             plan: RefCell::new(None),
         }
@@ -353,7 +346,7 @@ impl MySql {
             if parsed.tree.tree.ends_transaction() {
                 self.pause_before_statement(journal)?;
             }
-            self.store.record_control(control, &parsed.text, args);
+            self.store.record_control(control);
             let result = self.control(session, control, parsed, args, journal);
             self.store.check_analyzed_settings(session);
             return result;
@@ -421,7 +414,7 @@ impl MySql {
         });
         journal.ignores_clock = !flow.reads_clock();
         if flow.reads_clock() && !journal.resumed {
-            // Unlike the text, the plan shows the defaults and `ON UPDATE` clauses that read it.
+            // The time is fixed when the statement starts, so others can act before it is used.
             self.store.preemptor.record_progress();
         }
         if let Some(usage) = &mut self.store.usage {
@@ -445,9 +438,6 @@ impl MySql {
         }
         if let Some(point) = preemptor.reach(PointKind::Statement, "") {
             return Err(Interrupt::Wait(WaitReason::Pause(point)));
-        }
-        if may_read_clock(&journal.text) {
-            preemptor.record_progress();
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 //! One table states the effect of every variable that the simulator knows. Any other variable of
 //! the real server is `unsupported`.
 
+use rowlock_engine::observation::Observed;
 use rowlock_engine::setting::SettingClass;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Value};
@@ -304,6 +305,17 @@ pub(crate) fn get(
         return Err(errors::only_session_variable(name));
     }
     Ok(value(store, session, variable, global))
+}
+
+/// Records that the running statement reads a variable, if it shows more than a setting.
+pub(crate) fn observe(store: &mut Store, name: &str) {
+    match name {
+        "last_insert_id" | "identity" | "warning_count" | "error_count" => {
+            store.observe(Observed::Diagnostics);
+        }
+        "pseudo_thread_id" => store.observe(Observed::Sessions),
+        _ => {}
+    }
 }
 
 fn value(store: &Store, session: SessionId, variable: &VariableDef, global: bool) -> Value {

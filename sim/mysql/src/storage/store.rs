@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use rowlock_engine::database::{Footprint, Mark};
 use rowlock_engine::dataflow::{ColumnUsage, ResultUse};
+use rowlock_engine::observation::{Observations, Observed};
 use rowlock_engine::preemption::Preemptor;
 use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::world::{Renaming, Slot, World};
@@ -47,9 +48,7 @@ pub struct Store {
     /// The transactions that became the tracked blocker of an existing wait in the current step,
     /// which may have closed a cycle. Not part of the state.
     pub(crate) new_blockers: Vec<SessionId>,
-    /// Whether any program may read the system views, in which case every step counts as writing
-    /// them.
-    pub(crate) views_observed: bool,
+    pub(crate) observations: Observations,
     pub(crate) draws: RandomUsage,
     /// What statements do with each column, once the explorer has asked for it.
     pub(crate) usage: Option<Box<ColumnUsage>>,
@@ -95,7 +94,7 @@ impl Store {
             frees_garbage: false,
             purge_timing: PurgeTiming::default(),
             new_blockers: Vec::new(),
-            views_observed: false,
+            observations: Observations::default(),
             draws: RandomUsage::default(),
             usage: None,
             result_use: ResultUse::Sent,
@@ -103,10 +102,24 @@ impl Store {
         }
     }
 
-    /// Includes session diagnostics in the fingerprint from now on, because some program reads
-    /// them.
-    pub(crate) fn track_diagnostics(&mut self) {
-        self.world.set_exact(self.server);
+    /// Records that the running statement reads state that the reductions omit. That state is always
+    /// maintained, so the result is right even for the first such statement.
+    pub(crate) fn observe(&mut self, observed: Observed) {
+        if self.observations.record(observed) && observed == Observed::Diagnostics {
+            self.world.set_exact(self.server);
+        }
+    }
+
+    /// Returns whether a statement has read a system view or acted on another session. Every step
+    /// then counts as writing the views.
+    #[inline]
+    pub(crate) fn views_observed(&self) -> bool {
+        self.observations.contains(Observed::Activity)
+    }
+
+    /// Returns whether a statement has depended on the identity of a session.
+    pub(crate) fn sessions_observed(&self) -> bool {
+        self.observations.contains(Observed::Sessions) || self.views_observed()
     }
 
     // --- sessions and transactions
@@ -556,7 +569,7 @@ impl Store {
     /// See [`rowlock_engine::database::Backtrack::begin_footprint`].
     pub fn begin_footprint(&mut self) {
         self.world.footprint.begin();
-        if self.views_observed {
+        if self.views_observed() {
             self.world.footprint.write(name::VIEWS);
         }
     }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_engine::observation::Observed;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, QueryResult, Value};
@@ -725,6 +726,7 @@ impl MySql {
         query_only: bool,
         id: &Value,
     ) -> Result<QueryResult, Interrupt> {
+        self.store.observe(Observed::Activity);
         let victim = self
             .store
             .sessions()

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::observation::Observed;
 use rowlock_engine::stamp;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Row};
@@ -114,6 +115,7 @@ impl MySql {
                 None,
             ));
         }
+        self.store.observe(Observed::Sessions);
         let created = self.store.world.counters_mut().commit;
         let ids: Vec<IndexId> = (0..=table.indexes.len())
             .map(|_| self.next_index_id())

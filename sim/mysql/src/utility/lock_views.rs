@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use rowlock_engine::observation::Observed;
 use rowlock_engine::{server_ids, uncommitted};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
@@ -306,13 +307,7 @@ pub fn rows(
     reader: Reader<'_>,
 ) -> Result<Vec<Row>, DbError> {
     uncommitted::mark_observed();
-    // Any statement that gets here was detected from its SQL text, so every step already counts as
-    // writing these views.
-    debug_assert!(
-        store.views_observed,
-        "{} was read without being detected in the SQL text",
-        table.name
-    );
+    store.observe(Observed::Activity);
     let rows = match &*table.name {
         "performance_schema.data_locks" => data_locks(store),
         "performance_schema.data_lock_waits" => lock_waits(store, true),

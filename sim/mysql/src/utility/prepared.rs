@@ -9,7 +9,7 @@ use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::errors::syntax;
 use rowlock_sql_mysql_sqlite::parse::ast::{self, Control, Node, Statement};
 
-use crate::database::{MySql, may_observe_sessions};
+use crate::database::MySql;
 use crate::errors;
 use crate::session::statement::{Interrupt, ParsedStatement};
 use crate::storage::journal::StatementJournal;
@@ -142,12 +142,6 @@ impl MySql {
             Value::Null => "NULL".to_owned(),
             other => errors::display_value(&other),
         };
-        if may_observe_sessions(&text.to_ascii_lowercase()) && !self.store.views_observed {
-            // This must be known before the first statement runs.
-            let feature = "dynamic SQL that reads system views or refers to other sessions";
-            return Err(DbError::unsupported(feature, Some(from.at)).into());
-        }
-        self.record_observed_state(&text);
         Ok(text.into())
     }
 

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use rowlock_engine::observation::Observed;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{self, Index, ReferentialAction, Table};
@@ -98,6 +99,7 @@ impl MySql {
                 apply_filter(self.store.flavor, result, filter.as_ref())?
             }
             Show::Processlist => {
+                self.store.observe(Observed::Activity);
                 let reader = Reader {
                     session,
                     text: &parsed.text,
@@ -199,11 +201,13 @@ impl MySql {
         let rows = list
             .into_iter()
             .filter(|(name, _)| matches(name, like))
+            .inspect(|(name, _)| crate::session::variables::observe(&mut self.store, name))
             .map(|(name, value)| vec![Value::text(name), Value::text(value)]);
         Ok(text_result(&["Variable_name", "Value"], rows.collect()))
     }
 
     fn show_warnings(&mut self, session: SessionId, errors_only: bool, count: bool) -> QueryResult {
+        self.store.observe(Observed::Diagnostics);
         let diagnostics = self.store.session(session).diagnostics.clone();
         let displayed = diagnostics
             .iter()

@@ -7,6 +7,7 @@ use rowlock_engine::database::{Audit, Database, Renaming};
 use rowlock_engine::dataflow::{
     AbstractState, ColumnUsage, RowSurvey, UsageOptions, UsageSummary, View,
 };
+use rowlock_engine::observation::Observed;
 use rowlock_engine::world::Inclusion;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_postgres::parse::control::Control;
@@ -76,7 +77,7 @@ impl Postgres {
             (store.usage.as_ref()).map_or_else(UsageSummary::default, |u| u.summary());
         // Exact fingerprints contain the absolute times of `pg_stat_activity`.
         summary.has_projection &= !store.world.is_exact() && !store.is_clock_unbounded;
-        summary.exposes_sessions = self.exposes_session_ids
+        summary.exposes_sessions = store.observations.contains(Observed::Sessions)
             || store.exposes_session_order
             || store.draws.has_drawn_number();
         summary
@@ -90,7 +91,7 @@ impl AbstractState for Postgres {
 
     fn is_inert(&self, session: SessionId) -> bool {
         // This also rules out listeners and temporary tables.
-        let is_anonymous = !self.exposes_session_ids;
+        let is_anonymous = !self.store.observations.contains(Observed::Sessions);
         let state = self.store.session(session);
         is_anonymous
             && (self.is_terminated(session)

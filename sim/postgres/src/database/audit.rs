@@ -1,8 +1,10 @@
 //! Implements [`Audit`], through which property checks inspect the server.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_engine::database::{Audit, StatementId, query_committed};
+use rowlock_engine::observation::Observation;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
 use rowlock_model::schedule::SessionId;
@@ -65,6 +67,10 @@ impl Audit for Postgres {
 
     fn has_clock_stopped(&self) -> bool {
         self.store.has_clock_stopped
+    }
+
+    fn observations(&self) -> Arc<[Observation]> {
+        self.store.observations.list()
     }
 
     fn inspect(&mut self) -> ServerState {

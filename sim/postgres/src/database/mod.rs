@@ -59,8 +59,6 @@ pub struct Postgres {
     notifications: FxHashMap<SessionId, Vec<Message>>,
     /// Whether notices and notifications are retained for the caller.
     keeps_notices: bool,
-    /// See `Reduce::exposes_session_ids`.
-    exposes_session_ids: bool,
     /// Whether the caller only checks if the statement returns a row.
     pub(crate) existence_only: bool,
     /// Whether the running statement is the query of a property.
@@ -113,7 +111,9 @@ impl Postgres {
         Postgres::from_store(Store::with_version(START_MICROS, version))
     }
 
-    fn from_store(store: Store) -> Postgres {
+    fn from_store(mut store: Store) -> Postgres {
+        // Any statement may read the system views, and only a search can go back for their data.
+        store.tracks_views = true;
         Postgres {
             store,
             prepared: Vec::new(),
@@ -125,7 +125,6 @@ impl Postgres {
             outbox: FxHashMap::default(),
             notifications: FxHashMap::default(),
             keeps_notices: false,
-            exposes_session_ids: false,
             existence_only: false,
             runs_property: false,
             result_interner: ResultInterner::default(),
@@ -205,24 +204,6 @@ impl Postgres {
                 let timers = self.timers(session);
                 out.extend(timers.iter().map(|(at, ..)| *at).filter(|at| *at > now));
             }
-        }
-    }
-
-    /// Declares that `sql` will run later, so that the server tracks from now on all state that it
-    /// can observe.
-    pub fn expect_text(&mut self, sql: &str) {
-        self.scan_sql_text(sql);
-    }
-
-    /// Records which internal state an SQL text may expose.
-    #[inline(never)]
-    fn scan_sql_text(&mut self, sql: &str) {
-        let sql = sql.to_ascii_lowercase();
-        self.exposes_session_ids |= may_expose_sessions(&sql);
-        if may_read_system_views(&sql) {
-            self.store.track_views();
-        } else if may_expose_ids(&sql) {
-            self.store.track_exact_ids();
         }
     }
 
@@ -406,7 +387,6 @@ impl Database for Postgres {
             return *id;
         }
         let id = StatementId::new(self.prepared.len(), sql);
-        self.scan_sql_text(sql);
         let text: Arc<str> = sql.into();
         self.prepared.push(parse(sql, self.store.server_version));
         self.texts.push(Arc::clone(&text));
@@ -420,9 +400,6 @@ impl Database for Postgres {
 
     fn submit(&mut self, session: SessionId, request: &Request) -> Progress {
         self.store.begin_clock_tracking(request);
-        if let Request::Batch(script) = request {
-            self.scan_sql_text(script);
-        }
         let state = self.store.session(session);
         assert!(
             state.pending.is_none(),
@@ -658,10 +635,16 @@ impl Configure for Postgres {
     fn set_loading(&mut self, is_loading: bool) {
         let edit = crate::storage::catalog::Edit::Loading(is_loading);
         self.store.catalog_mut().publish(&edit);
+        self.store.observations.set_loading(is_loading);
+        self.store.setup_oids = self.store.catalog_unrecorded().assigned_oids();
     }
 
     fn enable_system_views(&mut self) {
         self.store.track_views();
+    }
+
+    fn track_only_observed(&mut self) {
+        self.store.track_only_observed();
     }
 
     fn is_preemptible(&self) -> bool {
@@ -681,64 +664,4 @@ impl Plans for Postgres {
     fn use_plans(&mut self, plans: &[PlanChoice]) {
         self.store.plans = PlanChoices::new(plans);
     }
-}
-
-/// Returns whether an SQL text may distinguish sessions. The test is conservative: a false positive
-/// only keeps symmetric states from being merged.
-fn may_expose_sessions(sql: &str) -> bool {
-    const SIGNS: [&str; 15] = [
-        "backend",
-        "pg_stat",
-        "pg_block",
-        "pgrow",
-        "pg_lock",
-        "pg_safe",
-        "pg_cancel",
-        "pg_isolation",
-        "pg_prepared",
-        "application_name",
-        "setting",
-        "show ",
-        "pg_temp",
-        "listen",
-        "notif",
-    ];
-    // Whole words, because queues have columns such as `attempt`.
-    let mut words = sql.split(|c: char| !c.is_alphanumeric());
-    SIGNS.iter().any(|sign| sql.contains(sign)) || words.any(|w| matches!(w, "temp" | "temporary"))
-}
-
-/// Returns whether an SQL text may expose or compare transaction IDs or tuple locations. The test
-/// is conservative: a false positive only makes the fingerprint finer than necessary.
-fn may_expose_ids(sql: &str) -> bool {
-    const SIGNS: [&str; 11] = [
-        "pg_notification_queue",
-        "xact_id",
-        "txid_",
-        "xmin",
-        "xmax",
-        "cmin",
-        "cmax",
-        "ctid",
-        "pg_snapshot",
-        "pg_current_snapshot",
-        "oid",
-    ];
-    SIGNS.iter().any(|sign| sql.contains(sign))
-}
-
-/// Returns whether an SQL text may read server-wide views. The test is conservative, like
-/// [`may_expose_ids`].
-fn may_read_system_views(sql: &str) -> bool {
-    const SIGNS: [&str; 7] = [
-        "pg_locks",
-        "pg_prepared",
-        "pg_stat_activity",
-        "pgrowlocks",
-        "blocking_pids",
-        "session_is_blocked",
-        // `CREATE INDEX CONCURRENTLY` inspects all sessions to decide which ones to wait for.
-        "concurrently",
-    ];
-    SIGNS.iter().any(|sign| sql.contains(sign))
 }

@@ -69,7 +69,6 @@ impl Protocol for Postgres {
         }
         let at = self.prepared.len();
         let id = StatementId::new(at, statement);
-        self.scan_sql_text(&statement.sql);
         let script = parse(&statement.sql, self.store.server_version);
         self.prepared.push(script);
         self.texts.push(match statement.action {

@@ -4,6 +4,7 @@ use rowlock_engine::database::{
     Abstraction, Database, MemoMode, Progress, Reduce, Renaming, Request, Response, SubmitResult,
 };
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use rowlock_engine::observation::Observed;
 use rowlock_model::schedule::SessionId;
 
 use super::Postgres;
@@ -49,7 +50,7 @@ impl Reduce for Postgres {
     }
 
     fn exposes_session_ids(&self) -> bool {
-        self.exposes_session_ids
+        self.store.observations.contains(Observed::Sessions)
             || self.store.exposes_session_order
             || self.store.draws.exposes_session_ids()
     }

@@ -28,7 +28,12 @@ impl Postgres {
             Request::Exec(id, _) => &self.texts[id.0 as usize],
             Request::Batch(text) => text,
         });
-        match self.run_request(session, work) {
+        let result = self.run_request(session, work);
+        self.store.observations.attribute(match work.request {
+            Request::Exec(id, _) => &self.texts[id.0 as usize],
+            Request::Batch(text) => text,
+        });
+        match result {
             Ok(response) => {
                 self.mark_idle(session);
                 Progress::Done(response)

@@ -10,6 +10,7 @@ use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
+use rowlock_sql_postgres::plan::expr::catalog::CatalogFunction;
 use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SetFunction, json};
 use rowlock_sql_postgres::plan::qualified;
 use rowlock_sql_postgres::plan::types::datetime;
@@ -49,6 +50,7 @@ impl Exec<'_> {
         if !function.reads_clock() {
             uncommitted::mark_observed();
         }
+        self.observe_call(function)?;
         if let Some(name) = preemptible_name(function) {
             self.store
                 .preemption_point(self.run, PointKind::Call, name)?;
@@ -173,6 +175,56 @@ impl Exec<'_> {
                 self.regclass_function(function, &args[0])
             }
         }
+    }
+
+    /// Records what a call reveals of the state that the reductions omit.
+    fn observe_call(&mut self, function: HostFunction) -> Result<(), DbError> {
+        use HostFunction as F;
+        match function {
+            F::BackendPid | F::TerminateBackend | F::CancelBackend => self.store.observe_sessions(),
+            F::BlockingPids | F::SessionIsBlocked => self.store.observe_system_view()?,
+            F::CurrentXactId
+            | F::CurrentXactIdIfAssigned
+            | F::SnapshotXmin
+            | F::SnapshotXmax
+            | F::XactStatus
+            | F::XactIsVisible
+            | F::NotificationQueueUsage => self.store.observe_identifiers()?,
+            F::RelationName
+            | F::RelationOid
+            | F::Catalog(CatalogFunction::FromOid(_) | CatalogFunction::ToOid(_)) => {
+                self.store.observe_oids()?;
+            }
+            // There is no wildcard, so that every new function has to be classified.
+            F::TransactionTimestamp
+            | F::StatementTimestamp
+            | F::ClockTimestamp
+            | F::NextVal
+            | F::CurrVal
+            | F::SetVal
+            | F::LastVal
+            | F::Unmodeled
+            | F::AdvisoryLock { .. }
+            | F::AdvisoryUnlock { .. }
+            | F::AdvisoryUnlockAll
+            | F::Sleep
+            | F::CurrentSetting
+            | F::SetConfig
+            | F::Random
+            | F::RandomUuid
+            | F::TimeOrderedUuid
+            | F::Version
+            | F::CurrentDatabase
+            | F::CurrentUser
+            | F::SessionUser
+            | F::CurrentSchema
+            | F::IsInRecovery
+            | F::Notify
+            | F::RelationByName
+            | F::ToRegclass
+            | F::Catalog(_) => {}
+        }
+        Ok(())
     }
 
     /// Implements `pg_notify`, which treats NULL as an empty string.
@@ -401,6 +453,7 @@ impl Exec<'_> {
         if let Some(value) = self.transaction_setting(name) {
             return Ok(Value::Text(value));
         }
+        self.store.observe_setting(name);
         match self.store.session(self.session).settings.get().show(name) {
             Ok(value) => Ok(Value::Text(value)),
             Err(error) if missing_ok && &*error.code == "42704" => Ok(Value::Null),

@@ -469,6 +469,12 @@ impl Exec<'_> {
         scope: &Scope<'_>,
     ) -> Result<Value, Stop> {
         uncommitted::mark_observed();
+        match column {
+            SystemColumn::TableOid => self.store.observe_oids()?,
+            SystemColumn::Ctid | SystemColumn::Xmin | SystemColumn::Xmax => {
+                self.store.observe_identifiers()?;
+            }
+        }
         let pointer = scope.rows[entry].as_ptr();
         let found = self.addresses.iter().find(|(p, _)| *p == pointer);
         let Some(&(_, version)) = found else {

@@ -4,9 +4,9 @@
 //! the lock on its virtual transaction ID. It then lists the main lock table, whose order is
 //! arbitrary.
 //!
-//! Details that are observable only through the view are tracked only if a program reads it (see
-//! [`Store::track_views`]). These are index locks and which locks were moved to the main lock
-//! table.
+//! Details that are observable only through the view are index locks and which locks were moved to
+//! the main lock table. A search tracks them only if a program reads the view (see
+//! [`Store::track_views`]).
 
 use rowlock_model::schedule::SessionId;
 
@@ -60,10 +60,8 @@ impl Store {
     /// Declares that a program reads system views. From now on, the store tracks the state that
     /// only these views expose and includes it in the fingerprint. Undo does not revert this.
     pub fn track_views(&mut self) {
-        if !self.tracks_views {
-            self.track_exact_ids();
-            self.tracks_views = true;
-        }
+        self.track_exact_ids();
+        self.tracks_views = true;
     }
 
     /// Returns the fingerprint's level of detail. At 0, identifiers count only by their role. At 1,
@@ -73,7 +71,7 @@ impl Store {
         u64::from(self.world.is_exact()) + u64::from(self.tracks_views)
     }
 
-    /// Returns whether any program reads system views.
+    /// Returns whether the data of the system views is maintained.
     #[inline]
     pub(crate) fn tracks_views(&self) -> bool {
         self.tracks_views

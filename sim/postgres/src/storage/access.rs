@@ -62,6 +62,7 @@ impl Store {
                 }
         };
         let own_session = run.session;
+        self.observe_activity()?;
         self.record_view_read();
         let listed = run.once_value(|| {
             let others = self.sessions().filter(|other| *other != own_session);

@@ -691,6 +691,11 @@ impl Catalog {
         }
     }
 
+    /// Returns the number of OIDs that have been assigned to user objects.
+    pub(crate) fn assigned_oids(&self) -> u32 {
+        self.next
+    }
+
     /// Returns whether any session has uncommitted schema changes.
     pub(crate) fn references_sessions(&self) -> bool {
         !self.overlays.is_empty()

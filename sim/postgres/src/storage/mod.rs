@@ -10,6 +10,7 @@ pub(crate) mod heap;
 pub(crate) mod index;
 pub(crate) mod journal;
 pub(crate) mod object;
+mod observation;
 pub(crate) mod order;
 pub(crate) mod row_order;
 pub(crate) mod store;

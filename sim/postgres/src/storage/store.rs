@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Abstraction, Footprint, Mark};
 use rowlock_engine::dataflow::ColumnUsage;
+use rowlock_engine::observation::Observations;
 use rowlock_engine::preemption::Preemptor;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
@@ -78,8 +79,13 @@ pub struct Store {
     search_path_cache: RefCell<SearchPathCache>,
     /// A cache of plans for statements in function bodies, derived from their keys.
     function_plans: FxHashMap<FunctionPlanKey, Rc<Planned>>,
-    /// Whether any program reads system views.
+    /// Whether the data of the system views is maintained.
     pub(crate) tracks_views: bool,
+    /// Whether data is maintained only once a statement has observed it.
+    pub(crate) tracks_only_observed: bool,
+    pub(crate) observations: Observations,
+    /// The number of OIDs that the setup has assigned.
+    pub(crate) setup_oids: u32,
     /// Whether any session had a timeout configured at the end of a statement.
     pub(crate) has_timers: bool,
     /// Whether the clock advances automatically without limit.
@@ -178,6 +184,9 @@ impl Store {
             search_path_cache: RefCell::default(),
             function_plans: FxHashMap::default(),
             tracks_views: false,
+            tracks_only_observed: false,
+            observations: Observations::default(),
+            setup_oids: 0,
             has_timers: false,
             is_clock_unbounded: false,
             has_clock_stopped: false,

@@ -2,8 +2,8 @@
 //!
 //! Locking behavior is determined by a version's holders. This module only provides the
 //! user-visible values of the `xmax` system column and `pgrowlocks`. Unlike a holder, `xmax`
-//! remains after its transaction ends, until the next transaction overwrites it. It is tracked only
-//! while a program can observe transaction IDs ([`Store::track_exact_ids`]).
+//! remains after its transaction ends, until the next transaction overwrites it. A search tracks it
+//! only while a program can observe transaction IDs ([`Store::track_exact_ids`]).
 
 use std::hash::Hash;
 use std::rc::Rc;
@@ -118,7 +118,7 @@ pub struct LockedRow {
 impl Store {
     /// Records in a version's `xmax` that a transaction locks, updates or deletes it.
     pub(crate) fn record_xmax(&mut self, id: VersionId, xid: Xid, hold: Hold) {
-        if !self.world.is_exact() {
+        if !self.world.is_exact() && !self.tracks_views {
             return;
         }
         let status = MultiXactStatus::from_hold(hold);

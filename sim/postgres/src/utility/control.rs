@@ -228,6 +228,8 @@ impl Postgres {
             Control::RollbackPrepared(identifier) => self.finish_prepared(block, identifier, false),
             Control::Listen(channel) => {
                 self.open_transaction(session, attempt);
+                // A notification names its sender, and an idle listener still receives it.
+                self.store.observe_sessions();
                 let action = ListenAction::Listen(Arc::clone(channel));
                 self.store.queue_listen_action(session, action);
                 Ok(QueryResult::tag("LISTEN"))
@@ -657,6 +659,11 @@ impl Postgres {
         let Some(name) = name else {
             return Err(unsupported_statement("SHOW ALL", parsed));
         };
+        self.store.observe_setting(name);
+        if let Some(usage) = &mut self.store.usage {
+            // The analysis has not seen the value, which may be the name of a process.
+            usage.observe_identifiers();
+        }
         let (_, modes) = self.block_and_modes(session);
         let value = match transaction_setting(modes, name) {
             Some(value) => value,

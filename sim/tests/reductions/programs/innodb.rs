@@ -15,7 +15,7 @@ type Client = script::Client<Template>;
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
     flavor: Flavor,
-    clients: Vec<Client>,
+    pub(crate) clients: Vec<Client>,
     bounds: Bounds,
 }
 

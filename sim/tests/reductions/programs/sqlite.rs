@@ -10,7 +10,7 @@ use super::script::{self, Script, Template};
 /// A random program for SQLite.
 #[derive(Clone, Debug)]
 pub(crate) struct Program {
-    clients: Vec<Script<Template>>,
+    pub(crate) clients: Vec<Script<Template>>,
     bounds: Bounds,
 }
 

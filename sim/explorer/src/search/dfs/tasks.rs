@@ -125,16 +125,21 @@ impl Search<'_> {
             round.add_progress(REPORT_EVERY, report.depth);
             ControlFlow::Continue(())
         };
-        match task {
+        let explored = match task {
             Task::Root => {
                 self.record_fingerprint(0);
-                self.explore(root, progress)?;
+                self.explore(root, progress)
             }
             Task::Branch(branch) => {
                 self.enter_branch(branch)?;
-                self.drain_stack(progress)?;
+                self.drain_stack(progress)
             }
+        };
+        if let Err(Stop::Abort(PathAbort::Unsupported(_))) = explored {
+            // The step may only have lacked data that the server tracks from now on.
+            self.check_assumptions()?;
         }
+        explored?;
         match self.result.stopped.take() {
             None => Ok(()),
             Some(limit) if self.result.violations.is_empty() => Err(Ending::Failed(limit)),
@@ -273,11 +278,18 @@ impl Search<'_> {
         };
         let shared = self.stack.iter().zip(path).take_while(is_same).count();
         self.backtrack_to(shared);
+        let observed = self.global.observation_count();
         let replayed = self.replay_steps(&path[shared..]);
         self.choices.clear();
         self.global.db.end_footprint();
         match replayed {
             Err(Stop::Abort(PathAbort::Violation { .. })) => Ok(Replayed::Violated),
+            Err(Stop::Abort(PathAbort::Unsupported(_)))
+                if self.global.observation_count() != observed =>
+            {
+                self.backtrack_to(0);
+                self.replay(path)
+            }
             other => other,
         }
     }

@@ -1,5 +1,6 @@
 //! Condition statements: `SIGNAL`, `RESIGNAL` and `GET DIAGNOSTICS`.
 
+use rowlock_engine::observation::Observed;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::parse::ast::Node;
@@ -81,6 +82,7 @@ impl MySql {
                 .as_int(),
             None => None,
         };
+        self.store.observe(Observed::Diagnostics);
         let state = self.store.session(session);
         let diagnostics = state.diagnostics.clone();
         let row_count = state.row_count;

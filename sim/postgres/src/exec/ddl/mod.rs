@@ -460,6 +460,7 @@ impl Exec<'_> {
         if **schema != *TEMPORARY {
             return Arc::clone(schema);
         }
+        self.store.observe_sessions();
         let schema_name: Arc<str> = temporary_schema(self.session).into();
         if !self.schema.schemas.contains_key(&schema_name) {
             let id = self.new_id();

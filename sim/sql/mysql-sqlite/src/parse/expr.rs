@@ -12,8 +12,13 @@ use crate::plan::expr::{Binary, Compare, IntervalUnit, Match};
 impl Parser<'_> {
     /// Parses an expression.
     pub(super) fn expr(&mut self) -> Result<Node, DbError> {
-        let eat_or =
-            |parser: &mut Self| parser.eat_word("OR") || (!parser.is_sqlite() && parser.eat("||"));
+        let eat_or = |parser: &mut Self| {
+            if !parser.is_sqlite() && parser.is_symbol("||") {
+                parser.pipes_at = Some(parser.at());
+                return parser.eat("||");
+            }
+            parser.eat_word("OR")
+        };
         self.nested(|parser| parser.connective(NodeKind::Or, eat_or, Self::xor))
     }
 

@@ -60,6 +60,10 @@ pub struct Parsed {
     pub hints: Vec<OptimizerHint>,
     /// The assignments of a `SET STATEMENT .. FOR` prefix (MariaDB).
     pub settings: Vec<(Ident, ast::Node)>,
+    /// Whether the statement has the modifier `LOW_PRIORITY` (MySQL).
+    pub has_low_priority: bool,
+    /// Whether the statement uses `||` for `OR` (MySQL).
+    pub has_pipes: bool,
 }
 
 impl Parsed {
@@ -103,6 +107,8 @@ fn parse_statements(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>
         params: 0,
         into: Vec::new(),
         calc_found_rows: false,
+        low_priority_at: None,
+        pipes_at: None,
         statement_start: 0,
         recursion: 0,
         deepest: 0,
@@ -148,6 +154,8 @@ fn parse_statements(text: &str, dialect: Dialect) -> Vec<Result<Parsed, DbError>
             scope: None,
             hints,
             settings,
+            has_low_priority: parser.low_priority_at >= Some(offset),
+            has_pipes: parser.pipes_at >= Some(offset),
         }));
         if failed {
             return statements;
@@ -169,6 +177,10 @@ struct Parser<'t> {
     into: Vec<IntoTarget>,
     /// Whether the current statement has `SQL_CALC_FOUND_ROWS`.
     calc_found_rows: bool,
+    /// The byte offset of the last `LOW_PRIORITY` modifier.
+    low_priority_at: Option<usize>,
+    /// The byte offset of the last `||` that means `OR`.
+    pipes_at: Option<usize>,
     /// The index of the current statement's first token.
     statement_start: usize,
     /// The number of calls to [`Parser::nested`] in progress.

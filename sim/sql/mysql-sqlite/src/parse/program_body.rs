@@ -63,6 +63,8 @@ impl Parser<'_> {
             // A malformed hint fails the statement that creates the program.
             hints: self.optimizer_hints(offset).unwrap_or_default(),
             settings: Vec::new(),
+            has_low_priority: self.low_priority_at >= Some(offset),
+            has_pipes: self.pipes_at >= Some(offset),
         })
     }
 

@@ -84,6 +84,8 @@ impl Parser<'_> {
             scope: None,
             hints: Vec::new(),
             settings: Vec::new(),
+            has_low_priority: false,
+            has_pipes: false,
         })
     }
 

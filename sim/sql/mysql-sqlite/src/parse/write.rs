@@ -42,6 +42,9 @@ impl Parser<'_> {
         if self.is_word("DELAYED") {
             return self.unsupported("DELAYED");
         }
+        if self.is_word("LOW_PRIORITY") {
+            self.low_priority_at = Some(self.at());
+        }
         // These modifiers only affect storage engines that use table-level locking.
         for word in ["LOW_PRIORITY", "HIGH_PRIORITY", "QUICK"] {
             self.eat_word(word);

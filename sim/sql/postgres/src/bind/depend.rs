@@ -36,10 +36,22 @@ fn all_columns(table: &Table) -> Vec<Arc<str>> {
     table.columns.iter().map(|c| Arc::clone(&c.name)).collect()
 }
 
+fn is_word(c: char) -> bool {
+    c.is_alphanumeric() || c == '_'
+}
+
+/// Returns whether lowercase source code contains `name` other than as part of a longer word. String
+/// constants count, because they may be dynamic SQL.
+pub(super) fn has_word(source: &str, name: &str) -> bool {
+    let name = name.to_lowercase();
+    source.match_indices(&name).any(|(at, _)| {
+        !source[..at].ends_with(is_word) && !source[at + name.len()..].starts_with(is_word)
+    })
+}
+
 /// Returns whether the lowercase source of a trigger function may use `OLD` or `NEW` as a whole,
 /// other than by returning it.
 fn uses_whole_row(source: &str) -> bool {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let mut uses = source
         .match_indices("old")
         .chain(source.match_indices("new"));
@@ -293,7 +305,7 @@ impl Binder<'_> {
             let has_transition_table = trigger.old_table.is_some() || trigger.new_table.is_some();
             let uses_all = has_transition_table || uses_whole_row(&source);
             for column in &table.columns {
-                if uses_all || source.contains(&column.name.to_lowercase()) {
+                if uses_all || has_word(&source, &column.name) {
                     self.depend_on_column(table, column);
                 }
             }

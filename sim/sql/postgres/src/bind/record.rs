@@ -326,7 +326,7 @@ pub(super) fn record_generated(table: &mut Table, column: usize, tree: &ast::Exp
     object.events = Events::STORES;
     let text = tree.to_string().to_lowercase();
     let names = table.columns.iter().map(|column| &column.name);
-    let read = names.filter(|name| text.contains(&name.to_lowercase()));
+    let read = names.filter(|name| super::depend::has_word(&text, name));
     object.columns = read.cloned().collect();
     table.unmodeled.push(Arc::new(object));
     let column = &mut table.columns[column];

@@ -276,6 +276,12 @@ impl Exec<'_> {
         let Some(definition) = definition(&view.name) else {
             return Ok(None);
         };
+        let reads_oid = |(at, (_, ty)): (usize, &(Arc<str>, Type))| {
+            matches!(ty, Type::Oid | Type::Vector(Type::Oid)) && view.unused >> at & 1 == 0
+        };
+        if view.columns.iter().enumerate().any(reads_oid) {
+            self.store.observe_oids()?;
+        }
         let rows = self.filtered_rows(definition, view, outer);
         self.run.once_value(|| rows).map(Some)
     }
