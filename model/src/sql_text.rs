@@ -258,6 +258,25 @@ fn is_escape_string(sql: &str, at: usize) -> bool {
     before.ends_with(['e', 'E']) && !follows_word(sql, at - 1)
 }
 
+/// Returns the keywords, unquoted names and numbers of a statement, without those in comments and
+/// quotes. A qualified name is one word.
+pub fn words(sql: &str, dialect: Dialect) -> impl Iterator<Item = &str> {
+    let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.');
+    let mut at = 0;
+    std::iter::from_fn(move || {
+        loop {
+            let rest = &sql[at..];
+            let first = rest.chars().next()?;
+            if is_word(first) {
+                let word = &rest[..rest.find(|c| !is_word(c)).unwrap_or(rest.len())];
+                at += word.len();
+                return Some(word);
+            }
+            at = skip_quoted_or_comment(sql, at, dialect).unwrap_or(at + first.len_utf8());
+        }
+    })
+}
+
 /// Returns whether the byte at `at` directly follows a word.
 pub fn follows_word(sql: &str, at: usize) -> bool {
     sql[..at]
@@ -284,6 +303,13 @@ mod tests {
             .into_iter()
             .map(|range| &sql[range])
             .collect()
+    }
+
+    #[test]
+    fn words_exclude_comments_and_quotes() {
+        let sql = "/* to */ SET app.é='a b' -- and chain\n\"x\" $$y$$ TO 1";
+        let found: Vec<_> = words(sql, Dialect::Postgres).collect();
+        assert_eq!(found, ["SET", "app.é", "TO", "1"]);
     }
 
     #[test]

@@ -14,7 +14,9 @@ use std::time::Duration;
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::Statement;
-use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, TransactionStatus, Value};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, QueryResult, TransactionStatus, Value, sql_text,
+};
 
 use crate::expr::{Attribute, Environment, EvalError, Expr, Node};
 use crate::pinned::Selection;
@@ -734,8 +736,11 @@ fn ends_transaction(step: &Step) -> bool {
     let StepAction::Sql(bound) = &step.action else {
         return false;
     };
+    // The dialect is not known here, so a word counts only if it is outside the comments of each.
     let text = bound.sql.to_ascii_uppercase();
-    let words: Vec<&str> = text.split_ascii_whitespace().collect();
-    let chains = words.windows(2).any(|pair| pair == ["AND", "CHAIN"]);
-    !chains && !words.contains(&"TO")
+    let continues = |dialect| {
+        let words: Vec<&str> = sql_text::words(&text, dialect).collect();
+        words.contains(&"TO") || words.windows(2).any(|pair| pair == ["AND", "CHAIN"])
+    };
+    !(continues(Dialect::Postgres) && continues(Dialect::MySql))
 }

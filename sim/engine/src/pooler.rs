@@ -18,7 +18,9 @@ use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, Isolation, Row, ServerVersion, TransactionStatus, Value};
+use rowlock_model::{
+    DbError, Dialect, Isolation, Row, ServerVersion, TransactionStatus, Value, sql_text,
+};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::database::{
@@ -268,9 +270,9 @@ impl<D: Poolable> Pooler<D> {
 
 /// Returns whether `text` changes a setting that the pooler would carry from backend to backend.
 fn changes_tracked_setting(text: &str) -> bool {
-    text.split(';').any(|statement| {
-        let mut words = statement.split(|c: char| c.is_whitespace() || c == '=');
-        let mut words = words.by_ref().filter(|word| !word.is_empty());
+    let mut statements = sql_text::statements(text, Dialect::Postgres).into_iter();
+    statements.any(|range| {
+        let mut words = sql_text::words(&text[range], Dialect::Postgres);
         let is_set = words
             .next()
             .is_some_and(|word| word.eq_ignore_ascii_case("set"));

@@ -30,9 +30,9 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientRequest, Protocol};
 use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec};
-use rowlock_model::DbError;
 use rowlock_model::note::Note;
 use rowlock_model::program::Supervision;
+use rowlock_model::{DbError, Dialect, sql_text};
 use rowlock_program::{Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
@@ -305,8 +305,9 @@ fn sql_of(request: &ClientRequest) -> &str {
 }
 
 fn listens(request: &ClientRequest) -> bool {
-    let mut first_words = sql_of(request)
-        .split(';')
-        .filter_map(|s| s.split_whitespace().next());
+    let sql = sql_of(request);
+    let statements = sql_text::statements(sql, Dialect::Postgres).into_iter();
+    let mut first_words =
+        statements.filter_map(|range| sql_text::words(&sql[range], Dialect::Postgres).next());
     first_words.any(|word| word.eq_ignore_ascii_case("LISTEN"))
 }
