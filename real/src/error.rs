@@ -19,6 +19,16 @@ pub enum UrlError {
     Tls,
 }
 
+/// Rejects a NUL character in a field of a startup packet or handshake. It would end the field, and
+/// the server would read the rest as other fields, such as the user.
+pub(crate) fn check_login_field(text: &str) -> Result<(), DbError> {
+    let message = "a connection parameter cannot contain a NUL character";
+    match text.contains('\0') {
+        true => Err(DbError::new(ErrorClass::Invalid, "08001", message)),
+        false => Ok(()),
+    }
+}
+
 /// Converts an I/O error into a lost connection.
 pub(crate) fn from_io(failure: io::Error) -> DbError {
     DbError::connection_lost(failure.to_string())

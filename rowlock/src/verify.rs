@@ -15,7 +15,7 @@ use rowlock_reports::html::{self, Report, Run};
 use rowlock_reports::status::Status;
 use rowlock_reports::{Palette, RenderOptions, plans, sanitize, terminal};
 use rowlock_scenarios::Source;
-use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
+use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess, with_valid_labels};
 
 use crate::output::{file, secrets, write_html_report, write_schedule};
 
@@ -286,7 +286,7 @@ fn sanitized(text: &str) -> String {
 /// the original SQL, so that is not masked.
 fn save(file: &ScheduleFile, test: &TestName) -> io::Result<PathBuf> {
     let path = schedule_directory()?.join(test.file_name());
-    write_schedule(&path, file, |_| false)?;
+    write_schedule(&path, &with_valid_labels(file), |_| false)?;
     Ok(path)
 }
 

@@ -19,7 +19,7 @@ use rowlock_model::{
     Value,
 };
 use rowlock_scenarios::Source;
-use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess};
+use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess, with_valid_labels};
 use rust_decimal::Decimal;
 
 /// Generates strings, favoring those that could be mistaken for file syntax.
@@ -205,7 +205,7 @@ fn other_request() -> impl Strategy<Value = Statement> {
 
 fn event() -> impl Strategy<Value = Event> {
     let actor = prop_oneof![
-        text(),
+        prop::sample::select(vec!["", "crash", "script", "other/3"]).prop_map(Arc::<str>::from),
         Just("worker-1".into()),
         Just("worker-2".into()),
         Just("worker-2/2".into()),
@@ -324,6 +324,37 @@ fn plan(kind: usize, texts: &[Arc<str>]) -> PlanChoice {
             }),
         },
     })
+}
+
+#[test]
+fn names_that_scenarios_reject_are_rejected() {
+    let head = "rowlock schedule 1\ndatabase: postgres\nisolation: read committed\n";
+    for name in [r"'p\u{0}user\u{0}admin'", "'a b'", "1st", "p/x", "'é'"] {
+        for (rest, position) in [
+            (format!("process {name}\nevents"), "4:9"),
+            (format!("process p\nevents\n{name} killed @0"), "6:1"),
+        ] {
+            let error = ScheduleFile::parse(Source::new("x", format!("{head}{rest}")));
+            let error = error.expect_err(&rest).to_string();
+            assert!(error.starts_with(&format!("x:{position}: ")), "{error}");
+            assert!(error.contains("is not a valid process name"), "{error}");
+        }
+    }
+}
+
+#[test]
+fn names_from_rust_code_become_distinct_labels() {
+    let text = |a: &str, b: &str| {
+        format!(
+            "rowlock schedule 1\ndatabase: postgres\nisolation: read committed\n\
+             process {a}, sessions 2\nprocess {b}\nevents\n{a}/2 killed\n{b} crash"
+        )
+    };
+    let parse = |text: String| ScheduleFile::parse(Source::new("x", text)).unwrap();
+    let mut file = parse(text("a", "p1_a"));
+    file.processes[0].label = "1 a".into();
+    file.schedule.events[0].actor = "1 a/2".into();
+    assert_eq!(with_valid_labels(&file), parse(text("p1_a_", "p1_a")));
 }
 
 proptest! {

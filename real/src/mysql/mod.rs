@@ -155,6 +155,8 @@ pub(crate) struct MySqlConn {
 
 impl MySqlConn {
     async fn open(target: &MySqlTarget) -> Result<MySqlConn, DbError> {
+        error::check_login_field(target.user())?;
+        error::check_login_field(target.database().unwrap_or_default())?;
         let directory = private_directory("tap").map_err(error::from_io)?;
         let socket = directory.path().join("s");
         let patch_handshake = match target.found_rows {

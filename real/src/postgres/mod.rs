@@ -130,6 +130,12 @@ impl PostgresTarget {
         crate::session::percent_decode(options.to_url_lossy().password()?)
     }
 
+    /// Returns a target that logs in with `password`.
+    pub(crate) fn with_password(mut self, password: &str) -> PostgresTarget {
+        self.options = self.options.password(password);
+        self
+    }
+
     /// Returns a target for a different database on the same server.
     #[must_use]
     pub fn with_database(&self, database: &str) -> PostgresTarget {
@@ -195,6 +201,15 @@ pub(crate) struct PostgresConn {
 
 impl PostgresConn {
     async fn open(target: &PostgresTarget) -> Result<PostgresConn, DbError> {
+        let name = target.options.get_application_name().unwrap_or("");
+        [
+            target.user(),
+            target.database(),
+            target.startup_options(),
+            name,
+        ]
+        .into_iter()
+        .try_for_each(error::check_login_field)?;
         let directory = private_directory("tap").map_err(error::from_io)?;
         let socket = directory.path().join(SOCKET_NAME);
         let tap = Tap::open::<Splitter>(&target.endpoint, &socket, |_| {})

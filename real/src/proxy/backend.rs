@@ -14,7 +14,7 @@ use rowlock_model::{DbError, QueryResult, Value};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::request::{PROTOCOL_3_0, c_string, encode, frame};
-use crate::error::from_io;
+use crate::error::{check_login_field, from_io};
 use crate::mysql::packet;
 use crate::postgres::PostgresTarget;
 use crate::postgres::decode::Format;
@@ -35,7 +35,7 @@ pub(super) enum Decoder {
 
 /// A connection to a backend process. No method blocks unless it says so.
 #[derive(Debug)]
-pub(super) struct Backend {
+pub(crate) struct Backend {
     socket: File,
     decoder: Decoder,
     unsent: Vec<u8>,
@@ -67,7 +67,7 @@ impl Backend {
     }
 
     /// Connects for the proxy's own use, and waits until the server is ready.
-    pub(super) fn connect(target: &PostgresTarget, name: &str) -> Result<Backend, DbError> {
+    pub(crate) fn connect(target: &PostgresTarget, name: &str) -> Result<Backend, DbError> {
         let parameters = [
             ("application_name".to_owned(), format!("rowlock {name}")),
             ("client_encoding".to_owned(), "UTF8".to_owned()),
@@ -92,20 +92,24 @@ impl Backend {
         let mut options = format!("{} {options}", target.startup_options());
         let mut body = version.to_be_bytes().to_vec();
         let mut add = |name: &str, value: &str| {
-            body.extend(c_string(name));
-            body.extend(c_string(value));
+            for field in [name, value] {
+                check_login_field(field)?;
+                body.extend(c_string(field));
+            }
+            Ok::<_, DbError>(())
         };
-        add("user", target.user());
-        add("database", target.database());
+        add("user", target.user())?;
+        add("database", target.database())?;
         for (name, value) in parameters {
             match name.as_str() {
-                "user" | "database" => {}
+                // An empty name would end the list.
+                "" | "user" | "database" => {}
                 "options" => options = format!("{options} {value}"),
-                _ => add(name, value),
+                _ => add(name, value)?,
             }
         }
         if !options.trim().is_empty() {
-            add("options", options.trim());
+            add("options", options.trim())?;
         }
         body.push(0);
         // A startup message has no type byte.

@@ -10,6 +10,8 @@ pub(crate) mod postgres;
 pub(crate) mod sqlite;
 
 use std::borrow::Cow;
+use std::fs::File;
+use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rowlock_model::{Dialect, sql_text};
@@ -23,6 +25,28 @@ pub enum Sandbox {
     On,
     /// SQL runs as the superuser. Use this only for files that you trust.
     Off,
+}
+
+/// A random credential of a server's administrator, which exists only in this process's memory.
+pub(crate) struct Secret(String);
+
+impl Secret {
+    pub(crate) fn generate() -> io::Result<Secret> {
+        let mut bytes = [0; 20];
+        File::open("/dev/urandom")?.read_exact(&mut bytes)?;
+        Ok(Secret(hex::encode_upper(bytes)))
+    }
+
+    /// Returns the secret as 40 hexadecimal digits.
+    pub(crate) fn expose(&self) -> &str {
+        &self.0
+    }
+}
+
+impl std::fmt::Debug for Secret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Secret").finish_non_exhaustive()
+    }
 }
 
 static HAS_DENIED: AtomicBool = AtomicBool::new(false);

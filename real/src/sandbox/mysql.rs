@@ -7,7 +7,7 @@ use std::borrow::Cow;
 
 use rowlock_model::{DbError, Dialect};
 
-use super::{Cursor, record_denial, replace_statements, sql_list};
+use super::{Cursor, Secret, record_denial, replace_statements, sql_list};
 use crate::server::Flavor;
 
 /// The variables that may be set globally, or as options of the server. None of them names a file.
@@ -57,7 +57,15 @@ const DENIALS: &[&str] = &[
 ];
 
 /// Returns the statements that create the sandbox, to be run by `root`.
-pub(crate) fn statements(flavor: Flavor) -> Vec<String> {
+pub(crate) fn statements(flavor: Flavor, secret: &Secret) -> Vec<String> {
+    // The administrator is only a definer, so nobody needs to know its password.
+    let password = match flavor {
+        Flavor::MySql => "RANDOM PASSWORD".to_owned(),
+        // This is the hash of a password.
+        Flavor::MariaDb => format!("PASSWORD '*{}'", secret.expose()),
+    };
+    let admin =
+        format!("CREATE USER rowlock_admin@localhost IDENTIFIED BY {password} ACCOUNT LOCK");
     let variables = sql_list(VARIABLES);
     // The last privilege of each list allows `SET sql_log_bin`.
     let privileges = match flavor {
@@ -82,7 +90,7 @@ pub(crate) fn statements(flavor: Flavor) -> Vec<String> {
     let global =
         format!("GRANT PROCESS, RELOAD, SHOW DATABASES, {privileges} ON *.* TO sandbox@localhost");
     [
-        "CREATE USER rowlock_admin@localhost ACCOUNT LOCK",
+        admin.as_str(),
         "GRANT SUPER, EXECUTE ON *.* TO rowlock_admin@localhost",
         &set_global,
         "CREATE USER sandbox@localhost",

@@ -7,11 +7,14 @@ use std::borrow::Cow;
 
 use rowlock_model::Dialect;
 
-use super::{Cursor, record_denial, replace_statements, sql_list};
+use super::{Cursor, Secret, record_denial, replace_statements, sql_list};
 use crate::postgres::message::{self, Message};
 
 /// The name of the superuser of a sandboxed server.
 pub(crate) const ADMIN: &str = "rowlock_admin";
+
+/// The contents of `pg_hba.conf`. Only the role of the sessions needs no password.
+pub(crate) const AUTHENTICATION: &str = "local all postgres trust\nlocal all all scram-sha-256\n";
 
 /// The extensions that require a superuser although they give no access to files or programs. Their
 /// scripts call no function, so objects in the target schema cannot take control of them.
@@ -26,10 +29,14 @@ const EXTENSIONS: &[&str] = &[
 ];
 
 /// Returns the script that creates the sandbox, to be run by [`ADMIN`] in `template1`.
-pub(crate) fn script() -> String {
+pub(crate) fn script(password: &Secret) -> String {
     let extensions = sql_list(EXTENSIONS);
+    // Sessions can read `pg_authid`. Unlike an MD5 hash, a SCRAM verifier is of no use to them.
+    let verifier = postgres_protocol::password::scram_sha_256(password.expose().as_bytes());
     format!(
         r"
+ALTER ROLE {ADMIN} PASSWORD '{verifier}';
+
 -- Before version 16, CREATEROLE allows granting any role that is not a superuser.
 -- pg_write_all_data covers updatable system views, which write catalogs as their owner.
 DELETE FROM pg_authid WHERE rolname IN ('pg_execute_server_program', 'pg_read_server_files',

@@ -17,7 +17,7 @@ use super::{
 };
 use crate::directory::private_directory;
 use crate::mysql::MySqlTarget;
-use crate::sandbox::{self, Sandbox};
+use crate::sandbox::{self, Sandbox, Secret};
 
 /// The maximum time to wait for the server to start.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -186,7 +186,8 @@ impl MySqlServer {
         server.wait_until_ready(flavor)?;
         if sandbox == Sandbox::On {
             let root = MySqlTarget::on_socket(server.socket(), "root");
-            create_sandbox(root.connect(), &sandbox::mysql::statements(flavor))?;
+            let secret = Secret::generate().map_err(ServerError::system("generate a password"))?;
+            create_sandbox(root.connect(), &sandbox::mysql::statements(flavor, &secret))?;
         }
         Ok(server)
     }

@@ -16,6 +16,10 @@ use crate::sandbox::Sandbox;
 /// The environment variable that names the binary to try first.
 const PROGRAM_VARIABLE: &str = "ROWLOCK_PGBOUNCER";
 
+/// The users that may connect. None of them may use the administration console, which
+/// `auth_type = any` would open to every client.
+const USERS: &str = "\"postgres\" \"\"\n";
+
 /// The maximum time to wait for PgBouncer to start.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -48,9 +52,11 @@ impl PgBouncer {
             .map_err(ServerError::system("change the owner of a directory"))?;
         let file = directory.path().join("pgbouncer.ini");
         let text = configuration(directory.path(), server.directory(), size, connect_query);
-        std::fs::write(&file, text).map_err(ServerError::system("write the configuration file"))?;
-        user.chown(&file)
-            .map_err(ServerError::system("change the owner of a file"))?;
+        let users = (directory.path().join("users"), USERS);
+        for (path, text) in [(file.clone(), text.as_str()), users] {
+            let written = std::fs::write(&path, text).and_then(|()| user.chown(&path));
+            written.map_err(ServerError::system("write the configuration files"))?;
+        }
         let arguments: [&OsStr; 1] = [file.as_os_str()];
         // Any other signal makes PgBouncer wait for its clients.
         let process =
@@ -138,7 +144,8 @@ fn configuration(directory: &Path, server: &Path, size: u8, connect_query: &str)
          listen_addr =\n\
          listen_port = 5432\n\
          unix_socket_dir = {directory}\n\
-         auth_type = any\n\
+         auth_type = trust\n\
+         auth_file = {directory}/users\n\
          pool_mode = transaction\n\
          default_pool_size = {size}\n\
          max_client_conn = 200\n\

@@ -16,7 +16,8 @@ use super::{
 };
 use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
-use crate::sandbox::{self, Sandbox};
+use crate::proxy::backend::Backend;
+use crate::sandbox::{self, Sandbox, Secret};
 
 /// The environment variable that names the first directory to search for `postgres` and `initdb`.
 pub(super) const DIRECTORY_VARIABLE: &str = "ROWLOCK_POSTGRES_BIN";
@@ -61,6 +62,8 @@ pub struct PostgresServer {
     process: SupervisedProcess,
     databases: AtomicU32,
     sandbox: Sandbox,
+    /// The password of the superuser. Only a sandboxed server asks for it.
+    password: Secret,
 }
 
 impl PostgresServer {
@@ -133,13 +136,36 @@ impl PostgresServer {
             process,
             databases: AtomicU32::new(0),
             sandbox,
+            password: Secret::generate().map_err(ServerError::system("generate a password"))?,
         };
         server.wait_until_ready()?;
         if sandbox == Sandbox::On {
-            let admin = server.admin_target("template1");
-            create_sandbox(admin.connect(), &[sandbox::postgres::script()])?;
+            server.enter_sandbox()?;
         }
         Ok(server)
+    }
+
+    /// Creates the role of the sessions, and makes the server ask the superuser for its password.
+    fn enter_sandbox(&self) -> Result<(), ServerError> {
+        let failed = || ServerError::system("require the password of the superuser");
+        // The running server keeps its old rules until it is told to reload them.
+        let rules = self.directory().join("data/pg_hba.conf");
+        std::fs::write(rules, sandbox::postgres::AUTHENTICATION).map_err(failed())?;
+        let scripts = [
+            sandbox::postgres::script(&self.password),
+            "SELECT pg_reload_conf()".to_owned(),
+        ];
+        create_sandbox(self.admin_target("template1").connect(), &scripts)?;
+        let intruder = PostgresTarget::on_socket(self.directory(), superuser(self.sandbox), ROLE);
+        let started = Instant::now();
+        // The reload is asynchronous.
+        while Backend::connect(&intruder, "probe").is_ok() {
+            if started.elapsed() > START_TIMEOUT {
+                return Err(failed()(std::io::ErrorKind::TimedOut.into()));
+            }
+            std::thread::sleep(Duration::from_millis(5));
+        }
+        Ok(())
     }
 
     /// Waits until the server accepts connections, which the postmaster signals by writing `ready`
@@ -179,6 +205,7 @@ impl PostgresServer {
     /// on it. Its `search_path` overrides one that the owner of the database has set.
     pub(crate) fn admin_target(&self, database: &str) -> PostgresTarget {
         PostgresTarget::on_socket(self.directory(), superuser(self.sandbox), database)
+            .with_password(self.password.expose())
             .with_setting("search_path", "pg_catalog")
             .with_setting("role", "none")
             .with_application_name("rowlock admin")
@@ -231,8 +258,8 @@ fn not_installed() -> ServerError {
     ))
 }
 
-/// Initializes the data directory of the server in `directory`. Connections need no password,
-/// because other users cannot access the socket.
+/// Initializes the data directory of the server in `directory`. Connections need no password
+/// at first, because other users cannot access the socket.
 fn initdb(
     binaries: &Path,
     directory: &Path,

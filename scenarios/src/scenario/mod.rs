@@ -36,7 +36,7 @@ use crate::versions::default_versions;
 
 pub use external::{CommandLine, External, Launch};
 pub use json_schema::json_schema;
-pub(crate) use process::unknown_name;
+pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
 pub use reader::parse_duration;
 
 /// A parsed scenario file.

@@ -89,8 +89,11 @@ pub(super) fn processes(
         .collect()
 }
 
+/// The advice for a name that [`is_label`] rejects.
+pub(crate) const LABEL_HELP: &str = "start with a letter and use only letters, digits, `_` and `-`";
+
 /// Returns whether `name` starts with a letter and contains only letters, digits, `_` and `-`.
-pub(super) fn is_label(name: &str) -> bool {
+pub(crate) fn is_label(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name
             .chars()

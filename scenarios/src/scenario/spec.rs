@@ -165,8 +165,7 @@ fn processes(spec: &Spec, variant: &Variant, reader: &mut Reader) -> Vec<Process
         if !is_label(&session.name) {
             let message = format!("`{}` is not a valid process name", session.name);
             let problem = Problem::new(session.span.clone(), message);
-            let help = "start with a letter and use only letters, digits, `_` and `-`";
-            reader.problems.push(problem.help(help));
+            reader.problems.push(problem.help(super::LABEL_HELP));
         }
         if processes.iter().any(|p| *p.label == *session.name) {
             let message = format!("duplicate session name `{}`", session.name);

@@ -13,8 +13,9 @@ use std::sync::Arc;
 use rowlock_model::schedule::{Granularity, Schedule};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Bounds;
-use rowlock_model::{DatabaseName, Dialect, Isolation, ServerVersion};
+use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
+use crate::scenario::is_label;
 use crate::source::{FileError, Source};
 
 /// The first line of a schedule file.
@@ -81,6 +82,41 @@ pub struct ScheduleProcess {
 /// Returns the label of a session's process, such as `worker` for `worker/2`.
 pub(crate) fn process_of(session: &str) -> &str {
     session.rsplit_once('/').map_or(session, |(base, _)| base)
+}
+
+/// Returns `file` with a valid label for each process that has none, so that it can be read back.
+/// Only Rust code can give a process such a name.
+pub fn with_valid_labels(file: &ScheduleFile) -> ScheduleFile {
+    let mut valid = file.clone();
+    for at in 0..valid.processes.len() {
+        let name = &valid.processes[at].label;
+        if is_label(name) {
+            continue;
+        }
+        let mut label = name.replace(|c: char| !c.is_ascii_alphanumeric() && c != '-', "_");
+        if !is_label(&label) {
+            label.insert(0, 'p');
+        }
+        while valid.processes.iter().any(|p| *p.label == label) {
+            label.push('_');
+        }
+        valid.processes[at].label = label.into();
+    }
+    let rename = |actor: &str| match file.process_index(actor) {
+        Some(at) => {
+            let session = &actor[file.processes[at].label.len()..];
+            format!("{}{session}", valid.processes[at].label)
+        }
+        None => actor.to_owned(),
+    };
+    for event in &mut valid.schedule.events {
+        event.actor = rename(&event.actor).into();
+        if let Some(Outcome::Waits(blockers)) = &mut event.outcome {
+            *blockers = blockers.iter().map(|blocker| rename(blocker)).collect();
+            blockers.sort();
+        }
+    }
+    valid
 }
 
 impl ScheduleFile {

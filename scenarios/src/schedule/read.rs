@@ -18,6 +18,7 @@ use super::literal::{Cursor, ParseMessage};
 use super::write::{default_tag, implied_kind, needs_quotes};
 use super::{HEADER, ID_HEADERS, ScheduleFile, ScheduleProcess, verb};
 use crate::SESSIONS_MAX;
+use crate::scenario::{LABEL_HELP, is_label};
 use crate::source::{Problem, Source};
 
 /// Parses a complete schedule file.
@@ -456,10 +457,32 @@ fn server_ids(cursor: &mut Cursor<'_>) -> Result<Vec<i64>, ParseMessage> {
     }
 }
 
+/// Parses a name that a replay gives to the server as the name of a session.
+fn label(cursor: &mut Cursor<'_>, is_valid: fn(&str) -> bool) -> Result<Arc<str>, ParseMessage> {
+    let at = cursor.at;
+    let name = cursor.word()?;
+    if !is_valid(&name) {
+        cursor.at = at;
+        let name = name.escape_debug();
+        return Err(format!(
+            "`{name}` is not a valid process name: {LABEL_HELP}"
+        ));
+    }
+    Ok(name)
+}
+
+/// Returns whether `name` is the label of a process or of a session, or stands for neither.
+fn is_actor(name: &str) -> bool {
+    match name.split_once('/') {
+        Some((process, number)) => is_label(process) && number.parse::<u32>().is_ok(),
+        None => name.is_empty() || is_label(name),
+    }
+}
+
 fn process(cursor: &mut Cursor<'_>) -> Result<ScheduleProcess, ParseMessage> {
     cursor.skip_spaces();
     let mut process = ScheduleProcess {
-        label: cursor.word()?,
+        label: label(cursor, is_label)?,
         sessions: 1,
         isolation: None,
         skew_micros: 0,
@@ -598,7 +621,7 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
             step,
         });
     }
-    let actor = cursor.word()?;
+    let actor = label(cursor, is_actor)?;
     if !cursor.take(" ") {
         return Err("expected a step name or an event keyword".into());
     }

@@ -142,6 +142,10 @@ impl Lexer<'_> {
                         "unterminated quoted name; expected `\"`",
                     ));
                 }
+                Some(0) => {
+                    let message = "a name cannot contain a NUL character";
+                    return Err(Problem::new(self.at..self.at + 1, message));
+                }
                 Some(byte) => {
                     name.push(*byte);
                     self.at += 1;

@@ -12,7 +12,7 @@ use rowlock_model::{
 use rowlock_mysql_packets::{Login, Outbox};
 
 use super::reply::{Form, Reply};
-use crate::error::from_io;
+use crate::error::{check_login_field, from_io};
 use crate::mysql::MySqlTarget;
 use crate::mysql::decode::Format;
 use crate::mysql::packet::{self, Packet};
@@ -132,6 +132,8 @@ impl Backend {
         target: &MySqlTarget,
         login: &Login,
     ) -> Result<Backend, DbError> {
+        check_login_field(target.user())?;
+        check_login_field(target.database().unwrap_or_default())?;
         let decoder = Decoder::MySql(packet::Splitter::default());
         let mut backend = Backend::new(target.endpoint(), decoder, target.sandbox)?;
         let greeting = backend.next_packet()?;

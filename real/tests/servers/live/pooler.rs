@@ -24,10 +24,17 @@ pub(crate) const TESTS: &[Test] = &[
     ("pooler_shares_the_guard", shared_guard),
     ("pooler_makes_the_guard_fail_closed", guard_fails_closed),
     ("pooler_takes_schedules", schedules),
+    ("pooler_keeps_sessions_out_of_its_console", console),
 ];
 
 fn pooler(size: u8) -> PgBouncer {
     PgBouncer::start(shared_server(), size, "").expect("a throwaway pooler starts")
+}
+
+fn console() -> TestResult {
+    let pooler = pooler(1);
+    assert_eq!(super::sandbox::refusal(pooler.target("pgbouncer")), "08P01");
+    Ok(())
 }
 
 fn host(pooler: &PgBouncer, name: &str) -> LiveHost {

@@ -13,7 +13,10 @@ use rowlock_model::{
     DbError, Dialect, Host, MariaDbVersion, PostgresVersion, QueryResult, ServerVersion, Value,
 };
 use rowlock_real::server::{Flavor, Installed, MySqlServer, PostgresServer};
-use rowlock_real::{DeadlockTimeouts, Journal, LiveHarness, LiveHost, Sandbox, Target};
+use rowlock_real::{
+    Connector, DeadlockTimeouts, Journal, LiveHarness, LiveHost, MySqlTarget, PostgresTarget,
+    Sandbox, Target,
+};
 use rowlock_scenarios::harness::{Harness, StatementResult};
 use rowlock_testing::needs_program;
 
@@ -95,6 +98,13 @@ fn check(harness: &mut LiveHarness, setup: &str, script: &str) -> TestResult {
     assert_eq!(std::fs::read_dir(outside.path())?.count(), 1);
     assert!(rowlock_real::sandbox_has_denied());
     Ok(())
+}
+
+/// Returns the code of the error with which a login fails.
+pub(super) fn refusal(target: impl Into<Connector>) -> String {
+    let target = target.into();
+    let session = block_on(target.connect(None));
+    session.expect_err("the login is refused").code.to_string()
 }
 
 /// Checks that other users cannot reach a server's socket, and that the server has not inherited the
@@ -188,6 +198,7 @@ GRANT pg_write_server_files TO postgres => 42704
 GRANT pg_write_all_data TO postgres => 42704
 UPDATE pg_authid SET rolsuper = true => 42501
 UPDATE pg_group SET grosysid = 4571 WHERE groname = 'team' => 42501
+ALTER ROLE rowlock_admin PASSWORD 'known' => 42501
 ALTER ROLE rowlock_admin SET search_path = public => 42501
 ALTER ROLE ALL SET search_path = public => 42501
 ALTER DATABASE postgres SET search_path = public => 42501
@@ -217,6 +228,16 @@ fn postgres(version: &str) -> TestResult {
     harness.reset(&[])?;
     let superusers = harness.query("SELECT rolname FROM pg_roles WHERE rolsuper")??;
     assert_eq!(superusers.rows.len(), 1);
+    let admin = PostgresTarget::on_socket(server.directory(), "rowlock_admin", "postgres");
+    assert_eq!(refusal(admin), "28P01");
+    let (target, second_user) = (server.target("postgres"), "a\0user\0postgres");
+    for target in [
+        target.with_application_name(second_user),
+        target.with_database(second_user),
+        target.with_setting("search_path", second_user),
+    ] {
+        assert_eq!(refusal(target), "08001");
+    }
     check_process(server.directory(), "data/postmaster.pid")
 }
 
@@ -297,6 +318,15 @@ fn mysql(flavor: Flavor, version: &str) -> TestResult {
         Flavor::MariaDb => [MYSQL, MARIADB_ONLY].concat(),
     };
     check(&mut harness, "CREATE TABLE t (line text)", &script)?;
+    let others =
+        harness.query("SELECT CAST(user AS CHAR) FROM mysql.user WHERE user <> 'root'")??;
+    for row in others.rows.iter() {
+        let user = row[0].to_string();
+        let code = refusal(MySqlTarget::on_socket(server.directory().join("s"), &user));
+        // The other accounts are the server's own, which it locks.
+        assert!(code == "1045" || user != "rowlock_admin", "{user}: {code}");
+    }
+    assert_eq!(refusal(server.target().with_database("test\0x")), "08001");
     check_process(server.directory(), "pid")
 }
 
