@@ -34,6 +34,9 @@ pub(crate) struct Global {
     /// Hide the progress bar
     #[arg(short, long, global = true)]
     pub(crate) quiet: bool,
+    /// Let input files name hidden files and files outside their project
+    #[arg(long, global = true)]
+    pub(crate) allow_outside_files: bool,
 }
 
 /// The values of `--color`.

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use rowlock::internals::output::remember_passwords;
-use rowlock::internals::scenarios::files::{self, VisitedDirectories};
+use rowlock::internals::scenarios::files::{self, Project, VisitedDirectories};
 use rowlock::internals::scenarios::scenario::default_isolation;
 use rowlock::internals::scenarios::setup::{self, Setup};
 use rowlock::internals::scenarios::spec::Spec;
@@ -194,7 +194,7 @@ fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, 
         }
         let before = out.len();
         let mut visited = VisitedDirectories::default();
-        collect_files(path, extensions, &mut visited, &mut out)
+        collect_files(&Project::of(path), path, extensions, &mut visited, &mut out)
             .map_err(|e| unreadable(path, &e))?;
         if out.len() == before {
             let message = format!(
@@ -211,12 +211,17 @@ fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, 
 /// Recursively collects matching files. Skips hidden directories, `target`, and the TOML files of
 /// Cargo and Prisma.
 fn collect_files(
+    project: &Project,
     directory: &Path,
     extensions: &[&str],
     visited: &mut VisitedDirectories,
     out: &mut Vec<PathBuf>,
 ) -> std::io::Result<()> {
-    if !visited.enter(directory) {
+    let resolve = |path: &Path| {
+        let real = project.resolve(path);
+        real.map_err(|error| std::io::Error::other(format!("{}: {error}", path.display())))
+    };
+    if !visited.enter(&resolve(directory)?) {
         return Ok(());
     }
     let entries: std::io::Result<Vec<PathBuf>> = fs::read_dir(directory)?
@@ -228,7 +233,7 @@ fn collect_files(
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         if path.is_dir() {
             if !name.starts_with('.') && name != "target" {
-                collect_files(&path, extensions, visited, out)?;
+                collect_files(project, &path, extensions, visited, out)?;
             }
         } else if !["Cargo.toml", "migration_lock.toml"].contains(&&*name)
             && path
@@ -236,7 +241,7 @@ fn collect_files(
                 .is_some_and(|e| extensions.iter().any(|x| *x == e))
         {
             // A link that leads nowhere is reported when it is read.
-            if path.exists() && !path.is_file() {
+            if path.exists() && !resolve(&path)?.is_file() {
                 let message = format!("{}: not a regular file", path.display());
                 return Err(std::io::Error::other(message));
             }

@@ -21,6 +21,9 @@ mod supervise;
 fn main() -> ExitCode {
     let args = help::parse_args();
     let output = output::Output::new(&args.global);
+    if args.global.allow_outside_files {
+        rowlock::run::allow_outside_files();
+    }
     let has_verdict = args.command.is_pass_fail();
     // `supervise` reports the panics of the threads that it covers. This hook gets the others.
     let hook_output = output;

@@ -314,7 +314,7 @@ fn hostile_scenario_files_are_rejected_with_a_position() {
             top(&numbered(2_000, |n| format!("x{n} = 1\n"))),
             "does not accept the key",
         ),
-        (top("setup_file = '/dev/zero'"), "not a regular file"),
+        (top("setup_file = '/dev/zero'"), "under /proc, /sys or /dev"),
         (idle, "repeats without running any step"),
     ] {
         let run = Inputs::with("a.toml", &text).run("check a.toml");
@@ -339,6 +339,7 @@ fn hostile_schedules_and_specs_are_rejected() {
             schedule(&processes, "SELECT 1"),
             "at most 200 sessions",
         ),
+        ("spec", "session \"a\0b\"".to_owned(), "a NUL character"),
         ("spec", numbered(6, session(6)), "too many interleavings"),
         ("spec", numbered(1, session(20_000)), "at most 1000 steps"),
         ("spec", numbered(300, session(1)), "at most 100 sessions"),
@@ -365,6 +366,97 @@ fn searches_of_many_short_statements_stop_at_the_time_limit() {
     inputs.add("a.spec", &numbered(3, steps));
     for arguments in ["check a.toml", "spec a.spec --on sim"] {
         (inputs.run(&format!("{arguments} {TIME}"))).expect(3, &[OUT_OF_TIME]);
+    }
+}
+
+/// Returns a repository in `app`, with secrets in it and beside it, and links to them.
+fn repository_with_secrets() -> Inputs {
+    let inputs = Inputs::new();
+    let path = |name| inputs.0.path().join(name);
+    for directory in "app/.git app/checks app/db app/linked app/t app/r other".split(' ') {
+        fs::create_dir_all(path(directory)).unwrap();
+    }
+    for secret in "secret other/1.sql other/a.toml app/.env app/.git/config".split(' ') {
+        inputs.add(secret, "hunter2\n");
+    }
+    for link in "app/link.sql app/db/1.sql app/linked/a.toml app/r/b.result app/t/c-master.opt \
+                 app/r/a.out"
+        .split(' ')
+    {
+        symlink(path("secret"), path(link)).unwrap();
+    }
+    symlink(path("other"), path("app/other")).unwrap();
+    symlink("/proc/self/environ", path("app/environment.toml")).unwrap();
+    inputs
+}
+
+#[test]
+fn a_setup_file_must_be_in_the_project() {
+    let inputs = repository_with_secrets();
+    let check = |key: &str, flags: &str| {
+        inputs.add("app/checks/a.toml", &scenario_with(key, "", "", "SELECT 1"));
+        let mut command = inputs.command(&format!("check a.toml{flags}"));
+        let checks = inputs.0.path().join("app/checks");
+        inputs.finish(command.current_dir(checks).spawn().unwrap())
+    };
+    inputs.add("app/schema.sql", TABLE);
+    check("setup_file = '../schema.sql'", "").expect(0, &["1 passed"]);
+    let absolute = inputs.0.path().join("secret").display().to_string();
+    let (outside, flag) = ("outside the project", " --allow-outside-files");
+    for (path, flags, message) in [
+        ("../../secret", "", outside),
+        ("../../missing", "", outside),
+        (&absolute, "", outside),
+        ("../link.sql", "", outside),
+        ("../db", "", outside),
+        ("../other", "", outside),
+        ("../other/../secret", "", outside),
+        ("../.env", "", "a hidden file"),
+        ("../.git/config", "", "a hidden file"),
+        ("/proc/self/environ", flag, "under /proc"),
+        ("/dev/stdin", flag, "under /proc"),
+    ] {
+        let run = check(&format!("setup_file = '{path}'"), flags);
+        run.expect(2, &[message, "--> a.toml:4:14"]);
+        assert!(!run.text.contains("hunter2"), "{}", run.text);
+    }
+    check("setup_file = '../../secret'", flag).expect(2, &["hunter2"]);
+    for command in [r"\i", r"\ir", r"\copy t from"] {
+        let run = check(&format!("setup = '{command} {absolute}'"), "");
+        assert!(
+            run.code != Some(0) && !run.text.contains("hunter2"),
+            "{}",
+            run.text
+        );
+    }
+}
+
+#[test]
+fn includes_and_links_must_be_in_the_project() {
+    let inputs = repository_with_secrets();
+    inputs.add("app/t/a.test", "source ../../secret;\n");
+    inputs.add("app/t/b.test", "echo b;\n");
+    inputs.add("app/t/c.test", "echo c;\n");
+    inputs.add("app/t/a.spec", "session s\nstep a { SELECT 1 }\n");
+    for arguments in [
+        "check app/linked",
+        "replay app/linked --on sim",
+        "init app/db --output app/new.toml",
+        "mysqltest app/t/a.test --root app --on sim:mysql",
+        "mysqltest app/t/b.test --on sim:mysql",
+        "mysqltest app/t/c.test --on sim:mysql --print",
+        "spec app/t/a.spec --on sim --expected app/r",
+    ] {
+        let run = inputs.run(arguments);
+        let text = Vec::from_iter(run.text.split_whitespace()).join(" ");
+        assert!(
+            run.code != Some(0) && text.contains("outside the project"),
+            "{text}"
+        );
+        assert!(!text.contains("hunter2"), "{text}");
+    }
+    if cfg!(target_os = "linux") {
+        (inputs.run("check app/environment.toml")).expect(2, &["under /proc"]);
     }
 }
 

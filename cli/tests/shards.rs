@@ -346,3 +346,19 @@ fn a_swarm_that_was_ended_without_a_violation_does_not_merge() {
     workspace.shard(options, "1/1", "a");
     workspace.assert_refuses("merge a", "the shards lack a search of job.toml");
 }
+
+#[test]
+fn a_shard_cannot_name_a_file_outside_the_project() {
+    let (workspace, other) = (Workspace::new(), Workspace::new());
+    let path = other.0.path().join("values.toml");
+    workspace.shard(&path.display().to_string(), "1/1", "1.shard");
+    let (code, _, stderr) = workspace.rowlock("merge 1.shard");
+    assert!(
+        code == 2 && stderr.contains("--allow-outside-files"),
+        "{stderr}"
+    );
+    assert_eq!(
+        workspace.rowlock("merge 1.shard --allow-outside-files").0,
+        1
+    );
+}

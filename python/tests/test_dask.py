@@ -32,6 +32,7 @@ def client():
 @pytest.fixture(autouse=True)
 def project(tmp_path, monkeypatch):
     """Changes to a directory that the workers, which are already running, know nothing about."""
+    (tmp_path / ".git").mkdir()
     (tmp_path / "sql").mkdir()
     (tmp_path / "sql/counter.sql").write_text("CREATE TABLE counter AS SELECT 0 AS n")
     (tmp_path / "project/races").mkdir(parents=True)

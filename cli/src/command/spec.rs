@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rowlock::internals::engine::interrupt as limits;
-use rowlock::internals::scenarios::files;
+use rowlock::internals::scenarios::files::Project;
 use rowlock::internals::scenarios::spec::{
     Difference, Expected, PermutationResult, PermutationStatus, Spec, SpecError, SpecHarness,
     run as run_spec,
@@ -258,11 +258,16 @@ fn compare_with_server(
 
 /// Reads a spec's expected output, `NAME.out`, and its alternatives `NAME_0.out` to `NAME_9.out`.
 fn read_expected(directory: &Path, name: &str) -> Result<Expected, Failure> {
-    let read = |file: String| files::read_text(&directory.join(file)).ok();
-    let outputs: Vec<String> = std::iter::once(format!("{name}.out"))
+    let project = Project::of(directory);
+    let outputs = std::iter::once(format!("{name}.out"))
         .chain((0..10).map(|n| format!("{name}_{n}.out")))
-        .filter_map(read)
-        .collect();
+        .map(|file| directory.join(file))
+        .filter(|file| file.exists())
+        .map(|file| {
+            let text = project.read_text(&file);
+            text.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))
+        })
+        .collect::<Result<Vec<String>, Failure>>()?;
     match outputs.is_empty() {
         true => Err(Failure::Usage(format!(
             "expected output `{name}.out` not found in {}",

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use rowlock::internals::reports::unforced::{self as report, UnforcedReport};
+use rowlock::internals::scenarios::files::Project;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::replay::free::reproduce;
 use rowlock::internals::scenarios::replay::{ReplayError, ReplaySource};
@@ -57,7 +58,7 @@ impl<'a> Fallback<'a> {
         let (ReplayError::CannotForce(reason), Some(harness)) = (&error, harness.free()) else {
             return report_replay_error(item, error, &self.config.html, self.output);
         };
-        let case = original_case(item.script);
+        let case = original_case(item);
         let result = reproduce(harness, item.script, case.as_ref(), self.config.rounds);
         let result = result.and_then(|reproduction| Ok((reproduction, harness.version()?)));
         let (reproduction, server) = match result {
@@ -99,11 +100,13 @@ impl<'a> Fallback<'a> {
 }
 
 /// Returns the case in which a schedule file was found, if its scenario can still be read.
-fn original_case(script: ReplaySource<'_>) -> Option<Case> {
-    let ReplaySource::File(file) = script else {
+fn original_case(item: &ReplayItem<'_>) -> Option<Case> {
+    let ReplaySource::File(file) = item.script else {
         return None;
     };
-    let path = Some(Path::new(&*file.scenario)).filter(|path| path.is_file())?;
+    let path = Path::new(&*file.scenario);
+    let project = Project::of(Path::new(&item.case.file)).including(Path::new("."));
+    project.resolve(path).ok().filter(|real| real.is_file())?;
     let scenario = Scenario::parse(input::read_source(path).ok()?).ok()?;
     let wanted = (&file.variant, file.database, file.isolation);
     let mut cases = scenario.cases.into_iter();

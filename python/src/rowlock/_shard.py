@@ -81,6 +81,8 @@ def _unpack(work: Work, root: Path) -> Path:
     # Repeating the client's directory leaves room for paths that start with `..`.
     directory = root.joinpath(*work.directory.parts[1:])
     directory.mkdir(parents=True)
+    # The client has admitted these files, so all of them belong to one project.
+    (root / ".git").mkdir()
     for name, content in work.files.items():
         path = directory / name
         if not path.resolve().is_relative_to(root.resolve()):

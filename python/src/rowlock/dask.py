@@ -113,8 +113,7 @@ def _split(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
             report.append(argument)
         else:
             search.append(argument)
-    if "--allow-programs" in search:
-        report.append("--allow-programs")
+    report += [flag for flag in ("--allow-programs", "--allow-outside-files") if flag in search]
     return search, report
 
 

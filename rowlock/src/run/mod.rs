@@ -57,6 +57,7 @@ use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions, Strategy,
 };
+pub use rowlock_scenarios::files::allow_outside_files;
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
 use rowlock_sim::scenario::Actors;

@@ -5,7 +5,7 @@ use std::path::Path;
 use rowlock_model::Dialect;
 
 use super::reader::{Reader, Table};
-use crate::files;
+use crate::files::Project;
 use crate::setup::{self, Setup};
 
 /// The maximum size of the setup files of all cases together, in bytes.
@@ -33,14 +33,7 @@ pub(super) fn setup(
             reader.problem(path.span, message);
             return None;
         }
-        if let Err(error) = files::require_regular(&full)
-            && full.exists()
-            && !full.is_dir()
-        {
-            reader.problem(path.span, format!("{}: {error}", full.display()));
-            continue;
-        }
-        match setup::read(&full) {
+        match setup::read_in(&Project::of(Path::new(&*source.path)), &full) {
             Ok(found) => {
                 reader.setup_bytes += found.iter().map(|file| file.text.len()).sum::<usize>();
                 sources.extend(found);

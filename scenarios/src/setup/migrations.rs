@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::LoadError;
-use crate::files::VisitedDirectories;
+use crate::files::{Project, VisitedDirectories};
 
 /// The extensions of migrations that are programs.
 const PROGRAM_EXTENSIONS: [&str; 13] = [
@@ -16,8 +16,8 @@ const PROGRAM_EXTENSIONS: [&str; 13] = [
 const DOWN_MARKERS: [&str; 3] = ["-- migrate:down", "-- +goose down", "-- +migrate down"];
 
 /// Returns the files to run.
-pub(super) fn in_order(directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
-    let all = descendants(directory, &mut VisitedDirectories::default())?;
+pub(super) fn in_order(project: &Project, directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
+    let all = descendants(project, directory, &mut VisitedDirectories::default())?;
     let flyway: Vec<(Flyway, &PathBuf)> = (all.iter())
         .filter_map(|path| Some((Flyway::from_name(stem(path))?, path)))
         .filter(|(_, path)| is_sql(path) || is_program(path))
@@ -174,16 +174,19 @@ fn children(directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
 
 /// Returns the files in a directory and its subdirectories.
 fn descendants(
+    project: &Project,
     directory: &Path,
     visited: &mut VisitedDirectories,
 ) -> Result<Vec<PathBuf>, LoadError> {
+    let real = project.resolve(directory);
+    let real = real.map_err(|error| LoadError::new(directory, error))?;
     let mut files = Vec::new();
-    if !visited.enter(directory) {
+    if !visited.enter(&real) {
         return Ok(files);
     }
     for path in children(directory)? {
         match path.is_dir() {
-            true => files.extend(descendants(&path, visited)?),
+            true => files.extend(descendants(project, &path, visited)?),
             false => files.push(path),
         }
     }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use rowlock_model::{Dialect, mysql_script, psql_script, setup_script, sql_text};
 
+use crate::files::{self, Project};
 use crate::source::{Source, Text};
 
 /// The script that creates the initial state of a case, with the origin of each of its parts.
@@ -48,32 +49,37 @@ impl LoadError {
     }
 }
 
-/// Reads an SQL file, or the migrations in a directory in the order in which they are applied.
-/// A migration's section that reverts it is omitted.
+/// Reads an SQL file that the user has named, or the migrations in such a directory in the order in
+/// which they are applied. A migration's section that reverts it is omitted.
 ///
 /// # Errors
 /// Fails if a file cannot be read or is not UTF-8, or if a directory has no migrations, has one
 /// that is not written in SQL, or does not determine their order.
 pub fn read(path: &Path) -> Result<Vec<Source>, LoadError> {
+    match path.is_dir() {
+        true => read_in(&Project::of(path), path),
+        false => Ok(vec![script(path, files::read_named(path))?]),
+    }
+}
+
+/// Like [`read`], for a path that an input of `project` names.
+pub(crate) fn read_in(project: &Project, path: &Path) -> Result<Vec<Source>, LoadError> {
     let files = match path.is_dir() {
-        true => migrations::in_order(path)?,
+        true => migrations::in_order(project, path)?,
         false => vec![path.to_owned()],
     };
-    let read_file = |file: &PathBuf| {
-        let bytes = match file == path {
-            true => crate::files::read_named(file),
-            false => crate::files::read(file),
-        };
-        let bytes = bytes.map_err(|error| LoadError::new(file, error))?;
-        if bytes.starts_with(b"PGDMP") {
-            let message = "this is an archive of pg_dump; convert it to SQL with `pg_restore -f`";
-            return Err(LoadError::new(file, message));
-        }
-        let text = String::from_utf8(bytes).map_err(|error| LoadError::new(file, error))?;
-        let text = migrations::up_section(text.trim_start_matches('\u{feff}'));
-        Ok(Source::new(file.display().to_string(), text))
-    };
-    files.iter().map(read_file).collect()
+    (files.iter().map(|file| script(file, project.read(file)))).collect()
+}
+
+fn script(file: &Path, bytes: std::io::Result<Vec<u8>>) -> Result<Source, LoadError> {
+    let bytes = bytes.map_err(|error| LoadError::new(file, error))?;
+    if bytes.starts_with(b"PGDMP") {
+        let message = "this is an archive of pg_dump; convert it to SQL with `pg_restore -f`";
+        return Err(LoadError::new(file, message));
+    }
+    let text = String::from_utf8(bytes).map_err(|error| LoadError::new(file, error))?;
+    let text = migrations::up_section(text.trim_start_matches('\u{feff}'));
+    Ok(Source::new(file.display().to_string(), text))
 }
 
 impl Setup {

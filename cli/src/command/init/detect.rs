@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use rowlock::internals::model::sql_text::{follows_word, skip_quoted_or_comment};
-use rowlock::internals::scenarios::files;
+use rowlock::internals::scenarios::files::Project;
 use rowlock::run::Source;
 use rowlock::{DatabaseName, Dialect, ServerVersion};
 
@@ -58,7 +58,8 @@ fn dumped_from(script: &str) -> Option<DatabaseName> {
 }
 
 fn prisma_provider(directory: &Path) -> Option<Dialect> {
-    let text = files::read_text(&directory.join("migration_lock.toml")).ok()?;
+    let file = directory.join("migration_lock.toml");
+    let text = Project::of(directory).read_text(&file).ok()?;
     let lock: toml::Table = text.parse().ok()?;
     match lock.get("provider")?.as_str()? {
         "postgresql" => Some(Dialect::Postgres),

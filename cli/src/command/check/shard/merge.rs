@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use rowlock::internals::scenarios::files::Project;
 use serde_json::Value;
 
 use super::file::{self, Header};
@@ -75,6 +76,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     refuse_real_server(&config)?;
     config.html.write_after(output, || {
         let paths: Vec<PathBuf> = identity.paths.iter().map(PathBuf::from).collect();
+        require_in_project(&paths)?;
         let loaded = input::load_each_scenario(&paths, &config.filter)?;
         let files = select_files(&loaded, &config);
         let cases: Vec<&SelectedCase<'_>> = files.iter().flat_map(|file| &file.cases).collect();
@@ -91,6 +93,20 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         let searches = join(&cases, results, header.shard.count.into(), &config)?;
         report_scenarios(&loaded, Origin::Files, Some(searches), &config, output)
     })
+}
+
+/// Fails if a shard names a scenario outside the project of the working directory.
+fn require_in_project(paths: &[PathBuf]) -> Result<(), Failure> {
+    let project = Project::of(Path::new("."));
+    for path in paths {
+        // A missing file is reported when it is loaded, as it was in the shards.
+        if let Err(error) = project.resolve(path)
+            && error.kind() == std::io::ErrorKind::PermissionDenied
+        {
+            return Err(Failure::Usage(format!("{}: {error}", path.display())));
+        }
+    }
+    Ok(())
 }
 
 /// Reads the files, and verifies that they are all the shards of one check. Returns the header of
