@@ -15,7 +15,6 @@ STATEMENTS_PER_SEED = 10
 
 # The sources whose string literals are the keywords of each target.
 KEYWORDS = {
-    "checkpoint": [],
     "mysql": ["sim/sql/mysql-sqlite/src", "sim/mysql/src"],
     "postgres": ["sim/sql/postgres/src", "sim/postgres/src"],
     "scenario": ["scenarios/src", "sim/src/actor"],
@@ -175,7 +174,6 @@ def seeds():
     mysql = [*golden("mysql"), *chunks(expressions())]
     mariadb = [*golden("mariadb"), *chunks(expressions())]
     return {
-        "checkpoint": [bytes([case]) for case in range(3)],
         "mysql": [*scripts(mysql, [0]), *scripts(mariadb, [1, 2])],
         "postgres": scripts(postgres(), range(4)),
         "scenario": [re.sub(r"(?m)^\s*#.*\n", "", text) for text in scenarios],

@@ -335,7 +335,7 @@ pub(crate) struct CheckOptions {
     pub(crate) seeds: Option<u16>,
     /// Run a swarm of N random searches with different seeds and strategies, and stop at the first
     /// violation; --random sets the number of schedules of each [default: 1000]
-    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "strategy", "iterative", "dpor", "checkpoint"], value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
+    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "strategy", "iterative", "dpor"], value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
     pub(crate) swarm: Option<u16>,
     /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(
@@ -360,19 +360,6 @@ pub(crate) struct CheckOptions {
     /// (only when they block, which is faster but misses races)
     #[arg(long, value_name = "LEVEL", help_heading = "What to check")]
     pub(crate) granularity: Option<rowlock::Granularity>,
-    /// Save search progress to this file periodically, and resume from it if it exists (single case
-    /// only)
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["random", "iterative", "dpor"], help_heading = "Search")]
-    #[serde(skip)]
-    pub(crate) checkpoint: Option<PathBuf>,
-    /// Interval between checkpoints
-    #[arg(
-        long,
-        value_name = "DURATION",
-        default_value = "30s",
-        help_heading = "Search"
-    )]
-    pub(crate) checkpoint_every: String,
     /// Number of cases to explore in parallel; does not affect the output [default: the number of
     /// cores, or 1 with external programs or --max-memory]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..), help_heading = "Search")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use rowlock::internals::scenarios::versions;
 use rowlock::live::{Sandbox, Target as LiveTarget};
-use rowlock::run::{Checkpoint, ProgramLimits, ScheduleFile};
+use rowlock::run::{ProgramLimits, ScheduleFile};
 use rowlock::{
     DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, Limits, PlanMode, Reductions,
     ServerVersion, Strategy, Threads,
@@ -48,7 +48,6 @@ pub(crate) struct Check {
     pub(crate) iterative: bool,
     pub(crate) dpor: bool,
     pub(crate) granularity: Option<rowlock::Granularity>,
-    pub(crate) checkpoint: Option<Checkpoint>,
     /// The number of cases to explore at the same time.
     pub(crate) jobs: usize,
     /// Whether the user chose `jobs`. External programs run side by side only then, because they may
@@ -63,20 +62,6 @@ pub(crate) struct Check {
     pub(crate) report: args::Report<args::CheckFormat>,
     /// Whether reports include wall-clock times, which differ between runs.
     pub(crate) timings: bool,
-}
-
-fn parse_checkpoint(file: Option<PathBuf>, every: &str) -> Result<Option<Checkpoint>, Failure> {
-    let Some(file) = file else { return Ok(None) };
-    let invalid = || {
-        Failure::Usage(format!(
-            "--checkpoint-every {every}: expected a duration such as 500ms, 30s or 5min"
-        ))
-    };
-    let every = Duration::from_millis(parse_milliseconds(every).ok_or_else(invalid)?);
-    Ok(Some(Checkpoint {
-        file,
-        interval: every,
-    }))
 }
 
 fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
@@ -125,7 +110,6 @@ impl Check {
             iterative: args.iterative,
             dpor: args.dpor,
             granularity: args.granularity,
-            checkpoint: parse_checkpoint(args.checkpoint, &args.checkpoint_every)?,
             jobs: match (args.jobs, &args.limits.resources.max_memory) {
                 (Some(jobs), _) => jobs.into(),
                 // Each case may use the whole limit.

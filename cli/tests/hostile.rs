@@ -239,7 +239,6 @@ fn every_command_stops_an_endless_statement() {
         ("check step.toml --dpor", &step),
         ("check step.toml --iterative", &step),
         ("check step.toml --random 5", &step),
-        ("check step.toml --checkpoint saved", &step),
         ("check setup.toml", &setup),
         ("check never.toml", ", in the query of property `n`: WITH"),
         ("check connect.toml", ", in the connect script of `p`: DO"),
@@ -477,23 +476,8 @@ fn endless_files_and_directories_are_not_followed() {
         .run("check pipe.toml")
         .expect(2, &["not a regular file"]);
     inputs
-        .run("check loop --checkpoint pipe")
-        .expect(2, &["not a regular file"]);
-    inputs
         .run("check /dev/zero")
         .expect(2, &["larger than 64 MiB"]);
-}
-
-#[test]
-fn a_damaged_checkpoint_is_an_error() {
-    let inputs = Inputs::with("a.toml", &scenario_with("", "count = 4", "", "SELECT 1"));
-    (inputs.run("check a.toml --checkpoint saved --max-states 2")).expect(3, &["2 states"]);
-    let file = inputs.0.path().join("saved");
-    let mut bytes = fs::read(&file).unwrap();
-    let last_state = bytes.len() - 20;
-    bytes[last_state] ^= 1;
-    fs::write(file, bytes).unwrap();
-    (inputs.run("check a.toml --checkpoint saved")).expect(2, &["checksum does not match"]);
 }
 
 #[cfg(target_os = "linux")]

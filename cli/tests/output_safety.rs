@@ -291,22 +291,13 @@ fn links_are_not_followed() {
     for name in ["r.html", "plot.svg", schedule] {
         symlink(workspace.path("in/victim"), workspace.path(name)).unwrap();
     }
-    for name in [
-        "scenario.toml",
-        "rowlock.schema.json",
-        "progress",
-        ".s.PGSQL.5432",
-    ] {
+    for name in ["scenario.toml", "rowlock.schema.json", ".s.PGSQL.5432"] {
         symlink(workspace.path("in/absent"), workspace.path(name)).unwrap();
     }
     symlink(workspace.path("in"), workspace.path("tmp/rowlock")).unwrap();
     workspace.input("schema.sql", "CREATE TABLE t (n int)");
     for (command, code) in [
         ("check in/race.toml --html r.html --write-schedules out", 1),
-        (
-            "check in/race.toml --variant ../../x --checkpoint progress --checkpoint-every 0ms",
-            1,
-        ),
         (
             "bench claims --on sqlite --rows 1 --workers 1 --batch 1 --svg plot.svg",
             0,

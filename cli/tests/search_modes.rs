@@ -1,10 +1,9 @@
-//! Tests of long searches: resuming after a kill gives the same result, parallel cases give
-//! identical output, limits are respected, and all search modes agree on the verdict.
+//! Tests of long searches: parallel cases give identical output, limits are respected, and all
+//! search modes agree on the verdict.
 
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::process::Command;
 
 fn rowlock(arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_rowlock"));
@@ -56,100 +55,6 @@ step = [
 name = 'all ran'
 sql = '''SELECT 1 FROM job WHERE runs <> 8'''
 ";
-
-/// Kills the child process, like `kill -9`.
-fn kill(child: &mut Child) {
-    child.kill().expect("the child can be killed");
-    child.wait().expect("the child exits");
-}
-
-#[test]
-fn killed_search_resumes_with_the_same_result() {
-    let scratch = tempfile::tempdir().expect("a temporary directory");
-    let scenario = scratch.path().join("pass.toml");
-    fs::write(&scenario, SCENARIO).expect("written");
-    let scenario = scenario.to_str().expect("text");
-    let (whole, interrupted) = (
-        scratch.path().join("whole"),
-        scratch.path().join("interrupted"),
-    );
-    let arguments = |file: &Path| -> Vec<String> {
-        let file = file.to_str().expect("text");
-        [
-            "check",
-            scenario,
-            "--format",
-            "json",
-            "--reduce",
-            "none",
-            "--checkpoint",
-            file,
-        ]
-        .iter()
-        .chain(&["--checkpoint-every", "0ms"])
-        .map(ToString::to_string)
-        .collect()
-    };
-    let of = |file: &Path| -> Vec<String> { arguments(file) };
-    let strings = of(&whole);
-    let plain: Vec<&str> = strings.iter().map(String::as_str).collect();
-    let expected = run(&plain);
-    assert_eq!(expected.1, Some(0), "{}", expected.0);
-    assert!(!whole.exists(), "a completed search left a checkpoint");
-
-    let strings = of(&interrupted);
-    let plain: Vec<&str> = strings.iter().map(String::as_str).collect();
-    let mut kills = 0;
-    let mut last = 0;
-    for _ in 0..3 {
-        let mut child = rowlock(&plain)
-            .stdout(Stdio::null())
-            .spawn()
-            .expect("the command runs");
-        let since = Instant::now();
-        // Wait until the checkpoint has grown.
-        let length = || fs::metadata(&interrupted).map_or(0, |m| m.len());
-        while length() <= last && child.try_wait().expect("a child").is_none() {
-            assert!(since.elapsed() < Duration::from_secs(120), "no checkpoint");
-            std::thread::sleep(Duration::from_millis(2));
-        }
-        if child.try_wait().expect("a child").is_some() {
-            break;
-        }
-        kill(&mut child);
-        kills += 1;
-        last = length();
-    }
-    assert!(kills > 0, "the search finished before it could be killed");
-    let bytes = fs::read(&interrupted).expect("a checkpoint is left");
-    assert_eq!(run(&plain), expected);
-    assert!(!interrupted.exists());
-
-    // A checkpoint of a different check and a truncated checkpoint are both rejected.
-    fs::write(&interrupted, &bytes).expect("written");
-    let mut others = plain.clone();
-    others.extend(["--guarantee", "no leak"]);
-    assert_eq!(run(&others).1, Some(2));
-    fs::write(&interrupted, &bytes[..bytes.len() / 2]).expect("written");
-    assert_eq!(run(&plain).1, Some(2));
-}
-
-#[test]
-fn search_at_memory_limit_is_incomplete_and_resumable() {
-    let scratch = tempfile::tempdir().expect("a temporary directory");
-    let scenario = scratch.path().join("pass.toml");
-    fs::write(&scenario, SCENARIO).expect("written");
-    let scenario = scenario.to_str().expect("text");
-    let file = scratch.path().join("checkpoint");
-    let file = file.to_str().expect("text");
-    let common = ["check", scenario, "--reduce", "none", "--checkpoint", file];
-    let few = [&common[..], &["--max-memory", "16K"]].concat();
-    let (text, code) = run(&few);
-    assert_eq!(code, Some(3), "{text}");
-    assert!(text.contains("incomplete: 16384 bytes of memory"), "{text}");
-    let (text, code) = run(&common);
-    assert_eq!(code, Some(0), "{text}");
-}
 
 #[test]
 fn parallel_cases_give_identical_output() {
@@ -215,26 +120,6 @@ fn every_search_mode_gives_the_expected_verdict() {
             assert_eq!(found["events"], case["events"], "{mode}: {case}");
         }
     }
-    // Also stop after a few states and resume from the checkpoint.
-    let scratch = tempfile::tempdir().expect("a temporary directory");
-    let checkpoint = scratch.path().join("checkpoint");
-    for case in &all {
-        let of = |key: &str| case[key].as_str().expect("text");
-        let on = format!("sim:{}", of("database"));
-        let one = [
-            "check",
-            of("file"),
-            "--variant",
-            of("variant"),
-            "--on",
-            &on,
-            "--checkpoint",
-            checkpoint.to_str().expect("text"),
-        ];
-        run(&[&one[..], &["--max-states=2"]].concat());
-        assert_eq!(cases(&one)[0]["events"], case["events"], "{case}");
-        let _ = fs::remove_file(&checkpoint);
-    }
 }
 
 #[test]
@@ -256,7 +141,8 @@ fn every_search_mode_respects_its_limits() {
     fs::write(&scenario, many).expect("written");
     let scenario = scenario.to_str().expect("text");
     for mode in ["--reduce=none", "--iterative", "--dpor", "--random=1000000"] {
-        let (text, _) = run(&["check", scenario, mode, "--max-memory=4K"]);
+        let (text, code) = run(&["check", scenario, mode, "--max-memory=4K"]);
+        assert_eq!(code, Some(3), "{mode}: {text}");
         assert!(
             text.contains("incomplete: 4096 bytes of memory"),
             "{mode}: {text}"

@@ -203,32 +203,6 @@ fn unsupported_statements_are_listed_by_file() {
 }
 
 #[test]
-fn a_checkpoint_depends_on_the_setup_files() {
-    let schema = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0);";
-    let text = scenario("postgres", "setup_file = 'schema.sql'");
-    let directory = project(&[("schema.sql", schema), ("race.toml", &text)]);
-    let arguments = [
-        "check",
-        "race.toml",
-        "--checkpoint",
-        "saved",
-        "--max-states",
-        "3",
-    ];
-    rowlock(&directory, &arguments, 3);
-    rowlock(&directory, &arguments, 3);
-    fs::write(
-        directory.path().join("schema.sql"),
-        schema.replace('0', "1"),
-    )
-    .unwrap();
-    assert_contains(
-        &rowlock(&directory, &arguments, 2),
-        "belongs to a different",
-    );
-}
-
-#[test]
 fn the_library_loads_migrations() {
     async fn increment(session: &mut impl Session) -> Result<(), DbError> {
         session

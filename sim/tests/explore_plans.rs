@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use rowlock_explorer::toy::{self, Mutant, Toy};
-use rowlock_explorer::{Checkpoints, Explorer, Progress, Random, Reductions};
+use rowlock_explorer::{Explorer, Progress, Random, Reductions};
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanForcing, PlanMode, StatementPlan};
 use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
@@ -43,17 +43,12 @@ fn keep_going(_: &Progress) -> ControlFlow<String> {
 
 /// Runs every exhaustive search mode.
 fn in_every_mode(explorer: impl Fn() -> Explorer) -> Vec<Exploration> {
-    let mut checkpoints = Checkpoints {
-        due: &mut || false,
-        save: &mut |_| Ok(()),
-    };
     let unreduced = explorer().reductions(Reductions::NONE);
     let results = [
         explorer().run(),
         (unreduced.run_detailed(&mut keep_going)).map(|found| found.exploration),
         explorer().run_delay_bounded(&mut keep_going),
         explorer().run_dpor(&mut keep_going),
-        explorer().run_checkpointed(None, &mut checkpoints, &mut keep_going),
     ];
     results.map(|found| found.expect("explored")).to_vec()
 }

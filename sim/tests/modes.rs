@@ -3,8 +3,8 @@
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use rowlock_explorer::toy::{self, Mutant, Toy};
-use rowlock_explorer::{Checkpoints, Control, Explorer, Random, Reductions, Strategy, Worker};
+use rowlock_explorer::toy::{self, Toy};
+use rowlock_explorer::{Control, Explorer, Random, Reductions, Strategy, Worker};
 use rowlock_model::verdict::{Bounds, Interleavings, Limits, Verdict, Violation};
 use rowlock_model::{DbError, ErrorClass, Guarantee, Host as _, Isolation, Session as _};
 use rowlock_postgres::Postgres;
@@ -139,77 +139,6 @@ fn random_runs_include_late_crashes() {
     ] {
         assert!(coverage.contains(part), "{coverage}");
     }
-}
-
-/// Runs a search that saves a checkpoint at every opportunity, resumes from checkpoint `at` and
-/// compares the results.
-fn assert_resumes_identically(explorer: impl Fn() -> Explorer, at: usize) {
-    let mut all: Vec<Vec<u8>> = Vec::new();
-    let whole = explorer().run_checkpointed(
-        None,
-        &mut Checkpoints {
-            due: &mut || true,
-            save: &mut |bytes| {
-                all.push(bytes.to_vec());
-                Ok(())
-            },
-        },
-        &mut |_| ControlFlow::Continue(()),
-    );
-    let whole = whole.expect("explored");
-    let from = all.get(at).expect("there are enough checkpoints");
-    let rest = explorer().run_checkpointed(
-        Some(from),
-        &mut Checkpoints {
-            due: &mut || false,
-            save: &mut |_| Ok(()),
-        },
-        &mut |_| ControlFlow::Continue(()),
-    );
-    let mut rest = rest.expect("explored");
-    rest.counts.polls = whole.counts.polls;
-    assert_eq!(rest, whole);
-}
-
-#[test]
-fn search_resumes_from_each_checkpoint() {
-    let plain = || queue(4, 3, 0).reductions(Reductions::NONE);
-    for at in 0..2 {
-        assert_resumes_identically(plain, at);
-    }
-    assert_eq!(plain().run().expect("explored").verdict, Verdict::Holds);
-    let with_crash = || queue(4, 3, 1).reductions(Reductions::NONE);
-    assert_resumes_identically(with_crash, 3);
-    let mutant = || {
-        Explorer::new(Toy::new(3).with(Mutant::ClaimWaits))
-            .steps("worker", (), toy::worker)
-            .count(4)
-            .reductions(Reductions::NONE)
-    };
-    assert_resumes_identically(mutant, 0);
-}
-
-#[test]
-fn checkpointed_search_reports_its_limit() {
-    let few = queue(4, 3, 0).reductions(Reductions::NONE).limits(Limits {
-        states: 100,
-        ..Limits::default()
-    });
-    let mut saved = 0;
-    let found = few.run_checkpointed(
-        None,
-        &mut Checkpoints {
-            due: &mut || false,
-            save: &mut |_| {
-                saved += 1;
-                Ok(())
-            },
-        },
-        &mut |_| ControlFlow::Continue(()),
-    );
-    let found = found.expect("explored").verdict;
-    assert_eq!(found, Verdict::stopped("100 states"));
-    assert_eq!(saved, 1);
 }
 
 /// Retries a `NOWAIT` row lock until it succeeds.
@@ -479,7 +408,7 @@ fn dpor_tries_every_order_if_an_invariant_reads_locks() {
 }
 
 #[test]
-fn lasso_is_independent_of_reductions_and_checkpoints() {
+fn lasso_is_independent_of_reductions() {
     let explorer = || {
         Explorer::new(Postgres::default())
             .setup(COUNTER)
@@ -490,12 +419,6 @@ fn lasso_is_independent_of_reductions_and_checkpoints() {
     };
     let all = explorer().reductions(Reductions::NONE).run();
     let expected = violation(all.expect("explored").verdict);
-    let checkpoints = &mut Checkpoints {
-        due: &mut || false,
-        save: &mut |_| Ok(()),
-    };
-    let long = explorer().run_checkpointed(None, checkpoints, &mut |_| ControlFlow::Continue(()));
-    for found in [explorer().run(), long] {
-        assert_eq!(violation(found.expect("explored").verdict), expected);
-    }
+    let reduced = explorer().run().expect("explored");
+    assert_eq!(violation(reduced.verdict), expected);
 }

@@ -199,14 +199,9 @@ fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &config::Check) -> Vec<S
 /// Rejects the options that do not apply to the selected cases.
 fn validate(cases: &[&SelectedCase<'_>], config: &config::Check) -> Result<(), Failure> {
     let cases = || cases.iter().map(|selected| selected.case);
-    let explored = cases().filter(|case| !case.processes.is_empty());
-    let is_single = explored.count() == 1 || cases().next().is_none();
-    let saves_state = config.checkpoint.is_some() || config.write_schedules.is_some();
-    let message = if config.checkpoint.is_some() && !is_single {
-        "--checkpoint requires exactly one case; select one with --on, --isolation and --variant"
-    } else if saves_state && cases().any(Case::has_programs) {
-        "--checkpoint and --write-schedules do not apply to external programs; use --confirm to \
-         replay a counterexample"
+    let message = if config.write_schedules.is_some() && cases().any(Case::has_programs) {
+        "--write-schedules does not apply to external programs; use --confirm to replay a \
+         counterexample"
     } else if config.real.is_some() && !cases().all(Case::has_programs) {
         "--on: only scenarios with external programs can be explored on a real server; use \
          sim:postgres with --confirm, `rowlock replay` or `rowlock mirror`"
@@ -239,7 +234,6 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         dpor: config.dpor,
         granularity: config.granularity,
         threads: config.threads.clone(),
-        checkpoint: config.checkpoint.clone(),
         plans: config.plans,
         plan_share: None,
         record_traces: config.html.is_requested(),

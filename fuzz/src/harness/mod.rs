@@ -3,7 +3,6 @@
 //! The `library` tests of `rowlock` include this module to run the files in `fuzz/regressions`, so
 //! it may depend on no other crate.
 
-mod checkpoint;
 mod files;
 mod sql;
 mod wire;
@@ -15,7 +14,6 @@ use rowlock::ServerVersion;
 use rowlock::internals::engine::database::BoxedEngine;
 use rowlock::internals::engine::interrupt::{self, WatchGuard, Watcher};
 
-pub use checkpoint::checkpoint;
 pub use files::{scenario, schedule, spec};
 pub use sql::{mysql, postgres, sqlite};
 pub use wire::wire;

@@ -28,7 +28,6 @@
 //! }
 //! ```
 
-mod checkpoint;
 mod coverage;
 mod hints;
 pub(crate) mod permission;
@@ -50,7 +49,6 @@ use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
 
 use crate::{Threads, database};
 
-pub use checkpoint::Checkpoint;
 use rowlock_engine::database::{BoxedEngine, Response};
 use rowlock_engine::panics;
 use rowlock_explorer::{
@@ -92,8 +90,6 @@ pub struct ExploreOptions {
     pub dpor: bool,
     /// The threads that a large exhaustive search may use.
     pub threads: Threads,
-    /// The checkpoint file in which the search saves its progress.
-    pub checkpoint: Option<Checkpoint>,
     /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
     /// the environment variable `ROWLOCK_PLANS`, and finally [`PlanMode::Warn`].
     pub plans: Option<PlanMode>,
@@ -261,19 +257,7 @@ fn check_on(
     let explorer = explorer
         .plan_share(options.plan_share.clone())
         .reductions(options.reductions);
-    let result = match &options.checkpoint {
-        None => run(explorer, options, on_progress),
-        Some(checkpoint) => {
-            let identity = checkpoint::header(scenario, case, options);
-            match checkpoint::explore(explorer, checkpoint, &identity, on_progress) {
-                Ok(result) => result,
-                Err(message) => {
-                    let path = checkpoint.file.display().to_string();
-                    return CaseOutcome::Invalid(Diagnostic::file(&*path, message));
-                }
-            }
-        }
-    };
+    let result = run(explorer, options, on_progress);
     if let Some(invalid) = invalid.take() {
         return CaseOutcome::Invalid(invalid.diagnostic(scenario, result.as_ref().ok()));
     }

@@ -48,11 +48,6 @@ fn spec() {
 }
 
 #[test]
-fn checkpoint() {
-    check_regressions("checkpoint", harness::checkpoint);
-}
-
-#[test]
 fn wire() {
     check_regressions("wire", harness::wire);
 }

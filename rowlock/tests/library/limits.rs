@@ -6,10 +6,8 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 
 use rowlock::internals::engine::interrupt::{self, Watcher};
-use rowlock::internals::explorer::Checkpoints;
 use rowlock::{
-    DbError, Exploration, ExploreError, Explorer, Guarantee, Limits, Progress, Random, Session,
-    Verdict,
+    DbError, Exploration, ExploreError, Explorer, Limits, Progress, Random, Session, Verdict,
 };
 
 use super::{broken, claim_locked, queue};
@@ -28,28 +26,10 @@ fn keep_going(_: &Progress) -> ControlFlow<String> {
     ControlFlow::Continue(())
 }
 
-/// Runs a checkpointed search, and returns its result and its last checkpoint.
-fn checkpointed(
-    explorer: Explorer,
-    from: Option<&[u8]>,
-) -> (Result<Exploration, ExploreError>, Option<Vec<u8>>) {
-    let mut saved = None;
-    let mut checkpoints = Checkpoints {
-        due: &mut || false,
-        save: &mut |bytes| {
-            saved = Some(bytes.to_vec());
-            Ok(())
-        },
-    };
-    let result = explorer.run_checkpointed(from, &mut checkpoints, &mut keep_going);
-    (result, saved)
-}
-
-const MODES: [fn(Explorer) -> Result<Exploration, ExploreError>; 5] = [
+const MODES: [fn(Explorer) -> Result<Exploration, ExploreError>; 4] = [
     Explorer::run,
     |explorer| explorer.run_dpor(&mut keep_going),
     |explorer| explorer.run_delay_bounded(&mut keep_going),
-    |explorer| checkpointed(explorer, None).0,
     |explorer| {
         let random = Random {
             executions: 10,
@@ -149,50 +129,5 @@ fn a_violation_that_was_found_survives_an_interrupt() {
                 _ => assert!(!was_found && reason(found).starts_with("the countdown")),
             },
         );
-    }
-}
-
-#[test]
-fn an_interrupted_search_resumes_with_the_same_result() {
-    for explorer in [fixed, || fixed().guarantee(Guarantee::CanFinish)] {
-        let whole = checkpointed(explorer(), None).0.unwrap();
-        let mut resumed = 0;
-        with_interrupts(
-            || checkpointed(explorer(), None).1,
-            |saved| {
-                let mut found = checkpointed(explorer(), saved.as_deref()).0.unwrap();
-                found.counts.polls = whole.counts.polls;
-                assert_eq!(found, whole);
-                resumed += usize::from(saved.is_some());
-            },
-        );
-        assert!(resumed > 0);
-    }
-}
-
-#[test]
-fn a_damaged_checkpoint_is_rejected() {
-    let few = Limits {
-        states: 5,
-        ..Limits::default()
-    };
-    let saved = checkpointed(fixed().limits(few), None).1.unwrap();
-    let resume = |bytes: &[u8]| checkpointed(fixed(), Some(bytes)).0;
-    for at in (0..saved.len()).step_by(13) {
-        let mut changed = saved.clone();
-        changed[at] ^= 1;
-        for damaged in [&changed, &saved[..at]] {
-            assert!(matches!(resume(damaged), Err(ExploreError::Checkpoint(_))));
-        }
-    }
-    // With a correct checksum, a wrong length or choice must still not cause a panic.
-    let content = &saved[..saved.len() - 16];
-    for at in (0..content.len()).step_by(23) {
-        let mut changed = content.to_vec();
-        changed[at] ^= 0x81;
-        match resume(&Checkpoints::with_checksum(changed)) {
-            Ok(found) => assert!(!matches!(found.verdict, Verdict::Violated(_))),
-            Err(error) => assert!(matches!(error, ExploreError::Checkpoint(_)), "{error}"),
-        }
     }
 }

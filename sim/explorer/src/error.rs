@@ -60,9 +60,6 @@ pub enum ExploreError {
         /// The events that are enabled at this point.
         enabled: String,
     },
-    /// A checkpoint is corrupt or belongs to a different exploration.
-    #[error("the checkpoint cannot be used: {0}")]
-    Checkpoint(String),
     /// A limit or Ctrl-C stopped an operation that has no verdict to report it in, such as a
     /// replay. Names the limit and the statement.
     #[error("incomplete: {0}")]

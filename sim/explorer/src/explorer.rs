@@ -389,7 +389,7 @@ impl Explorer {
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {
         self.memoized().run_limited(without_details, |run, limits| {
-            run.in_passes_and_plans(0, limits, progress, |run, progress| {
+            run.in_passes_and_plans(limits, progress, |run, progress| {
                 run.search(limits, progress, detailed)
             })
         })

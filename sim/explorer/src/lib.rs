@@ -12,7 +12,7 @@
 //! * `property` checks invariants, monitors, serializability and liveness.
 //! * `reduction` prunes the state space with sleep sets and symmetry.
 //! * [`memo`] memoizes the steps of a simulated server.
-//! * `search` contains the exhaustive, delay-bounded, checkpointed, DPOR and random searches, and
+//! * `search` contains the exhaustive, delay-bounded, DPOR and random searches, and
 //!   replays and shrinks counterexamples. The exhaustive search can run on several threads.
 //! * `recorder` records the rows and locks at each step of a run, for reports.
 //! * `coverage` finds the parts of a program that a search never exercised.
@@ -61,7 +61,6 @@ pub use property::monitor::{
 };
 pub use recorder::Recorder;
 pub use reduction::reduce::Reductions;
-pub use search::checkpointed::Checkpoints;
 pub use search::dfs::{OnProgress, Progress};
 pub use search::parallel::Spawner;
 pub use search::plan_share::{PlanLog, PlanShare};

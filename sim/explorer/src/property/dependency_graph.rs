@@ -172,11 +172,6 @@ impl History {
         self.hash
     }
 
-    /// Returns the number of assigned ids that the hash depends on.
-    pub(crate) fn assigned_id_count(&self) -> usize {
-        self.initial.0.values().map(Vec::len).sum()
-    }
-
     /// Returns whether the hash depends on the order in which equal initial rows were first seen.
     pub(crate) fn is_order_dependent(&self) -> bool {
         self.initial.0.values().any(|equal| equal.len() > 1)

@@ -218,14 +218,6 @@ impl SerializabilityChecker {
         self.cache.clear();
     }
 
-    /// Returns the number of assigned ids that the hash depends on.
-    pub(crate) fn assigned_id_count(&self) -> usize {
-        self.requests.list.len()
-            + self.responses.list.len()
-            + self.steps.list.len()
-            + self.transactions.list.len()
-    }
-
     /// Returns whether the hash depends on the order in which requests or responses were first seen.
     pub(crate) fn is_order_dependent(&self) -> bool {
         self.requests.digests.has_collision || self.responses.digests.has_collision

@@ -199,12 +199,6 @@ fn map_ids(
 }
 
 impl Symmetry {
-    /// Returns the symmetry of a global state, or `None` if there are no identical processes or
-    /// their identities are observable.
-    pub(crate) fn detect(global: &GlobalState) -> Option<Symmetry> {
-        Some(Symmetry::declared(global)).filter(|found| found.permutes() && global.is_symmetric())
-    }
-
     /// Returns the declared symmetry, whether or not identities are observable.
     pub(crate) fn declared(global: &GlobalState) -> Symmetry {
         let mut classes: Vec<Vec<usize>> = vec![Vec::new(); 2 * global.tries.len()];

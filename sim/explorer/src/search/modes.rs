@@ -1,4 +1,4 @@
-//! Alternative search modes: iterative delay bounding, checkpointed search and stateless DPOR.
+//! Alternative search modes: iterative delay bounding and stateless DPOR.
 
 use std::convert::identity;
 use std::ops::ControlFlow;
@@ -10,7 +10,6 @@ use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
-use super::checkpointed::{self, CheckpointedSearch, Checkpoints};
 use super::delay_bounded::{self, BoundedResult, DelayBoundedSearch};
 use super::dfs::{OnProgress, Search, StopCondition};
 use super::dpor::{self, DporSearch};
@@ -38,57 +37,8 @@ impl Explorer {
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
         self.run_limited(identity, |run, limits| {
-            run.in_passes_and_plans(0, limits, progress, |run, progress| {
+            run.in_passes_and_plans(limits, progress, |run, progress| {
                 run.delay_bounded_pass(limits, progress)
-            })
-        })
-    }
-
-    /// Like [`run_with`](Self::run_with), but with checkpoints. `from` is a checkpoint that an
-    /// earlier run of the same exploration passed to [`Checkpoints::save`]. The result is the same
-    /// as that of an uninterrupted run.
-    ///
-    /// # Errors
-    /// See [`run`](Self::run) and [`ExploreError::Checkpoint`].
-    pub fn run_checkpointed(
-        self,
-        from: Option<&[u8]>,
-        checkpoints: &mut Checkpoints<'_>,
-        progress: &mut OnProgress<'_>,
-    ) -> Result<Exploration, ExploreError> {
-        let (saved_bound, mut from) = match from.map(checkpointed::unseal).transpose()? {
-            None => (0, None),
-            Some((bound, state)) => (bound, Some(state)),
-        };
-        self.run_limited(identity, |run, limits| {
-            if saved_bound > run.bounds.preemptions {
-                let reason = "it has a different preemption bound";
-                return Err(ExploreError::Checkpoint(reason.to_owned()));
-            }
-            // The liveness check of a pass assigns ids that no discovery path records, so the
-            // earlier passes must be repeated.
-            let first = match run.guarantees.iter().any(is_liveness) {
-                true => 0,
-                false => saved_bound,
-            };
-            let mut discovery_paths = Vec::new();
-            run.in_passes_and_plans(first, limits, progress, |run, progress| {
-                let bound = run.global.budget.preemptions;
-                let mut checkpoints = Checkpoints {
-                    due: &mut *checkpoints.due,
-                    save: &mut |state| match bound < saved_bound {
-                        true => Ok(()),
-                        false => (checkpoints.save)(&checkpointed::seal(bound, state)),
-                    },
-                };
-                let from = from.take_if(|_| bound == saved_bound);
-                run.checkpointed_pass(
-                    limits,
-                    from,
-                    &mut discovery_paths,
-                    &mut checkpoints,
-                    progress,
-                )
             })
         })
     }
@@ -101,7 +51,7 @@ impl Explorer {
     /// See [`run`](Self::run).
     pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
         self.run_limited(identity, |run, limits| {
-            run.in_passes_and_plans(0, limits, progress, |run, progress| {
+            run.in_passes_and_plans(limits, progress, |run, progress| {
                 run.dpor_pass(limits, progress)
             })
         })
@@ -140,44 +90,6 @@ impl ActiveExploration {
         }
         let detailed = self.search(limits, progress, true)?;
         Ok(detailed.exploration)
-    }
-
-    fn checkpointed_pass(
-        &mut self,
-        limits: &Limits,
-        from: Option<&[u8]>,
-        discovery_paths: &mut Vec<Vec<Choice>>,
-        checkpoints: &mut Checkpoints<'_>,
-        progress: &mut OnProgress<'_>,
-    ) -> Result<Exploration, ExploreError> {
-        let symmetry = self.reductions.symmetry;
-        let search = CheckpointedSearch::new(
-            &mut self.global,
-            &mut self.checks,
-            limits,
-            symmetry,
-            discovery_paths,
-        );
-        let found = search.run(from, checkpoints, progress)?;
-        let mut counts = self.counts();
-        counts.states = found.states;
-        counts.transitions = found.transitions;
-        counts.terminal_states = found.terminal_states;
-        let verdict = if let Some(path) = found.violation {
-            self.shrunk_verdict(path)?
-        } else if let Some(unsupported) = found.unsupported {
-            Verdict::Unsupported(Box::new(unsupported))
-        } else if let Some(limit) = found.stopped {
-            Verdict::stopped(limit)
-        } else if let Some(verdict) = self.check_liveness(limits, progress)? {
-            verdict
-        } else {
-            match self.vacuity_reason(found.ends) {
-                Some(reason) => Verdict::Vacuous(reason),
-                None => Verdict::Holds,
-            }
-        };
-        Ok(self.exploration(verdict, counts))
     }
 
     fn dpor_pass(

@@ -25,25 +25,23 @@ impl ActiveExploration {
     /// plans, and records the counterexamples if that was requested.
     pub(crate) fn in_passes_and_plans<T: AsMut<Exploration>>(
         &mut self,
-        first: u32,
         limits: &Limits,
         progress: &mut OnProgress<'_>,
         mut search: impl FnMut(&mut Self, &mut OnProgress<'_>) -> Result<T, ExploreError>,
     ) -> Result<T, ExploreError> {
-        let mut found = self.in_passes(first, &mut |run| search(run, progress))?;
+        let mut found = self.in_passes(&mut |run| search(run, progress))?;
         self.explore_plans(found.as_mut(), limits, progress)?;
         self.add_traces(found.as_mut());
         Ok(found)
     }
 
-    /// Calls `search` once for each preemption bound from `first` on, until a pass finds a violation
-    /// or cannot finish. Returns the result of the last pass, which covers the earlier ones.
+    /// Calls `search` once for each preemption bound, until a pass finds a violation or cannot
+    /// finish. Returns the result of the last pass, which covers the earlier ones.
     pub(super) fn in_passes<T: AsMut<Exploration>>(
         &mut self,
-        first: u32,
         search: &mut dyn FnMut(&mut Self) -> Result<T, ExploreError>,
     ) -> Result<T, ExploreError> {
-        let mut bound = first;
+        let mut bound = 0;
         loop {
             self.global.set_preemptions(bound);
             self.global.found_preemption = false;

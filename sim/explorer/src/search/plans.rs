@@ -170,7 +170,7 @@ impl ActiveExploration {
         self.global.use_plans(std::slice::from_ref(plan));
         self.plan = Some(plan.clone());
         let root = self.global.mark();
-        let found = self.in_passes(0, &mut |run| run.search(limits, progress, false));
+        let found = self.in_passes(&mut |run| run.search(limits, progress, false));
         // An error may have ended the search in the middle of a path.
         self.global.undo_to(root);
         Ok(found?.exploration)

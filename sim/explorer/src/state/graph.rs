@@ -23,11 +23,6 @@ impl PackedChoice {
     pub(crate) fn to_bits(self) -> u64 {
         self.0
     }
-
-    /// Wraps raw bits obtained from `to_bits`.
-    pub(crate) fn from_bits(word: u64) -> PackedChoice {
-        PackedChoice(word)
-    }
 }
 
 impl From<Choice> for PackedChoice {

@@ -1,6 +1,6 @@
 //! 128-bit hashes of small records, designed to be summed into an incremental fingerprint.
 
-use std::hash::{BuildHasherDefault, Hash, Hasher};
+use std::hash::{Hash, Hasher};
 
 use rowlock_engine::discovery;
 use rowlock_engine::splitmix::finalize;
@@ -86,11 +86,6 @@ impl StateKey {
     pub(crate) fn hash64(self) -> u64 {
         self.0[0] ^ self.0[1].rotate_left(32)
     }
-
-    /// Returns the low and the high word.
-    pub(crate) fn words(self) -> [u64; 2] {
-        self.0
-    }
 }
 
 impl From<u128> for StateKey {
@@ -105,24 +100,3 @@ impl std::hash::Hash for StateKey {
         state.write_u64(self.0[0] ^ self.0[1].rotate_left(32));
     }
 }
-
-/// A pass-through hasher, since fingerprints are already hashes.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct IdentityHasher(u64);
-
-impl Hasher for IdentityHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, _: &[u8]) {
-        unreachable!("only fingerprint keys are hashed");
-    }
-
-    fn write_u64(&mut self, word: u64) {
-        self.0 = word;
-    }
-}
-
-/// Builds [`IdentityHasher`].
-pub(crate) type BuildIdentityHasher = BuildHasherDefault<IdentityHasher>;

@@ -28,18 +28,13 @@ use file::{Header, Identity};
 pub(crate) struct Args {
     /// Run only part I of N of the searches, such as 1/4, and report no verdict; `rowlock merge`
     /// reports on all parts
-    #[arg(
-        long,
-        value_name = "I/N",
-        requires = "shard_file",
-        conflicts_with = "checkpoint"
-    )]
+    #[arg(long, value_name = "I/N", requires = "shard_file")]
     shard: Option<Shard>,
     /// File to which --shard writes its results
     #[arg(long, value_name = "FILE", requires = "shard")]
     shard_file: Option<PathBuf>,
     /// Print the number of tasks and the input files as JSON, and run nothing
-    #[arg(long, hide = true, conflicts_with_all = ["shard", "checkpoint"])]
+    #[arg(long, hide = true, conflicts_with = "shard")]
     describe_tasks: bool,
     /// Skip the members of a case's swarm that follow one which another shard found decisive
     #[arg(long, hide = true, num_args = 2, value_names = ["CASE", "MEMBER"], requires = "shard")]
