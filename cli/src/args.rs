@@ -335,7 +335,7 @@ pub(crate) struct CheckOptions {
     pub(crate) seeds: Option<u16>,
     /// Run a swarm of N random searches with different seeds and strategies, and stop at the first
     /// violation; --random sets the number of schedules of each [default: 1000]
-    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "strategy", "iterative", "dpor"], value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
+    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "strategy", "iterative"], value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
     pub(crate) swarm: Option<u16>,
     /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(
@@ -352,10 +352,6 @@ pub(crate) struct CheckOptions {
     /// Search with delay bounds 0 to 3 first, then exhaustively
     #[arg(long, conflicts_with = "random", help_heading = "Search")]
     pub(crate) iterative: bool,
-    /// Use stateless dynamic partial-order reduction (DPOR) instead of the stateful search; suited
-    /// to small programs and to cross-checking
-    #[arg(long, conflicts_with_all = ["random", "iterative"], help_heading = "Search")]
-    pub(crate) dpor: bool,
     /// Where statements can be preempted: `row` (inside statements, the default) or `statement`
     /// (only when they block, which is faster but misses races)
     #[arg(long, value_name = "LEVEL", help_heading = "What to check")]

@@ -46,7 +46,6 @@ pub(crate) struct Check {
     pub(crate) coverage: bool,
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) iterative: bool,
-    pub(crate) dpor: bool,
     pub(crate) granularity: Option<rowlock::Granularity>,
     /// The number of cases to explore at the same time.
     pub(crate) jobs: usize,
@@ -108,7 +107,6 @@ impl Check {
             strategy: parse_strategy(&args.strategy)?,
             coverage: !args.no_coverage,
             iterative: args.iterative,
-            dpor: args.dpor,
             granularity: args.granularity,
             jobs: match (args.jobs, &args.limits.resources.max_memory) {
                 (Some(jobs), _) => jobs.into(),
@@ -383,7 +381,6 @@ fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> 
         ("--random", args.random.is_some()),
         ("--swarm", args.swarm.is_some()),
         ("--iterative", args.iterative),
-        ("--dpor", args.dpor),
         ("--plans", args.plans.is_some()),
         ("--granularity", args.granularity.is_some()),
     ];

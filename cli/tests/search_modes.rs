@@ -113,7 +113,7 @@ fn every_search_mode_gives_the_expected_verdict() {
     let check = ["check", files.to_str().expect("text")];
     let all = cases(&check);
     assert!(all.len() > 30);
-    for mode in ["--reduce=none", "--iterative", "--dpor", "--random=300"] {
+    for mode in ["--reduce=none", "--iterative", "--random=300"] {
         let found = cases(&[&check[..], &[mode]].concat());
         assert_eq!(found.len(), all.len());
         for (found, case) in found.iter().zip(&all) {
@@ -140,7 +140,7 @@ fn every_search_mode_respects_its_limits() {
         .replace("<> 8", "<> 24");
     fs::write(&scenario, many).expect("written");
     let scenario = scenario.to_str().expect("text");
-    for mode in ["--reduce=none", "--iterative", "--dpor", "--random=1000000"] {
+    for mode in ["--reduce=none", "--iterative", "--random=1000000"] {
         let (text, code) = run(&["check", scenario, mode, "--max-memory=4K"]);
         assert_eq!(code, Some(3), "{mode}: {text}");
         assert!(

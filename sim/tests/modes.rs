@@ -1,13 +1,24 @@
 //! Tests the search modes other than the default exhaustive search, and liveness checks.
 
+use std::fs;
 use std::ops::ControlFlow;
+use std::path::Path;
 use std::time::Duration;
 
+use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::pooler::Pooler;
 use rowlock_explorer::toy::{self, Toy};
 use rowlock_explorer::{Control, Explorer, Random, Reductions, Strategy, Worker};
 use rowlock_model::verdict::{Bounds, Interleavings, Limits, Verdict, Violation};
-use rowlock_model::{DbError, ErrorClass, Guarantee, Host as _, Isolation, Session as _};
+use rowlock_model::{
+    DbError, ErrorClass, Guarantee, Host as _, Isolation, ServerVersion, Session as _,
+};
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
 use rowlock_postgres::Postgres;
+use rowlock_scenarios::{Case, Scenario, Source};
+use rowlock_sim::scenario;
+use rowlock_sqlite::Sqlite;
 
 fn queue(workers: usize, jobs: u8, crashes: u32) -> Explorer {
     Explorer::new(Toy::new(jobs))
@@ -357,6 +368,46 @@ fn dpor_matches_the_stateful_search() {
     assert_eq!(found.schedule.events, all.schedule.events);
     let holds = queue(3, 2, 1).run_dpor(&mut |_| ControlFlow::Continue(()));
     assert_eq!(holds.expect("explored").verdict, Verdict::Holds);
+}
+
+/// Returns an empty server of the kind that a case names.
+fn server(case: &Case) -> BoxedEngine {
+    match case.version {
+        ServerVersion::Postgres(version) => match case.pooler {
+            0 => Box::new(Postgres::with_version(version)),
+            size => Box::new(Pooler::new(Postgres::with_version(version), size)),
+        },
+        ServerVersion::MySql => Box::new(MySql::new(Flavor::MYSQL)),
+        ServerVersion::MariaDb(version) => Box::new(MySql::new(Flavor::mariadb(version))),
+        ServerVersion::Sqlite => Box::new(Sqlite::default()),
+    }
+}
+
+/// Each of these cases had a wrong verdict in some search mode, or is a close variant of such a
+/// case.
+#[test]
+fn dpor_agrees_on_the_regression_scenarios() {
+    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/tests/search_modes");
+    let mut compared = 0;
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        let text = fs::read_to_string(&path).unwrap();
+        let name = path.display().to_string();
+        let file = Scenario::parse(Source::new(&*name, text)).unwrap();
+        for case in file.cases.iter().filter(|case| !case.processes.is_empty()) {
+            let explorer = || scenario::explorer(case, server(case), &|_| None).unwrap();
+            let stateless = explorer().run_dpor(&mut |_| ControlFlow::Continue(()));
+            assert_eq!(
+                stateless.unwrap().verdict,
+                explorer().run().unwrap().verdict,
+                "{name}: {} on {}",
+                case.variant,
+                case.key()
+            );
+            compared += 1;
+        }
+    }
+    assert!(compared > 30);
 }
 
 #[test]

@@ -231,7 +231,6 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         coverage: config.coverage,
         guarantees: config.guarantees.clone(),
         iterative: config.iterative,
-        dpor: config.dpor,
         granularity: config.granularity,
         threads: config.threads.clone(),
         plans: config.plans,

@@ -108,7 +108,6 @@ fn check(scenario: &Scenario) -> Option<String> {
             time_ms: 0,
             depth: 60,
         },
-        dpor: mode == 0,
         iterative: mode == 1,
         random: (mode > 3).then_some(3),
         record_traces: true,

@@ -86,8 +86,6 @@ pub struct ExploreOptions {
     pub guarantees: Vec<Guarantee>,
     /// Whether to use iterative delay bounding, which tries small delay bounds first.
     pub iterative: bool,
-    /// Whether to use stateless DPOR instead of the stateful search.
-    pub dpor: bool,
     /// The threads that a large exhaustive search may use.
     pub threads: Threads,
     /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
@@ -307,7 +305,6 @@ fn run(
 ) -> Result<Exploration, ExploreError> {
     match options.random {
         None if options.iterative => explorer.run_delay_bounded(on_progress),
-        None if options.dpor => explorer.run_dpor(on_progress),
         // Without reductions, the exact number of interleavings can be reported.
         None if options.reductions == Reductions::NONE => {
             Ok(explorer.run_detailed(on_progress)?.exploration)

@@ -26,9 +26,8 @@ fn keep_going(_: &Progress) -> ControlFlow<String> {
     ControlFlow::Continue(())
 }
 
-const MODES: [fn(Explorer) -> Result<Exploration, ExploreError>; 4] = [
+const MODES: [fn(Explorer) -> Result<Exploration, ExploreError>; 3] = [
     Explorer::run,
-    |explorer| explorer.run_dpor(&mut keep_going),
     |explorer| explorer.run_delay_bounded(&mut keep_going),
     |explorer| {
         let random = Random {

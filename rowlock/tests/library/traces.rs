@@ -211,10 +211,9 @@ fn states_agree_with_a_direct_run_on_the_engine() {
 #[test]
 fn every_search_mode_records_without_changing_its_result() {
     let scenario = parse(LOST_UPDATE);
-    let modes: [fn(&mut ExploreOptions); 5] = [
+    let modes: [fn(&mut ExploreOptions); 4] = [
         |_| {},
         |options| options.iterative = true,
-        |options| options.dpor = true,
         |options| options.random = Some(50),
         |options| options.guarantees = vec![Guarantee::NoGSingle],
     ];

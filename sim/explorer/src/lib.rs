@@ -12,11 +12,12 @@
 //! * `property` checks invariants, monitors, serializability and liveness.
 //! * `reduction` prunes the state space with sleep sets and symmetry.
 //! * [`memo`] memoizes the steps of a simulated server.
-//! * `search` contains the exhaustive, delay-bounded, DPOR and random searches, and
-//!   replays and shrinks counterexamples. The exhaustive search can run on several threads.
+//! * `search` contains the exhaustive, delay-bounded and random searches, and replays and shrinks
+//!   counterexamples. The exhaustive search can run on several threads.
 //! * `recorder` records the rows and locks at each step of a run, for reports.
 //! * `coverage` finds the parts of a program that a search never exercised.
-//! * `selfcheck` tests the assumptions behind the reductions. It requires the `selfcheck` feature.
+//! * `selfcheck` tests the assumptions behind the reductions, and has a stateless search (DPOR)
+//!   to compare results with. It requires the `selfcheck` feature.
 //! * `toy` is a minimal database for testing and benchmarking the explorer without an SQL engine.
 //!   It requires the same feature.
 //!

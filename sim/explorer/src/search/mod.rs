@@ -2,7 +2,6 @@
 
 pub(crate) mod delay_bounded;
 pub(crate) mod dfs;
-pub(crate) mod dpor;
 mod limited;
 pub(crate) mod modes;
 pub(crate) mod outcomes;

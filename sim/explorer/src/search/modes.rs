@@ -1,4 +1,5 @@
-//! Alternative search modes: iterative delay bounding and stateless DPOR.
+//! Iterative delay bounding, and the steps that follow any search: minimizing its counterexample
+//! and checking liveness.
 
 use std::convert::identity;
 use std::ops::ControlFlow;
@@ -12,7 +13,6 @@ use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
 
 use super::delay_bounded::{self, BoundedResult, DelayBoundedSearch};
 use super::dfs::{OnProgress, Search, StopCondition};
-use super::dpor::{self, DporSearch};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::property::liveness::{LivenessChecker, LivenessResult};
@@ -39,20 +39,6 @@ impl Explorer {
         self.run_limited(identity, |run, limits| {
             run.in_passes_and_plans(limits, progress, |run, progress| {
                 run.delay_bounded_pass(limits, progress)
-            })
-        })
-    }
-
-    /// Like [`run_with`](Self::run_with), but uses stateless DPOR: one execution per ordering of
-    /// the dependent steps, storing only the current execution. Suitable for small programs and for
-    /// cross-checking the stateful search. The state limit applies to the number of executions.
-    ///
-    /// # Errors
-    /// See [`run`](Self::run).
-    pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
-        self.run_limited(identity, |run, limits| {
-            run.in_passes_and_plans(limits, progress, |run, progress| {
-                run.dpor_pass(limits, progress)
             })
         })
     }
@@ -90,47 +76,6 @@ impl ActiveExploration {
         }
         let detailed = self.search(limits, progress, true)?;
         Ok(detailed.exploration)
-    }
-
-    fn dpor_pass(
-        &mut self,
-        limits: &Limits,
-        progress: &mut OnProgress<'_>,
-    ) -> Result<Exploration, ExploreError> {
-        let order = self.global.db.row_order();
-        if self.reductions.row_order {
-            self.global.db.set_row_order(Abstraction::ExactTracked);
-        }
-        let until = dpor::StopConditions {
-            transitions: u64::MAX,
-            runs: limits.states,
-            memory_bytes: limits.memory_bytes,
-            depth: limits.depth,
-            violation: true,
-        };
-        let test_options = dpor::TestOptions::default();
-        let dpor_search = DporSearch::new(&mut self.global, &mut self.checks, until, test_options);
-        let runs = dpor_search.run(progress)?;
-        self.global.db.set_row_order(order);
-        let mut counts = self.counts();
-        counts.transitions = runs.outcomes.transitions;
-        counts.executions = runs.outcomes.states;
-        counts.terminal_states = runs.outcomes.exact.len() as u64;
-        let verdict = if let Some(path) = runs.violation {
-            self.shrunk_verdict(path)?
-        } else if let Some(unsupported) = runs.unsupported {
-            Verdict::Unsupported(Box::new(unsupported))
-        } else if let Some(limit) = runs.stopped {
-            Verdict::stopped(limit)
-        } else if let Some(verdict) = self.check_liveness(limits, progress)? {
-            verdict
-        } else {
-            match self.vacuity_reason(runs.ends) {
-                Some(reason) => Verdict::Vacuous(reason),
-                None => Verdict::Holds,
-            }
-        };
-        Ok(self.exploration(verdict, counts))
     }
 
     /// Shrinks a violating path and returns its verdict.

@@ -1,5 +1,5 @@
-//! The outcomes of an exploration: its terminal states and violations. The DPOR search records
-//! them, and tests compare them to check that a reduction loses no behavior.
+//! The outcomes of an exploration: its terminal states and violations. Tests compare them to
+//! check that a reduction loses no behavior.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::Hash;
@@ -7,10 +7,8 @@ use std::hash::Hash;
 use rowlock_engine::database::{Abstraction, BoxedEngine, StatementId};
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::Choice;
-use rustc_hash::FxHashMap;
 
 use crate::explorer::ActiveExploration;
-use crate::reduction::symmetry::Symmetry;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::hash::mix;
 
@@ -81,23 +79,5 @@ impl GlobalState {
     /// Describes each choice of a path in readable form.
     pub(crate) fn describe_path(&self, path: &[Choice]) -> Vec<String> {
         path.iter().map(|choice| self.describe(*choice)).collect()
-    }
-}
-
-/// Caches the outcome hashes of terminal states. A stateless search reaches the same few terminal
-/// states repeatedly, and abstracting row order takes a full pass over the database each time.
-#[derive(Debug, Default)]
-pub(crate) struct OutcomeHasher {
-    /// Keyed by fingerprint and rules version.
-    cache: FxHashMap<(u128, u64), (u128, u128)>,
-}
-
-impl OutcomeHasher {
-    /// Returns the hashes of the current terminal state for [`OutcomeSet::terminal`] and
-    /// [`OutcomeSet::exact`].
-    pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
-        let state = (global.fingerprint(), global.rules_version());
-        let entry = self.cache.entry(state);
-        *entry.or_insert_with(|| (Symmetry::canonical_outcome(global), global.outcome_hash()))
     }
 }

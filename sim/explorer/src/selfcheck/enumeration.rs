@@ -5,7 +5,8 @@ use rustc_hash::FxHashMap;
 
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
-use crate::search::outcomes::{OutcomeHasher, OutcomeSet};
+use crate::reduction::symmetry::Symmetry;
+use crate::search::outcomes::OutcomeSet;
 use crate::state::global::{GlobalState, PathAbort};
 
 impl OutcomeSet {
@@ -161,5 +162,23 @@ impl Enumeration<'_> {
             }
             Err(abort) => Err(abort),
         }
+    }
+}
+
+/// Caches the outcome hashes of terminal states. A stateless search reaches the same few terminal
+/// states repeatedly, and abstracting row order takes a full pass over the database each time.
+#[derive(Debug, Default)]
+pub(crate) struct OutcomeHasher {
+    /// Keyed by fingerprint and rules version.
+    cache: FxHashMap<(u128, u64), (u128, u128)>,
+}
+
+impl OutcomeHasher {
+    /// Returns the hashes of the current terminal state for [`OutcomeSet::terminal`] and
+    /// [`OutcomeSet::exact`].
+    pub(crate) fn hashes(&mut self, global: &mut GlobalState) -> (u128, u128) {
+        let state = (global.fingerprint(), global.rules_version());
+        let entry = self.cache.entry(state);
+        *entry.or_insert_with(|| (Symmetry::canonical_outcome(global), global.outcome_hash()))
     }
 }

@@ -1,22 +1,23 @@
 //! The [`Explorer`] methods that run the self-checks.
 
 use std::collections::BTreeSet;
+use std::convert::identity;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::Abstraction;
-use rowlock_model::verdict::Verdict;
+use rowlock_model::verdict::{Exploration, Limits, Verdict};
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use super::enumeration::Enumeration;
+use super::dpor::{self, DporSearch};
+use super::enumeration::{Enumeration, OutcomeHasher};
 use super::fingerprint::{FalseMerge, FingerprintChecker};
 use super::independence::{Dependence, IndependenceChecker};
 use super::order::Walk;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::reduction::reduce::InjectedBug;
-use crate::search::dfs::StopCondition;
-use crate::search::dpor::{self, DporSearch};
-use crate::search::outcomes::{OutcomeHasher, OutcomeSet};
+use crate::search::dfs::{OnProgress, StopCondition};
+use crate::search::outcomes::OutcomeSet;
 use crate::state::global::PathAbort;
 
 impl Explorer {
@@ -122,6 +123,20 @@ impl Explorer {
             path: Vec::new(),
         };
         enumeration.run()
+    }
+
+    /// Like [`run_with`](Self::run_with), but uses stateless DPOR: one execution per ordering of
+    /// the dependent steps, storing only the current execution. It cross-checks the stateful search
+    /// on small programs. The state limit applies to the number of executions.
+    ///
+    /// # Errors
+    /// See [`run`](Self::run).
+    pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
+        self.run_limited(identity, |run, limits| {
+            run.in_passes_and_plans(limits, progress, |run, progress| {
+                run.dpor_pass(limits, progress)
+            })
+        })
     }
 
     /// Collects all outcomes using source-DPOR with sleep sets, which runs one execution per
@@ -249,6 +264,49 @@ impl Explorer {
             path: Vec::new(),
         };
         checker.run().or_else(ignore_unsupported)
+    }
+}
+
+impl ActiveExploration {
+    fn dpor_pass(
+        &mut self,
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
+    ) -> Result<Exploration, ExploreError> {
+        let order = self.global.db.row_order();
+        if self.reductions.row_order {
+            self.global.db.set_row_order(Abstraction::ExactTracked);
+        }
+        let until = dpor::StopConditions {
+            transitions: u64::MAX,
+            runs: limits.states,
+            memory_bytes: limits.memory_bytes,
+            depth: limits.depth,
+            violation: true,
+        };
+        let test_options = dpor::TestOptions::default();
+        let dpor_search = DporSearch::new(&mut self.global, &mut self.checks, until, test_options);
+        let runs = dpor_search.run(progress)?;
+        self.global.db.set_row_order(order);
+        let mut counts = self.counts();
+        counts.transitions = runs.outcomes.transitions;
+        counts.executions = runs.outcomes.states;
+        counts.terminal_states = runs.outcomes.exact.len() as u64;
+        let verdict = if let Some(path) = runs.violation {
+            self.shrunk_verdict(path)?
+        } else if let Some(unsupported) = runs.unsupported {
+            Verdict::Unsupported(Box::new(unsupported))
+        } else if let Some(limit) = runs.stopped {
+            Verdict::Incomplete(limit)
+        } else if let Some(verdict) = self.check_liveness(limits, progress)? {
+            verdict
+        } else {
+            match self.vacuity_reason(runs.ends) {
+                Some(reason) => Verdict::Vacuous(reason),
+                None => Verdict::Holds,
+            }
+        };
+        Ok(self.exploration(verdict, counts))
     }
 }
 

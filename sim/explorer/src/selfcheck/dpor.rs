@@ -16,12 +16,13 @@ use rowlock_engine::database::Footprint;
 use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::Unsupported;
 
-use super::dfs::{OnProgress, Progress};
-use super::outcomes::{OutcomeHasher, OutcomeSet};
+use super::enumeration::OutcomeHasher;
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::reduction::footprints::{FootprintId, FootprintInterner};
 use crate::reduction::reduce::InjectedBug;
+use crate::search::dfs::{OnProgress, Progress};
+use crate::search::outcomes::OutcomeSet;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph::PackedChoice;
