@@ -20,10 +20,11 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rowlock::Random;
 use rowlock::internals::reports::check::{FileReport, ProblemKind, RunReport};
 use rowlock::internals::reports::status::Status;
 use rowlock::report::{Case as ReportCase, Diagnostic};
-use rowlock::run::{Case, CaseOutcome, ExploreOptions, Scenario, check_case};
+use rowlock::run::{Case, CaseOutcome, ExploreOptions, Scenario, SearchMode, check_case};
 
 use crate::exit::{Exit, Failure};
 use crate::input::{self, LoadedScenario};
@@ -222,15 +223,21 @@ fn jobs(cases: &[&SelectedCase<'_>], config: &config::Check) -> usize {
 
 /// Returns the exploration options for a case.
 fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
+    let search = match config.random {
+        Some(executions) => SearchMode::Random(Random {
+            seed: selected.named.seed.unwrap_or(config.seed),
+            executions,
+            strategy: config.strategy,
+            coverage: config.coverage,
+        }),
+        None if config.iterative => SearchMode::Iterative,
+        None => SearchMode::Exhaustive,
+    };
     ExploreOptions {
+        search,
         limits: config.limits.clone(),
         reductions: config.reductions,
-        seed: selected.named.seed.unwrap_or(config.seed),
-        random: config.random,
-        strategy: config.strategy,
-        coverage: config.coverage,
         guarantees: config.guarantees.clone(),
-        iterative: config.iterative,
         granularity: config.granularity,
         threads: config.threads.clone(),
         plans: config.plans,

@@ -12,10 +12,10 @@ use rowlock::internals::scenarios::spec::{self, Spec};
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::internals::sim::spec_harness::SimSpecHarness;
 use rowlock::run::{
-    CaseOutcome, ExploreOptions, FileError, Scenario, ScheduleFile, Source, check_case,
+    CaseOutcome, ExploreOptions, FileError, Scenario, ScheduleFile, SearchMode, Source, check_case,
     schedule_file,
 };
-use rowlock::{Isolation, PostgresVersion, ServerVersion, Verdict};
+use rowlock::{Isolation, PostgresVersion, Random, ServerVersion, Verdict};
 
 use super::limit_work;
 
@@ -100,16 +100,22 @@ fn check(scenario: &Scenario) -> Option<String> {
     if case.processes.is_empty() {
         return None;
     }
-    let mode = selector % 7;
+    let search = match selector % 7 {
+        1 => SearchMode::Iterative,
+        4.. => SearchMode::Random(Random {
+            executions: 3,
+            ..Random::default()
+        }),
+        _ => SearchMode::Exhaustive,
+    };
     let options = ExploreOptions {
+        search,
         limits: Limits {
-            states: if mode == 0 { 3 } else { 50 },
+            states: 50,
             memory_bytes: 1 << 30,
             time_ms: 0,
             depth: 60,
         },
-        iterative: mode == 1,
-        random: (mode > 3).then_some(3),
         record_traces: true,
         ..ExploreOptions::default()
     };

@@ -53,7 +53,7 @@ use rowlock_engine::database::{BoxedEngine, Response};
 use rowlock_engine::panics;
 use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
-    OnProgress, Random, Reductions, Strategy,
+    OnProgress, Random, Reductions,
 };
 pub use rowlock_scenarios::files::allow_outside_files;
 pub use rowlock_scenarios::schedule::ScheduleFile;
@@ -65,27 +65,32 @@ pub use schedule::{schedule_file, schedule_file_name};
 
 use crate::run::coverage::{Coverage, CoverageMonitor};
 
+/// The way in which a search chooses its schedules.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum SearchMode {
+    /// Covers every schedule within the bounds.
+    #[default]
+    Exhaustive,
+    /// Tries the schedules with few delays first (iterative delay bounding), and then all others.
+    Iterative,
+    /// Runs random schedules, which can find a violation but cannot show that there is none.
+    Random(Random),
+}
+
 /// Options for exploring a case.
 #[derive(Clone, Debug, Default)]
 pub struct ExploreOptions {
+    /// The way in which schedules are chosen.
+    pub search: SearchMode,
     /// Resource limits. Reaching one makes the verdict `incomplete`.
     pub limits: Limits,
     /// The state-space reductions to apply.
     pub reductions: Reductions,
     /// Overrides the granularity of every case.
     pub granularity: Option<Granularity>,
-    /// The seed of the random mode.
-    pub seed: u64,
-    /// If set, runs this many random schedules instead of an exhaustive search.
-    pub random: Option<u64>,
-    /// The scheduler of the random mode.
-    pub strategy: Strategy,
-    /// Whether to count the distinct states that random schedules visit.
-    pub coverage: bool,
     /// Guarantees to check in every case, in addition to those that its file requests.
     pub guarantees: Vec<Guarantee>,
-    /// Whether to use iterative delay bounding, which tries small delay bounds first.
-    pub iterative: bool,
     /// The threads that a large exhaustive search may use.
     pub threads: Threads,
     /// The treatment of alternative query plans. If `None`, the case's `plans` key applies, then
@@ -303,25 +308,14 @@ fn run(
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> Result<Exploration, ExploreError> {
-    match options.random {
-        None if options.iterative => explorer.run_delay_bounded(on_progress),
+    match options.search {
         // Without reductions, the exact number of interleavings can be reported.
-        None if options.reductions == Reductions::NONE => {
+        SearchMode::Exhaustive if options.reductions == Reductions::NONE => {
             Ok(explorer.run_detailed(on_progress)?.exploration)
         }
-        None => explorer.run_with(on_progress),
-        Some(executions) => {
-            let seed = options.seed;
-            explorer.random(
-                Random {
-                    seed,
-                    executions,
-                    strategy: options.strategy,
-                    coverage: options.coverage,
-                },
-                on_progress,
-            )
-        }
+        SearchMode::Exhaustive => explorer.run_with(on_progress),
+        SearchMode::Iterative => explorer.run_delay_bounded(on_progress),
+        SearchMode::Random(random) => explorer.random(random, on_progress),
     }
 }
 

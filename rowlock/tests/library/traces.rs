@@ -8,9 +8,12 @@ use rowlock::internals::engine::setup;
 use rowlock::internals::model::inspection::{DependencyKind, ServerState, Trace, VersionStatus};
 use rowlock::internals::scenarios::replay::{ReplaySource, replay_with_trace};
 use rowlock::internals::sim::harness::SimHarness;
-use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case, schedule_file};
+use rowlock::run::{
+    CaseOutcome, ExploreOptions, Scenario, SearchMode, Source, check_case, schedule_file,
+};
 use rowlock::{
-    BoxedEngine, Choice, Control, Exploration, Guarantee, Session, Verdict, Verify, Violation,
+    BoxedEngine, Choice, Control, Exploration, Guarantee, Random, Session, Verdict, Verify,
+    Violation,
 };
 
 use super::{broken, panic_text};
@@ -213,8 +216,8 @@ fn every_search_mode_records_without_changing_its_result() {
     let scenario = parse(LOST_UPDATE);
     let modes: [fn(&mut ExploreOptions); 4] = [
         |_| {},
-        |options| options.iterative = true,
-        |options| options.random = Some(50),
+        |options| options.search = SearchMode::Iterative,
+        |options| options.search = SearchMode::Random(Random::default()),
         |options| options.guarantees = vec![Guarantee::NoGSingle],
     ];
     for mode in modes {

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use rowlock::Verdict;
 use rowlock::internals::explorer::{PlanLog, PlanShare};
-use rowlock::run::{CaseOutcome, ExploreOptions, check_case};
+use rowlock::run::{CaseOutcome, ExploreOptions, SearchMode, check_case};
 
 use super::{Search, SelectedCase, jobs, mode, swarm};
 use crate::progress::ProgressBar;
@@ -132,8 +132,8 @@ impl<'a> Runner<'a> {
             ..mode(self.config, selected)
         };
         options.record_traces |= self.config.is_shard;
-        if is_swarm {
-            (options.seed, options.strategy) = swarm::member(self.config, task.part);
+        if is_swarm && let SearchMode::Random(random) = &mut options.search {
+            (random.seed, random.strategy) = swarm::member(self.config, task.part);
         }
         let start = Instant::now();
         let _ctrl_c = supervise::watch_ctrl_c();
