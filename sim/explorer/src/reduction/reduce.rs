@@ -581,25 +581,14 @@ impl Reducer {
         now: SleepSetId,
         from: usize,
     ) -> Option<(Vec<Choice>, SleepSetId)> {
-        if before == SleepSetId::EMPTY
-            || before == now
-            || self.injected_bug == InjectedBug::ReExpansion
-        {
+        if self.covers(before, now) || self.injected_bug == InjectedBug::ReExpansion {
             return None;
         }
         let (before, now) = (self.sets.get(before), self.sets.get(now));
-        let awake: Vec<Choice> = before
-            .iter()
-            .filter(|choice| now.binary_search(choice).is_err())
-            .map(|choice| self.decanonicalize(*choice))
-            .collect();
-        if awake.is_empty() {
-            return None;
-        }
-        let both: Vec<PackedChoice> = before
-            .iter()
-            .copied()
-            .filter(|choice| now.binary_search(choice).is_ok())
+        let (both, awake): (Vec<PackedChoice>, Vec<PackedChoice>) =
+            (before.iter().copied()).partition(|choice| now.binary_search(choice).is_ok());
+        let awake = (awake.into_iter())
+            .map(|choice| self.decanonicalize(choice))
             .collect();
         let mut write_index = from;
         for at in from..self.sleep_stack.len() {
