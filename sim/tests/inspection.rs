@@ -282,7 +282,8 @@ fn the_pooler_attributes_locks_to_its_clients() {
 fn a_memoized_step_is_executed_before_the_inspection() {
     let db = Memoized::new(Box::new(Postgres::default()));
     let mut server = Fixture::new(Box::new(db), JOBS);
-    server.db.set_memo_mode(MemoMode::On, 5);
+    let memoization = server.db.memoization().unwrap();
+    memoization.set_memo_mode(MemoMode::On, 5);
     let start = server.db.mark();
     for _ in 0..2 {
         server.db.undo_to(start);

@@ -97,7 +97,8 @@ pub enum Progress {
 /// The outcome of submitting a request to a server that may intern its responses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SubmitResult {
-    /// The request succeeded. [`Reduce::interned_response`] returns the response for this number.
+    /// The request succeeded. [`InternResponses::interned_response`] returns the response for this
+    /// number.
     Interned(u32),
     /// Any other outcome.
     Other(Progress),
@@ -491,48 +492,17 @@ pub trait Backtrack {
     fn footprint_into(&self, footprint: &mut Footprint);
 }
 
-/// Support for the state-space reductions: symmetry, abstraction of row order and time, and
-/// memoization.
+/// Support for the state-space reductions.
 ///
-/// A server that does not support a reduction must return the conservative value that the method
-/// documents. A wrong value here can make the search skip a violation.
+/// The operations of each optional reduction form a trait of their own, which is reached through an
+/// accessor. By default it returns `None`, and the search does without that reduction. For the other
+/// methods, a server that does not know must return the conservative value that the method
+/// documents. A wrong value can make the search skip a violation.
 pub trait Reduce {
     /// Returns whether this engine's footprints have been verified to be complete, meaning that
     /// random programs reach the same final states with and without partial-order reduction. If
     /// not, the explorer ignores them and tries every interleaving.
     fn has_verified_footprints(&self) -> bool;
-
-    /// Sets how the fingerprint treats physical row order. Not affected by undo. A server ignores
-    /// it if its rows are ordered only by key, or if it cannot detect when the order is observed.
-    fn set_row_order(&mut self, order: Abstraction);
-
-    /// Returns the value set by [`set_row_order`](Self::set_row_order).
-    fn row_order(&self) -> Abstraction;
-
-    /// Sets how the fingerprint treats absolute time. If it is abstracted away, the fingerprint
-    /// uses timestamps relative to the current time. Not affected by undo. A server ignores it if
-    /// it cannot detect when the time is observed.
-    fn set_clock_abstraction(&mut self, clock: Abstraction);
-
-    /// Returns the value set by [`set_clock_abstraction`](Self::set_clock_abstraction).
-    fn clock_abstraction(&self) -> Abstraction;
-
-    /// Records that code outside the server has observed the absolute time.
-    fn mark_clock_observed(&mut self);
-
-    /// Returns whether the fingerprint currently uses timestamps relative to the current time.
-    fn uses_relative_time(&self) -> bool;
-
-    /// Returns the fingerprint that the state would have if its sessions were renumbered, or `None`
-    /// if the server cannot compute it in this state. The result is meaningful only if programs
-    /// observe neither session IDs nor anything derived from them; see
-    /// [`exposes_session_ids`](Self::exposes_session_ids).
-    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128>;
-
-    /// Returns a hash of the session's role in the server state that does not depend on session
-    /// numbering. `alone` maps this session to 1 and all others to 0. The better the hash
-    /// distinguishes different sessions, the more symmetric states are recognized.
-    fn session_color(&mut self, session: SessionId, alone: &Renaming) -> u128;
 
     /// Returns whether any prepared or executed statement may distinguish sessions by ID or client
     /// name.
@@ -548,7 +518,9 @@ pub trait Reduce {
 
     /// Returns the operations for abstract fingerprints. They exist if and only if
     /// [`UsageSummary::has_projection`] holds.
-    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState>;
+    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
+        None
+    }
 
     /// Whether a search memoizes the steps of this server instead of executing them again in an
     /// equal state. This requires that the [`fingerprint`](Backtrack::fingerprint) determines the
@@ -556,28 +528,90 @@ pub trait Reduce {
     /// identifiers. It pays off only if executing a statement costs more than a lookup.
     fn is_memoizable(&self) -> bool;
 
-    /// Sets the memoization mode and clears the memo table. `sessions` is the number of sessions
-    /// open at that point. Only marks of the current state and of earlier states remain valid
-    /// across this call. Most servers do not memoize.
-    fn set_memo_mode(&mut self, memory: MemoMode, sessions: u8);
+    /// Returns the operations that leave row order and absolute time out of the fingerprint, if
+    /// the server can detect when a program observes them.
+    fn order_and_time(&mut self) -> Option<&mut dyn OrderAndTime> {
+        None
+    }
 
-    /// Returns the number of steps requested from a memoizing server and the number that it
-    /// actually executed.
-    fn memo_stats(&self) -> (u64, u64);
+    /// Returns the operations of symmetry reduction, if the server has them. Otherwise
+    /// [`exposes_session_ids`](Self::exposes_session_ids) must return `true`.
+    fn session_renaming(&mut self) -> Option<&mut dyn RenameSessions> {
+        None
+    }
 
-    /// Like [`Database::submit`], but a server with few distinct responses may return an
-    /// interned one by number. A caller that has seen the number before need not inspect the
-    /// response again.
+    /// Returns the operations that identify responses by number, if the server has them.
+    fn response_interning(&mut self) -> Option<&mut dyn InternResponses> {
+        None
+    }
+
+    /// Returns the controls of the memo table, if this is a wrapper that has one.
+    fn memoization(&mut self) -> Option<&mut dyn Memoize> {
+        None
+    }
+}
+
+/// Leaves physical row order and absolute time out of the fingerprint while no program observes
+/// them.
+pub trait OrderAndTime {
+    /// Sets how the fingerprint treats physical row order. Not affected by undo.
+    fn set_row_order(&mut self, order: Abstraction);
+
+    /// Returns the value set by [`set_row_order`](Self::set_row_order).
+    fn row_order(&self) -> Abstraction;
+
+    /// Sets how the fingerprint treats absolute time. If it is abstracted away, the fingerprint
+    /// uses timestamps relative to the current time. Not affected by undo.
+    fn set_clock_abstraction(&mut self, clock: Abstraction);
+
+    /// Returns the value set by [`set_clock_abstraction`](Self::set_clock_abstraction).
+    fn clock_abstraction(&self) -> Abstraction;
+
+    /// Records that code outside the server has observed the absolute time.
+    fn mark_clock_observed(&mut self);
+
+    /// Returns whether the fingerprint currently uses timestamps relative to the current time.
+    fn uses_relative_time(&self) -> bool;
+}
+
+/// Hashes the state under another numbering of its sessions, for symmetry reduction.
+pub trait RenameSessions {
+    /// Returns the fingerprint that the state would have if its sessions were renumbered. The result
+    /// is meaningful only if programs observe neither session IDs nor anything derived from them;
+    /// see [`Reduce::exposes_session_ids`].
+    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> u128;
+
+    /// Returns a hash of the session's role in the server state that does not depend on session
+    /// numbering. `alone` maps this session to 1 and all others to 0. The better the hash
+    /// distinguishes different sessions, the more symmetric states are recognized.
+    fn session_color(&mut self, session: SessionId, alone: &Renaming) -> u128;
+}
+
+/// Identifies frequent responses by number, so that the explorer need not compare them.
+pub trait InternResponses {
+    /// Like [`Database::submit`], but may return the response by number. A caller that has seen
+    /// the number before need not inspect the response again.
     fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult;
 
     /// Returns the interned response with this number.
     fn interned_response(&self, number: u32) -> Response;
 }
 
+/// Reuses the result of a step that was already executed in an equal state.
+pub trait Memoize {
+    /// Sets the memoization mode and clears the memo table. `sessions` is the number of sessions
+    /// open at that point. Only marks of the current state and of earlier states remain valid
+    /// across this call.
+    fn set_memo_mode(&mut self, memory: MemoMode, sessions: u8);
+
+    /// Returns the number of steps that were requested, and the number that were executed.
+    fn memo_stats(&self) -> (u64, u64);
+}
+
 /// A complete simulated server. It is implemented for every type that has all six traits.
 ///
-/// None of those traits has a default method, so a wrapper that forgets to forward one does not
-/// compile.
+/// A method on which soundness depends has no default, so a wrapper that forgets to forward it does
+/// not compile.
 pub trait Engine:
     Database + Configure + Plans + Audit + Backtrack + Reduce + Debug + 'static
 {
@@ -591,6 +625,40 @@ where
 {
     fn clone_boxed(&self) -> BoxedEngine {
         Box::new(self.clone())
+    }
+}
+
+/// The operations of [`OrderAndTime`] on any server. Without that capability, row order and time are
+/// always part of the state.
+impl dyn Engine {
+    /// See [`OrderAndTime::set_row_order`].
+    pub fn set_row_order(&mut self, order: Abstraction) {
+        if let Some(server) = self.order_and_time() {
+            server.set_row_order(order);
+        }
+    }
+
+    /// See [`OrderAndTime::row_order`].
+    pub fn row_order(&mut self) -> Abstraction {
+        (self.order_and_time()).map_or(Abstraction::Exact, |server| server.row_order())
+    }
+
+    /// See [`OrderAndTime::set_clock_abstraction`].
+    pub fn set_clock_abstraction(&mut self, clock: Abstraction) {
+        if let Some(server) = self.order_and_time() {
+            server.set_clock_abstraction(clock);
+        }
+    }
+
+    /// See [`OrderAndTime::clock_abstraction`].
+    pub fn clock_abstraction(&mut self) -> Abstraction {
+        (self.order_and_time()).map_or(Abstraction::Exact, |server| server.clock_abstraction())
+    }
+
+    /// See [`OrderAndTime::uses_relative_time`].
+    #[inline]
+    pub fn uses_relative_time(&mut self) -> bool {
+        (self.order_and_time()).is_some_and(|server| server.uses_relative_time())
     }
 }
 

@@ -24,11 +24,10 @@ use rowlock_model::{
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::database::{
-    Abstraction, Audit, Backtrack, Configure, Database, Engine, Footprint, Mark, MemoMode, Pause,
-    Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult,
-    Wait,
+    Audit, Backtrack, Configure, Database, Engine, Footprint, Mark, Pause, Plans, Progress, Reduce,
+    Request, Response, ServerEvent, StatementId, Wait,
 };
-use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use crate::dataflow::{UsageOptions, UsageSummary};
 use crate::inspection::{rename_sessions, wait_edges};
 use crate::observation::Observation;
 use crate::protocol::Protocol;
@@ -732,32 +731,6 @@ impl<D: Poolable> Reduce for Pooler<D> {
         false
     }
 
-    fn set_row_order(&mut self, _order: Abstraction) {}
-
-    fn row_order(&self) -> Abstraction {
-        Abstraction::Exact
-    }
-
-    fn set_clock_abstraction(&mut self, _clock: Abstraction) {}
-
-    fn clock_abstraction(&self) -> Abstraction {
-        Abstraction::Exact
-    }
-
-    fn mark_clock_observed(&mut self) {}
-
-    fn uses_relative_time(&self) -> bool {
-        false
-    }
-
-    fn fingerprint_renamed(&mut self, _renaming: &Renaming) -> Option<u128> {
-        None
-    }
-
-    fn session_color(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
-        0
-    }
-
     fn exposes_session_ids(&self) -> bool {
         true
     }
@@ -773,25 +746,7 @@ impl<D: Poolable> Reduce for Pooler<D> {
         }
     }
 
-    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
-        None
-    }
-
     fn is_memoizable(&self) -> bool {
         false
-    }
-
-    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
-
-    fn memo_stats(&self) -> (u64, u64) {
-        (0, 0)
-    }
-
-    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
-        SubmitResult::Other(self.submit(session, request))
-    }
-
-    fn interned_response(&self, number: u32) -> Response {
-        unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }

@@ -842,7 +842,7 @@ impl ActiveExploration {
                 None => Verdict::Holds,
             }
         };
-        let server_steps = self.global.db.memo_stats();
+        let server_steps = (self.global.db.memoization()).map_or((0, 0), |db| db.memo_stats());
         let rebuild_polls = self
             .global
             .tries

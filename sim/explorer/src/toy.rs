@@ -18,10 +18,11 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::{
-    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
-    Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
+    Audit, Backtrack, Configure, Database, Footprint, InternResponses, Mark, Pause, Plans,
+    Progress, Reduce, RenameSessions, Renaming, Request, Response, ServerEvent, StatementId,
+    SubmitResult, Wait,
 };
-use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use rowlock_engine::dataflow::{UsageOptions, UsageSummary};
 use rowlock_engine::inspection::wait_edges;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
@@ -769,25 +770,32 @@ impl Reduce for Toy {
         true
     }
 
-    fn set_row_order(&mut self, _order: Abstraction) {}
-
-    fn row_order(&self) -> Abstraction {
-        Abstraction::Exact
-    }
-
-    fn set_clock_abstraction(&mut self, _clock: Abstraction) {}
-
-    fn clock_abstraction(&self) -> Abstraction {
-        Abstraction::Exact
-    }
-
-    fn mark_clock_observed(&mut self) {}
-
-    fn uses_relative_time(&self) -> bool {
+    fn exposes_session_ids(&self) -> bool {
+        // Owners are visible only to properties, and those treat all sessions alike.
         false
     }
 
-    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
+    fn track_usage(&mut self, _options: UsageOptions) {}
+
+    fn usage_summary(&self) -> UsageSummary {
+        UsageSummary::default()
+    }
+
+    fn is_memoizable(&self) -> bool {
+        false
+    }
+
+    fn session_renaming(&mut self) -> Option<&mut dyn RenameSessions> {
+        Some(self)
+    }
+
+    fn response_interning(&mut self) -> Option<&mut dyn InternResponses> {
+        Some(self)
+    }
+}
+
+impl RenameSessions for Toy {
+    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> u128 {
         let new = |number: u8| match number.checked_sub(1) {
             None => 0,
             Some(session) => renaming.sessions[usize::from(session)] + 1,
@@ -804,7 +812,7 @@ impl Reduce for Toy {
         for (client, new) in self.clients.iter().zip(&renaming.sessions) {
             sum = mul_add(sum, client.encode(), self.client_factors[usize::from(*new)]);
         }
-        Some(sum)
+        sum
     }
 
     fn session_color(&mut self, session: SessionId, _: &Renaming) -> u128 {
@@ -828,32 +836,9 @@ impl Reduce for Toy {
         }
         sum
     }
+}
 
-    fn exposes_session_ids(&self) -> bool {
-        // Owners are visible only to properties, and those treat all sessions alike.
-        false
-    }
-
-    fn track_usage(&mut self, _options: UsageOptions) {}
-
-    fn usage_summary(&self) -> UsageSummary {
-        UsageSummary::default()
-    }
-
-    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
-        None
-    }
-
-    fn is_memoizable(&self) -> bool {
-        false
-    }
-
-    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
-
-    fn memo_stats(&self) -> (u64, u64) {
-        (0, 0)
-    }
-
+impl InternResponses for Toy {
     #[inline]
     fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
         assert!(!self.is_busy(session), "session {} is busy", session.0);

@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use proptest::prelude::*;
 use rowlock_engine::database::{
-    Abstraction, Audit, Backtrack, Configure, Database, Footprint, Mark, MemoMode, Pause, Plans,
-    Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId, SubmitResult, Wait,
-    query_committed,
+    Audit, Backtrack, Configure, Database, Footprint, Mark, Pause, Plans, Progress, Reduce,
+    Request, Response, ServerEvent, StatementId, Wait, query_committed,
 };
-use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use rowlock_engine::dataflow::{UsageOptions, UsageSummary};
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
@@ -295,32 +294,6 @@ impl Reduce for Registers {
         true
     }
 
-    fn set_row_order(&mut self, _order: Abstraction) {}
-
-    fn row_order(&self) -> Abstraction {
-        Abstraction::Exact
-    }
-
-    fn set_clock_abstraction(&mut self, _clock: Abstraction) {}
-
-    fn clock_abstraction(&self) -> Abstraction {
-        Abstraction::Exact
-    }
-
-    fn mark_clock_observed(&mut self) {}
-
-    fn uses_relative_time(&self) -> bool {
-        false
-    }
-
-    fn fingerprint_renamed(&mut self, _renaming: &Renaming) -> Option<u128> {
-        None
-    }
-
-    fn session_color(&mut self, _session: SessionId, _alone: &Renaming) -> u128 {
-        0
-    }
-
     fn exposes_session_ids(&self) -> bool {
         true
     }
@@ -331,26 +304,8 @@ impl Reduce for Registers {
         UsageSummary::default()
     }
 
-    fn abstract_state(&mut self) -> Option<&mut dyn AbstractState> {
-        None
-    }
-
     fn is_memoizable(&self) -> bool {
         false
-    }
-
-    fn set_memo_mode(&mut self, _memory: MemoMode, _sessions: u8) {}
-
-    fn memo_stats(&self) -> (u64, u64) {
-        (0, 0)
-    }
-
-    fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
-        SubmitResult::Other(self.submit(session, request))
-    }
-
-    fn interned_response(&self, number: u32) -> Response {
-        unreachable!("this server numbers no answers, but {number} is asked for")
     }
 }
 

@@ -18,9 +18,9 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use rowlock_engine::database::{
-    Abstraction, Audit, Backtrack, BoxedEngine, Configure, Database, Footprint, Mark, MemoMode,
-    Pause, Plans, Progress, Reduce, Renaming, Request, Response, ServerEvent, StatementId,
-    SubmitResult, Wait,
+    Audit, Backtrack, BoxedEngine, Configure, Database, Footprint, InternResponses, Mark, MemoMode,
+    Memoize, Pause, Plans, Progress, Reduce, RenameSessions, Renaming, Request, Response,
+    ServerEvent, StatementId, SubmitResult, Wait,
 };
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_engine::observation::Observation;
@@ -34,7 +34,7 @@ use rowlock_model::{DbError, Dialect, Isolation, Row, ServerVersion, Value};
 
 use self::server::{LazyServer, Operation, Outcome, union_footprints};
 
-/// A database that memoizes its steps by state, while enabled with [`Reduce::set_memo_mode`].
+/// A database that memoizes its steps by state, while enabled with [`Memoize::set_memo_mode`].
 #[derive(Clone, Debug)]
 pub struct Memoized(RefCell<LazyServer>);
 
@@ -389,63 +389,6 @@ impl Reduce for Memoized {
         self.0.borrow().db.has_verified_footprints()
     }
 
-    fn set_row_order(&mut self, order: Abstraction) {
-        self.0.get_mut().configure(|db| db.set_row_order(order));
-    }
-
-    fn row_order(&self) -> Abstraction {
-        self.0.borrow().db.row_order()
-    }
-
-    fn set_clock_abstraction(&mut self, clock: Abstraction) {
-        self.0
-            .get_mut()
-            .configure(|db| db.set_clock_abstraction(clock));
-    }
-
-    fn clock_abstraction(&self) -> Abstraction {
-        self.0.borrow().db.clock_abstraction()
-    }
-
-    fn mark_clock_observed(&mut self) {
-        self.0.get_mut().configure(|db| db.mark_clock_observed());
-    }
-
-    fn uses_relative_time(&self) -> bool {
-        self.0.borrow().db.uses_relative_time()
-    }
-
-    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> Option<u128> {
-        let server = self.0.get_mut();
-        if !server.is_memoizing() || renaming.number == 0 {
-            return server.catch_up().fingerprint_renamed(renaming);
-        }
-        let key = (server.state_id(), renaming.number);
-        if let Some(cached) = server.table.renamed.get(&key) {
-            return *cached;
-        }
-        let renamed = server.catch_up().fingerprint_renamed(renaming);
-        server.table.renamed.insert(key, renamed);
-        renamed
-    }
-
-    fn session_color(&mut self, session: SessionId, single: &Renaming) -> u128 {
-        let server = self.0.get_mut();
-        if !server.is_memoizing() || single.number == 0 {
-            return server.catch_up().session_color(session, single);
-        }
-        let key = (server.state_id(), session, single.number);
-        if let Some(cached) = server.table.colors.get(&key) {
-            return *cached;
-        }
-        let db = server.catch_up();
-        // Colors are computed from digests, so bring those up to date first.
-        db.fingerprint();
-        let color = db.session_color(session, single);
-        server.table.colors.insert(key, color);
-        color
-    }
-
     fn exposes_session_ids(&self) -> bool {
         self.0.borrow().db.exposes_session_ids()
     }
@@ -466,14 +409,58 @@ impl Reduce for Memoized {
         false
     }
 
-    fn set_memo_mode(&mut self, mode: MemoMode, sessions: u8) {
-        self.0.get_mut().set_mode(mode, sessions);
+    fn session_renaming(&mut self) -> Option<&mut dyn RenameSessions> {
+        let is_supported = self.0.get_mut().db.session_renaming().is_some();
+        is_supported.then_some(self)
     }
 
-    fn memo_stats(&self) -> (u64, u64) {
-        self.0.borrow().steps
+    fn response_interning(&mut self) -> Option<&mut dyn InternResponses> {
+        Some(self)
     }
 
+    fn memoization(&mut self) -> Option<&mut dyn Memoize> {
+        Some(self)
+    }
+}
+
+fn renaming_of(db: &mut BoxedEngine) -> &mut dyn RenameSessions {
+    (db.session_renaming()).expect("the wrapper renames sessions only if its server does")
+}
+
+impl RenameSessions for Memoized {
+    fn fingerprint_renamed(&mut self, renaming: &Renaming) -> u128 {
+        let server = self.0.get_mut();
+        if !server.is_memoizing() || renaming.number == 0 {
+            return renaming_of(server.catch_up()).fingerprint_renamed(renaming);
+        }
+        let key = (server.state_id(), renaming.number);
+        if let Some(cached) = server.table.renamed.get(&key) {
+            return *cached;
+        }
+        let renamed = renaming_of(server.catch_up()).fingerprint_renamed(renaming);
+        server.table.renamed.insert(key, renamed);
+        renamed
+    }
+
+    fn session_color(&mut self, session: SessionId, single: &Renaming) -> u128 {
+        let server = self.0.get_mut();
+        if !server.is_memoizing() || single.number == 0 {
+            return renaming_of(server.catch_up()).session_color(session, single);
+        }
+        let key = (server.state_id(), session, single.number);
+        if let Some(cached) = server.table.colors.get(&key) {
+            return *cached;
+        }
+        let db = server.catch_up();
+        // Colors are computed from digests, so bring those up to date first.
+        db.fingerprint();
+        let color = renaming_of(db).session_color(session, single);
+        server.table.colors.insert(key, color);
+        color
+    }
+}
+
+impl InternResponses for Memoized {
     fn submit_interned(&mut self, session: SessionId, request: &Request) -> SubmitResult {
         let server = self.0.get_mut();
         if !server.is_on() {
@@ -488,5 +475,15 @@ impl Reduce for Memoized {
 
     fn interned_response(&self, number: u32) -> Response {
         self.0.borrow().table.responses[number as usize].clone()
+    }
+}
+
+impl Memoize for Memoized {
+    fn set_memo_mode(&mut self, mode: MemoMode, sessions: u8) {
+        self.0.get_mut().set_mode(mode, sessions);
+    }
+
+    fn memo_stats(&self) -> (u64, u64) {
+        self.0.borrow().steps
     }
 }

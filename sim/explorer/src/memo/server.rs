@@ -85,7 +85,7 @@ pub(super) struct MemoTable {
     pub(super) responses: Vec<Response>,
     response_ids: FxHashMap<Response, u32>,
     queries: FxHashMap<QueryKey, CachedQuery>,
-    pub(super) renamed: FxHashMap<(u32, u32), Option<u128>>,
+    pub(super) renamed: FxHashMap<(u32, u32), u128>,
     pub(super) colors: FxHashMap<(u32, SessionId, u32), u128>,
 }
 

@@ -465,7 +465,7 @@ impl GlobalState {
         if self.has_one_session_each() {
             let server = self.server_id(process);
             let single = single.get(self, process, server);
-            return self.db.session_color(server, single);
+            return self.session_color(server, single);
         }
         let mut sum = 0u128;
         let mut local = 0;
@@ -476,11 +476,15 @@ impl GlobalState {
             local += 1;
             let server = self.server_id(at);
             let single = single.get(self, process, server);
-            let server = self.db.session_color(server, single);
+            let server = self.session_color(server, single);
             let (low, high) = (server as u64, (server >> 64) as u64);
             sum = sum.wrapping_add(mix(OWN_LINE + local, low, high));
         }
         sum
+    }
+
+    fn session_color(&mut self, session: SessionId, single: &Renaming) -> u128 {
+        (self.db.session_renaming()).map_or(0, |server| server.session_color(session, single))
     }
 
     /// Returns a renaming that maps one session to 1 and all others to 0.
@@ -549,15 +553,16 @@ impl GlobalState {
         permutation: &Permutation,
         renaming: &Renaming,
     ) -> Option<u128> {
-        let server = self.db.fingerprint_renamed(renaming)?;
+        let server = self.db.session_renaming()?.fingerprint_renamed(renaming);
         Some(self.combine_permuted(server, &permutation.process, &permutation.conn))
     }
 
     /// Returns the outcome hash of a terminal state under a permutation.
     fn permuted_outcome(&mut self, permutation: &Permutation) -> u128 {
         let renaming = &self.server_renaming(permutation);
-        let server = self.with_abstraction(|db| db.fingerprint_renamed(renaming));
-        let server = server.unwrap_or(0);
+        let server = self.with_abstraction(|db| {
+            (db.session_renaming()).map_or(0, |server| server.fingerprint_renamed(renaming))
+        });
         let phase = |(at, process): (usize, &ProcessState)| {
             mix(2, u64::from(permutation.process[at]), process.phase as u64)
         };

@@ -261,7 +261,11 @@ impl GlobalState {
                     true => SubmitResult::Other(self.submit(conn, &sent.clone())),
                     false => {
                         self.statements += 1;
-                        self.db.submit_interned(self.server_id(conn), sent)
+                        let session = self.server_id(conn);
+                        match self.db.response_interning() {
+                            Some(server) => server.submit_interned(session, sent),
+                            None => SubmitResult::Other(self.db.submit(session, sent)),
+                        }
                     }
                 };
                 match submitted {
@@ -422,7 +426,9 @@ impl GlobalState {
     ) -> Result<(), PathAbort> {
         let node = self.processes[process].node;
         let trie = self.actors[process].trie;
-        let response = self.db.interned_response(number);
+        let response = (self.db.response_interning())
+            .expect("the server has interned this response")
+            .interned_response(number);
         let is_awaited = self.tries[trie].node(node).find(request);
         let is_awaited = is_awaited.is_some_and(|(_, pending)| !pending.orphan);
         let event = (is_plain && is_awaited).then(|| {

@@ -45,8 +45,10 @@ impl GlobalState {
         let (clock, name, ticks) = (node.reads_clock(), node.reads_identity(), node.ticks());
         self.name_observed |= name;
         if clock {
-            if !std::mem::replace(&mut self.clock_observed, true) {
-                self.db.mark_clock_observed();
+            if !std::mem::replace(&mut self.clock_observed, true)
+                && let Some(server) = self.db.order_and_time()
+            {
+                server.mark_clock_observed();
             }
             self.touch(ExplorerObject::Time);
         }

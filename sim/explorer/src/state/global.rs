@@ -621,8 +621,10 @@ impl GlobalState {
         } else {
             mode
         };
-        self.db
-            .set_memo_mode(mode, self.first_session + self.connections.len() as u8);
+        let sessions = self.first_session + self.connections.len() as u8;
+        if let Some(server) = self.db.memoization() {
+            server.set_memo_mode(mode, sessions);
+        }
     }
 
     /// Returns a number that changes whenever a step reveals something that invalidates earlier
@@ -668,7 +670,7 @@ impl GlobalState {
     /// Returns the time to include in the fingerprint, which is 0 if absolute time is abstracted
     /// away.
     #[inline]
-    fn hashed_time(&self, now_micros: i64) -> i64 {
+    fn hashed_time(&mut self, now_micros: i64) -> i64 {
         match self.db.uses_relative_time() {
             true => 0,
             false => now_micros,
@@ -684,7 +686,7 @@ impl GlobalState {
 
     /// Combines a server fingerprint with the rest of the state, under a renumbering of processes
     /// and connections.
-    pub(crate) fn combine_permuted(&self, server: u128, process: &[u8], conn: &[u8]) -> u128 {
+    pub(crate) fn combine_permuted(&mut self, server: u128, process: &[u8], conn: &[u8]) -> u128 {
         let now = self.db.now_micros();
         let hashed_time = self.hashed_time(now);
         let mut sum = self
