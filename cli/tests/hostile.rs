@@ -377,10 +377,7 @@ fn repository_with_secrets() -> Inputs {
     for secret in "secret other/1.sql other/a.toml app/.env app/.git/config".split(' ') {
         inputs.add(secret, "hunter2\n");
     }
-    for link in "app/link.sql app/db/1.sql app/linked/a.toml app/r/b.result app/t/c-master.opt \
-                 app/r/a.out"
-        .split(' ')
-    {
+    for link in "app/link.sql app/db/1.sql app/linked/a.toml app/r/a.out".split(' ') {
         symlink(path("secret"), path(link)).unwrap();
     }
     symlink(path("other"), path("app/other")).unwrap();
@@ -430,19 +427,13 @@ fn a_setup_file_must_be_in_the_project() {
 }
 
 #[test]
-fn includes_and_links_must_be_in_the_project() {
+fn links_must_be_in_the_project() {
     let inputs = repository_with_secrets();
-    inputs.add("app/t/a.test", "source ../../secret;\n");
-    inputs.add("app/t/b.test", "echo b;\n");
-    inputs.add("app/t/c.test", "echo c;\n");
     inputs.add("app/t/a.spec", "session s\nstep a { SELECT 1 }\n");
     for arguments in [
         "check app/linked",
         "replay app/linked --on sim",
         "init app/db --output app/new.toml",
-        "mysqltest app/t/a.test --root app --on sim:mysql",
-        "mysqltest app/t/b.test --on sim:mysql",
-        "mysqltest app/t/c.test --on sim:mysql --print",
         "spec app/t/a.spec --on sim --expected app/r",
     ] {
         let run = inputs.run(arguments);

@@ -297,7 +297,7 @@ impl ActiveExploration {
         } else if let Some(unsupported) = runs.unsupported {
             Verdict::Unsupported(Box::new(unsupported))
         } else if let Some(limit) = runs.stopped {
-            Verdict::Incomplete(limit)
+            Verdict::stopped(limit)
         } else if let Some(verdict) = self.check_liveness(limits, progress)? {
             verdict
         } else {
