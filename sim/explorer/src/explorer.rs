@@ -36,6 +36,7 @@ use crate::search::plan_share::PlanShare;
 use crate::search::random::Random;
 use crate::search::replay::ReplayResult;
 use crate::state::global::{GlobalState, PathAbort};
+use crate::state::learned::Counters;
 use crate::state::trie::Trie;
 
 /// A model checker for concurrent processes that share one database.
@@ -485,16 +486,16 @@ impl Explorer {
         let mut output = Vec::new();
         let started = global.and_then(|mut global| {
             global.db.track_only_observed();
-            global.memo_mode = match self.reductions.memo_mode(self.injected_bug) {
+            global.config.memo_mode = match self.reductions.memo_mode(self.injected_bug) {
                 MemoMode::On if self.verifies_memoization => MemoMode::Verified,
                 mode => mode,
             };
-            global.no_leak = self.guarantees.contains(&Guarantee::NoLeak);
+            global.config.no_leak = self.guarantees.contains(&Guarantee::NoLeak);
             let mut anomalies = self.guarantees.clone();
             anomalies.retain(|guarantee| Guarantee::ANOMALIES.contains(guarantee));
             if !anomalies.is_empty() {
-                global.history = Some(Box::new(History::new(&anomalies)));
-                global.trace_level = TraceLevel::Rows;
+                global.state.history = Some(Box::new(History::new(&anomalies)));
+                global.config.trace_level = TraceLevel::Rows;
             }
             if self.guarantees.contains(&Guarantee::Serializable) {
                 global.enable_transaction_logs();
@@ -647,8 +648,8 @@ pub(crate) struct ActiveExploration {
 impl ActiveExploration {
     pub(crate) fn counts(&self) -> Counts {
         Counts {
-            statements: self.global.statements,
-            waits: self.global.waits,
+            statements: self.global.counters.statements,
+            waits: self.global.counters.waits,
             polls: self.global.tries.iter().map(|trie: &Trie| trie.polls).sum(),
             program_runs: self.program_runs(),
             ..Counts::default()
@@ -668,12 +669,13 @@ impl ActiveExploration {
     /// Explains why the search is incomplete if a program stopped polling before a lease expired.
     /// With a clock budget, the expiry is also explored while the program still polls.
     fn missed_deadline(&self) -> Option<Cutoff> {
-        let idle = (self.global.missed_deadline.iter()).find_map(|(process, micros)| {
-            let actor = &self.global.actors[*process];
-            // A program that only listens has no timer to miss.
-            let idle_after_ms = self.specs[actor.trie].external.as_ref()?.idle_after_ms()?;
-            (micros.unsigned_abs() / 1_000 > idle_after_ms).then_some(actor)
-        })?;
+        let idle =
+            (self.global.learned.missed_deadlines().iter()).find_map(|(process, micros)| {
+                let actor = &self.global.config.actors[*process];
+                // A program that only listens has no timer to miss.
+                let idle_after_ms = self.specs[actor.trie].external.as_ref()?.idle_after_ms()?;
+                (micros.unsigned_abs() / 1_000 > idle_after_ms).then_some(actor)
+            })?;
         (self.bounds.clock == 0).then(|| {
             let reason = format!(
                 "`{}` had stopped polling while another process slept past a possible deadline",
@@ -734,7 +736,7 @@ impl ActiveExploration {
         if quick && !found.violations.is_empty() {
             // The reductions may have pruned the smallest counterexample, so search again without
             // them.
-            (self.global.statements, self.global.waits) = (0, 0);
+            self.global.counters = Counters::default();
             self.global.db.set_row_order(Abstraction::Exact);
             let witness = std::mem::take(&mut found.witness);
             let until = StopCondition::SmallViolation;
@@ -785,7 +787,7 @@ impl ActiveExploration {
             reductions.sleep_sets = false;
             reductions.invisible_steps = false;
         }
-        self.global.rules.prunes_preemptions = reductions.sleep_sets;
+        self.global.config.prunes_preemptions = reductions.sleep_sets;
         let mut symmetry = Symmetry::declared(&self.global);
         if !reductions.symmetry {
             symmetry.disable();
@@ -825,7 +827,7 @@ impl ActiveExploration {
             let path = found.graph.smallest_path(
                 &found.violations,
                 |choice| global.process_of(choice),
-                global.actors.len(),
+                global.config.actors.len(),
             );
             Verdict::Violated(Box::new(self.counterexample(&path)?))
         } else if let Some(unsupported) = found.unsupported {
@@ -888,7 +890,7 @@ impl ActiveExploration {
             }
         }
         for (at, monitor) in self.global.monitors.iter().enumerate() {
-            if monitor.must_happen() && !self.global.occurred[at] {
+            if monitor.must_happen() && !self.global.findings.occurred[at] {
                 return Some(VacuousReason::NeverHappened(monitor.name().to_owned()));
             }
         }
@@ -902,15 +904,15 @@ impl ActiveExploration {
                 .monitors
                 .iter()
                 .any(|monitor| monitor.checks_end())
-            || self.global.serial.is_some()
-            || (self.global.no_leak && self.global.db.pool_size() > 0);
+            || self.global.state.serial.is_some()
+            || (self.global.config.no_leak && self.global.db.pool_size() > 0);
         if ends == 0 && checks_terminal_states {
             return Some(VacuousReason::NoEnd);
         }
         if self.checks.left_to_server_timer && self.bounds.clock == 0 {
             return Some(VacuousReason::FrozenClock);
         }
-        if self.contention_expected && !self.global.contention.found {
+        if self.contention_expected && !self.global.findings.has_contention {
             return Some(VacuousReason::NoContention);
         }
         None

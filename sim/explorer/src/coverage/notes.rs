@@ -7,6 +7,7 @@ use rowlock_model::{DbError, Dialect, ErrorClass};
 
 use super::{Coverage, DeclaredStep, SleepCoverage, StatementCoverage};
 use crate::explorer::ActiveExploration;
+use crate::state::learned::Fact;
 
 /// The SQL functions that read the clock, across all dialects, and the binding that does.
 const CLOCK_READS: [&str; 11] = [
@@ -58,7 +59,7 @@ impl ActiveExploration {
         let bounds = &self.scope.bounds;
         let all = self.coverage();
         let has_slept = all.iter().any(Coverage::has_slept)
-            || (self.global.rules.has_programs && self.global.has_slept);
+            || (self.global.config.has_programs && self.global.learned.knows(Fact::Slept));
         let mut notes = Vec::new();
         for (coverage, left_asleep) in all.iter().zip(&self.checks.left_asleep) {
             let unexercised = (coverage.error_notes().into_iter())
@@ -103,11 +104,15 @@ impl ActiveExploration {
     /// No clock advance can come before that.
     fn start_time_notes(&self) -> Vec<String> {
         let global = &self.global;
-        let mut programs: Vec<usize> = (global.actors.iter().zip(&global.initial_nodes))
-            .filter(|(actor, node)| global.tries[actor.trie].node(**node).reads_clock())
-            .filter(|(actor, _)| !actor.is_external && self.scope.bounds.clock > 0)
-            .map(|(actor, _)| actor.trie)
-            .collect();
+        let mut programs: Vec<usize> = (global
+            .config
+            .actors
+            .iter()
+            .zip(&global.config.initial_nodes))
+        .filter(|(actor, node)| global.tries[actor.trie].node(**node).reads_clock())
+        .filter(|(actor, _)| !actor.is_external && self.scope.bounds.clock > 0)
+        .map(|(actor, _)| actor.trie)
+        .collect();
         programs.dedup();
         let note = |program: usize| {
             format!(

@@ -111,13 +111,14 @@ impl PropertyChecker {
     fn classify_terminal(&mut self, global: &mut GlobalState) -> Result<TerminalKind, PathAbort> {
         global.check_blockers()?;
         let end = global.terminal_kind();
-        for timer in &global.timers {
-            let program = global.actors[usize::from(timer.process)].trie;
+        for timer in &global.state.timers {
+            let program = global.config.actors[usize::from(timer.process)].trie;
             if let Some(flag) = self.left_asleep.get_mut(program) {
                 *flag = true;
             }
         }
-        self.left_to_server_timer |= end == TerminalKind::Truncated && global.timers.is_empty();
+        self.left_to_server_timer |=
+            end == TerminalKind::Truncated && global.state.timers.is_empty();
         match end {
             TerminalKind::Finished => {
                 self.check(global, |property| property.kind == PropertyKind::AtEnd)?;
@@ -231,7 +232,7 @@ impl GlobalState {
             return TerminalKind::Finished;
         }
         // A sleeping process, or one that waits for it, continues once the clock advances.
-        if !self.timers.is_empty() || self.has_unblocking_timer() {
+        if !self.state.timers.is_empty() || self.has_unblocking_timer() {
             return TerminalKind::Truncated;
         }
         TerminalKind::Stuck
@@ -257,7 +258,7 @@ impl GlobalState {
     fn describe_stuck(&mut self) -> String {
         let waits = self.db.waits();
         let mut parts = Vec::new();
-        for process in 0..self.processes.len() {
+        for process in 0..self.state.processes.len() {
             if !self.is_unfinished(process) {
                 continue;
             }
@@ -283,7 +284,7 @@ impl GlobalState {
                     all => format!("{} held by {}", wait.object, all.join(", ")),
                 })
             });
-            let name = &self.actors[process].name;
+            let name = &self.config.actors[process].name;
             parts.push(match on {
                 Some(on) => format!("{name} waits for {on}"),
                 None => format!("{name} waits"),

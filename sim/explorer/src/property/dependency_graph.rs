@@ -496,7 +496,7 @@ impl GlobalState {
     /// Adds the reads and writes of the last step to the history, and checks for anomalies if a
     /// transaction ended.
     pub(crate) fn extend_history(&mut self) -> Result<(), PathAbort> {
-        let Some(history) = &mut self.history else {
+        let Some(history) = &mut self.state.history else {
             return Ok(());
         };
         let lost = self.traces.iter().find_map(|(_, trace)| match trace {
@@ -508,7 +508,7 @@ impl GlobalState {
                 "anomaly detection for {feature}"
             )));
         }
-        if !history.add(&self.traces, self.first_session) {
+        if !history.add(&self.traces, self.config.first_session) {
             return Ok(());
         }
         let Some(anomaly) = history.state.find_anomaly(&history.guarantees) else {

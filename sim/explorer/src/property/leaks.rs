@@ -9,7 +9,7 @@ impl GlobalState {
     /// Checks for resources left on a pooler's server connections once all processes have finished.
     /// Before that, they could belong to any process.
     pub(crate) fn check_pool(&self) -> Result<(), PathAbort> {
-        let held = self.no_leak.then(|| self.db.pool_held_resources());
+        let held = self.config.no_leak.then(|| self.db.pool_held_resources());
         match held.filter(|held| !held.is_empty()) {
             None => Ok(()),
             Some(held) => Err(PathAbort::Violation {
@@ -26,10 +26,10 @@ impl GlobalState {
     /// Checks for resources that a finished process holds permanently. Closed or lost sessions are
     /// exempt, because the server releases their resources when it detects the disconnect.
     pub(crate) fn check_leaks(&self, process: usize) -> Result<(), PathAbort> {
-        if !self.no_leak || self.processes[process].phase != Phase::Done {
+        if !self.config.no_leak || self.state.processes[process].phase != Phase::Done {
             return Ok(());
         }
-        for (at, conn) in self.connections.iter().enumerate() {
+        for (at, conn) in self.state.connections.iter().enumerate() {
             let server = self.server_id(at);
             let is_owned = usize::from(conn.process) == process && conn.client == ClientState::Open;
             if !is_owned || self.db.is_terminated(server) {
@@ -38,7 +38,7 @@ impl GlobalState {
             let mut held = self.db.held_resources(server);
             // Many drivers begin a transaction implicitly, and a program that has only read has no
             // reason to end it before exiting.
-            if self.actors[process].is_external && self.db.has_transaction(server) {
+            if self.config.actors[process].is_external && self.db.has_transaction(server) {
                 held.remove(0);
             }
             if !held.is_empty() {

@@ -116,12 +116,12 @@ impl<'a> LivenessChecker<'a> {
         progress: &mut OnProgress<'_>,
     ) -> Result<LivenessResult, ExploreError> {
         let mark = self.global.mark();
-        let previous_level = self.global.trace_level;
+        let previous_level = self.global.config.trace_level;
         if guarantees.contains(&Guarantee::NoStarvation) {
-            self.global.trace_level = TraceLevel::Rows;
+            self.global.config.trace_level = TraceLevel::Rows;
         }
         let built = self.build(progress);
-        self.global.trace_level = previous_level;
+        self.global.config.trace_level = previous_level;
         self.global.undo_to(mark);
         let mut prospects = Vec::new();
         let built = match built {
@@ -174,9 +174,9 @@ impl<'a> LivenessChecker<'a> {
             let state = *state;
             let mark = self.global.mark();
             let before = self.global.db.committed_version();
-            self.global.recording = true;
+            self.global.config.recording = true;
             let applied = self.global.apply(choice);
-            self.global.recording = false;
+            self.global.config.recording = false;
             applied?;
             let response = self.global.effects.response.as_ref();
             let rejected = response.and_then(Response::error).is_some_and(|error| {
@@ -249,10 +249,10 @@ impl<'a> LivenessChecker<'a> {
         let number = self.states.len() as u32;
         self.ids.insert(key, number);
         let mut advances = Vec::new();
-        if self.global.budget.clock == 0 {
+        if self.global.state.budget.clock == 0 {
             self.global.clock_choices(&mut advances);
         }
-        let running = (0..self.global.processes.len())
+        let running = (0..self.global.state.processes.len())
             .filter(|process| self.global.is_unfinished(*process))
             .fold(0u128, |all, at| all | 1 << (at % 128));
         self.states.push(Node {
@@ -277,7 +277,7 @@ impl<'a> LivenessChecker<'a> {
         graph.smallest_path(
             targets,
             |choice| global.process_of(choice),
-            global.actors.len(),
+            global.config.actors.len(),
         )
     }
 
@@ -361,7 +361,7 @@ impl<'a> LivenessChecker<'a> {
 
     /// Finds a fair cycle in which one process never makes progress while others do.
     fn find_starvation(&self) -> Option<LivenessResult> {
-        let found = starvation::find(&self.states, self.global.actors.len());
+        let found = starvation::find(&self.states, self.global.config.actors.len());
         let targets: Vec<u32> = found
             .iter()
             .flat_map(|f| f.states.iter().copied())
@@ -379,7 +379,7 @@ impl<'a> LivenessChecker<'a> {
             .iter()
             .find(|f| f.states.binary_search(&entry).is_ok())?;
         let cycle = found.shortest_cycle(&self.states, entry);
-        let name = |process: usize| &*self.global.actors[process].name;
+        let name = |process: usize| &*self.global.config.actors[process].name;
         let others: Vec<&str> = found.others.iter().map(|other| name(*other)).collect();
         let (first, last) = (path.len() + 1, path.len() + cycle.len());
         let detail = format!(

@@ -39,11 +39,11 @@ impl OvertimeSearch {
         // What happens beyond the bounds must not count as covered.
         let monitors = std::mem::take(&mut global.monitors);
         let histories: Vec<usize> = global.tries.iter().map(|trie| trie.len()).collect();
-        let contended = global.contention.found;
+        let contended = global.findings.has_contention;
         let mark = global.mark();
         let prospect = self.search(global);
         global.undo_to(mark);
-        global.contention.found = contended;
+        global.findings.has_contention = contended;
         global.monitors = monitors;
         let mut has_grown = false;
         for (trie, len) in global.tries.iter_mut().zip(histories) {

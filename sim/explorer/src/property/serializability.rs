@@ -310,16 +310,16 @@ impl GlobalState {
     /// Starts logging committed transactions. Must be called before the processes start.
     pub(crate) fn enable_transaction_logs(&mut self) {
         let start = self.db.clone();
-        self.serial = Some(Box::new(SerializabilityChecker::new(
+        self.state.serial = Some(Box::new(SerializabilityChecker::new(
             start,
-            self.actors.len(),
+            self.config.actors.len(),
         )));
-        self.trace_level = self.trace_level.max(TraceLevel::Transactions);
+        self.config.trace_level = self.config.trace_level.max(TraceLevel::Transactions);
     }
 
     /// Records the response if the server has completed a session's request.
     pub(crate) fn record_progress(&mut self, conn: usize, progress: &Progress) {
-        if let (Some(serial), Progress::Done(response)) = (&mut self.serial, progress) {
+        if let (Some(serial), Progress::Done(response)) = (&mut self.state.serial, progress) {
             serial.last_response = Some((conn, response.clone()));
         }
     }
@@ -327,11 +327,11 @@ impl GlobalState {
     /// Updates the logs with the last step's response and with the transactions and sessions that
     /// it ended.
     pub(crate) fn extend_logs(&mut self) -> Result<(), PathAbort> {
-        let Some(mut serial) = self.serial.take() else {
+        let Some(mut serial) = self.state.serial.take() else {
             return Ok(());
         };
         let mut last_response = serial.last_response.take();
-        let extended = (0..self.connections.len()).try_for_each(|at| {
+        let extended = (0..self.state.connections.len()).try_for_each(|at| {
             let mut open = serial.session(at);
             self.log_traces(&mut serial, at, &mut open)?;
             if let Some((_, response)) = last_response.take_if(|(conn, _)| *conn == at) {
@@ -343,7 +343,7 @@ impl GlobalState {
             serial.set_session(at, open);
             Ok(())
         });
-        self.serial = Some(serial);
+        self.state.serial = Some(serial);
         extended
     }
 
@@ -437,7 +437,7 @@ impl GlobalState {
         open: &mut SessionLog,
         closes: bool,
     ) {
-        let process = usize::from(self.connections[at].process);
+        let process = usize::from(self.state.connections[at].process);
         let transaction = Transaction {
             session: self.server_id(at),
             steps: std::mem::take(&mut open.log),
@@ -474,11 +474,11 @@ impl GlobalState {
 
     /// Checks that the execution that led to this terminal state is serializable.
     pub(crate) fn check_serializable(&mut self) -> Result<(), PathAbort> {
-        let Some(mut serial) = self.serial.take() else {
+        let Some(mut serial) = self.state.serial.take() else {
             return Ok(());
         };
         let result = self.find_serial_violation(&mut serial);
-        self.serial = Some(serial);
+        self.state.serial = Some(serial);
         match result? {
             None => Ok(()),
             Some(detail) => Err(PathAbort::Violation {
@@ -522,9 +522,9 @@ impl GlobalState {
         let mark = serial.initial_db.mark();
         // Open the sessions that were opened during the execution, so that they have the same ids
         // in the copy.
-        let first: usize = self.actors.iter().map(|actor| actor.sessions).sum();
-        for conn in &self.connections[first..] {
-            let actor = &self.actors[usize::from(conn.process)];
+        let first: usize = self.config.actors.iter().map(|actor| actor.sessions).sum();
+        for conn in &self.state.connections[first..] {
+            let actor = &self.config.actors[usize::from(conn.process)];
             open_session(&mut serial.initial_db, actor, conn.local)?;
         }
         let mut orders = SerialOrderSearch {
@@ -566,7 +566,9 @@ impl GlobalState {
         last: Option<(Vec<usize>, String)>,
     ) -> String {
         let names = |order: &[usize]| {
-            let names = order.iter().map(|process| &*self.actors[*process].name);
+            let names = order
+                .iter()
+                .map(|process| &*self.config.actors[*process].name);
             names.collect::<Vec<_>>().join(", ")
         };
         let mut text = format!("no serial order of the {count} committed transactions ");

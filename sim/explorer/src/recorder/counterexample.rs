@@ -60,15 +60,15 @@ impl GlobalState {
     /// Makes the server report what a recorder needs, from now on.
     pub(crate) fn start_recording(&mut self) -> Recorder {
         self.db.enable_system_views();
-        self.trace_level = TraceLevel::Rows;
-        self.rules.prunes_preemptions = false;
+        self.config.trace_level = TraceLevel::Rows;
+        self.config.prunes_preemptions = false;
         Recorder::default()
     }
 
     /// Returns the trace of the run that led to the current state.
     pub(crate) fn finish_recording(&self, recorder: Recorder) -> Box<Trace> {
         let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
-        let sessions = (0..self.connections.len()).map(label).collect();
+        let sessions = (0..self.state.connections.len()).map(label).collect();
         Box::new(recorder.finish(&self.db, sessions))
     }
 }

@@ -26,6 +26,7 @@ use super::reduce::{InjectedBug, Reductions};
 use super::symmetry::Permutation;
 use crate::program::ProcessSpec;
 use crate::state::global::{Budget, ClientState, Connection, GlobalState, Phase};
+use crate::state::learned::Fact;
 use crate::state::trie::NodeId;
 
 /// The largest group whose names all have the same length. Longer names might not fit a column that
@@ -140,10 +141,13 @@ impl StateAbstraction {
 
     fn rules_for(&self, global: &GlobalState, usage: UsageSummary) -> AbstractionRules {
         // A trace contains whole rows, and a monitor's state is never renamed.
-        if !usage.has_projection || global.is_tracing() || global.event_has_identifier {
+        if !usage.has_projection
+            || global.is_tracing()
+            || global.learned.knows(Fact::IdentifierInEvent)
+        {
             return AbstractionRules::default();
         }
-        let has_identifiers = global.name_observed || usage.has_drawn_uuid;
+        let has_identifiers = global.learned.knows(Fact::NameObserved) || usage.has_drawn_uuid;
         let renames_identifiers = has_identifiers && usage.has_opaque_identifiers;
         let merges_ended = self.enabled.ended_processes && !usage.exposes_sessions;
         let is_active = usage.omits_values || renames_identifiers;
@@ -152,25 +156,30 @@ impl StateAbstraction {
             is_active,
             renames_identifiers,
             merges_ended,
-            has_free_time: tracks_time && (global.has_slept || global.clock_observed),
-            is_clock_observed: is_active && global.clock_observed,
+            has_free_time: tracks_time
+                && (global.learned.knows(Fact::Slept) || global.learned.knows(Fact::ClockObserved)),
+            is_clock_observed: is_active && global.learned.knows(Fact::ClockObserved),
             projection_version: if is_active { usage.version } else { 0 },
         }
     }
 
     /// Prepares to hash the current state.
     pub(super) fn view(&mut self, global: &mut GlobalState) -> AbstractView {
-        let is_running = global.processes.iter().any(|p| p.phase == Phase::Running);
-        let may_advance = is_running && (global.budget.clock > 0 || self.rules.has_free_time);
+        let is_running = global
+            .state
+            .processes
+            .iter()
+            .any(|p| p.phase == Phase::Running);
+        let may_advance = is_running && (global.state.budget.clock > 0 || self.rules.has_free_time);
         let may_advance = may_advance && self.injected_bug != InjectedBug::Horizon;
-        let has_ended: Vec<bool> = (0..global.actors.len())
+        let has_ended: Vec<bool> = (0..global.config.actors.len())
             .map(|process| self.rules.merges_ended && global.has_ended_without_trace(process))
             .collect();
-        let omitted = (0..global.connections.len())
-            .filter(|at| has_ended[usize::from(global.connections[*at].process)])
+        let omitted = (0..global.state.connections.len())
+            .filter(|at| has_ended[usize::from(global.state.connections[*at].process)])
             .map(|at| global.server_id(at))
             .collect();
-        for process in 0..global.actors.len() {
+        for process in 0..global.config.actors.len() {
             self.digest_history(global, process);
         }
         AbstractView {
@@ -182,14 +191,17 @@ impl StateAbstraction {
 
     /// Makes sure that the history of a process has a digest, if its identifiers are renamed.
     fn digest_history(&mut self, global: &mut GlobalState, process: usize) {
-        let (trie, node) = (global.actors[process].trie, global.processes[process].node);
+        let (trie, node) = (
+            global.config.actors[process].trie,
+            global.state.processes[process].node,
+        );
         if !self.rules.renames_identifiers || self.history(global, process).is_some() {
             return;
         }
         let Some(server) = global.db.abstract_state().filter(|_| node != NodeId::NONE) else {
             return;
         };
-        let names = global.actors.iter().map(|actor| &actor.name);
+        let names = global.config.actors.iter().map(|actor| &actor.name);
         let find = |text: &[u8]| {
             let name = names.clone().find(|name| name.as_bytes() == text);
             name.cloned().or_else(|| server.drawn_uuid(text))
@@ -209,8 +221,8 @@ impl StateAbstraction {
     }
 
     fn history(&self, global: &GlobalState, process: usize) -> Option<&HistoryDigest> {
-        let digests = &self.histories[global.actors[process].trie];
-        let node = global.processes[process].node;
+        let digests = &self.histories[global.config.actors[process].trie];
+        let node = global.state.processes[process].node;
         digests.get(node.0 as usize)?.as_ref()
     }
 
@@ -221,7 +233,7 @@ impl StateAbstraction {
         process: usize,
         mut add_identifier: impl FnMut(&Arc<str>, &mut Digest),
     ) -> Digest {
-        let state = &global.processes[process];
+        let state = &global.state.processes[process];
         let mut digest = Digest::new(401);
         match self.history(global, process) {
             Some(history) => {
@@ -234,7 +246,9 @@ impl StateAbstraction {
         }
         (state.phase as u8, state.rounds, state.sleeps, state.signals).hash(&mut digest);
         let now = global.db.now_micros();
-        for timer in (global.timers.iter()).filter(|timer| usize::from(timer.process) == process) {
+        for timer in
+            (global.state.timers.iter()).filter(|timer| usize::from(timer.process) == process)
+        {
             digest.wide(timer.hash(0, now));
         }
         digest
@@ -242,7 +256,7 @@ impl StateAbstraction {
 
     /// Returns a hash of the role of a process that does not depend on any numbering.
     pub(super) fn color(&self, global: &GlobalState, view: &AbstractView, process: usize) -> u128 {
-        let name = &global.actors[process].name;
+        let name = &global.config.actors[process].name;
         let mut digest = match view.has_ended[process] {
             true => Digest::new(402),
             false => self.process_digest(global, process, |identifier, digest| {
@@ -254,7 +268,7 @@ impl StateAbstraction {
             .connections_of(process)
             .filter(|_| !view.has_ended[process])
         {
-            let conn = &global.connections[conn];
+            let conn = &global.state.connections[conn];
             (conn.client as u8, conn.in_flight, conn.late.is_some()).hash(&mut digest);
         }
         digest.finish128()
@@ -285,7 +299,7 @@ impl StateAbstraction {
         for (number, session) in (1..).zip(sessions) {
             renaming.sessions[usize::from(session.0)] = number;
         }
-        for other in 0..global.actors.len() {
+        for other in 0..global.config.actors.len() {
             let name = if other == process { "own" } else { "other" };
             global.rename_clients(other, &name.into(), &mut renaming);
         }
@@ -299,7 +313,7 @@ impl StateAbstraction {
         view: &AbstractView,
         (permutation, renaming): (&Permutation, &Renaming),
     ) -> u128 {
-        let mut order: Vec<usize> = (0..global.actors.len()).collect();
+        let mut order: Vec<usize> = (0..global.config.actors.len()).collect();
         order.sort_unstable_by_key(|process| permutation.process[*process]);
         let labels = self.number_uuids(global, view, &order);
         let labeled;
@@ -333,10 +347,10 @@ impl StateAbstraction {
                     let conn = Connection {
                         process: 0,
                         late: None,
-                        ..global.connections[at]
+                        ..global.state.connections[at]
                     };
                     digest.wide(conn.hash(usize::from(permutation.conn[at])));
-                    let late = global.connections[at].late;
+                    let late = global.state.connections[at].late;
                     (late.map(|late| &global.late_requests[&late])).hash(&mut digest);
                 }
             }
@@ -387,16 +401,21 @@ impl GlobalState {
     }
 
     fn connections_of(&self, process: usize) -> impl Iterator<Item = usize> {
-        let is_own = move |at: &usize| usize::from(self.connections[*at].process) == process;
+        let is_own = move |at: &usize| usize::from(self.state.connections[*at].process) == process;
         self.connection_range(process).filter(is_own)
     }
 
     /// Returns the budgets that can still be spent.
     fn remaining_budget(&self) -> Budget {
-        match self.processes.iter().any(|p| p.phase == Phase::Running) {
-            true => self.budget,
+        match self
+            .state
+            .processes
+            .iter()
+            .any(|p| p.phase == Phase::Running)
+        {
+            true => self.state.budget,
             false => Budget {
-                preemptions: self.budget.preemptions,
+                preemptions: self.state.budget.preemptions,
                 ..Budget::default()
             },
         }
@@ -405,11 +424,11 @@ impl GlobalState {
     /// Returns whether a process has finished or crashed, and nothing of it remains that could act
     /// or be observed.
     fn has_ended_without_trace(&mut self, process: usize) -> bool {
-        if self.processes[process].phase == Phase::Running {
+        if self.state.processes[process].phase == Phase::Running {
             return false;
         }
         self.connection_range(process).all(|at| {
-            let (conn, session) = (self.connections[at], self.server_id(at));
+            let (conn, session) = (self.state.connections[at], self.server_id(at));
             // A disconnect that the server has yet to detect is an enabled step.
             let is_settled = conn.late.is_none()
                 && !self.db.has_transaction(session)
@@ -423,7 +442,7 @@ impl GlobalState {
     /// holds nothing.
     pub(crate) fn unobservable_disconnects(&mut self) -> Vec<Choice> {
         let mut choices = Vec::new();
-        if self.disconnected > 0 {
+        if self.state.disconnected > 0 {
             self.connection_choices(&mut choices);
         }
         choices.retain(|choice| {
@@ -443,7 +462,7 @@ impl GlobalState {
         match value {
             Value::Text(text) if text.ends_with(UUID_NODE) => (self.db.abstract_state())
                 .is_some_and(|server| server.drawn_uuid(text.as_bytes()).is_some()),
-            Value::Text(text) => self.actors.iter().any(|actor| actor.name == *text),
+            Value::Text(text) => self.config.actors.iter().any(|actor| actor.name == *text),
             Value::Array(items) => items.iter().any(|item| self.contains_identifier(item)),
             _ => false,
         }

@@ -300,7 +300,7 @@ impl Reducer {
     /// Returns the canonical fingerprint of the current state, apart from its preemption budget.
     pub(crate) fn fingerprint(&mut self, global: &mut GlobalState) -> Result<u128, Restart> {
         self.check_assumptions(global)?;
-        let preemptions = global.budget.preemptions;
+        let preemptions = global.state.budget.preemptions;
         if preemptions == 0 {
             return Ok(self.canonical_fingerprint(global));
         }
@@ -341,7 +341,7 @@ impl Reducer {
     fn invisible_successor(&self, global: &GlobalState) -> Option<Choice> {
         let id = global.effects.process?;
         let process = usize::from(id);
-        let state = global.processes[process];
+        let state = global.state.processes[process];
         let request = state.sole_request?;
         let choice = Choice::Step(ProcessId(id), RequestId(request));
         let applies = state.phase == Phase::Running
@@ -358,7 +358,7 @@ impl Reducer {
     /// Takes a step, and keeps it if it is invisible. The state before it then needs no fingerprint
     /// (statement merging; Holzmann, "The engineering of a model checker", 1999).
     fn try_merging(&mut self, global: &mut GlobalState, choice: Choice) -> Result<bool, PathAbort> {
-        let (mark, counts) = (global.mark(), (global.statements, global.waits));
+        let (mark, counts) = (global.mark(), global.counters);
         let effects = std::mem::take(&mut global.effects);
         let applied = global.apply(choice);
         global.take_footprint_into(&mut self.last);
@@ -368,13 +368,13 @@ impl Reducer {
         }
         let footprint = self.footprints.intern(&self.last);
         // The process must still be able to crash, which stands in for a crash before the step.
-        let is_running = |process: usize| global.processes[process].phase == Phase::Running;
+        let is_running = |process: usize| global.state.processes[process].phase == Phase::Running;
         let is_merged = applied.is_ok()
             && global.process_of(choice).is_some_and(is_running)
             && self.is_invisible(global, choice, footprint);
         if !is_merged {
             global.undo_to(mark);
-            (global.statements, global.waits) = counts;
+            global.counters = counts;
         }
         global.effects = effects;
         Ok(is_merged)
@@ -388,7 +388,7 @@ impl Reducer {
         asleep: usize,
     ) -> Result<Vec<Choice>, PathAbort> {
         let rules = self.abstraction.as_ref().map(|found| found.rules);
-        if global.disconnected == 0 || !rules.is_some_and(|rules| rules.merges_ended) {
+        if global.state.disconnected == 0 || !rules.is_some_and(|rules| rules.merges_ended) {
             return Ok(Vec::new());
         }
         let mut choices = global.unobservable_disconnects();
@@ -481,7 +481,7 @@ impl Reducer {
         let Some((node, at)) = global.effects.request else {
             return false;
         };
-        let trie = global.actors[process].trie;
+        let trie = global.config.actors[process].trie;
         // With several pending requests, the responses may arrive in any order.
         let [pending] = &global.tries[trie].node(node).pending[..] else {
             return false;
@@ -491,7 +491,7 @@ impl Reducer {
             return false;
         };
         // A fault may hit the session before the step, and the client would then notice it earlier.
-        let budget = global.budget;
+        let budget = global.state.budget;
         let has_timeouts = || global.db.has_timeouts(global.server_id(usize::from(conn)));
         // Most programs never sleep, so assume that no sleep advances the clock until one does.
         let advances = ExplorerObject::Advances.id();
@@ -506,7 +506,7 @@ impl Reducer {
         }
         // The clock advances only while some process is running, so a process that ends may prevent
         // an advance after the steps of others.
-        let ends = global.processes[process].phase != Phase::Running;
+        let ends = global.state.processes[process].phase != Phase::Running;
         if ends && budget.clock > 0 && self.injected_bug != InjectedBug::LastSteps {
             return false;
         }

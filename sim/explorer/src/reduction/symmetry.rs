@@ -19,6 +19,7 @@ use rustc_hash::FxHashMap;
 use super::abstraction::StateAbstraction;
 use crate::state::global::{Connection, GlobalState, ProcessState, Timer};
 use crate::state::hash::mix;
+use crate::state::learned::Fact;
 
 /// The classes of identical processes, and the canonical permutation of the current state.
 #[derive(Clone, Debug, Default)]
@@ -202,7 +203,7 @@ impl Symmetry {
     /// Returns the declared symmetry, whether or not identities are observable.
     pub(crate) fn declared(global: &GlobalState) -> Symmetry {
         let mut classes: Vec<Vec<usize>> = vec![Vec::new(); 2 * global.tries.len()];
-        for (process, actor) in global.actors.iter().enumerate() {
+        for (process, actor) in global.config.actors.iter().enumerate() {
             // A process that may crash is not interchangeable with one that may not.
             classes[2 * actor.trie + usize::from(actor.may_crash)].push(process);
         }
@@ -210,7 +211,7 @@ impl Symmetry {
         Symmetry {
             classes,
             permutation: Permutation {
-                process: (0..global.actors.len()).map(|p| p as u8).collect(),
+                process: (0..global.config.actors.len()).map(|p| p as u8).collect(),
                 conn: Vec::new(),
             },
             ..Symmetry::default()
@@ -399,7 +400,9 @@ fn permutations(of: &[usize]) -> Vec<Vec<usize>> {
 impl GlobalState {
     /// Returns whether no process identity has been observed so far.
     pub(crate) fn is_symmetric(&self) -> bool {
-        !self.name_observed && !self.db.exposes_session_ids() && self.has_symmetric_observers()
+        !self.learned.knows(Fact::NameObserved)
+            && !self.db.exposes_session_ids()
+            && self.has_symmetric_observers()
     }
 
     /// Returns whether processes can be told apart only by their names and their UUIDs.
@@ -408,7 +411,7 @@ impl GlobalState {
     }
 
     fn has_symmetric_observers(&self) -> bool {
-        !self.identity_observed
+        !self.learned.knows(Fact::IdentityObserved)
             // Transaction histories are keyed by process.
             && !self.is_tracing()
             && self.monitors.iter().all(|monitor| monitor.is_symmetric())
@@ -424,16 +427,16 @@ impl GlobalState {
     /// Hashes a process's own state outside the server.
     #[inline]
     fn color(&self, process: usize) -> u128 {
-        let mut sum = self.process_hashes[process];
-        if !self.timers.is_empty() {
+        let mut sum = self.state.process_hashes[process];
+        if !self.state.timers.is_empty() {
             let now = self.db.now_micros();
             let mine = |timer: &&Timer| usize::from(timer.process) == process;
-            for timer in self.timers.iter().filter(mine) {
+            for timer in self.state.timers.iter().filter(mine) {
                 sum = sum.wrapping_add(timer.hash(0, now));
             }
         }
         if self.has_one_session_each() {
-            let conn = &self.connections[process];
+            let conn = &self.state.connections[process];
             // All open sessions are equivalent.
             return match *conn == Connection::open(process, 0) {
                 true => sum,
@@ -447,7 +450,7 @@ impl GlobalState {
             };
         }
         let mine = |conn: &&Connection| usize::from(conn.process) == process;
-        for (local, conn) in self.connections.iter().filter(mine).enumerate() {
+        for (local, conn) in self.state.connections.iter().filter(mine).enumerate() {
             sum = sum.wrapping_add(
                 Connection {
                     process: 0,
@@ -469,8 +472,8 @@ impl GlobalState {
         }
         let mut sum = 0u128;
         let mut local = 0;
-        for at in 0..self.connections.len() {
-            if usize::from(self.connections[at].process) != process {
+        for at in 0..self.state.connections.len() {
+            if usize::from(self.state.connections[at].process) != process {
                 continue;
             }
             local += 1;
@@ -506,10 +509,10 @@ impl GlobalState {
             conn.extend_from_slice(process);
             return;
         }
-        let number = |at: usize| (process[usize::from(self.connections[at].process)], at);
-        for at in 0..self.connections.len() {
+        let number = |at: usize| (process[usize::from(self.state.connections[at].process)], at);
+        for at in 0..self.state.connections.len() {
             let mine = number(at);
-            let before = (0..self.connections.len()).filter(|other| number(*other) < mine);
+            let before = (0..self.state.connections.len()).filter(|other| number(*other) < mine);
             conn.push(before.count() as u8);
         }
     }
@@ -521,7 +524,7 @@ impl GlobalState {
         new: &std::sync::Arc<str>,
         renaming: &mut Renaming,
     ) {
-        let actor = &self.actors[process];
+        let actor = &self.config.actors[process];
         renaming.texts.push((actor.name.clone(), new.clone()));
         for local in 1..actor.sessions {
             let name = |of: &str| format!("{of}/{}", local + 1).into();
@@ -532,15 +535,15 @@ impl GlobalState {
     fn server_renaming(&self, permutation: &Permutation) -> Renaming {
         let mut all = Renaming::default();
         let renaming = &mut all;
-        renaming.sessions.extend(0..self.first_session);
+        renaming.sessions.extend(0..self.config.first_session);
         let lines = permutation
             .conn
             .iter()
-            .map(|conn| self.first_session + conn);
+            .map(|conn| self.config.first_session + conn);
         renaming.sessions.extend(lines);
         for (process, new) in permutation.process.iter().enumerate() {
             if process != usize::from(*new) {
-                let name = self.actors[usize::from(*new)].name.clone();
+                let name = self.config.actors[usize::from(*new)].name.clone();
                 self.rename_clients(process, &name, renaming);
             }
         }
@@ -566,7 +569,7 @@ impl GlobalState {
         let phase = |(at, process): (usize, &ProcessState)| {
             mix(2, u64::from(permutation.process[at]), process.phase as u64)
         };
-        let phases = self.processes.iter().enumerate().map(phase);
+        let phases = self.state.processes.iter().enumerate().map(phase);
         phases.fold(
             mix(1, server as u64, (server >> 64) as u64),
             u128::wrapping_add,

@@ -198,7 +198,7 @@ impl<'a> DelayBoundedSearch<'a> {
             Err(PathAbort::Violation { .. }) => return Ok(None),
             Err(abort) => return Err(abort),
         }
-        let count = self.global.actors.len();
+        let count = self.global.config.actors.len();
         let distance = |choice: &Choice| {
             let process = self.global.process_of(*choice).unwrap_or(last);
             (process + count - last) % count.max(1)

@@ -163,7 +163,7 @@ impl<'a> Search<'a> {
     ) -> Search<'a> {
         let keeps_graph = until != StopCondition::AnyViolation;
         Search {
-            preemptions_max: global.budget.preemptions,
+            preemptions_max: global.state.budget.preemptions,
             global,
             checks,
             limits,
@@ -201,7 +201,7 @@ impl<'a> Search<'a> {
                 Ok(()) => break Ok(()),
             }
         };
-        self.global.tracks_footprints = false;
+        self.global.config.tracks_footprints = false;
         self.global.set_memo_mode(MemoMode::Off);
         while !self.stack.is_empty() {
             self.pop();
@@ -223,8 +223,8 @@ impl<'a> Search<'a> {
 
     /// Prepares the global state for the search, and returns its mark.
     fn begin(&mut self) -> GlobalMark {
-        self.global.set_memo_mode(self.global.memo_mode);
-        self.global.tracks_footprints = self
+        self.global.set_memo_mode(self.global.config.memo_mode);
+        self.global.config.tracks_footprints = self
             .reducer
             .as_ref()
             .is_some_and(|r| r.enabled.needs_footprints());
@@ -251,7 +251,7 @@ impl<'a> Search<'a> {
         if self.until == StopCondition::Exhausted {
             self.result.outcomes = Some(OutcomeSet::default());
         }
-        let key = state_key(self.fingerprint()?, self.global.budget.preemptions);
+        let key = state_key(self.fingerprint()?, self.global.state.budget.preemptions);
         let root = self.arrive(key).state;
         self.enter(root, mark, None, 0)?;
         self.drain_stack(progress)
@@ -321,7 +321,7 @@ impl<'a> Search<'a> {
     #[inline]
     fn find_subsuming(&mut self, fingerprint: u128, asleep: SleepSetId) -> Option<Arrival> {
         let reducer = self.reducer.as_mut().filter(|r| r.enabled.sleep_sets)?;
-        (self.global.budget.preemptions + 1..=self.preemptions_max).find_map(|preemptions| {
+        (self.global.state.budget.preemptions + 1..=self.preemptions_max).find_map(|preemptions| {
             let key = state_key(fingerprint, preemptions);
             (self.visited).find_covering(key, |before| reducer.covers(before, asleep))
         })
@@ -339,7 +339,7 @@ impl<'a> Search<'a> {
         let mark = self.global.mark();
         let applied = self.global.apply(choice);
         if let Err(abort) = applied {
-            if self.global.tracks_footprints {
+            if self.global.config.tracks_footprints {
                 self.global.take_footprint();
             }
             let state = self.handle_abort(abort)?;
@@ -376,7 +376,7 @@ impl<'a> Search<'a> {
         let (is_rebuilt, next) = (frame.state == NO_STATE, frame.next);
         let subsuming = asleep.and_then(|asleep| self.find_subsuming(fingerprint, asleep));
         let arrival = subsuming.unwrap_or_else(|| {
-            let key = state_key(fingerprint, self.global.budget.preemptions);
+            let key = state_key(fingerprint, self.global.state.budget.preemptions);
             let wake = |before| self.reducer.as_mut()?.wake(before, asleep?, from);
             self.visited.arrive(key, asleep, wake)
         });

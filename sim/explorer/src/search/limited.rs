@@ -53,10 +53,12 @@ impl ActiveExploration {
     pub(crate) fn describing_panics<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {
         catch_unwind(AssertUnwindSafe(|| body(self))).unwrap_or_else(|payload| {
             let global = &self.global;
-            if let Some(choice) = global.path.last() {
+            if let Some(choice) = global.state.path.last() {
                 panics::add_context(format!("last step: {}", global.describe_step(*choice)));
-                let skipped = global.path.len().saturating_sub(CHOICES_SHOWN);
-                let choices = global.describe_path(&global.path[skipped..]).join(", ");
+                let skipped = global.state.path.len().saturating_sub(CHOICES_SHOWN);
+                let choices = global
+                    .describe_path(&global.state.path[skipped..])
+                    .join(", ");
                 let start = if skipped > 0 { "..., " } else { "" };
                 panics::add_context(format!("schedule: {start}{choices}"));
             }
@@ -81,7 +83,7 @@ impl GlobalState {
         node: NodeId,
         at: usize,
     ) -> Option<String> {
-        let actor = &self.actors[process];
+        let actor = &self.config.actors[process];
         let node = self.tries[actor.trie].node(node);
         let owner = match &node.pending[at].label {
             Some(step) => format!("step `{step}` of process `{}`", actor.name),

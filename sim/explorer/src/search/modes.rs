@@ -110,14 +110,14 @@ impl ActiveExploration {
             crashes: used(|c| matches!(c, Choice::Crash(_))),
             kills: used(|c| matches!(c, Choice::Kill(_))),
             losses: used(|c| matches!(c, Choice::LoseConnection(..))),
-            clock: used(|c| matches!(c, Choice::Advance(_))).min(self.global.budget.clock),
+            clock: used(|c| matches!(c, Choice::Advance(_))).min(self.global.state.budget.clock),
             cancels: used(|c| matches!(c, Choice::Cancel(..))),
             preemptions: used(|c| matches!(c, Choice::Preempt(..))),
         };
         // A fault may be replaceable by one of another kind, or by a clock advance, which costs
         // less.
         let faults = used(|c| is_fault(*c));
-        let all = self.global.budget;
+        let all = self.global.state.budget;
         // The exhaustive search prefers any schedule that needs fewer preemptions.
         for preemptions in 0..narrow_budget.preemptions {
             if let Some((other, true)) = self.smallest_within(Budget { preemptions, ..all })? {
@@ -159,14 +159,14 @@ impl ActiveExploration {
             states: MINIMIZE_STATES_MAX,
             ..Limits::default()
         };
-        let counts = (self.global.statements, self.global.waits);
+        let counts = self.global.counters;
         let mark = self.global.mark();
         self.global.set_budget(budget);
         let until = StopCondition::SmallViolation;
         let search = Search::new(&mut self.global, &mut self.checks, &limits, until, None);
         let found = search.run(&mut |_| ControlFlow::Continue(()));
         self.global.undo_to(mark);
-        (self.global.statements, self.global.waits) = counts;
+        self.global.counters = counts;
         let found = found?;
         if found.violations.is_empty() {
             return Ok(None);
@@ -175,7 +175,7 @@ impl ActiveExploration {
         let path = found.graph.smallest_path(
             &found.violations,
             |choice| global.process_of(choice),
-            global.actors.len(),
+            global.config.actors.len(),
         );
         Ok(Some((path, found.stopped.is_none())))
     }

@@ -46,7 +46,7 @@ impl GlobalState {
     pub(crate) fn outcome_hash(&mut self) -> u128 {
         let server = self.with_abstraction(|db| db.fingerprint());
         let mut sum = mix(1, server as u64, (server >> 64) as u64);
-        for (at, process) in self.processes.iter().enumerate() {
+        for (at, process) in self.state.processes.iter().enumerate() {
             sum = sum.wrapping_add(mix(2, at as u64, process.phase as u64));
         }
         self.monitor_hashes().fold(sum, u128::wrapping_add)

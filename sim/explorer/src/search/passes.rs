@@ -9,13 +9,14 @@ use super::dfs::OnProgress;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::state::global::{Budget, GlobalState};
+use crate::state::learned::Counters;
 
 impl GlobalState {
     /// Sets the number of preemptions that a run from the current state may use.
     pub(crate) fn set_preemptions(&mut self, preemptions: u32) {
         self.set_budget(Budget {
             preemptions,
-            ..self.budget
+            ..self.state.budget
         });
     }
 }
@@ -44,11 +45,11 @@ impl ActiveExploration {
         let mut bound = 0;
         loop {
             self.global.set_preemptions(bound);
-            self.global.found_preemption = false;
-            (self.global.statements, self.global.waits) = (0, 0);
+            self.global.findings.has_preemption = false;
+            self.global.counters = Counters::default();
             let mut result = search(self)?;
-            let has_more =
-                bound < self.bounds.preemptions && (bound == 0 || self.global.found_preemption);
+            let has_more = bound < self.bounds.preemptions
+                && (bound == 0 || self.global.findings.has_preemption);
             match &mut result.as_mut().verdict {
                 // A `sometimes` condition may need a preemption.
                 Verdict::Holds | Verdict::Vacuous(_) if has_more => bound += 1,

@@ -42,7 +42,7 @@ impl GlobalState {
     /// monitors depend only on responses, so none of them holds results of other plans.
     pub(crate) fn use_plans(&mut self, plans: &[PlanChoice]) {
         self.db.use_plans(plans);
-        if let Some(serial) = &mut self.serial {
+        if let Some(serial) = &mut self.state.serial {
             serial.use_plans(plans);
         }
         for monitor in &self.monitors {

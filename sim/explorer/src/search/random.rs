@@ -141,7 +141,7 @@ impl<'a> Sampler<'a> {
             rng
         };
         Sampler {
-            scheduler: Scheduler::new(random.strategy, global.actors.len()),
+            scheduler: Scheduler::new(random.strategy, global.config.actors.len()),
             work: Vec::new(),
             global,
             checks,
@@ -165,8 +165,8 @@ impl<'a> Sampler<'a> {
         self.checks.occurred.fill(false);
         let mark = self.global.mark();
         let (mut path, mut choices) = (Vec::new(), Vec::new());
-        self.global.tracks_footprints = self.scheduler.needs_footprints();
-        self.global.is_hashed = self.visited.is_some();
+        self.global.config.tracks_footprints = self.scheduler.needs_footprints();
+        self.global.config.is_hashed = self.visited.is_some();
         while self.result.executions < executions {
             path.clear();
             self.scheduler.begin(&mut self.scheduling, self.length);
@@ -204,8 +204,8 @@ impl<'a> Sampler<'a> {
                 break;
             }
         }
-        self.global.tracks_footprints = false;
-        self.global.is_hashed = true;
+        self.global.config.tracks_footprints = false;
+        self.global.config.is_hashed = true;
         self.result.coverage = self.visited.as_ref().map(|visited| Coverage {
             once: self
                 .visit_counts
@@ -239,11 +239,12 @@ impl<'a> Sampler<'a> {
         loop {
             choices.clear();
             let work = self.global.choices(choices);
-            let faults =
-                match self.global.budget == Budget::default() && self.global.timers.is_empty() {
-                    true => 0,
-                    false => choices.iter().filter(|c| !is_work(**c)).count(),
-                };
+            let faults = match self.global.state.budget == Budget::default()
+                && self.global.state.timers.is_empty()
+            {
+                true => 0,
+                false => choices.iter().filter(|c| !is_work(**c)).count(),
+            };
             if !work && !GlobalState::may_advance(choices) {
                 if self.checks.check_terminal(self.global)?
                     == crate::property::check::TerminalKind::Finished
@@ -257,7 +258,7 @@ impl<'a> Sampler<'a> {
             if fault && due {
                 points.pop();
             }
-            let wake_up = match fault || self.global.timers.is_empty() {
+            let wake_up = match fault || self.global.state.timers.is_empty() {
                 true => None,
                 false => self.draw_wake_up(choices),
             };
@@ -337,7 +338,7 @@ impl<'a> Sampler<'a> {
     /// Their number is random within the budgets, and they are spread over the expected length.
     /// Drawing them event by event would put nearly all of them at the start.
     fn fault_points(&mut self) -> Vec<u64> {
-        let budget = self.global.budget;
+        let budget = self.global.state.budget;
         let all = [
             budget.crashes,
             budget.kills,

@@ -51,7 +51,7 @@ impl GlobalState {
             Some(Outcome::Pauses(point)) => (event.choice, point.as_ref()),
             _ => (event.choice, None),
         });
-        self.set_preemptions(self.budget.preemptions.max(schedule.preemptions()));
+        self.set_preemptions(self.state.budget.preemptions.max(schedule.preemptions()));
         self.replay_steps(checks, &steps.collect::<Vec<_>>(), recorder)
     }
 
@@ -64,9 +64,9 @@ impl GlobalState {
         // A recorder makes the server track everything from the start.
         let observed = recorder.is_none().then(|| self.observation_count());
         let mark = self.mark();
-        self.recording = true;
+        self.config.recording = true;
         let result = self.replay_from_here(checks, choices, recorder);
-        self.recording = false;
+        self.config.recording = false;
         self.undo_to(mark);
         if observed.is_some_and(|count| count != self.observation_count()) {
             return self.replay_steps(checks, choices, None);
@@ -94,9 +94,11 @@ impl GlobalState {
             recorder.add_state(&mut self.db);
         }
         let mut replayed = ReplayResult::default();
-        let mut histories = vec![self.monitor_states.clone()];
+        let mut histories = vec![self.state.monitor_states.clone()];
         let mut enabled = Vec::new();
-        let mut visited: Vec<_> = (0..).zip(self.initial_nodes.iter().copied()).collect();
+        let mut visited: Vec<_> = (0..)
+            .zip(self.config.initial_nodes.iter().copied())
+            .collect();
         let mut abort = checks.check_state(self).err();
         for (at, (choice, point)) in choices.iter().enumerate() {
             if abort.is_some() {
@@ -106,7 +108,7 @@ impl GlobalState {
             self.choices(&mut enabled);
             // The search that found the schedule may have learned of deadlines from statements that
             // have not run yet.
-            let has_clock_budget = self.budget.clock > 0 && !self.is_complete();
+            let has_clock_budget = self.state.budget.clock > 0 && !self.is_complete();
             if !is_enabled(*choice, &enabled, has_clock_budget) {
                 return Err(PathAbort::Error(ExploreError::Schedule {
                     number: at + 1,
@@ -126,7 +128,7 @@ impl GlobalState {
                 recorder.add_events(&self.traces);
                 recorder.add_state(&mut self.db);
             }
-            histories.push(self.monitor_states.clone());
+            histories.push(self.state.monitor_states.clone());
             visited.extend(&self.effects.entered);
             if abort.is_none() {
                 abort = checks.check_after_step(self, Some(committed)).err();
@@ -158,13 +160,15 @@ impl GlobalState {
 
     /// Returns what the external programs printed before their first steps.
     pub(crate) fn initial_output(&self) -> Vec<(String, String)> {
-        let visited: Vec<_> = (0..).zip(self.initial_nodes.iter().copied()).collect();
+        let visited: Vec<_> = (0..)
+            .zip(self.config.initial_nodes.iter().copied())
+            .collect();
         self.program_output(&visited)
     }
 
     /// Collects the output of each external program from the trie nodes that the processes visited.
     fn program_output(&self, visited: &[(u8, NodeId)]) -> Vec<(String, String)> {
-        let outputs = self.actors.iter().zip(0..).map(|(actor, process)| {
+        let outputs = self.config.actors.iter().zip(0..).map(|(actor, process)| {
             let nodes = visited.iter().filter(|(owner, _)| *owner == process);
             let parts = nodes.map(|(_, node)| self.tries[actor.trie].node(*node).output());
             (actor.name.to_string(), parts.collect::<String>())
@@ -181,7 +185,7 @@ impl GlobalState {
         was_aborted: bool,
     ) -> Vec<usize> {
         let is_anomaly = |g: &rowlock_model::Guarantee| g.name() == property;
-        if let Some(history) = &self.history
+        if let Some(history) = &self.state.history
             && rowlock_model::Guarantee::ANOMALIES.iter().any(is_anomaly)
         {
             return history.cycle_events.clone();
@@ -204,7 +208,7 @@ impl GlobalState {
         let session = happened.session.map(usize::from);
         let actor = match (choice, session, happened.process) {
             (Choice::Crash(_), _, Some(p)) | (_, None, Some(p)) => {
-                self.actors[usize::from(p)].name.clone()
+                self.config.actors[usize::from(p)].name.clone()
             }
             (_, Some(conn), _) => self.session_name(conn),
             (_, None, None) => "".into(),
@@ -212,7 +216,7 @@ impl GlobalState {
         let sent = matches!(choice, Choice::Step(..) | Choice::LoseConnection(..));
         let request = happened.request.and_then(|(node, at)| {
             let process = usize::from(happened.process?);
-            let trie = &self.tries[self.actors[process].trie];
+            let trie = &self.tries[self.config.actors[process].trie];
             Some(trie.node(node).host_request(at).clone())
         });
         let statement = request.filter(|_| sent).and_then(|r| r.statement());
@@ -261,16 +265,22 @@ impl GlobalState {
 
     /// Describes a choice in readable form.
     pub(crate) fn describe(&self, choice: Choice) -> String {
-        let process =
-            |p: rowlock_model::schedule::ProcessId| match self.actors.get(usize::from(p.0)) {
-                Some(actor) => actor.name.to_string(),
-                None => format!("process {}", p.0),
-            };
-        let session =
-            |s: rowlock_model::schedule::SessionId| match self.connections.get(usize::from(s.0)) {
-                Some(_) => self.session_name(usize::from(s.0)).to_string(),
-                None => format!("session {}", s.0),
-            };
+        let process = |p: rowlock_model::schedule::ProcessId| match self
+            .config
+            .actors
+            .get(usize::from(p.0))
+        {
+            Some(actor) => actor.name.to_string(),
+            None => format!("process {}", p.0),
+        };
+        let session = |s: rowlock_model::schedule::SessionId| match self
+            .state
+            .connections
+            .get(usize::from(s.0))
+        {
+            Some(_) => self.session_name(usize::from(s.0)).to_string(),
+            None => format!("session {}", s.0),
+        };
         match choice {
             Choice::Step(p, r) => format!("{} request {}", process(p), r.0),
             Choice::Resume(s) => format!("{} resumes", session(s)),

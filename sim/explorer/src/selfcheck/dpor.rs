@@ -146,7 +146,7 @@ impl<'a> DporSearch<'a> {
     /// Runs the search.
     pub(crate) fn run(mut self, progress: &mut OnProgress<'_>) -> Result<DporResult, ExploreError> {
         let mark = self.global.mark();
-        self.global.tracks_footprints = true;
+        self.global.config.tracks_footprints = true;
         let result = loop {
             self.rules = self.global.rules_version();
             let result = self.explore(&mut Vec::new(), None, progress);
@@ -172,7 +172,7 @@ impl<'a> DporSearch<'a> {
                 other => break other,
             }
         };
-        self.global.tracks_footprints = false;
+        self.global.config.tracks_footprints = false;
         let mut runs = DporResult {
             outcomes: self.outcomes,
             ends: self.ends,
@@ -379,7 +379,7 @@ impl<'a> DporSearch<'a> {
     /// Returns the server's deadlines, if the clock may still advance.
     fn deadlines(&self) -> Vec<i64> {
         let mut deadlines = Vec::new();
-        if self.global.budget.clock > 0 {
+        if self.global.state.budget.clock > 0 {
             self.global.db.deadlines(&mut deadlines);
         }
         deadlines
@@ -389,11 +389,13 @@ impl<'a> DporSearch<'a> {
     /// only while a process is running, and to the times that this process sees. A process that
     /// ends can therefore prevent an advance to a deadline that another process is about to create.
     fn add_deadline_access(&self, process: Actor, before: &[i64], footprint: &mut Footprint) {
-        if self.global.budget.clock == 0 || self.test_options.injected_bug == InjectedBug::Deadlines
+        if self.global.state.budget.clock == 0
+            || self.test_options.injected_bug == InjectedBug::Deadlines
         {
             return;
         }
-        let ends = process.is_some_and(|at| self.global.processes[at].phase != Phase::Running);
+        let ends =
+            process.is_some_and(|at| self.global.state.processes[at].phase != Phase::Running);
         if self
             .deadlines()
             .iter()

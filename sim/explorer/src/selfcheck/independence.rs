@@ -75,7 +75,7 @@ impl IndependenceChecker<'_> {
     /// Searches the states reachable from the current one and returns the first pair of steps that
     /// should commute but does not.
     pub(crate) fn run(mut self) -> Result<Option<Dependence>, PathAbort> {
-        let tracking = std::mem::replace(&mut self.global.tracks_footprints, true);
+        let tracking = std::mem::replace(&mut self.global.config.tracks_footprints, true);
         let found = loop {
             let rules = self.global.rules_version();
             let mark = self.global.mark();
@@ -87,7 +87,7 @@ impl IndependenceChecker<'_> {
             // The engine's rules changed, so the states visited so far are stale.
             self.visited.clear();
         };
-        self.global.tracks_footprints = tracking;
+        self.global.config.tracks_footprints = tracking;
         found
     }
 
@@ -240,7 +240,7 @@ impl GlobalState {
         let pending = match choice {
             Choice::Step(process, request) => Some((usize::from(process.0), request.0)),
             Choice::Resume(session) => {
-                let line = &self.connections[usize::from(session.0)];
+                let line = &self.state.connections[usize::from(session.0)];
                 line.in_flight
                     .map(|request| (usize::from(line.process), request))
             }
@@ -263,15 +263,15 @@ impl GlobalState {
             digest.write(part.as_bytes());
             parts.push((digest.finish128(), part));
         };
-        for (at, process) in self.processes.iter().enumerate() {
+        for (at, process) in self.state.processes.iter().enumerate() {
             add(format!("process {at}: {process:?}"));
         }
-        for (at, line) in self.connections.iter().enumerate() {
+        for (at, line) in self.state.connections.iter().enumerate() {
             add(format!("session {at}: {line:?}"));
         }
         add(format!(
             "{:?}, {:?}, monitors {:?}",
-            self.timers, self.budget, self.monitor_states
+            self.state.timers, self.state.budget, self.state.monitor_states
         ));
         parts
     }

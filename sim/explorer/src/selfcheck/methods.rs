@@ -225,7 +225,7 @@ impl Explorer {
         let shuffled = self.shuffled;
         let mut run = self.start_without_verdict()?;
         let mut reducer = run.reducer(run.reductions, InjectedBug::Nothing);
-        run.global.tracks_footprints = true;
+        run.global.config.tracks_footprints = true;
         let mut digests = None;
         // The first two walks learn what the programs observe.
         for salt in [shuffled, shuffled, None] {

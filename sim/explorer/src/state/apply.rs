@@ -16,6 +16,7 @@ use super::global::{
     connection_lost_error, open_session, terminated_error,
 };
 use super::hash::digest_of;
+use super::learned::Fact;
 use super::trie::{Action, NodeId};
 use crate::error::ExploreError;
 use crate::reduction::footprints::{ExplorerObject, Fault};
@@ -25,7 +26,7 @@ impl GlobalState {
     /// Applies a choice returned by [`choices`](GlobalState::choices).
     #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
-        self.path.push(choice);
+        self.state.path.push(choice);
         let applied = self.apply_choice(choice);
         // This takes precedence, because the SQL or the process may have handled the error.
         if interrupt::is_pending() {
@@ -46,8 +47,8 @@ impl GlobalState {
         self.effects.pauses = false;
         self.effects.finished = false;
         self.effects.entered.clear();
-        let is_tracked = self.tracks_footprints
-            || !self.contention.found
+        let is_tracked = self.config.tracks_footprints
+            || !self.findings.has_contention
             || self.is_tracing()
             || !self.monitors.is_empty();
         match is_tracked {
@@ -64,14 +65,14 @@ impl GlobalState {
     /// being traced.
     #[inline]
     pub(crate) fn is_tracing(&self) -> bool {
-        self.trace_level != TraceLevel::Off
+        self.config.trace_level != TraceLevel::Off
     }
 
     /// Applies a choice when more than the successor state is needed: a footprint, contention, a
     /// trace or monitor observations.
     #[inline(never)]
     fn apply_tracked(&mut self, choice: Choice) -> Result<(), PathAbort> {
-        let records = self.tracks_footprints || !self.contention.found;
+        let records = self.config.tracks_footprints || !self.findings.has_contention;
         if records {
             self.db.begin_footprint();
             self.touched.clear();
@@ -83,7 +84,7 @@ impl GlobalState {
         if self.db.now_micros() != before_micros {
             self.touch(ExplorerObject::Time);
         }
-        if records && !self.tracks_footprints {
+        if records && !self.config.tracks_footprints {
             self.db.end_footprint();
         }
         result
@@ -93,7 +94,7 @@ impl GlobalState {
         if self.is_tracing()
             && let Some(tracer) = self.db.tracer()
         {
-            tracer.begin(self.trace_level);
+            tracer.begin(self.config.trace_level);
         }
         let applied = self.dispatch(choice);
         let mut traced = Ok(());
@@ -101,7 +102,7 @@ impl GlobalState {
             self.traces = self.db.tracer().map(Tracer::end).unwrap_or_default();
             traced = self.extend_logs().and(self.extend_history());
         }
-        if !self.contention.found {
+        if !self.findings.has_contention {
             self.detect_contention();
         }
         // A failure reported by the process itself takes precedence over one found by tracing or
@@ -137,7 +138,7 @@ impl GlobalState {
 
     /// Records that the current choice reads and writes an object of the explorer.
     pub(crate) fn touch(&mut self, object: ExplorerObject) {
-        if self.tracks_footprints {
+        if self.config.tracks_footprints {
             self.touched.push(object.id());
         }
     }
@@ -184,7 +185,7 @@ impl GlobalState {
         let conn = usize::from(session.0);
         match self.notification_wait(conn) {
             Some(request) => {
-                let process = usize::from(self.connections[conn].process);
+                let process = usize::from(self.state.connections[conn].process);
                 self.receive(process, request, conn, true)
             }
             None => self.apply_server_event(session, ServerEvent::Resume),
@@ -210,7 +211,7 @@ impl GlobalState {
         if let Some(fault) = fault {
             self.touch(ExplorerObject::Budget(fault));
         }
-        let mut budget = self.budget;
+        let mut budget = self.state.budget;
         *counter(&mut budget) -= 1;
         self.set_budget(budget);
     }
@@ -218,7 +219,7 @@ impl GlobalState {
     /// Records the request that the current choice refers to.
     pub(super) fn record_request(&mut self, process: usize, request: u32) {
         let found = self.node(process).find(request).map(|(at, _)| at);
-        self.effects.request = found.map(|at| (self.processes[process].node, at));
+        self.effects.request = found.map(|at| (self.state.processes[process].node, at));
     }
 
     /// Detects contention: whether the acting process accessed a server object that another process
@@ -229,18 +230,18 @@ impl GlobalState {
         };
         let Footprint { reads, writes } = self.db.footprint();
         for object in reads.iter().chain(&writes) {
-            self.contention.found |= self.contention.writers.iter().any(|(other, writer)| {
+            self.findings.has_contention |= self.state.writers.iter().any(|(other, writer)| {
                 other == object && *writer != process && *object >= Footprint::SHARED_BELOW
             });
         }
         let written = writes.into_iter().map(|object| (object, process));
-        self.contention.writers.extend(written);
+        self.state.writers.extend(written);
     }
 
     #[inline(never)]
     fn step(&mut self, process: usize, request: u32) -> Result<(), PathAbort> {
-        let node = self.processes[process].node;
-        let trie = &self.tries[self.actors[process].trie];
+        let node = self.state.processes[process].node;
+        let trie = &self.tries[self.config.actors[process].trie];
         let (at, pending) = trie
             .node(node)
             .find(request)
@@ -251,7 +252,7 @@ impl GlobalState {
                 let conn = self.find_connection(process, *local);
                 self.effects.session = Some(conn as u8);
                 // A request sent before its session was closed still reaches the server.
-                let client = self.connections[conn].client;
+                let client = self.state.connections[conn].client;
                 if client == ClientState::Lost || (client == ClientState::Closed && !pending.orphan)
                 {
                     let error = self.error_response(process, request, connection_lost_error());
@@ -260,7 +261,7 @@ impl GlobalState {
                 let submitted = match self.is_tracing() {
                     true => SubmitResult::Other(self.submit(conn, &sent.clone())),
                     false => {
-                        self.statements += 1;
+                        self.counters.statements += 1;
                         let session = self.server_id(conn);
                         match self.db.response_interning() {
                             Some(server) => server.submit_interned(session, sent),
@@ -296,15 +297,15 @@ impl GlobalState {
     #[cold]
     fn connect(&mut self, process: usize, request: u32) -> Result<(), PathAbort> {
         let local = self.node(process).sessions;
-        if self.connections.len() >= 200 {
+        if self.state.connections.len() >= 200 {
             return Err(PathAbort::Error(ExploreError::TooMany(format!(
                 "process `{}` opens too many sessions; bound its number of rounds",
-                self.actors[process].name
+                self.config.actors[process].name
             ))));
         }
-        let id = open_session(&mut self.db, &self.actors[process], local)?;
-        debug_assert_eq!(self.connection_index(id), self.connections.len());
-        self.effects.session = Some(self.connections.len() as u8);
+        let id = open_session(&mut self.db, &self.config.actors[process], local)?;
+        debug_assert_eq!(self.connection_index(id), self.state.connections.len());
+        self.effects.session = Some(self.state.connections.len() as u8);
         self.add_connection(Connection::open(process, local));
         self.deliver(
             process,
@@ -321,7 +322,7 @@ impl GlobalState {
         conn: usize,
         progress: Progress,
     ) -> Result<(), PathAbort> {
-        let state = self.connections[conn];
+        let state = self.state.connections[conn];
         match progress {
             Progress::Done(response) => self.respond(process, request, conn, response),
             Progress::Paused => {
@@ -337,8 +338,8 @@ impl GlobalState {
                 Ok(())
             }
             Progress::Blocked => {
-                self.waits += 1;
-                self.contention.found = true;
+                self.counters.waits += 1;
+                self.findings.has_contention = true;
                 self.effects.waits = true;
                 let running = Some(request);
                 self.set_connection(
@@ -355,10 +356,10 @@ impl GlobalState {
 
     /// Submits a request to the server and records it in the statement trace, if there is one.
     fn submit(&mut self, conn: usize, request: &Request) -> Progress {
-        self.statements += 1;
+        self.counters.statements += 1;
         let now_micros = self.db.now_micros();
         let progress = self.db.submit(self.server_id(conn), request);
-        if let Some(serial) = &mut self.serial {
+        if let Some(serial) = &mut self.state.serial {
             serial.record_request(conn, request, now_micros);
         }
         self.record_progress(conn, &progress);
@@ -400,9 +401,9 @@ impl GlobalState {
         conn: usize,
         number: u32,
     ) -> Result<(), PathAbort> {
-        let state = self.connections[conn];
-        let node = self.processes[process].node;
-        let trie = self.actors[process].trie;
+        let state = self.state.connections[conn];
+        let node = self.state.processes[process].node;
+        let trie = self.config.actors[process].trie;
         let is_plain = state.client == ClientState::Open
             && state.in_flight.is_none()
             && !self.is_observed()
@@ -424,8 +425,8 @@ impl GlobalState {
         number: u32,
         is_plain: bool,
     ) -> Result<(), PathAbort> {
-        let node = self.processes[process].node;
-        let trie = self.actors[process].trie;
+        let node = self.state.processes[process].node;
+        let trie = self.config.actors[process].trie;
         let response = (self.db.response_interning())
             .expect("the server has interned this response")
             .interned_response(number);
@@ -448,7 +449,7 @@ impl GlobalState {
     /// Returns whether events are being recorded or monitored.
     #[inline]
     pub(crate) fn is_observed(&self) -> bool {
-        self.recording || !self.monitors.is_empty()
+        self.config.recording || !self.monitors.is_empty()
     }
 
     /// Delivers the response to `request` to the client of a connection.
@@ -461,7 +462,7 @@ impl GlobalState {
         response: Response,
     ) -> Result<(), PathAbort> {
         if let Some(error) = response.error() {
-            self.contention.found |= matches!(
+            self.findings.has_contention |= matches!(
                 error.class,
                 ErrorClass::Serialization
                     | ErrorClass::Deadlock
@@ -469,22 +470,24 @@ impl GlobalState {
                     | ErrorClass::Unique
             );
             // A deadlock error names the sessions in the cycle, which breaks symmetry.
-            self.identity_observed |= error.class == ErrorClass::Deadlock;
+            if error.class == ErrorClass::Deadlock {
+                self.learned.learn(Fact::IdentityObserved);
+            }
             // An external program that works on a real server is unlikely to have a syntax error.
-            let is_unparsed = self.actors[process].is_external && error.is_parser_failure();
+            let is_unparsed = self.config.actors[process].is_external && error.is_parser_failure();
             if error.class == ErrorClass::Unsupported || is_unparsed {
                 return Err(PathAbort::Unsupported(
                     self.describe_unsupported(process, request, error),
                 ));
             }
         }
-        let mut state = self.connections[conn];
+        let mut state = self.state.connections[conn];
         state.in_flight = None;
         if state.client == ClientState::Open && self.db.is_terminated(self.server_id(conn)) {
             state.client = ClientState::Lost;
         }
         self.set_connection(conn, state);
-        if self.recording || !self.monitors.is_empty() {
+        if self.config.recording || !self.monitors.is_empty() {
             self.effects.response = Some(response.clone());
         }
         let orphan = self
@@ -493,7 +496,7 @@ impl GlobalState {
             .is_none_or(|(_, pending)| pending.orphan);
         let host_response = match response {
             _ if orphan => HostResponse::Discarded,
-            _ if self.actors[process].is_external => self.client_reply(conn, response),
+            _ if self.config.actors[process].is_external => self.client_reply(conn, response),
             Response::Exec(result) => HostResponse::Exec(result),
             Response::Batch(result) => HostResponse::Batch(result),
         };
@@ -504,7 +507,7 @@ impl GlobalState {
     fn client_reply(&mut self, conn: usize, response: Response) -> HostResponse {
         let session = self.server_id(conn);
         let report = match self.db.protocol() {
-            Some(server) if self.connections[conn].client == ClientState::Open => {
+            Some(server) if self.state.connections[conn].client == ClientState::Open => {
                 server.take_report(session)
             }
             _ => SessionReport::default(),
@@ -538,8 +541,8 @@ impl GlobalState {
         let conn = usize::from(session.0);
         self.effects.session = Some(session.0);
         let server = self.server_id(conn);
-        let process = usize::from(self.connections[conn].process);
-        let running = self.connections[conn].in_flight;
+        let process = usize::from(self.state.connections[conn].process);
+        let running = self.state.connections[conn].in_flight;
         if let Some(request) = running {
             self.record_request(process, request);
         }
@@ -553,7 +556,7 @@ impl GlobalState {
             }
             Progress::Blocked => {
                 // A resumed session that blocks again has already contended.
-                self.contention.found = true;
+                self.findings.has_contention = true;
                 self.effects.waits = true;
                 Ok(())
             }
@@ -562,7 +565,7 @@ impl GlobalState {
                     self.respond(process, request, conn, response)
                 }
                 _ => {
-                    let state = self.connections[conn];
+                    let state = self.state.connections[conn];
                     self.set_connection(
                         conn,
                         Connection {
@@ -580,9 +583,9 @@ impl GlobalState {
     fn has_client(&self, conn: usize) -> bool {
         let Connection {
             process, client, ..
-        } = self.connections[conn];
+        } = self.state.connections[conn];
         let process = usize::from(process);
-        let running = self.processes[process].phase == Phase::Running;
+        let running = self.state.processes[process].phase == Phase::Running;
         // A closed session still belongs to its process while its last statement is in flight.
         running
             && (client == ClientState::Open
@@ -594,7 +597,7 @@ impl GlobalState {
             process,
             in_flight: running,
             ..
-        } = self.connections[conn];
+        } = self.state.connections[conn];
         running.is_some_and(|request| self.node(usize::from(process)).find(request).is_some())
     }
 
@@ -603,7 +606,7 @@ impl GlobalState {
         self.spend_budget(Some(Fault::Crash), |budget| &mut budget.crashes);
         self.end_process(process, Phase::Crashed);
         for conn in self.connection_range(process) {
-            let state = self.connections[conn];
+            let state = self.state.connections[conn];
             if usize::from(state.process) != process || state.client == ClientState::Closed {
                 continue;
             }
@@ -618,7 +621,7 @@ impl GlobalState {
                 },
             );
             let server = self.server_id(conn);
-            if self.rules.detect_crashes_immediately && !self.db.is_terminated(server) {
+            if self.config.detect_crashes_immediately && !self.db.is_terminated(server) {
                 self.db.terminate(server);
             }
         }
@@ -626,7 +629,7 @@ impl GlobalState {
     }
 
     pub(crate) fn end_process(&mut self, process: usize, phase: Phase) {
-        let old = self.processes[process];
+        let old = self.state.processes[process];
         let node = NodeId::NONE;
         self.set_process(
             process,
@@ -640,11 +643,12 @@ impl GlobalState {
             },
         );
         if self
+            .state
             .timers
             .iter()
             .any(|timer| usize::from(timer.process) == process)
         {
-            let mut timers = self.timers.clone();
+            let mut timers = self.state.timers.clone();
             timers.retain(|timer| usize::from(timer.process) != process);
             self.set_timers(timers);
         }
@@ -660,7 +664,7 @@ impl GlobalState {
             process,
             in_flight: running,
             ..
-        } = self.connections[conn];
+        } = self.state.connections[conn];
         let process = usize::from(process);
         match running {
             // The client gets the error immediately if it is waiting for a response, otherwise on
@@ -691,7 +695,7 @@ impl GlobalState {
         };
         let conn = self.find_connection(process, local);
         self.effects.session = Some(conn as u8);
-        let mut state = self.connections[conn];
+        let mut state = self.state.connections[conn];
         state.client = ClientState::Lost;
         match loss {
             Loss::NotArrived => {}
@@ -726,7 +730,7 @@ impl GlobalState {
     #[inline(never)]
     fn deliver_late_request(&mut self, conn: usize) -> Result<(), PathAbort> {
         self.effects.session = Some(conn as u8);
-        let state = self.connections[conn];
+        let state = self.state.connections[conn];
         let number = state
             .late
             .expect("a `RunLate` choice should refer to a delayed statement");
@@ -742,7 +746,7 @@ impl GlobalState {
             Progress::Blocked => self.effects.waits = true,
             Progress::Paused => self.effects.pauses = true,
             Progress::Done(response) => {
-                if self.recording || !self.monitors.is_empty() {
+                if self.config.recording || !self.monitors.is_empty() {
                     self.effects.response = Some(response);
                 }
             }

@@ -4,6 +4,7 @@ use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
 use super::global::{ClientState, GlobalState, Phase};
+use super::learned::Fact;
 use super::trie::{Action, NodeId};
 
 /// The offset after a deadline at which the clock also stops, in microseconds. It is large enough
@@ -48,8 +49,8 @@ impl GlobalState {
             return None;
         };
         let process = usize::from(process);
-        let node = self.processes[process].node;
-        Some((self.actors[process].trie, node, request.0))
+        let node = self.state.processes[process].node;
+        Some((self.config.actors[process].trie, node, request.0))
     }
 
     /// Appends all enabled choices to `out` in a deterministic order. Returns whether any of them
@@ -58,19 +59,19 @@ impl GlobalState {
         let start = out.len();
         self.work_choices(out);
         let work = out[start..].iter().any(|choice| is_work(*choice));
-        if self.budget.clock > 0 {
+        if self.state.budget.clock > 0 {
             self.clock_choices(out);
             // With nothing left to do or to wake up, it would only put off the end of the run.
             if work || GlobalState::may_advance(&out[start..]) {
                 self.distant_clock_choice(out);
             }
-        } else if !self.timers.is_empty() {
+        } else if !self.state.timers.is_empty() {
             self.sleep_choices(work, out);
         }
-        if self.rules.has_programs && !self.timers.is_empty() {
+        if self.config.has_programs && !self.state.timers.is_empty() {
             self.wake_choices(work, start, out);
         }
-        if self.budget.preemptions > 0 {
+        if self.state.budget.preemptions > 0 {
             self.preemption_choices(out, start);
         }
         work
@@ -79,31 +80,32 @@ impl GlobalState {
     /// Appends the enabled choices other than clock advances and preemptions.
     #[inline(always)]
     pub(super) fn work_choices(&mut self, out: &mut Vec<Choice>) {
-        let is_plain =
-            self.budget.losses == 0 && self.budget.cancels == 0 && self.has_one_session_each();
-        let crashes = self.budget.crashes > 0;
-        for (process, state) in self.processes.iter().enumerate() {
+        let is_plain = self.state.budget.losses == 0
+            && self.state.budget.cancels == 0
+            && self.has_one_session_each();
+        let crashes = self.state.budget.crashes > 0;
+        for (process, state) in self.state.processes.iter().enumerate() {
             if state.phase != Phase::Running {
                 continue;
             }
             let id = ProcessId(process as u8);
             match state.sole_request {
                 Some(request) if is_plain => {
-                    if self.connections[process].in_flight.is_none() {
+                    if self.state.connections[process].in_flight.is_none() {
                         out.push(Choice::Step(id, RequestId(request)));
                     }
                 }
                 _ => self.request_choices(process, out),
             }
-            if crashes && self.actors[process].may_crash {
+            if crashes && self.config.actors[process].may_crash {
                 out.push(Choice::Crash(id));
             }
         }
         self.server_event_choices(out);
-        if self.rules.has_notifications {
+        if self.config.has_notifications {
             self.notification_choices(out);
         }
-        if self.rules.has_programs {
+        if self.config.has_programs {
             self.program_notification_choices(out);
         }
         self.connection_choices(out);
@@ -112,7 +114,7 @@ impl GlobalState {
     /// Returns whether a running process with one pending request can send it, and has no other
     /// session on which anything could happen.
     pub(crate) fn has_only_step(&self, process: usize) -> bool {
-        let conn = &self.connections[process];
+        let conn = &self.state.connections[process];
         self.has_one_session_each() && conn.in_flight.is_none() && conn.client == ClientState::Open
     }
 
@@ -125,12 +127,12 @@ impl GlobalState {
             match &pending.action {
                 Action::Run(local, _) => {
                     let at = self.find_connection(process, *local);
-                    let conn = &self.connections[at];
+                    let conn = &self.state.connections[at];
                     if conn.in_flight.is_some() {
                         // The request is already in flight.
                     } else {
                         out.push(Choice::Step(id, request));
-                        let lossy = self.budget.losses > 0
+                        let lossy = self.state.budget.losses > 0
                             && !pending.orphan
                             && conn.client == ClientState::Open
                             && !self.db.is_terminated(self.server_id(at));
@@ -142,11 +144,11 @@ impl GlobalState {
                     }
                 }
                 Action::Receive { local, .. } => {
-                    let conn = &self.connections[self.find_connection(process, *local)];
+                    let conn = &self.state.connections[self.find_connection(process, *local)];
                     if conn.in_flight.is_none() {
                         out.push(Choice::Step(id, request));
                         // Nothing is sent, so the three kinds of loss are the same.
-                        if self.budget.losses > 0 && conn.client == ClientState::Open {
+                        if self.state.budget.losses > 0 && conn.client == ClientState::Open {
                             out.push(Choice::LoseConnection(id, request, Loss::NotArrived));
                         }
                     }
@@ -165,8 +167,8 @@ impl GlobalState {
                     }
                 }
             }
-            let cancels = self.budget.cancels > 0
-                && self.actors[process].cancellable
+            let cancels = self.state.budget.cancels > 0
+                && self.config.actors[process].cancellable
                 && pending.main
                 && !pending.orphan;
             if cancels {
@@ -178,7 +180,8 @@ impl GlobalState {
     /// Returns whether a sleep has elapsed.
     fn has_sleep_elapsed(&self, process: usize, request: u32) -> bool {
         let now = self.db.now_micros();
-        self.timers
+        self.state
+            .timers
             .iter()
             .find(|timer| usize::from(timer.process) == process && timer.request == request)
             .is_none_or(|timer| match self.is_program_sleep(timer) {
@@ -190,7 +193,7 @@ impl GlobalState {
     fn server_event_choices(&mut self, out: &mut Vec<Choice>) {
         self.server_events.clear();
         self.db.pending(&mut self.server_events);
-        let base = self.first_session;
+        let base = self.config.first_session;
         let to_local = |session: SessionId| SessionId(session.0 - base);
         out.extend(self.server_events.iter().map(|internal| match internal {
             ServerEvent::Resume(session) => Choice::Resume(to_local(*session)),
@@ -202,12 +205,12 @@ impl GlobalState {
     }
 
     pub(crate) fn connection_choices(&self, out: &mut Vec<Choice>) {
-        if self.disconnected == 0 && self.budget.kills == 0 {
+        if self.state.disconnected == 0 && self.state.budget.kills == 0 {
             return;
         }
-        for (at, conn) in self.connections.iter().enumerate() {
+        for (at, conn) in self.state.connections.iter().enumerate() {
             let id = SessionId(at as u8);
-            if conn.client == ClientState::Open && self.budget.kills == 0 {
+            if conn.client == ClientState::Open && self.state.budget.kills == 0 {
                 continue;
             }
             let server = self.server_id(at);
@@ -219,7 +222,7 @@ impl GlobalState {
                 continue;
             }
             let process = usize::from(conn.process);
-            let alive = self.processes[process].phase == Phase::Running;
+            let alive = self.state.processes[process].phase == Phase::Running;
             match conn.client {
                 ClientState::Open if alive => out.push(Choice::Kill(id)),
                 ClientState::Open => {}
@@ -235,8 +238,8 @@ impl GlobalState {
 
     /// Returns whether a statement is still in flight on a session that its process has closed.
     fn has_orphan(&self, process: usize, conn: usize) -> bool {
-        self.processes[process].phase == Phase::Running
-            && self.connections[conn].client == ClientState::Closed
+        self.state.processes[process].phase == Phase::Running
+            && self.state.connections[conn].client == ClientState::Closed
             && self.node(process).pending.iter().any(|pending| {
                 matches!(pending.action, Action::Run(local, _) if self.find_connection(process, local) == conn)
             })
@@ -248,9 +251,15 @@ impl GlobalState {
         let choice = Choice::Advance(DISTANT_MICROS);
         let usage = self.db.usage_summary();
         // An external program may write its times into the text of a statement.
-        let shares_times = !usage.exchanges_no_times || self.actors.iter().any(|a| a.is_external);
-        if (usage.has_unknown_deadlines || (self.clock_observed && shares_times))
-            && self.processes.iter().any(|p| p.phase == Phase::Running)
+        let shares_times =
+            !usage.exchanges_no_times || self.config.actors.iter().any(|a| a.is_external);
+        if (usage.has_unknown_deadlines
+            || (self.learned.knows(Fact::ClockObserved) && shares_times))
+            && self
+                .state
+                .processes
+                .iter()
+                .any(|p| p.phase == Phase::Running)
             && !out.ends_with(&[choice])
         {
             out.push(choice);
@@ -262,21 +271,23 @@ impl GlobalState {
     /// after each deadline.
     #[inline(never)]
     pub(crate) fn clock_choices(&self, out: &mut Vec<Choice>) {
-        let has_ended = |at: usize| self.processes[at].phase != Phase::Running;
-        if (0..self.processes.len()).all(|at| has_ended(at) || self.is_idle_program(at)) {
+        let has_ended = |at: usize| self.state.processes[at].phase != Phase::Running;
+        if (0..self.state.processes.len()).all(|at| has_ended(at) || self.is_idle_program(at)) {
             return;
         }
         let now = self.db.now_micros();
-        let due = self.timers.iter().map(|timer| timer.due);
+        let due = self.state.timers.iter().map(|timer| timer.due);
         let mut times: Vec<i64> = due.filter(|due| *due != i64::MAX).collect();
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
-        let is_coarse = !self.clock_observed && self.db.usage_summary().has_whole_second_clock;
+        let is_coarse = !self.learned.knows(Fact::ClockObserved)
+            && self.db.usage_summary().has_whole_second_clock;
         for deadline in deadlines {
             let skews = self
+                .config
                 .actors
                 .iter()
-                .zip(&self.processes)
+                .zip(&self.state.processes)
                 .filter(|(_, process)| process.phase == Phase::Running)
                 .map(|(actor, _)| actor.skew_micros);
             for skew in skews.chain([0]) {

@@ -9,9 +9,9 @@ use rowlock_engine::database::{Progress, Request, Response};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, SessionId};
 
+use super::config::Actor;
 use super::global::{
-    Actor, ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState,
-    connection_lost_error,
+    ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState, connection_lost_error,
 };
 use super::trie::{Action, Pending};
 use crate::reduction::footprints::ExplorerObject;
@@ -41,8 +41,9 @@ impl GlobalState {
         let ClientAction::WaitForSignal(name) = action else {
             return true;
         };
-        let shift = self.actors[process].signal_shift(name);
-        shift.is_some_and(|shift| (self.processes[process].signals >> shift) & PENDING_MAX > 0)
+        let shift = self.config.actors[process].signal_shift(name);
+        shift
+            .is_some_and(|shift| (self.state.processes[process].signals >> shift) & PENDING_MAX > 0)
     }
 
     /// Performs an action that uses no session.
@@ -57,8 +58,8 @@ impl GlobalState {
             ClientAction::Signal(name) => self.send_signal(name)?,
             ClientAction::WaitForSignal(name) => {
                 self.touch(ExplorerObject::Signals);
-                let shift = self.actors[process].signal_shift(name);
-                let old = self.processes[process];
+                let shift = self.config.actors[process].signal_shift(name);
+                let old = self.state.processes[process];
                 let signals = old.signals - (1 << shift.expect("the signal is pending"));
                 self.set_process(process, ProcessState { signals, ..old });
             }
@@ -70,9 +71,9 @@ impl GlobalState {
 
     fn send_signal(&mut self, name: &str) -> Result<(), PathAbort> {
         self.touch(ExplorerObject::Signals);
-        for receiver in 0..self.processes.len() {
-            let old = self.processes[receiver];
-            let shift = self.actors[receiver].signal_shift(name);
+        for receiver in 0..self.state.processes.len() {
+            let old = self.state.processes[receiver];
+            let shift = self.config.actors[receiver].signal_shift(name);
             let Some(shift) = shift.filter(|_| old.phase == Phase::Running) else {
                 continue;
             };
@@ -80,7 +81,7 @@ impl GlobalState {
                 return Err(PathAbort::unsupported(format!(
                     "more than {PENDING_MAX} occurrences of the signal `{name}` are pending for \
                      `{}`; limit the rounds of its sender",
-                    self.actors[receiver].name
+                    self.config.actors[receiver].name
                 )));
             }
             let signals = old.signals + (1 << shift);
@@ -101,7 +102,7 @@ impl GlobalState {
         self.effects.session = Some(conn as u8);
         self.record_request(process, request);
         let session = self.server_id(conn);
-        if self.connections[conn].client != ClientState::Open {
+        if self.state.connections[conn].client != ClientState::Open {
             let response = Response::Exec(Err(connection_lost_error()));
             return self.respond(process, request, conn, response);
         }
@@ -111,13 +112,13 @@ impl GlobalState {
             let progress = self.db.submit(session, &empty);
             return self.handle_progress(process, request, conn, progress);
         }
-        let is_declared = self.actors[process].takes_notifications;
+        let is_declared = self.config.actors[process].takes_notifications;
         let Some(server) = self.db.protocol().filter(|_| is_declared) else {
             let feature = "a notification outside a scenario for PostgreSQL without a pooler";
             return Err(PathAbort::unsupported(feature.to_owned()));
         };
         let notification = server.take_kept_notification(session);
-        self.contention.found |= notification.is_some();
+        self.findings.has_contention |= notification.is_some();
         let progress = match notification {
             None if waits => Progress::Blocked,
             _ => {
@@ -132,11 +133,11 @@ impl GlobalState {
     pub(super) fn notification_wait(&self, conn: usize) -> Option<u32> {
         let Connection {
             process, in_flight, ..
-        } = self.connections[conn];
+        } = self.state.connections[conn];
         let request = in_flight?;
         let process = usize::from(process);
-        if !self.actors[process].takes_notifications
-            || self.processes[process].phase != Phase::Running
+        if !self.config.actors[process].takes_notifications
+            || self.state.processes[process].phase != Phase::Running
         {
             return None;
         }
@@ -155,7 +156,7 @@ impl GlobalState {
     /// Appends a choice for each wait for a notification that can end.
     #[inline(never)]
     pub(super) fn notification_choices(&mut self, out: &mut Vec<Choice>) {
-        for conn in 0..self.connections.len() {
+        for conn in 0..self.state.connections.len() {
             if self.can_wake(conn) {
                 out.push(Choice::Resume(SessionId(conn as u8)));
             }
@@ -165,10 +166,10 @@ impl GlobalState {
     /// Returns whether a process has not ended and still has work to do. It has none while it is
     /// blocked in a step that may wait forever.
     pub(crate) fn is_unfinished(&mut self, process: usize) -> bool {
-        if self.processes[process].phase != Phase::Running || self.is_idle_program(process) {
+        if self.state.processes[process].phase != Phase::Running || self.is_idle_program(process) {
             return false;
         }
-        let idle_steps = &self.actors[process].idle_steps;
+        let idle_steps = &self.config.actors[process].idle_steps;
         let is_idle = |p: &Pending| p.label.as_ref().is_some_and(|l| idle_steps.contains(l));
         match &self.node(process).pending[..] {
             [pending] if is_idle(pending) => match &pending.action {
@@ -185,7 +186,7 @@ impl GlobalState {
 
     /// Returns whether every process has finished, has crashed or is idle.
     pub(crate) fn is_complete(&mut self) -> bool {
-        !(0..self.processes.len()).any(|process| self.is_unfinished(process))
+        !(0..self.state.processes.len()).any(|process| self.is_unfinished(process))
     }
 
     /// Describes what a request waits for, if it is a notification or a signal.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::global::{
     ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState, Timer, open_session,
 };
+use super::learned::Fact;
 use super::trie::{Action, NodeId, Pending, PollContext};
 use crate::error::ExploreError;
 use crate::reduction::footprints::ExplorerObject;
@@ -20,18 +21,18 @@ impl GlobalState {
         let GlobalState {
             db,
             tries,
-            actors,
-            processes,
+            config,
+            state,
             ..
         } = self;
-        let actor = &actors[process];
+        let actor = &config.actors[process];
         let now_micros = db.now_micros() + actor.skew_micros;
         let viewer = || PollContext {
             process,
             name: Arc::clone(&actor.name),
             now_micros,
         };
-        let node = processes[process].node;
+        let node = state.processes[process].node;
         let trie = actor.trie;
         let next = tries[trie].advance(node, event, viewer, &mut **db)?;
         self.record_observations(trie, next);
@@ -43,9 +44,11 @@ impl GlobalState {
     pub(super) fn record_observations(&mut self, trie: usize, node: NodeId) {
         let node = self.tries[trie].node(node);
         let (clock, name, ticks) = (node.reads_clock(), node.reads_identity(), node.ticks());
-        self.name_observed |= name;
+        if name {
+            self.learned.learn(Fact::NameObserved);
+        }
         if clock {
-            if !std::mem::replace(&mut self.clock_observed, true)
+            if self.learned.learn(Fact::ClockObserved)
                 && let Some(server) = self.db.order_and_time()
             {
                 server.mark_clock_observed();
@@ -72,10 +75,11 @@ impl GlobalState {
     /// whether it applied.
     #[inline(always)]
     fn try_enter_fast(&mut self, process: usize, node: NodeId) -> bool {
-        let trie = &self.tries[self.actors[process].trie];
-        let is_simple = trie.node(node).is_simple && self.timers.is_empty() && !self.is_observed();
+        let trie = &self.tries[self.config.actors[process].trie];
+        let is_simple =
+            trie.node(node).is_simple && self.state.timers.is_empty() && !self.is_observed();
         if is_simple {
-            let old = self.processes[process];
+            let old = self.state.processes[process];
             let only = trie.node(node).sole_request;
             self.set_process(
                 process,
@@ -101,9 +105,9 @@ impl GlobalState {
             let Some(local) = self.enter_node(process, node)? else {
                 return Ok(());
             };
-            let old = self.processes[process];
-            if self.rules.rounds > 0 {
-                if old.rounds + 1 >= self.rules.rounds {
+            let old = self.state.processes[process];
+            if self.config.rounds > 0 {
+                if old.rounds + 1 >= self.config.rounds {
                     self.end_process(process, Phase::Done);
                     return self.check_leaks(process);
                 }
@@ -111,37 +115,41 @@ impl GlobalState {
                 self.set_process(process, ProcessState { rounds, ..old });
             }
             self.replace_sessions(process, node);
-            if self.actors[process].reconnects {
+            if self.config.actors[process].reconnects {
                 self.reconnect(process)?;
             }
             let viewer = self.poll_context(process);
             let db = &mut self.db;
-            let trie = &mut self.tries[self.actors[process].trie];
+            let trie = &mut self.tries[self.config.actors[process].trie];
             node = trie.root(local, &viewer, &mut **db)?;
-            let trie = self.actors[process].trie;
+            let trie = self.config.actors[process].trie;
             self.record_observations(trie, node);
         }
         Err(PathAbort::Error(ExploreError::Actor {
-            process: self.actors[process].name.to_string(),
+            process: self.config.actors[process].name.to_string(),
             detail: "its step function repeats without making a request".to_owned(),
         }))
     }
 
     /// Returns the root node of the next round if nothing observable happens between the rounds.
     fn next_round(&mut self, process: usize, node: NodeId) -> Result<Option<NodeId>, PathAbort> {
-        let trie = &self.tries[self.actors[process].trie];
+        let trie = &self.tries[self.config.actors[process].trie];
         let found = trie.node(node);
         let Some(Completion::Again(local)) = &found.finish else {
             return Ok(None);
         };
-        let is_quiet = self.rules.rounds == 0
-            && self.timers.is_empty()
+        let is_quiet = self.config.rounds == 0
+            && self.state.timers.is_empty()
             && !self.is_observed()
             && found.closed.is_empty()
             && found.pending.is_empty()
             && found.keeps_sessions;
         let next = trie.plain_root(*local);
-        if is_quiet && next.is_some() && self.disconnected > 0 && self.actors[process].reconnects {
+        if is_quiet
+            && next.is_some()
+            && self.state.disconnected > 0
+            && self.config.actors[process].reconnects
+        {
             self.reconnect(process)?;
         }
         Ok(next.filter(|_| is_quiet))
@@ -150,7 +158,7 @@ impl GlobalState {
     /// Applies the effects of a process reaching a trie node. Returns the local state for the next
     /// round, if one begins.
     fn enter_node(&mut self, process: usize, id: NodeId) -> Result<Option<u32>, PathAbort> {
-        let trie = self.actors[process].trie;
+        let trie = self.config.actors[process].trie;
         if self.is_observed() {
             self.effects.entered.push((process as u8, id));
         }
@@ -158,11 +166,11 @@ impl GlobalState {
         for at in 0..closed {
             let local = self.tries[trie].node(id).closed[at];
             let conn = self.find_connection(process, local);
-            let state = self.connections[conn];
+            let state = self.state.connections[conn];
             let client = ClientState::Closed;
             self.set_connection(conn, Connection { client, ..state });
         }
-        let old = self.processes[process];
+        let old = self.state.processes[process];
         let was_done =
             old.node != NodeId::NONE && self.node(process).finish == Some(Completion::Done);
         let only = self.tries[trie].node(id).sole_request;
@@ -177,7 +185,7 @@ impl GlobalState {
         self.update_timers(process);
         let failed = |property: &str, detail: &str| PathAbort::Violation {
             property: property.to_owned(),
-            detail: format!("{}: {detail}", self.actors[process].name),
+            detail: format!("{}: {detail}", self.config.actors[process].name),
         };
         match &self.tries[trie].node(id).finish {
             None => Ok(None),
@@ -189,7 +197,7 @@ impl GlobalState {
                 if self.node(process).pending.is_empty() {
                     self.end_process(process, Phase::Done);
                     self.check_leaks(process)?;
-                    if self.actors[process].is_external {
+                    if self.config.actors[process].is_external {
                         self.close_connections(process);
                     }
                 }
@@ -206,7 +214,7 @@ impl GlobalState {
                 "its tasks are blocked on each other, not on the database",
             )),
             Some(Completion::Stuck(detail)) => Err(PathAbort::Error(ExploreError::Actor {
-                process: self.actors[process].name.to_string(),
+                process: self.config.actors[process].name.to_string(),
                 detail: detail.clone(),
             })),
         }
@@ -215,7 +223,7 @@ impl GlobalState {
     /// Closes the connections of a program that has exited, as the operating system does.
     fn close_connections(&mut self, process: usize) {
         for conn in self.connection_range(process) {
-            let state = self.connections[conn];
+            let state = self.state.connections[conn];
             if usize::from(state.process) == process && state.client == ClientState::Open {
                 let client = ClientState::Closed;
                 self.set_connection(conn, Connection { client, ..state });
@@ -234,7 +242,7 @@ impl GlobalState {
             | Action::Local(_) => None,
         };
         // A program drops its sleep whenever anything else happens to it.
-        if self.actors[process].is_external && self.is_woken(process) {
+        if self.config.actors[process].is_external && self.is_woken(process) {
             self.set_woken(process, false);
         }
         let none = !self
@@ -242,36 +250,38 @@ impl GlobalState {
             .pending
             .iter()
             .any(|p| sleeps(p).is_some());
-        if none && self.timers.is_empty() {
+        if none && self.state.timers.is_empty() {
             return;
         }
         let now = self.db.now_micros();
-        let mut timers = self.timers.clone();
+        let mut timers = self.state.timers.clone();
         timers.retain(|timer| usize::from(timer.process) != process);
         for (request, micros) in self.node(process).pending.iter().filter_map(sleeps) {
-            let existing = self
-                .timers
-                .iter()
-                .find(|timer| usize::from(timer.process) == process && timer.request == request);
+            let existing =
+                self.state.timers.iter().find(|timer| {
+                    usize::from(timer.process) == process && timer.request == request
+                });
             timers.push(Timer {
                 process: process as u8,
                 request,
                 due: existing.map_or(now.saturating_add(micros), |timer| timer.due),
             });
         }
-        self.has_slept |= timers.iter().any(|timer| timer.due > now);
+        if timers.iter().any(|timer| timer.due > now) {
+            self.learned.learn(Fact::Slept);
+        }
         timers.sort_unstable_by_key(|timer| (timer.process, timer.request));
         self.set_timers(timers);
     }
 
     /// Replaces lost harness sessions before the next round, as a connection pool would.
     fn reconnect(&mut self, process: usize) -> Result<(), PathAbort> {
-        for local in 0..self.actors[process].sessions as u16 {
+        for local in 0..self.config.actors[process].sessions as u16 {
             let conn = self.find_connection(process, local);
-            if self.connections[conn].client == ClientState::Open {
+            if self.state.connections[conn].client == ClientState::Open {
                 continue;
             }
-            open_session(&mut self.db, &self.actors[process], local)?;
+            open_session(&mut self.db, &self.config.actors[process], local)?;
             self.add_connection(Connection::open(process, local));
         }
         Ok(())
@@ -279,12 +289,12 @@ impl GlobalState {
 
     /// Renumbers the sessions that the process substituted for its harness sessions.
     fn replace_sessions(&mut self, process: usize, node: NodeId) {
-        for slot in 0..self.actors[process].sessions as u16 {
-            let trie = &self.tries[self.actors[process].trie];
+        for slot in 0..self.config.actors[process].sessions as u16 {
+            let trie = &self.tries[self.config.actors[process].trie];
             let local = trie.node(node).session_slots[usize::from(slot)];
             if local != slot {
                 let conn = self.find_connection(process, local);
-                let state = self.connections[conn];
+                let state = self.state.connections[conn];
                 self.set_connection(
                     conn,
                     Connection {

@@ -6,20 +6,19 @@
 //! is maintained incrementally.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_engine::database::{BoxedEngine, Mark, MemoMode, Progress, Request, Response};
 use rowlock_engine::interrupt;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
-use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::{Bounds, SqlOwner, Unsupported};
-use rowlock_model::{DbError, ErrorClass, Isolation};
+use rowlock_model::{DbError, ErrorClass};
 use rustc_hash::FxHashMap;
 
-use super::client_actions::SIGNALS_MAX;
+use super::config::{Actor, Config};
 use super::hash::mix;
+use super::learned::{Counters, Fact, Findings, Learned};
 use super::trie::{NodeId, PollContext, Trie};
 use crate::error::ExploreError;
 use crate::program::ProcessSpec;
@@ -194,70 +193,52 @@ pub(crate) struct StepEffects {
     pub(crate) finished: bool,
 }
 
-/// The static configuration of one named process instance.
-#[derive(Clone, Debug)]
-pub(crate) struct Actor {
-    pub(crate) name: Arc<str>,
-    pub(crate) trie: usize,
-    pub(crate) skew_micros: i64,
-    pub(crate) isolation: Option<Isolation>,
-    pub(crate) sessions: usize,
-    pub(crate) cancellable: bool,
-    pub(crate) connect: Option<Arc<str>>,
-    pub(crate) reconnects: bool,
-    pub(crate) is_external: bool,
-    pub(crate) may_crash: bool,
-    pub(crate) takes_notifications: bool,
-    /// The signals that the process waits for.
-    pub(crate) signals: Vec<Arc<str>>,
-    /// The steps in which the process may wait forever.
-    pub(crate) idle_steps: Vec<Arc<str>>,
-}
-
-/// Options that affect which choices are enabled.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Rules {
-    /// Whether the server detects a crash immediately, making it one event instead of several.
-    pub(crate) detect_crashes_immediately: bool,
-    /// The maximum number of rounds per process, or 0 for no limit.
-    pub(crate) rounds: u32,
-    /// The number of sleeps that each process may finish without using the clock budget.
-    pub(crate) sleeps: u32,
-    /// Whether a statement is preempted only if its prefix conflicts with another enabled choice.
-    pub(crate) prunes_preemptions: bool,
-    /// Whether some process takes notifications.
-    pub(crate) has_notifications: bool,
-    /// Whether some process is an external program.
-    pub(crate) has_programs: bool,
-    /// Whether the bounds allow any clock advance other than the end of a sleep.
-    pub(crate) has_clock_budget: bool,
-}
-
-/// The state of the whole system: the server, the processes, their connections and the monitors.
+/// The whole system, and what a search keeps about it. Undo restores only `db` and `state`.
 pub(crate) struct GlobalState {
     pub(crate) db: BoxedEngine,
-    pub(crate) actors: Vec<Actor>,
+    pub(crate) state: State,
+    pub(crate) config: Config,
+    pub(crate) counters: Counters,
+    pub(crate) learned: Learned,
+    pub(crate) findings: Findings,
+
+    // Tables and caches. Each thread has its own, so no fingerprint may contain their ids.
     pub(crate) tries: Vec<Trie>,
+    pub(crate) monitors: Vec<Box<dyn DynMonitor>>,
+    /// The delayed requests, by digest.
+    pub(crate) late_requests: FxHashMap<u64, Request>,
+    /// The number of renamings that symmetry reduction has created, over all searches.
+    pub(crate) renamings: Cell<u32>,
+    /// A cached time and its term of the fingerprint.
+    now_hash: (i64, u128),
+
+    // Buffers for the current step.
+    pub(crate) effects: StepEffects,
+    /// The explorer objects that the last choice accessed.
+    pub(crate) touched: Vec<u64>,
+    pub(crate) server_events: Vec<rowlock_engine::database::ServerEvent>,
+    /// The trace events of the last step.
+    pub(crate) traces: Vec<(SessionId, TraceEvent)>,
+}
+
+/// The state of the processes, their connections and the monitors, with its undo logs.
+#[derive(Default)]
+pub(crate) struct State {
     pub(crate) processes: Vec<ProcessState>,
-    /// The node at which each process started.
-    pub(crate) initial_nodes: Vec<NodeId>,
     pub(crate) connections: Vec<Connection>,
     pub(crate) timers: Vec<Timer>,
     pub(crate) budget: Budget,
-    pub(crate) monitors: Vec<Box<dyn DynMonitor>>,
     pub(crate) monitor_states: Vec<u32>,
-    /// For each monitor, whether it has reported its required event.
-    pub(crate) occurred: Vec<bool>,
-    pub(crate) rules: Rules,
-    /// The server session id of connection 0. The setup may have used lower ids.
-    pub(crate) first_session: u8,
-    /// The delayed requests, by digest.
-    pub(crate) late_requests: FxHashMap<u64, Request>,
+    /// The logs of committed transactions, if serializability is checked.
+    pub(crate) serial: Option<Box<SerializabilityChecker>>,
+    /// The history of reads and writes, if anomalies are checked.
+    pub(crate) history: Option<Box<History>>,
+    /// The number of connections that are lost or closed.
+    pub(crate) disconnected: usize,
+    /// The objects written on the current path, each with the writing process.
+    pub(crate) writers: Vec<(u64, u8)>,
     /// The choices that led to the current state.
     pub(crate) path: Vec<Choice>,
-    journal: Vec<JournalEntry>,
-    old_processes: Vec<UndoEntry<ProcessState>>,
-    old_connections: Vec<UndoEntry<Connection>>,
     hash: u128,
     /// The hash of each process's state, independent of its index. Multiplied by the factor for the
     /// index, it is a term of the total hash.
@@ -265,66 +246,9 @@ pub(crate) struct GlobalState {
     factors: Vec<u128>,
     /// Each connection's term of the total hash.
     connection_hashes: Vec<u128>,
-    /// Whether the hash is updated when processes change. It is not needed unless states are
-    /// counted.
-    pub(crate) is_hashed: bool,
-    /// The number of connections that are lost or closed.
-    pub(crate) disconnected: usize,
-    /// A cached time and its term of the fingerprint.
-    now_hash: (i64, u128),
-    /// Whether every process was declared with exactly one session.
-    one_session_each: bool,
-    pub(crate) effects: StepEffects,
-    /// Whether to record [`StepEffects::response`].
-    pub(crate) recording: bool,
-    /// The number of statements submitted so far.
-    pub(crate) statements: u64,
-    /// The number of statements that blocked.
-    pub(crate) waits: u64,
-    pub(crate) contention: Contention,
-    /// Whether a preemption has been enabled in some state.
-    pub(crate) found_preemption: bool,
-    /// Whether an error has named sessions, which rules out symmetry reduction.
-    pub(crate) identity_observed: bool,
-    /// Whether a process has read its name or drawn a random number.
-    pub(crate) name_observed: bool,
-    /// Whether a monitor has seen a name or a generated UUID in an event.
-    pub(crate) event_has_identifier: bool,
-    /// Whether a process has started a sleep that takes time.
-    pub(crate) has_slept: bool,
-    /// The programs that were idle while a deadline may have passed during the work of another
-    /// process, with the longest such advance in microseconds. It is `i64::MAX` if one did pass.
-    pub(crate) missed_deadline: BTreeMap<usize, i64>,
-    /// The number of renamings that symmetry reduction has created, over all searches.
-    pub(crate) renamings: Cell<u32>,
-    /// Whether a process has read its clock and the server has been informed.
-    pub(crate) clock_observed: bool,
-    /// Whether to track footprints for [`GlobalState::take_footprint`].
-    pub(crate) tracks_footprints: bool,
-    /// The server's memoization mode during a stateful search.
-    pub(crate) memo_mode: MemoMode,
-    /// The explorer objects that the last choice accessed.
-    pub(crate) touched: Vec<u64>,
-    pub(crate) server_events: Vec<rowlock_engine::database::ServerEvent>,
-    /// The logs of committed transactions, if serializability is checked.
-    pub(crate) serial: Option<Box<SerializabilityChecker>>,
-    /// The history of reads and writes, if anomalies are checked.
-    pub(crate) history: Option<Box<History>>,
-    /// Whether a finished process must have released all its resources.
-    pub(crate) no_leak: bool,
-    /// The level of tracing requested from the server.
-    pub(crate) trace_level: TraceLevel,
-    /// The trace events of the last step.
-    pub(crate) traces: Vec<(SessionId, TraceEvent)>,
-}
-
-/// Tracks whether processes conflicted at all: one blocked, was aborted, or accessed an object that
-/// another had written on the same path.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Contention {
-    pub(crate) found: bool,
-    /// The objects written on the current path, each with the writing process.
-    pub(crate) writers: Vec<(u64, u8)>,
+    journal: Vec<JournalEntry>,
+    old_processes: Vec<UndoEntry<ProcessState>>,
+    old_connections: Vec<UndoEntry<Connection>>,
 }
 
 const PROCESS: u64 = 1;
@@ -384,14 +308,28 @@ impl GlobalState {
         ];
         let one_session_each = actors.iter().all(|actor| actor.sessions == 1);
         let has_notifications = actors.iter().any(|actor| actor.takes_notifications);
-        let mut global = GlobalState {
-            db,
+        let config = Config {
             actors,
-            tries,
-            processes,
             initial_nodes: Vec::new(),
+            first_session: base.unwrap_or(0),
+            one_session_each,
+            no_leak: false,
+            detect_crashes_immediately,
+            rounds: bounds.rounds,
+            sleeps: bounds.sleeps,
+            prunes_preemptions: false,
+            has_notifications,
+            has_programs: specs.iter().any(|spec| spec.external.is_some()),
+            has_clock_budget: bounds.clock > 0,
+            memo_mode: MemoMode::Off,
+            is_hashed: true,
+            tracks_footprints: false,
+            recording: false,
+            trace_level: TraceLevel::Off,
+        };
+        let state = State {
+            processes,
             connections,
-            timers: Vec::new(),
             budget: Budget {
                 crashes: bounds.crashes,
                 kills: bounds.kills,
@@ -402,52 +340,26 @@ impl GlobalState {
                 preemptions: 0,
             },
             monitor_states: vec![0; monitors.len()],
-            occurred: vec![false; monitors.len()],
-            monitors,
-            rules: Rules {
-                detect_crashes_immediately,
-                rounds: bounds.rounds,
-                sleeps: bounds.sleeps,
-                prunes_preemptions: false,
-                has_notifications,
-                has_programs: specs.iter().any(|spec| spec.external.is_some()),
-                has_clock_budget: bounds.clock > 0,
+            ..State::default()
+        };
+        let mut global = GlobalState {
+            db,
+            state,
+            config,
+            counters: Counters::default(),
+            learned: Learned::default(),
+            findings: Findings {
+                occurred: vec![false; monitors.len()],
+                ..Findings::default()
             },
-            first_session: base.unwrap_or(0),
+            tries,
+            monitors,
             late_requests: FxHashMap::default(),
-            path: Vec::new(),
-            journal: Vec::new(),
-            old_processes: Vec::new(),
-            old_connections: Vec::new(),
-            hash: 0,
-            process_hashes: Vec::new(),
-            factors: Vec::new(),
-            connection_hashes: Vec::new(),
-            is_hashed: true,
-            disconnected: 0,
-            now_hash: (0, mix(NOW, 0, 0)),
-            one_session_each,
-            effects: StepEffects::default(),
-            recording: false,
-            statements: 0,
-            waits: 0,
-            contention: Contention::default(),
-            found_preemption: false,
-            identity_observed: false,
-            name_observed: false,
-            event_has_identifier: false,
-            has_slept: false,
-            missed_deadline: BTreeMap::new(),
             renamings: Cell::new(0),
-            clock_observed: false,
-            tracks_footprints: false,
-            memo_mode: MemoMode::Off,
+            now_hash: (0, mix(NOW, 0, 0)),
+            effects: StepEffects::default(),
             touched: Vec::new(),
             server_events: Vec::new(),
-            serial: None,
-            history: None,
-            no_leak: false,
-            trace_level: TraceLevel::Off,
             traces: Vec::new(),
         };
         global.recompute_hash();
@@ -456,19 +368,19 @@ impl GlobalState {
 
     /// Starts every process. Called once, before the search.
     pub(crate) fn start(&mut self) -> Result<(), PathAbort> {
-        for process in 0..self.actors.len() {
+        for process in 0..self.config.actors.len() {
             let context = self.poll_context(process);
-            let trie = self.actors[process].trie;
+            let trie = self.config.actors[process].trie;
             let root = self.tries[trie].root(0, &context, &mut *self.db)?;
             self.record_observations(trie, root);
-            self.initial_nodes.push(root);
+            self.config.initial_nodes.push(root);
             self.enter(process, root)?;
         }
         Ok(())
     }
 
     pub(crate) fn poll_context(&self, process: usize) -> PollContext {
-        let actor = &self.actors[process];
+        let actor = &self.config.actors[process];
         PollContext {
             process,
             name: Arc::clone(&actor.name),
@@ -479,12 +391,12 @@ impl GlobalState {
     /// Returns the server session id of a connection.
     #[inline]
     pub(crate) fn server_id(&self, conn: usize) -> SessionId {
-        SessionId(self.first_session + conn as u8)
+        SessionId(self.config.first_session + conn as u8)
     }
 
     /// Returns the connection index of a server session.
     pub(crate) fn connection_index(&self, session: SessionId) -> usize {
-        usize::from(session.0 - self.first_session)
+        usize::from(session.0 - self.config.first_session)
     }
 
     /// Returns a range of indexes that contains all connections of a process. It may contain others
@@ -493,7 +405,7 @@ impl GlobalState {
     pub(crate) fn connection_range(&self, process: usize) -> std::ops::Range<usize> {
         match self.has_one_session_each() {
             true => process..process + 1,
-            false => 0..self.connections.len(),
+            false => 0..self.state.connections.len(),
         }
     }
 
@@ -504,7 +416,8 @@ impl GlobalState {
         if local == 0 && self.has_one_session_each() {
             return process;
         }
-        self.connections
+        self.state
+            .connections
             .iter()
             .rposition(|conn| usize::from(conn.process) == process && conn.local == local)
             .expect("a process only sends requests on its own sessions")
@@ -512,7 +425,7 @@ impl GlobalState {
 
     #[inline]
     pub(crate) fn node(&self, process: usize) -> &super::trie::Node {
-        self.tries[self.actors[process].trie].node(self.processes[process].node)
+        self.tries[self.config.actors[process].trie].node(self.state.processes[process].node)
     }
 
     /// Returns the estimated memory usage of the tries in bytes. They grow in every search mode.
@@ -526,8 +439,8 @@ impl GlobalState {
     /// Returns the name of a session: the process name, followed by a number if the process has
     /// several sessions.
     pub(crate) fn session_name(&self, conn: usize) -> Arc<str> {
-        let Connection { process, local, .. } = self.connections[conn];
-        let actor = &self.actors[usize::from(process)];
+        let Connection { process, local, .. } = self.state.connections[conn];
+        let actor = &self.config.actors[usize::from(process)];
         match actor.sessions {
             1 if local == 0 => Arc::clone(&actor.name),
             _ => format!("{}/{}", actor.name, local + 1).into(),
@@ -550,6 +463,7 @@ impl GlobalState {
             | Choice::DetectDisconnect(s)
             | Choice::Kill(s)
             | Choice::RunLate(s) => self
+                .state
                 .connections
                 .get(usize::from(s.0))
                 .map(|conn| usize::from(conn.process)),
@@ -562,53 +476,59 @@ impl GlobalState {
     pub(crate) fn mark(&self) -> GlobalMark {
         GlobalMark {
             db: self.db.mark(),
-            path: self.path.len(),
-            journal: self.journal.len(),
-            processes: self.old_processes.len(),
-            connections: self.old_connections.len(),
-            hash: self.hash,
-            budget: self.budget,
-            disconnected: self.disconnected,
-            writers: self.contention.writers.len(),
-            serial: self.serial.as_ref().map_or(0, |serial| serial.mark()),
-            history: self.history.as_ref().map_or(0, |history| history.mark()),
+            path: self.state.path.len(),
+            journal: self.state.journal.len(),
+            processes: self.state.old_processes.len(),
+            connections: self.state.old_connections.len(),
+            hash: self.state.hash,
+            budget: self.state.budget,
+            disconnected: self.state.disconnected,
+            writers: self.state.writers.len(),
+            serial: self.state.serial.as_ref().map_or(0, |serial| serial.mark()),
+            history: self
+                .state
+                .history
+                .as_ref()
+                .map_or(0, |history| history.mark()),
         }
     }
 
     #[inline]
     pub(crate) fn undo_to(&mut self, mark: GlobalMark) {
         self.db.undo_to(mark.db);
-        self.path.truncate(mark.path);
-        self.contention.writers.truncate(mark.writers);
-        if let Some(serial) = &mut self.serial {
+        self.state.path.truncate(mark.path);
+        self.state.writers.truncate(mark.writers);
+        if let Some(serial) = &mut self.state.serial {
             serial.undo_to(mark.serial);
         }
-        if let Some(history) = &mut self.history {
+        if let Some(history) = &mut self.state.history {
             history.undo_to(mark.history);
         }
-        self.hash = mark.hash;
-        self.budget = mark.budget;
-        self.disconnected = mark.disconnected;
-        for entry in self.old_processes[mark.processes..].iter().rev() {
-            self.processes[entry.at] = entry.state;
-            self.process_hashes[entry.at] = entry.hash;
+        self.state.hash = mark.hash;
+        self.state.budget = mark.budget;
+        self.state.disconnected = mark.disconnected;
+        for entry in self.state.old_processes[mark.processes..].iter().rev() {
+            self.state.processes[entry.at] = entry.state;
+            self.state.process_hashes[entry.at] = entry.hash;
         }
-        self.old_processes.truncate(mark.processes);
+        self.state.old_processes.truncate(mark.processes);
         // Restore connections before removing those that were added.
-        for entry in self.old_connections[mark.connections..].iter().rev() {
-            self.connections[entry.at] = entry.state;
-            self.connection_hashes[entry.at] = entry.hash;
+        for entry in self.state.old_connections[mark.connections..].iter().rev() {
+            self.state.connections[entry.at] = entry.state;
+            self.state.connection_hashes[entry.at] = entry.hash;
         }
-        self.old_connections.truncate(mark.connections);
-        while self.journal.len() > mark.journal {
-            let Some(old) = self.journal.pop() else { break };
+        self.state.old_connections.truncate(mark.connections);
+        while self.state.journal.len() > mark.journal {
+            let Some(old) = self.state.journal.pop() else {
+                break;
+            };
             match old {
                 JournalEntry::ConnectionAdded => {
-                    self.connection_hashes.pop();
-                    self.connections.pop();
+                    self.state.connection_hashes.pop();
+                    self.state.connections.pop();
                 }
-                JournalEntry::Timers(old) => self.timers = old,
-                JournalEntry::Monitor(at, old) => self.monitor_states[usize::from(at)] = old,
+                JournalEntry::Timers(old) => self.state.timers = old,
+                JournalEntry::Monitor(at, old) => self.state.monitor_states[usize::from(at)] = old,
             }
         }
     }
@@ -621,7 +541,7 @@ impl GlobalState {
         } else {
             mode
         };
-        let sessions = self.first_session + self.connections.len() as u8;
+        let sessions = self.config.first_session + self.state.connections.len() as u8;
         if let Some(server) = self.db.memoization() {
             server.set_memo_mode(mode, sessions);
         }
@@ -631,7 +551,8 @@ impl GlobalState {
     /// fingerprints, footprints or lists of choices.
     #[inline]
     pub(crate) fn rules_version(&self) -> u64 {
-        let advances_further = self.clock_observed && self.rules.has_clock_budget;
+        let advances_further =
+            self.learned.knows(Fact::ClockObserved) && self.config.has_clock_budget;
         2 * self.db.rules_version() + u64::from(advances_further)
     }
 
@@ -645,7 +566,7 @@ impl GlobalState {
     #[inline(always)]
     pub(crate) fn fingerprint(&mut self) -> u128 {
         debug_assert!(
-            self.is_hashed,
+            self.config.is_hashed,
             "a fingerprint was requested while hashing was disabled"
         );
         let now = self.db.now_micros();
@@ -653,14 +574,14 @@ impl GlobalState {
         if self.now_hash.0 != hashed_time {
             self.now_hash = (hashed_time, mix(NOW, hashed_time as u64, 0));
         }
-        let mut sum = self.hash.wrapping_add(self.now_hash.1);
-        if let Some(serial) = &self.serial {
+        let mut sum = self.state.hash.wrapping_add(self.now_hash.1);
+        if let Some(serial) = &self.state.serial {
             sum = sum.wrapping_add(serial.hash());
         }
-        if let Some(history) = &self.history {
+        if let Some(history) = &self.state.history {
             sum = sum.wrapping_add(history.hash());
         }
-        for timer in &self.timers {
+        for timer in &self.state.timers {
             sum = sum.wrapping_add(timer.hash(timer.process, now));
         }
         let server = self.db.fingerprint();
@@ -681,7 +602,7 @@ impl GlobalState {
     /// connection indexes coincide.
     #[inline]
     pub(crate) fn has_one_session_each(&self) -> bool {
-        self.one_session_each && self.connections.len() == self.actors.len()
+        self.config.one_session_each && self.state.connections.len() == self.config.actors.len()
     }
 
     /// Combines a server fingerprint with the rest of the state, under a renumbering of processes
@@ -690,21 +611,23 @@ impl GlobalState {
         let now = self.db.now_micros();
         let hashed_time = self.hashed_time(now);
         let mut sum = self
+            .state
             .hash
             .wrapping_add(match self.now_hash.0 == hashed_time {
                 true => self.now_hash.1,
                 false => mix(NOW, hashed_time as u64, 0),
             });
-        for (at, hash) in self.process_hashes.iter().enumerate() {
+        for (at, hash) in self.state.process_hashes.iter().enumerate() {
             let new = usize::from(process[at]);
             if new != at {
-                let factor = self.factors[new].wrapping_sub(self.factors[at]);
+                let factor = self.state.factors[new].wrapping_sub(self.state.factors[at]);
                 sum = sum.wrapping_add(hash.wrapping_mul(factor));
             }
         }
         let moved = |at: usize| usize::from(conn[at]) != at;
         let one_session_each = self.has_one_session_each();
         for (at, state) in self
+            .state
             .connections
             .iter()
             .enumerate()
@@ -719,17 +642,17 @@ impl GlobalState {
                 // Open connections are interchangeable, so only the others need adjusting.
                 let open = |at: usize| Connection::open(at, 0);
                 if *state != open(at) {
-                    sum = sum.wrapping_sub(self.connection_hashes[at]);
+                    sum = sum.wrapping_sub(self.state.connection_hashes[at]);
                     sum = sum.wrapping_add(open(at).hash(at));
                     sum = sum.wrapping_add(renamed.hash(new));
                     sum = sum.wrapping_sub(open(new).hash(new));
                 }
                 continue;
             }
-            sum = sum.wrapping_sub(self.connection_hashes[at]);
+            sum = sum.wrapping_sub(self.state.connection_hashes[at]);
             sum = sum.wrapping_add(renamed.hash(new));
         }
-        for timer in &self.timers {
+        for timer in &self.state.timers {
             let new = process[usize::from(timer.process)];
             sum = sum.wrapping_add(timer.hash(new, now));
         }
@@ -738,20 +661,25 @@ impl GlobalState {
 
     /// Computes the hash of everything outside the server, before the processes start.
     fn recompute_hash(&mut self) {
-        let mut sum = self.budget.hash();
-        self.process_hashes = self.processes.iter().map(|state| state.hash(0)).collect();
+        let mut sum = self.state.budget.hash();
+        self.state.process_hashes = self
+            .state
+            .processes
+            .iter()
+            .map(|state| state.hash(0))
+            .collect();
         // Random factors, so that different assignments of states to processes give different sums.
-        let indexes = 0..self.processes.len() as u64;
-        self.factors = indexes.map(|at| mix(PROCESS, at, 0) | 1).collect();
-        for (hash, factor) in self.process_hashes.iter().zip(&self.factors) {
+        let indexes = 0..self.state.processes.len() as u64;
+        self.state.factors = indexes.map(|at| mix(PROCESS, at, 0) | 1).collect();
+        for (hash, factor) in self.state.process_hashes.iter().zip(&self.state.factors) {
             sum = sum.wrapping_add(hash.wrapping_mul(*factor));
         }
-        let connections = self.connections.iter().enumerate();
-        self.connection_hashes = connections.map(|(at, conn)| conn.hash(at)).collect();
-        for part in &self.connection_hashes {
+        let connections = self.state.connections.iter().enumerate();
+        self.state.connection_hashes = connections.map(|(at, conn)| conn.hash(at)).collect();
+        for part in &self.state.connection_hashes {
             sum = sum.wrapping_add(*part);
         }
-        self.hash = self.monitor_hashes().fold(sum, u128::wrapping_add);
+        self.state.hash = self.monitor_hashes().fold(sum, u128::wrapping_add);
     }
 
     /// Returns each monitor's term of the hash.
@@ -760,51 +688,55 @@ impl GlobalState {
     }
 
     fn monitor_hash(&self, at: usize) -> u128 {
-        let digest = self.monitors[at].digests().get(self.monitor_states[at]);
+        let digest = self.monitors[at]
+            .digests()
+            .get(self.state.monitor_states[at]);
         digest.wrapping_mul(mix(MONITOR, at as u64, 0) | 1)
     }
 
     /// Returns the digest of a process's history, or 0 if the process has ended.
     #[inline(always)]
     pub(crate) fn history_digest(&self, process: usize) -> u128 {
-        let trie = &self.tries[self.actors[process].trie];
-        trie.digests.get(self.processes[process].node.0)
+        let trie = &self.tries[self.config.actors[process].trie];
+        trie.digests.get(self.state.processes[process].node.0)
     }
 
     /// Replaces one term of the hash.
     #[inline]
     fn rehash(&mut self, old: u128, new: u128) {
-        self.hash = self.hash.wrapping_sub(old).wrapping_add(new);
+        self.state.hash = self.state.hash.wrapping_sub(old).wrapping_add(new);
     }
 
     #[inline(always)]
     pub(crate) fn set_process(&mut self, at: usize, new: ProcessState) {
-        let before = self.process_hashes[at];
-        self.old_processes.push(UndoEntry {
+        let before = self.state.process_hashes[at];
+        self.state.old_processes.push(UndoEntry {
             at,
-            state: self.processes[at],
+            state: self.state.processes[at],
             hash: before,
         });
-        self.processes[at] = new;
-        if self.is_hashed {
+        self.state.processes[at] = new;
+        if self.config.is_hashed {
             let hash = new.hash(self.history_digest(at));
-            self.process_hashes[at] = hash;
-            let change = hash.wrapping_sub(before).wrapping_mul(self.factors[at]);
-            self.hash = self.hash.wrapping_add(change);
+            self.state.process_hashes[at] = hash;
+            let change = hash
+                .wrapping_sub(before)
+                .wrapping_mul(self.state.factors[at]);
+            self.state.hash = self.state.hash.wrapping_add(change);
         }
     }
 
     #[inline(always)]
     pub(crate) fn set_connection(&mut self, at: usize, new: Connection) {
-        let (old, before) = (self.connections[at], self.connection_hashes[at]);
+        let (old, before) = (self.state.connections[at], self.state.connection_hashes[at]);
         if old != new {
             let hash = new.hash(at);
-            self.connections[at] = new;
-            self.connection_hashes[at] = hash;
-            self.disconnected -= usize::from(old.client != ClientState::Open);
-            self.disconnected += usize::from(new.client != ClientState::Open);
+            self.state.connections[at] = new;
+            self.state.connection_hashes[at] = hash;
+            self.state.disconnected -= usize::from(old.client != ClientState::Open);
+            self.state.disconnected += usize::from(new.client != ClientState::Open);
             self.rehash(before, hash);
-            self.old_connections.push(UndoEntry {
+            self.state.old_connections.push(UndoEntry {
                 at,
                 state: old,
                 hash: before,
@@ -814,72 +746,37 @@ impl GlobalState {
 
     pub(crate) fn add_connection(&mut self, conn: Connection) {
         self.touch(ExplorerObject::Sessions);
-        self.journal.push(JournalEntry::ConnectionAdded);
-        let hash = conn.hash(self.connections.len());
-        self.hash = self.hash.wrapping_add(hash);
-        self.connection_hashes.push(hash);
-        self.connections.push(conn);
+        self.state.journal.push(JournalEntry::ConnectionAdded);
+        let hash = conn.hash(self.state.connections.len());
+        self.state.hash = self.state.hash.wrapping_add(hash);
+        self.state.connection_hashes.push(hash);
+        self.state.connections.push(conn);
     }
 
     pub(crate) fn set_timers(&mut self, timers: Vec<Timer>) {
-        if timers != self.timers {
+        if timers != self.state.timers {
             self.touch(ExplorerObject::Time);
-            let old = std::mem::replace(&mut self.timers, timers);
-            self.journal.push(JournalEntry::Timers(old));
+            let old = std::mem::replace(&mut self.state.timers, timers);
+            self.state.journal.push(JournalEntry::Timers(old));
         }
     }
 
     #[inline(always)]
     pub(crate) fn set_budget(&mut self, new: Budget) {
-        self.rehash(self.budget.hash(), new.hash());
-        self.budget = new;
+        self.rehash(self.state.budget.hash(), new.hash());
+        self.state.budget = new;
     }
 
     pub(crate) fn set_monitor(&mut self, at: usize, new: u32) {
-        let old = self.monitor_states[at];
+        let old = self.state.monitor_states[at];
         if old != new {
-            self.journal.push(JournalEntry::Monitor(at as u8, old));
+            self.state
+                .journal
+                .push(JournalEntry::Monitor(at as u8, old));
             let before = self.monitor_hash(at);
-            self.monitor_states[at] = new;
+            self.state.monitor_states[at] = new;
             self.rehash(before, self.monitor_hash(at));
         }
-    }
-}
-
-impl Actor {
-    /// Configures instance number `copy` of a process, counted from 1.
-    fn new(spec: &ProcessSpec, copy: usize, trie: usize) -> Result<Actor, PathAbort> {
-        let actions = || spec.steps.iter().filter_map(|step| step.action.as_ref());
-        let mut signals = Vec::new();
-        for action in actions() {
-            if let ClientAction::WaitForSignal(name) = action
-                && !signals.contains(name)
-            {
-                signals.push(Arc::clone(name));
-            }
-        }
-        if signals.len() > SIGNALS_MAX {
-            return Err(PathAbort::unsupported(format!(
-                "`{}` waits for more than {SIGNALS_MAX} different signals",
-                spec.name
-            )));
-        }
-        let idle_steps = spec.steps.iter().filter(|step| step.may_wait_forever);
-        Ok(Actor {
-            name: spec.instance_name(copy),
-            trie,
-            skew_micros: spec.skew_micros,
-            isolation: spec.isolation,
-            sessions: spec.sessions,
-            cancellable: spec.cancellable,
-            connect: spec.connect.clone(),
-            reconnects: spec.reconnects,
-            is_external: spec.external.is_some(),
-            may_crash: !spec.crash_exempt.contains(&copy),
-            takes_notifications: actions().any(ClientAction::uses_session),
-            signals,
-            idle_steps: idle_steps.map(|step| Arc::clone(&step.name)).collect(),
-        })
     }
 }
 

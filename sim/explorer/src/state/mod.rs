@@ -3,10 +3,12 @@
 pub(crate) mod apply;
 pub(crate) mod choices;
 mod client_actions;
+mod config;
 pub(crate) mod deliver;
 pub(crate) mod global;
 pub(crate) mod graph;
 pub(crate) mod hash;
+pub(crate) mod learned;
 pub(crate) mod observe;
 pub(crate) mod path_count;
 mod preempt;

@@ -7,6 +7,7 @@ use rowlock_model::Value;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 
 use super::global::{GlobalState, PathAbort, StepEffects};
+use super::learned::Fact;
 use crate::property::check::describe_query;
 use crate::property::monitor::{CommittedState, MonitorResult, Observation, ObservationKind};
 use crate::reduction::footprints::ExplorerObject;
@@ -27,7 +28,7 @@ impl GlobalState {
     ) -> Result<(), PathAbort> {
         let process = effects.process.map(ProcessId);
         let name = match process {
-            Some(ProcessId(p)) => Arc::clone(&self.actors[usize::from(p)].name),
+            Some(ProcessId(p)) => Arc::clone(&self.config.actors[usize::from(p)].name),
             None => "".into(),
         };
         let label = self.step_label(effects);
@@ -49,12 +50,14 @@ impl GlobalState {
         };
         self.dispatch_observation(&Observation { kind, ..event })?;
         for (entered, node) in &effects.entered {
-            let trie = self.actors[usize::from(*entered)].trie;
+            let trie = self.config.actors[usize::from(*entered)].trie;
             let emitted = self.tries[trie].node(*node).emitted.clone();
             for emitted_event in &emitted {
                 let mut values = emitted_event.values.iter();
-                if self.name_observed || self.db.usage_summary().has_drawn_uuid {
-                    self.event_has_identifier |= values.any(|v| self.contains_identifier(v));
+                let has_identifiers = self.learned.knows(Fact::NameObserved)
+                    || self.db.usage_summary().has_drawn_uuid;
+                if has_identifiers && values.any(|v| self.contains_identifier(v)) {
+                    self.learned.learn(Fact::IdentifierInEvent);
                 }
                 let kind = ObservationKind::Emitted {
                     name: &emitted_event.name,
@@ -76,7 +79,7 @@ impl GlobalState {
         let observation = Observation {
             choice,
             process: process.map(|process| ProcessId(process as u8)),
-            name: process.map_or("", |process| &self.actors[process].name),
+            name: process.map_or("", |process| &self.config.actors[process].name),
             kind: ObservationKind::Other,
         };
         self.monitors.iter().all(|m| m.ignores(&observation))
@@ -86,7 +89,7 @@ impl GlobalState {
     pub(crate) fn step_label(&self, effects: &StepEffects) -> Option<Arc<str>> {
         let (node, at) = effects.request?;
         let process = usize::from(effects.process?);
-        let trie = &self.tries[self.actors[process].trie];
+        let trie = &self.tries[self.config.actors[process].trie];
         trie.node(node).pending[at].label.clone()
     }
 
@@ -97,7 +100,7 @@ impl GlobalState {
                 continue;
             }
             self.touch(ExplorerObject::Monitor(at));
-            let state = self.monitor_states[at];
+            let state = self.state.monitor_states[at];
             let db = &mut self.db;
             let mut stopped = None;
             let mut run = |sql: &str, args: &[Value]| {
@@ -125,7 +128,7 @@ impl GlobalState {
     /// Runs the monitors' checks of a complete execution.
     pub(crate) fn check_monitors_at_end(&mut self) -> Result<(), PathAbort> {
         for at in 0..self.monitors.len() {
-            let result = self.monitors[at].end(self.monitor_states[at]);
+            let result = self.monitors[at].end(self.state.monitor_states[at]);
             self.handle_monitor_result(at, result)?;
         }
         Ok(())
@@ -134,7 +137,7 @@ impl GlobalState {
     fn handle_monitor_result(&mut self, at: usize, result: MonitorResult) -> Result<(), PathAbort> {
         match result {
             MonitorResult::Ok => {}
-            MonitorResult::Happened => self.occurred[at] = true,
+            MonitorResult::Happened => self.findings.occurred[at] = true,
             MonitorResult::Violated(detail) => {
                 return Err(PathAbort::Violation {
                     property: self.monitors[at].name().to_owned(),

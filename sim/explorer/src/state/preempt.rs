@@ -65,7 +65,7 @@ impl GlobalState {
         }
         for candidate in &candidates {
             let process = self.process_of(candidate.run.into());
-            let keeps_all = !self.rules.prunes_preemptions
+            let keeps_all = !self.config.prunes_preemptions
                 || others
                     .iter()
                     .any(|other| self.may_interfere(*other, process));
@@ -75,7 +75,7 @@ impl GlobalState {
                 };
                 if keeps_all || prefix.is_visible || candidates.iter().any(conflicts) {
                     out.push(Choice::Preempt(candidate.run, point));
-                    self.found_preemption = true;
+                    self.findings.has_preemption = true;
                 }
             }
         }
@@ -86,7 +86,7 @@ impl GlobalState {
     fn may_interfere(&self, other: Choice, process: Option<usize>) -> bool {
         let is_own = self.process_of(other) == process;
         match other {
-            Choice::Crash(_) => is_own || self.rules.detect_crashes_immediately,
+            Choice::Crash(_) => is_own || self.config.detect_crashes_immediately,
             // These do no more on the server than the step that they replace.
             Choice::LoseConnection(..) | Choice::Cancel(..) => is_own,
             _ => true,
@@ -120,11 +120,11 @@ impl GlobalState {
             let request = match choice {
                 Choice::Step(_, request) => request.0,
                 _ => {
-                    let mut own = self.connections.iter();
+                    let mut own = self.state.connections.iter();
                     own.find_map(|c| c.in_flight.filter(|_| usize::from(c.process) == process))?
                 }
             };
-            let node = self.processes[process].node;
+            let node = self.state.processes[process].node;
             let (at, _) = (node != NodeId::NONE).then(|| self.node(process).find(request))??;
             self.describe_request(process, node, at)
         });
@@ -144,14 +144,14 @@ impl GlobalState {
                     return None;
                 };
                 let conn = self.find_connection(process, *local);
-                match self.connections[conn].client {
+                match self.state.connections[conn].client {
                     ClientState::Lost => return None,
                     ClientState::Closed if !pending.orphan => return None,
                     _ => ServerStep::Submit(self.server_id(conn), sent.clone()),
                 }
             }
             Run::Late(session) => {
-                let late = self.connections[usize::from(session.0)].late?;
+                let late = self.state.connections[usize::from(session.0)].late?;
                 ServerStep::Submit(server(session), self.late_requests[&late].clone())
             }
             Run::Resume(session) if self.notification_wait(session.0.into()).is_some() => {
@@ -167,12 +167,12 @@ impl GlobalState {
         let db = &mut self.db;
         let mark = db.mark();
         let before = (db.committed_version(), db.now_micros());
-        if self.rules.prunes_preemptions {
+        if self.config.prunes_preemptions {
             db.begin_footprint();
         }
         let (session, progress) = step.run(db, at);
         let mut footprint = Footprint::default();
-        if self.rules.prunes_preemptions {
+        if self.config.prunes_preemptions {
             db.footprint_into(&mut footprint);
             db.end_footprint();
         }

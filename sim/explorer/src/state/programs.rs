@@ -25,7 +25,7 @@ impl GlobalState {
     /// Returns whether a timer is a sleep of an external program, and takes time.
     pub(super) fn is_program_sleep(&self, timer: &Timer) -> bool {
         let process = usize::from(timer.process);
-        if !self.actors[process].is_external {
+        if !self.config.actors[process].is_external {
             return false;
         }
         let node = self.node(process);
@@ -37,11 +37,11 @@ impl GlobalState {
 
     /// Returns whether an advance has ended the sleep of a program. That is a program's only signal.
     pub(super) fn is_woken(&self, process: usize) -> bool {
-        self.processes[process].signals > 0
+        self.state.processes[process].signals > 0
     }
 
     pub(super) fn set_woken(&mut self, process: usize, is_woken: bool) {
-        let (old, signals) = (self.processes[process], u32::from(is_woken));
+        let (old, signals) = (self.state.processes[process], u32::from(is_woken));
         self.set_process(process, ProcessState { signals, ..old });
     }
 
@@ -49,28 +49,39 @@ impl GlobalState {
     pub(super) fn is_idle_program(&self, process: usize) -> bool {
         let is_marker =
             |p: &Pending| matches!(p.action, Action::Local(ClientAction::WaitForSignal(_)));
-        self.actors[process].is_external
-            && self.processes[process].phase == Phase::Running
+        self.config.actors[process].is_external
+            && self.state.processes[process].phase == Phase::Running
             && self.node(process).pending.iter().any(is_marker)
     }
 
     /// Returns the sleeps of programs that have not ended, in the order of their turns.
     fn program_sleeps(&self) -> Vec<Timer> {
         let is_asleep = |t: &&Timer| self.is_program_sleep(t) && !self.is_woken(t.process.into());
-        let mut sleeps: Vec<Timer> = self.timers.iter().filter(is_asleep).copied().collect();
+        let mut sleeps: Vec<Timer> = self
+            .state
+            .timers
+            .iter()
+            .filter(is_asleep)
+            .copied()
+            .collect();
         // Ties do not depend on the numbering of processes that differ.
-        sleeps.sort_by_key(|timer| (timer.due, self.processes[usize::from(timer.process)].node));
+        sleeps.sort_by_key(|timer| {
+            (
+                timer.due,
+                self.state.processes[usize::from(timer.process)].node,
+            )
+        });
         sleeps
     }
 
     fn may_wake_out_of_turn(&self, timer: &Timer) -> bool {
         let is_active = |process: usize| {
-            self.processes[process].phase == Phase::Running
+            self.state.processes[process].phase == Phase::Running
                 && !self.is_idle_program(process)
                 && !self.node(process).is_repeating()
         };
-        self.processes[usize::from(timer.process)].sleeps < self.rules.sleeps
-            && (0..self.processes.len()).any(is_active)
+        self.state.processes[usize::from(timer.process)].sleeps < self.config.sleeps
+            && (0..self.state.processes.len()).any(is_active)
     }
 
     /// Appends an advance for each sleep of a program that may end now.
@@ -110,7 +121,7 @@ impl GlobalState {
             if !is_free || (!has_work && timer == first) {
                 self.set_woken(process, true);
             } else if self.may_wake_out_of_turn(&timer) {
-                let old = self.processes[process];
+                let old = self.state.processes[process];
                 let sleeps = old.sleeps + 1;
                 self.set_process(process, ProcessState { sleeps, ..old });
                 self.set_woken(process, true);
@@ -123,7 +134,7 @@ impl GlobalState {
     /// work until `due`, and another program has stopped polling. That program would have noticed.
     fn detect_missed_deadline(&mut self, sleeper: usize, due: i64) {
         let is_idle = |process: &usize| self.is_idle_program(*process);
-        let idle: Vec<usize> = (0..self.processes.len()).filter(is_idle).collect();
+        let idle: Vec<usize> = (0..self.state.processes.len()).filter(is_idle).collect();
         if idle.is_empty() || self.node(sleeper).is_repeating() {
             return;
         }
@@ -138,8 +149,7 @@ impl GlobalState {
             return;
         };
         for process in idle {
-            let longest = self.missed_deadline.entry(process).or_default();
-            *longest = micros.max(*longest);
+            self.learned.learn_missed_deadline(process, micros);
         }
     }
 
@@ -147,15 +157,16 @@ impl GlobalState {
     fn has_notifications(&mut self, process: usize, local: u16) -> bool {
         let conn = self.find_connection(process, local);
         let session = self.server_id(conn);
-        self.connections[conn].client == ClientState::Open
+        self.state.connections[conn].client == ClientState::Open
             && (self.db.protocol()).is_some_and(|server| server.has_notifications(session))
     }
 
     /// Appends a choice for each program that can receive notifications.
     #[inline(never)]
     pub(super) fn program_notification_choices(&mut self, out: &mut Vec<Choice>) {
-        for process in 0..self.processes.len() {
-            if !self.actors[process].is_external || self.processes[process].phase != Phase::Running
+        for process in 0..self.state.processes.len() {
+            if !self.config.actors[process].is_external
+                || self.state.processes[process].phase != Phase::Running
             {
                 continue;
             }
@@ -187,7 +198,7 @@ impl GlobalState {
         let first = report.notifications.first();
         let shown = first.map(|n| (Arc::clone(&n.channel), Arc::clone(&n.payload)));
         let response = Response::Exec(Ok(ClientAction::notification_result(shown)));
-        self.contention.found = true;
+        self.findings.has_contention = true;
         self.effects.response = Some(response.clone());
         let reply = HostResponse::Client(Arc::new(ClientReply { response, report }));
         self.deliver(process, ProcessInput::Response(request, reply))

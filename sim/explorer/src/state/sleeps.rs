@@ -31,7 +31,7 @@ impl GlobalState {
     #[inline(never)]
     pub(super) fn sleep_choices(&mut self, has_work: bool, out: &mut Vec<Choice>) {
         let now = self.db.now_micros();
-        let mut times: Vec<i64> = (self.timers.iter())
+        let mut times: Vec<i64> = (self.state.timers.iter())
             .filter(|timer| (1..FOREVER_MICROS).contains(&(timer.due - now)))
             .filter(|timer| self.has_sleeps_left(timer) && !(has_work && self.is_timeout(timer)))
             .map(|timer| timer.due)
@@ -52,7 +52,12 @@ impl GlobalState {
 
     /// Returns whether a statement in flight has reached a server timeout by the given time.
     fn has_overdue_statement(&mut self, at_micros: i64) -> bool {
-        if self.connections.iter().all(|conn| conn.in_flight.is_none()) {
+        if self
+            .state
+            .connections
+            .iter()
+            .all(|conn| conn.in_flight.is_none())
+        {
             return false;
         }
         let mark = self.mark();
@@ -64,7 +69,7 @@ impl GlobalState {
         self.undo_to(mark);
         events.iter().any(|event| {
             matches!(event, ServerEvent::Expire(session)
-                if self.connections[self.connection_index(*session)].in_flight.is_some())
+                if self.state.connections[self.connection_index(*session)].in_flight.is_some())
         })
     }
 
@@ -74,7 +79,7 @@ impl GlobalState {
             return false;
         };
         let due = self.db.now_micros().saturating_add(by);
-        (self.timers.iter())
+        (self.state.timers.iter())
             .any(|timer| timer.due == due && self.has_sleeps_left(timer) && !self.is_timeout(timer))
     }
 
@@ -83,19 +88,19 @@ impl GlobalState {
     pub(super) fn advance_clock(&mut self, by: i64) {
         self.touch(ExplorerObject::Advances);
         let mut charges_timeouts = false;
-        let wakes_program = self.rules.has_programs && self.wake_programs(by);
+        let wakes_program = self.config.has_programs && self.wake_programs(by);
         if !wakes_program && !self.ends_sleep(Choice::Advance(by)) {
-            match self.budget.clock.checked_sub(1) {
+            match self.state.budget.clock.checked_sub(1) {
                 Some(clock) => self.set_budget(Budget {
                     clock,
-                    ..self.budget
+                    ..self.state.budget
                 }),
                 None => charges_timeouts = true,
             }
         }
         let before = self.db.now_micros();
         let now = before + by;
-        let mut charged: Vec<usize> = (self.timers.iter())
+        let mut charged: Vec<usize> = (self.state.timers.iter())
             .filter(|timer| match self.is_timeout(timer) {
                 true => charges_timeouts && timer.due == now,
                 false => before < timer.due && timer.due <= now,
@@ -105,7 +110,7 @@ impl GlobalState {
             .collect();
         charged.dedup();
         for process in charged {
-            let old = self.processes[process];
+            let old = self.state.processes[process];
             let sleeps = old.sleeps + 1;
             self.set_process(process, ProcessState { sleeps, ..old });
         }
@@ -113,7 +118,7 @@ impl GlobalState {
     }
 
     fn has_sleeps_left(&self, timer: &Timer) -> bool {
-        self.processes[usize::from(timer.process)].sleeps < self.rules.sleeps
+        self.state.processes[usize::from(timer.process)].sleeps < self.config.sleeps
             && !self.is_program_sleep(timer)
     }
 

@@ -10,6 +10,7 @@ use super::{Frame, NO_STATE, REPORT_EVERY, Search, SearchResult, Stop, StopCondi
 use crate::search::outcomes::OutcomeSet;
 use crate::search::parallel::round::{Branch, Ending, Knowledge, Path, Round, Step, Task};
 use crate::state::global::{GlobalMark, PathAbort};
+use crate::state::learned::Counters;
 use crate::state::visited::Visited;
 
 /// The link from a search to the other threads of its round.
@@ -81,7 +82,7 @@ impl Search<'_> {
         self.rules_version = self.global.rules_version();
         round.agree_on(Knowledge::of(self.global).since(discoveries))?;
         self.reset_result();
-        (self.global.statements, self.global.waits) = (0, 0);
+        self.global.counters = Counters::default();
         let id = self.join(round);
         let mut has_worked = false;
         while let Some(task) = round.take_task() {
@@ -149,9 +150,9 @@ impl Search<'_> {
 
     /// Rebuilds the stack frame that another thread has handed over.
     fn enter_branch(&mut self, branch: Branch) -> Result<(), Ending> {
-        let counts = (self.global.statements, self.global.waits);
+        let counts = self.global.counters;
         let replayed = self.replay(&branch.path)?;
-        (self.global.statements, self.global.waits) = counts;
+        self.global.counters = counts;
         self.check_assumptions()?;
         // The shared table is meaningless unless all threads compute the same fingerprints.
         if replayed != Replayed::Completed || self.global.fingerprint() != branch.fingerprint {
@@ -224,7 +225,7 @@ impl Search<'_> {
     /// whether none of them has diverged.
     pub(crate) fn replay_discoveries(&mut self, paths: &[Path]) -> Result<bool, Ending> {
         self.reset_result();
-        let counts = (self.global.statements, self.global.waits);
+        let counts = self.global.counters;
         let mut replay_all = || {
             let mut is_faithful = true;
             for path in std::iter::once(&Path::new()).chain(paths) {
@@ -240,7 +241,7 @@ impl Search<'_> {
         };
         let result = replay_all();
         self.backtrack_to(0);
-        (self.global.statements, self.global.waits) = counts;
+        self.global.counters = counts;
         result
     }
 

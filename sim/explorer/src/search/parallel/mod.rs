@@ -31,6 +31,7 @@ use super::dfs::{OnProgress, Progress, Search, SearchResult, StopCondition};
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::reduction::reduce::Reducer;
+use crate::state::learned::Counters;
 use crate::state::visited::lock;
 
 /// Supplies the threads of a parallel search, which this crate may not start itself.
@@ -119,7 +120,7 @@ impl ActiveExploration {
             injected_bug: self.injected_bug,
             plan_mode: self.plan_mode,
             plan: self.plan.clone(),
-            preemptions: self.global.budget.preemptions,
+            preemptions: self.global.state.budget.preemptions,
             outcome_query: (self.checks.outcome_query).map(|query| self.global.db.text(query)),
         };
         let mut attempt = None;
@@ -217,11 +218,11 @@ impl ActiveExploration {
         }
         let mut merged = SearchResult::default();
         let mut transitions = Vec::new();
-        (self.global.statements, self.global.waits) = (0, 0);
+        self.global.counters = Counters::default();
         for report in exhausted.reports {
             (self.flags().zip(report.flags)).for_each(|(flag, is_set)| *flag |= is_set);
-            self.global.statements += report.statements;
-            self.global.waits += report.waits;
+            self.global.counters.statements += report.counters.statements;
+            self.global.counters.waits += report.counters.waits;
             transitions.push(report.result.transitions);
             merged.transitions += report.result.transitions;
             merged.terminal_states += report.result.terminal_states;

@@ -16,6 +16,7 @@ use super::round::{Ending, Round};
 use crate::explorer::ActiveExploration;
 use crate::reduction::reduce::{InjectedBug, Reductions};
 use crate::search::dfs::{Search, SearchResult, StopCondition};
+use crate::state::learned::Counters;
 
 /// The number of states that one thread explores alone before the first round. Most assumptions that
 /// are wrong fail this early, and would each cost a round.
@@ -39,8 +40,7 @@ pub(super) struct Job<'a> {
 /// The findings of a thread in a round that explored everything.
 pub(super) struct Report {
     pub(super) result: SearchResult,
-    pub(super) statements: u64,
-    pub(super) waits: u64,
+    pub(super) counters: Counters,
     /// The values of [`ActiveExploration::flags`].
     pub(super) flags: Vec<bool>,
     /// For each trie, the digests of its nodes.
@@ -84,8 +84,7 @@ impl Job<'_> {
         let tries = run.global.tries.iter();
         Ok(Some(Report {
             result,
-            statements: run.global.statements,
-            waits: run.global.waits,
+            counters: run.global.counters,
             histories: tries.map(|trie| trie.digests.all().clone()).collect(),
             plans: run.global.db.alternative_plans(),
             flags: run.flags().map(|flag| *flag).collect(),
@@ -134,13 +133,8 @@ impl ActiveExploration {
     /// Returns the flags that record whether something has happened in any execution.
     pub(super) fn flags(&mut self) -> impl Iterator<Item = &mut bool> {
         let (global, checks) = (&mut self.global, &mut self.checks);
-        let single = [
-            &mut global.contention.found,
-            &mut global.found_preemption,
-            &mut checks.left_to_server_timer,
-        ];
-        (single.into_iter())
-            .chain(&mut global.occurred)
+        (global.findings.flags())
+            .chain([&mut checks.left_to_server_timer])
             .chain(&mut checks.occurred)
             .chain(&mut checks.left_asleep)
     }
@@ -150,8 +144,8 @@ impl ActiveExploration {
         let global = &self.global;
         global.tries.iter().any(|trie| trie.digests.has_collision)
             || global.monitors.iter().any(|m| m.digests().has_collision)
-            || (global.serial.as_ref()).is_some_and(|logs| logs.is_order_dependent())
-            || (global.history.as_ref()).is_some_and(|history| history.is_order_dependent())
+            || (global.state.serial.as_ref()).is_some_and(|logs| logs.is_order_dependent())
+            || (global.state.history.as_ref()).is_some_and(|history| history.is_order_dependent())
     }
 }
 

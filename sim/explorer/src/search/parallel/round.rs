@@ -52,7 +52,8 @@ pub(crate) struct Knowledge {
     discoveries: u64,
     rules_version: u64,
     usage: UsageSummary,
-    flags: [bool; 7],
+    exposes_session_ids: bool,
+    has_clock_stopped: bool,
 }
 
 impl Knowledge {
@@ -61,15 +62,8 @@ impl Knowledge {
             discoveries: discovery::count(),
             rules_version: global.rules_version(),
             usage: global.db.usage_summary(),
-            flags: [
-                global.identity_observed,
-                global.name_observed,
-                global.event_has_identifier,
-                global.has_slept,
-                global.clock_observed,
-                global.db.exposes_session_ids(),
-                global.db.has_clock_stopped(),
-            ],
+            exposes_session_ids: global.db.exposes_session_ids(),
+            has_clock_stopped: global.db.has_clock_stopped(),
         }
     }
 

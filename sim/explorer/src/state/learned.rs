@@ -1,0 +1,123 @@
+//! What a search accumulates, and undo does not forget.
+//!
+//! The types differ in how the threads of a parallel search combine them. Each thread must know all
+//! that is [`Learned`] while it searches. [`Findings`] and [`Counters`] are merged at the end.
+
+use std::collections::BTreeMap;
+
+use rowlock_engine::discovery;
+
+/// Something that a search assumes never happens, until a step shows that it does.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Fact {
+    /// An error has named sessions, which rules out symmetry reduction.
+    IdentityObserved,
+    /// A process has read its name or drawn a random number.
+    NameObserved,
+    /// A monitor has seen a name or a generated UUID in an event.
+    IdentifierInEvent,
+    /// A process has started a sleep that takes time.
+    Slept,
+    /// A process has read its clock, and the server has been informed.
+    ClockObserved,
+}
+
+/// The facts that steps have revealed. The fields are private, so that every change reaches
+/// [`discovery::record`] and with it the other threads.
+#[derive(Debug, Default)]
+pub(crate) struct Learned {
+    /// One bit for each [`Fact`].
+    facts: u8,
+    missed_deadlines: BTreeMap<usize, i64>,
+}
+
+impl Learned {
+    #[inline]
+    pub(crate) fn knows(&self, fact: Fact) -> bool {
+        self.facts & (1 << fact as u8) != 0
+    }
+
+    /// Records a fact, and returns whether it is new.
+    #[inline]
+    pub(crate) fn learn(&mut self, fact: Fact) -> bool {
+        let is_new = !self.knows(fact);
+        if is_new {
+            self.facts |= 1 << fact as u8;
+            discovery::record();
+        }
+        is_new
+    }
+
+    /// Returns the programs that were idle while a deadline may have passed during the work of
+    /// another process, with the longest such advance in microseconds. It is `i64::MAX` if one did
+    /// pass.
+    pub(crate) fn missed_deadlines(&self) -> &BTreeMap<usize, i64> {
+        &self.missed_deadlines
+    }
+
+    /// Adds an advance to the [missed deadlines](Self::missed_deadlines) of a process.
+    pub(crate) fn learn_missed_deadline(&mut self, process: usize, micros: i64) {
+        let longest = self.missed_deadlines.get(&process);
+        if longest.is_none_or(|longest| *longest < micros) {
+            self.missed_deadlines.insert(process, micros);
+            discovery::record();
+        }
+    }
+}
+
+/// Whether something has happened in any execution. No reduction depends on these.
+#[derive(Debug, Default)]
+pub(crate) struct Findings {
+    /// Whether processes have conflicted: one blocked, was aborted, or accessed an object that
+    /// another had written on the same path.
+    pub(crate) has_contention: bool,
+    /// Whether a preemption has been enabled in some state.
+    pub(crate) has_preemption: bool,
+    /// For each monitor, whether it has reported its required event.
+    pub(crate) occurred: Vec<bool>,
+}
+
+impl Findings {
+    /// Returns all flags in a fixed order.
+    pub(crate) fn flags(&mut self) -> impl Iterator<Item = &mut bool> {
+        // A field that is added must be merged too, so this pattern names them all.
+        let Findings {
+            has_contention,
+            has_preemption,
+            occurred,
+        } = self;
+        [has_contention, has_preemption].into_iter().chain(occurred)
+    }
+}
+
+/// The statistics of a search.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Counters {
+    /// The number of statements submitted.
+    pub(crate) statements: u64,
+    /// The number of statements that blocked.
+    pub(crate) waits: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_change_is_a_discovery_and_a_repetition_is_none() {
+        let mut learned = Learned::default();
+        let mut is_discovery = |change: fn(&mut Learned)| {
+            let before = discovery::count();
+            change(&mut learned);
+            discovery::count() > before
+        };
+        assert!(is_discovery(|l| assert!(l.learn(Fact::Slept))));
+        assert!(!is_discovery(|l| assert!(!l.learn(Fact::Slept))));
+        assert!(is_discovery(|l| assert!(l.learn(Fact::ClockObserved))));
+        assert!(is_discovery(|l| l.learn_missed_deadline(0, 5)));
+        assert!(!is_discovery(|l| l.learn_missed_deadline(0, 4)));
+        assert!(is_discovery(|l| l.learn_missed_deadline(0, 6)));
+        assert_eq!(learned.missed_deadlines()[&0], 6);
+        assert!(!learned.knows(Fact::NameObserved));
+    }
+}
