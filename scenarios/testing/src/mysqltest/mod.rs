@@ -82,7 +82,7 @@ pub fn result_file(script: &Path) -> Option<PathBuf> {
 pub fn server_options(script: &Path) -> Vec<String> {
     let name = script.file_stem().unwrap_or_default().to_string_lossy();
     let file = script.with_file_name(format!("{name}-master.opt"));
-    let text = rowlock_scenarios::files::read_text(&file).unwrap_or_default();
+    let text = std::fs::read_to_string(file).unwrap_or_default();
     text.split_whitespace().map(str::to_owned).collect()
 }
 
