@@ -1,7 +1,7 @@
 //! The internal state of a simulated server in a form for display: row versions, locks and waits.
 //!
-//! Nothing here influences a verdict. Values and names are already formatted as the server would
-//! print them, so a report needs no knowledge of a particular engine.
+//! Nothing here influences the verdict of a search. Values and names are already formatted as the
+//! server would print them, so a report needs no knowledge of a particular engine.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,6 +17,10 @@ pub struct Trace {
     /// The cycle of dependencies that makes the run an anomaly, or empty if there is none. Each
     /// edge ends at the transaction where the next one starts.
     pub cycle: Vec<Dependency>,
+    /// The ascending indexes of the steps that start a statement, and in which it uses no user
+    /// table, sequence or lock. Such a statement reads only settings, catalogs and the like. Empty
+    /// for the replay of a schedule on a harness.
+    pub local_steps: Vec<usize>,
 }
 
 /// An edge of the direct serialization graph (Adya, "Weak Consistency", 1999, section 3.1).

@@ -1,12 +1,15 @@
 //! Reports for `--confirm`, and for a search on a real server that found no violation.
 
+use std::sync::Arc;
+
+use rowlock_model::redact;
 use rowlock_model::verdict::{Bounds, Counts};
 use rowlock_scenarios::replay::Confirmation;
 use rowlock_scenarios::replay::free::Evidence;
 use serde::Serialize;
 
 use crate::json::{self, CaseKeys, SCHEMA};
-use crate::layout::{pluralize, with_separators};
+use crate::layout::{pluralize, truncate, with_separators};
 use crate::status::Status;
 use crate::terminal::Case;
 
@@ -21,6 +24,9 @@ pub struct ConfirmationReport {
     pub has_programs: bool,
     /// The result.
     pub confirmation: Confirmation,
+    /// The statements whose results were left out of the comparison, because they use no table,
+    /// sequence or lock.
+    pub ignored: Vec<Arc<str>>,
 }
 
 #[derive(Serialize)]
@@ -53,17 +59,38 @@ impl ConfirmationReport {
             true => format!("on {} with the real programs", self.server),
             false => format!("on {}", self.server),
         };
+        let ignored = self.describe_ignored();
         match &self.confirmation {
             Confirmation::Confirmed(Evidence::Property) => format!("confirmed {place}"),
             Confirmation::Confirmed(Evidence::Outcomes) => {
-                format!("confirmed {place}: every statement had the same result")
+                format!("confirmed {place}: every statement had the same result{ignored}")
             }
             Confirmation::Unforced { reproduced, rounds } => {
-                format!("reproduced {reproduced} of {rounds} {place}; the order cannot be forced")
+                format!(
+                    "reproduced {reproduced} of {rounds} {place}{ignored}; the order cannot be forced"
+                )
             }
             Confirmation::Refuted(difference) => format!("not confirmed {place}: {difference}"),
             Confirmation::Inconclusive(reason) => format!("not checked {place}: {reason}"),
         }
+    }
+
+    /// Returns a clause that lists the ignored results, or nothing if there are none.
+    fn describe_ignored(&self) -> String {
+        const MAX_WIDTH: usize = 40;
+        if self.ignored.is_empty() {
+            return String::new();
+        }
+        let quote = |sql: &Arc<str>| {
+            let words: Vec<&str> = sql.split_whitespace().collect();
+            let line = words.join(" ");
+            format!("`{}`", truncate(&redact::mask(&line), MAX_WIDTH))
+        };
+        let statements: Vec<String> = self.ignored.iter().map(quote).collect();
+        format!(
+            ", ignoring the results of {} (no table or lock is involved)",
+            statements.join(", ")
+        )
     }
 
     /// Like [`message`](Self::message), but also says what confirming a schedule means.

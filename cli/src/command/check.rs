@@ -242,7 +242,7 @@ fn mode(config: &config::Check, selected: &SelectedCase<'_>) -> ExploreOptions {
         threads: config.threads.clone(),
         plans: config.plans,
         plan_share: None,
-        record_traces: config.html.is_requested(),
+        record_traces: config.html.is_requested() || config.confirm,
         allow_programs: config.allow_programs,
         programs: config.programs.clone(),
     }

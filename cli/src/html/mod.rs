@@ -175,7 +175,9 @@ impl HtmlReport {
             let entry = draft.entry(&result.case);
             let is_confirmed = result.status() == Status::Pass;
             entry.status = entry.status.max(result.status());
-            if !matches!(result.confirmation, Confirmation::Confirmed(_)) {
+            if !matches!(result.confirmation, Confirmation::Confirmed(_))
+                || !result.ignored.is_empty()
+            {
                 entry.notes.push(result.message());
             }
             let Some(run) = entry.runs.first_mut() else {

@@ -15,11 +15,13 @@ type Test = (&'static str, fn(&Client) -> TestResult);
 const RUNS_ONCE: [&str; 2] = ["--never", "SELECT id FROM job WHERE runs > 1"];
 const REAL: [&str; 2] = ["--on", "postgres"];
 
-const TESTS: [Test; 8] = [
+const TESTS: [Test; 10] = [
     ("confirms_a_race", confirms_a_race),
     ("confirms_faults", confirms_faults),
     ("confirms_a_preemption", confirms_a_preemption),
     ("refutes_a_false_finding", refutes_a_false_finding),
+    ("compares_every_result", compares_every_result),
+    ("lists_ignored_results", lists_ignored_results),
     (
         "finds_a_race_and_passes_its_fix",
         finds_a_race_and_passes_its_fix,
@@ -134,6 +136,67 @@ fn refutes_a_false_finding(client: &Client) -> TestResult {
         message.ends_with("got `0 affected`, but `2 affected` on the simulator"),
         "{message}"
     );
+    Ok(())
+}
+
+/// A condition that holds only on the simulator, whose transaction IDs are large.
+const IS_SIMULATED: &str = "txid_current() > 1000000";
+
+/// Confirms a lost update of two programs, which read `runs` into a variable and then execute
+/// `script`. Returns the verdict and the message.
+fn confirm_lost_update(client: &Client, script: &str) -> Result<(String, String), Failed> {
+    let file = tempfile::NamedTempFile::new()?;
+    let read = "BEGIN;\nSELECT runs FROM job WHERE id = 1 \\gset";
+    std::fs::write(file.path(), format!("{read}\n{script};\nCOMMIT;\n"))?;
+    let options = ["--guarantee", "serializable", "--confirm"];
+    let lines = client.run(&[&options], &["-f", &file.path().to_string_lossy()], 1)?;
+    let text = |key: &str| lines[1][key].as_str().unwrap_or_default().to_owned();
+    Ok((text("verdict"), text("message")))
+}
+
+fn compares_every_result(client: &Client) -> TestResult {
+    let write = "UPDATE job SET runs = :runs + 1 WHERE id = 1";
+    let cases = [
+        (
+            format!("{write} AND {IS_SIMULATED} /* current_ pg_ */"),
+            "got `0 affected`",
+        ),
+        // A lock matters like a table, and so does a table of which no row is read.
+        (
+            format!("SELECT pg_try_advisory_xact_lock_shared(1), {IS_SIMULATED};\n{write}"),
+            "got `",
+        ),
+        (
+            format!("SELECT id FROM job WHERE NOT {IS_SIMULATED};\n{write}"),
+            "got `",
+        ),
+        // The first result is ignored, but it changes what the program writes.
+        (
+            format!(
+                "SELECT ({IS_SIMULATED})::int AS step \\gset\n{}",
+                write.replace("+ 1", "+ :step")
+            ),
+            "sent `",
+        ),
+    ];
+    for (script, difference) in cases {
+        let (verdict, message) = confirm_lost_update(client, &script)?;
+        assert_eq!(verdict, "refuted", "{script}: {message}");
+        assert!(message.contains(difference), "{script}: {message}");
+    }
+    let batch = format!("{write} AND {IS_SIMULATED} \\; SELECT 1");
+    let (verdict, message) = confirm_lost_update(client, &batch)?;
+    assert_eq!(verdict, "inconclusive", "{message}");
+    Ok(())
+}
+
+fn lists_ignored_results(client: &Client) -> TestResult {
+    let script = "SELECT version();\nSELECT pg_backend_pid(), now();\n\
+        UPDATE job SET runs = :runs + 1 WHERE id = 1";
+    let (verdict, message) = confirm_lost_update(client, script)?;
+    assert_eq!(verdict, "confirmed", "{message}");
+    let ignored = "ignoring the results of `SELECT version();` (no table or lock is involved)";
+    assert!(message.ends_with(ignored), "{message}");
     Ok(())
 }
 

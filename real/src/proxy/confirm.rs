@@ -12,14 +12,16 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::program::WAKE_STEP;
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement};
+use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Violation;
-use rowlock_model::{ErrorClass, Guarantee, Outcome, Value};
+use rowlock_model::{Guarantee, Outcome};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use super::checks::{Checks, FAILURE, OBSERVABLE};
 use super::database::Database;
+use super::differences::{Differences, shape};
 use super::execution::{Execution, Policy};
 use super::pause::{Pauses, can_pause};
 use super::process::Phase;
@@ -64,38 +66,63 @@ enum Mode {
     Racing(Duration),
 }
 
+/// The result of running a counterexample's programs on a real server.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ConfirmationRun {
+    /// Whether the server showed the violation.
+    pub confirmation: Confirmation,
+    /// The outcome of each event, as far as it was compared in the order of the schedule.
+    pub outcomes: Vec<Option<ObservedOutcome>>,
+    /// If equal results are the evidence, the statements whose results were not required to be
+    /// equal, because they use no table, sequence or lock.
+    pub ignored: Vec<Arc<str>>,
+}
+
+impl From<Confirmation> for ConfirmationRun {
+    fn from(confirmation: Confirmation) -> ConfirmationRun {
+        ConfirmationRun {
+            confirmation,
+            outcomes: Vec::new(),
+            ignored: Vec::new(),
+        }
+    }
+}
+
+/// The counterexample to confirm.
+#[derive(Clone, Copy)]
+pub(super) struct Counterexample<'a> {
+    pub(super) case: &'a Case,
+    pub(super) violation: &'a Violation,
+    pub(super) server_ids: &'a [(ServerIdKind, i64)],
+}
+
 /// The result of one run.
-enum Attempt {
-    Violated,
-    /// The property was not violated. Holds the first difference from the schedule, if any.
-    Passed(Option<String>),
+struct Attempt<'a> {
+    is_violated: bool,
+    differences: Differences<'a>,
 }
 
 pub(super) fn confirm(
     database: &mut Database,
-    case: &Case,
-    violation: &Violation,
+    counterexample: Counterexample<'_>,
     interrupt: Interrupt<'_>,
-) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ProxyError> {
-    let mut outcomes = Vec::new();
-    let confirmation = match try_confirm(database, case, violation, interrupt, &mut outcomes) {
-        Ok(confirmation) => confirmation,
+) -> Result<ConfirmationRun, ProxyError> {
+    match try_confirm(database, counterexample, interrupt) {
+        Ok(run) => Ok(run),
         Err(Halt::Limit(reason) | Halt::Error(ProxyError::Unsupported(reason))) => {
-            Confirmation::Inconclusive(reason)
+            Ok(Confirmation::Inconclusive(reason).into())
         }
-        Err(Halt::Error(error)) => return Err(error),
+        Err(Halt::Error(error)) => Err(error),
         Err(Halt::Restart) => unreachable!("a confirmation reuses no reactions"),
-    };
-    Ok((confirmation, outcomes))
+    }
 }
 
 fn try_confirm(
     database: &mut Database,
-    case: &Case,
-    violation: &Violation,
+    counterexample: Counterexample<'_>,
     interrupt: Interrupt<'_>,
-    outcomes: &mut Vec<Option<ObservedOutcome>>,
-) -> Result<Confirmation, Halt> {
+) -> Result<ConfirmationRun, Halt> {
+    let (case, violation) = (counterexample.case, counterexample.violation);
     let events = &violation.schedule.events;
     if case.pooler > 0
         || events
@@ -106,19 +133,26 @@ fn try_confirm(
         return Err(Halt::Limit(reason.to_owned()));
     }
     let points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
-    let mut difference = None;
+    let evidence = evidence(case, violation);
+    let (mut difference, mut outcomes, mut ignored) = (None, Vec::new(), Vec::new());
+    let mut run = |database: &mut Database, mode| {
+        let mut run = attempt(database, counterexample, mode, interrupt)?;
+        if run.is_violated && evidence == Evidence::Outcomes {
+            run.differences.ignored.retain(|sql| !ignored.contains(sql));
+            ignored.append(&mut run.differences.ignored);
+        }
+        Ok::<_, Halt>(run)
+    };
     if points.iter().all(|point| can_pause(database, point)) {
         for timeout in VICTIM_TIMEOUTS {
-            match attempt(
-                database,
-                case,
-                violation,
-                Mode::Forced(timeout),
-                interrupt,
-                outcomes,
-            )? {
-                Attempt::Violated => return Ok(Confirmation::Confirmed(evidence(case, violation))),
-                Attempt::Passed(found) => difference = found,
+            let run = run(database, Mode::Forced(timeout))?;
+            (difference, outcomes) = (run.differences.first, run.differences.outcomes);
+            if run.is_violated {
+                return Ok(ConfirmationRun {
+                    confirmation: Confirmation::Confirmed(evidence),
+                    outcomes,
+                    ignored,
+                });
             }
         }
     }
@@ -129,22 +163,28 @@ fn try_confirm(
     let has_waiters = events.iter().any(|e| matches!(e.choice, Choice::Resume(_)));
     let is_forced = points.is_empty() && !events.iter().any(is_clock_choice);
     if is_forced && (database.can_suspend_backends() || !has_waiters) {
-        let same = "every statement had the same result, but the property was not violated";
-        return Ok(Confirmation::Refuted(difference.unwrap_or(same.into())));
+        let same = "the run followed the counterexample, but the property was not violated";
+        return Ok(ConfirmationRun {
+            confirmation: Confirmation::Refuted(difference.unwrap_or(same.into())),
+            outcomes,
+            ignored,
+        });
     }
-    // The following rounds do not keep to the order of the events.
-    outcomes.clear();
     let (mut reproduced, mut rounds, start) = (0, 0, Instant::now());
     while rounds < MAX_ROUNDS
         && reproduced < ENOUGH_REPRODUCTIONS
         && start.elapsed() < ROUNDS_TIMEOUT
     {
         let mode = Mode::Racing(Duration::from_micros(u64::from(rounds) * 370 % 2_000));
-        let result = attempt(database, case, violation, mode, interrupt, &mut Vec::new())?;
-        reproduced += u32::from(matches!(result, Attempt::Violated));
+        reproduced += u32::from(run(database, mode)?.is_violated);
         rounds += 1;
     }
-    Ok(Confirmation::Unforced { reproduced, rounds })
+    Ok(ConfirmationRun {
+        confirmation: Confirmation::Unforced { reproduced, rounds },
+        // The rounds do not keep to the order of the events.
+        outcomes: Vec::new(),
+        ignored,
+    })
 }
 
 /// Returns whether the event chooses the second in which a program reads its clock. A real program
@@ -182,15 +222,14 @@ fn belongs_to(actor: &str, process: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// Runs the programs once, and stores the outcome of each event that it observes in `outcomes`.
-fn attempt(
+/// Runs the programs once.
+fn attempt<'a>(
     database: &mut Database,
-    case: &Case,
-    violation: &Violation,
+    counterexample: Counterexample<'a>,
     mode: Mode,
     interrupt: Interrupt<'_>,
-    outcomes: &mut Vec<Option<ObservedOutcome>>,
-) -> Result<Attempt, Halt> {
+) -> Result<Attempt<'a>, Halt> {
+    let (case, violation) = (counterexample.case, counterexample.violation);
     database.reset(case, interrupt)?;
     let events = &violation.schedule.events[..];
     let victims = events
@@ -224,6 +263,7 @@ fn attempt(
     let pauses = Pauses::install(&mut run, &database.runtime, &points)?;
     run.holds_reports = true;
     run.start_processes(case)?;
+    let mut differences = Differences::new(case, violation, counterexample.server_ids);
     let mut follower = Follower {
         run,
         pauses,
@@ -231,10 +271,8 @@ fn attempt(
         mode,
         holds_waiters: database.can_suspend_backends(),
         sessions: BTreeMap::new(),
-        difference: None,
-        outcomes: vec![None; events.len()],
+        differences: &mut differences,
         ends_idle: false,
-        compares_values: evidence(case, violation) == Evidence::Outcomes,
     };
     let mut checks = Checks::new(case, Some(&violation.property));
     let mut is_violated = checks.after_step(&mut follower.run)?.is_some();
@@ -245,23 +283,26 @@ fn attempt(
         is_violated = checks.after_step(&mut follower.run)?.is_some();
     }
     let programs_wait = |e: &Event| is_wake(e) || (e.statement.iter()).any(|s| is_listen(&s.sql));
-    follower.ends_idle = follower.difference.is_none() && events.iter().any(programs_wait);
-    if follower.compares_values {
-        is_violated = follower.difference.is_none();
+    follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
+    if evidence(case, violation) == Evidence::Outcomes {
+        is_violated = follower.differences.first.is_none();
+        if is_violated && let Some(reason) = follower.differences.uncompared.take() {
+            return Err(Halt::Limit(reason));
+        }
     } else if !is_violated {
         is_violated = follower.drain(&mut checks)?;
     }
-    *outcomes = follower.outcomes;
+    drop(follower);
     // A program that took another path may fail for an unrelated reason.
-    let is_unrelated = violation.property == FAILURE && follower.difference.is_some();
-    Ok(match is_violated && !is_unrelated {
-        true => Attempt::Violated,
-        false => Attempt::Passed(follower.difference),
+    let is_unrelated = violation.property == FAILURE && differences.has_diverged;
+    Ok(Attempt {
+        is_violated: is_violated && !is_unrelated,
+        differences,
     })
 }
 
 /// Performs the events of a schedule in a run.
-struct Follower<'a> {
+struct Follower<'a, 'b> {
     run: Execution<'a>,
     pauses: Pauses<'a>,
     events: &'a [Event],
@@ -270,9 +311,7 @@ struct Follower<'a> {
     holds_waiters: bool,
     /// The connection that each session label of the schedule has been matched with.
     sessions: BTreeMap<Arc<str>, usize>,
-    difference: Option<String>,
-    outcomes: Vec<Option<ObservedOutcome>>,
-    compares_values: bool,
+    differences: &'a mut Differences<'b>,
     /// Whether programs that are asleep at the end of the schedule count as finished.
     ends_idle: bool,
 }
@@ -287,12 +326,7 @@ enum Match {
     Missing,
 }
 
-impl Follower<'_> {
-    fn differ(&mut self, number: usize, description: String) {
-        let text = || format!("at event {}, {description}", number + 1);
-        self.difference.get_or_insert_with(text);
-    }
-
+impl Follower<'_, '_> {
     /// Performs one event. Returns whether the run can follow the schedule any further.
     fn follow(&mut self, number: usize) -> Result<bool, Halt> {
         let event = &self.events[number];
@@ -307,12 +341,13 @@ impl Follower<'_> {
             (Choice::Step(id, _), ..) if self.follow_program(event, usize::from(id.0))? => {}
             (Choice::Step(..), ..) if is_handshake(event) => {}
             (Choice::Step(id, _) | Choice::LoseConnection(id, ..), Some(statement), _) => {
-                match self.find_request(usize::from(id.0), &event.actor, statement)? {
+                match self.find_request(number, usize::from(id.0), statement)? {
                     Match::Found(at) => self.send(number, at)?,
                     Match::Skip => {}
                     Match::Missing => {
                         let (actor, sql) = (&event.actor, statement.sql.trim());
-                        self.differ(number, format!("{actor} did not send: {sql}"));
+                        self.differences
+                            .diverge(number, format!("{actor} did not send: {sql}"));
                         return Ok(false);
                     }
                 }
@@ -356,7 +391,8 @@ impl Follower<'_> {
         self.await_condition(EVENT_TIMEOUT, |run| listens(run) || !is_running(run))?;
         if !listens(&self.run) || !is_running(&self.run) {
             let actor = &self.events[number].actor;
-            self.differ(number, format!("{actor} was not listening for {title}"));
+            self.differences
+                .diverge(number, format!("{actor} was not listening for {title}"));
             return Ok(false);
         }
         self.run.send_request(process, title)?;
@@ -503,10 +539,11 @@ impl Follower<'_> {
     /// precede it and execute nothing are released on the way.
     fn find_request(
         &mut self,
+        number: usize,
         process: usize,
-        actor: &Arc<str>,
         wanted: &Statement,
     ) -> Result<Match, Halt> {
+        let actor = &self.events[number].actor;
         let is_parse = wanted.is(ProtocolStep::Parse);
         let is_auxiliary = is_parse || wanted.is(ProtocolStep::Sync);
         let wanted_shape = shape(&wanted.sql);
@@ -526,7 +563,8 @@ impl Follower<'_> {
             let same = held.iter().find(|(_, request)| is_same(request));
             let auxiliary = held.iter().find(|(_, request)| request.statement.is_none());
             // The simulator applies the startup parameters with a statement of its own.
-            let is_startup = bound.is_none() && is_setting(&wanted.sql);
+            let is_startup =
+                bound.is_none() && is_setting(&wanted.sql) && self.differences.is_local(number);
             let found = match (same, auxiliary, held.first()) {
                 (Some((at, _)), ..) => Some(*at),
                 (None, _, Some(_)) if is_auxiliary || is_startup => return Ok(Match::Skip),
@@ -543,6 +581,12 @@ impl Follower<'_> {
             };
             if let Some(at) = found {
                 self.sessions.insert(Arc::clone(actor), at);
+                let request = self.run.connections[at].held.as_ref();
+                if let Some(sent) = request.and_then(|request| request.statement.as_ref())
+                    && !is_handshake(&self.events[number])
+                {
+                    self.differences.compare_statement(number, sent);
+                }
                 return Ok(Match::Found(at));
             }
             let member = &self.run.members[process];
@@ -564,59 +608,19 @@ impl Follower<'_> {
 
     /// Compares the state of a connection's request with the outcome of an event.
     fn compare(&mut self, number: usize, at: usize) {
-        let event = &self.events[number];
         let connection = &self.run.connections[at];
-        let actual = match (&connection.running, &connection.outcome) {
-            (None, Some(outcome)) => outcome.clone(),
-            _ => Outcome::Waits(Vec::new()),
+        let (actual, earlier) = match (&connection.running, &connection.outcome) {
+            (None, Some(outcome)) => (outcome.clone(), &connection.earlier_results[..]),
+            _ => (Outcome::Waits(Vec::new()), &[][..]),
         };
-        let mut own = self.events[..=number]
-            .iter()
-            .rev()
-            .filter(|e| e.actor == event.actor);
-        let sql = own
-            .find_map(|e| e.statement.as_ref())
-            .map_or("", |s| &*s.sql);
-        // Catalogs and server functions describe the particular server.
-        let names = ["pg_", "information_schema", "version()", "current_", "@@"];
-        let is_about_server = names.iter().any(|name| sql.to_lowercase().contains(name));
-        let is_same = match (&event.outcome, &actual) {
-            (None, _) => true,
-            (Some(Outcome::Waits(_)), Outcome::Waits(_)) => true,
-            (Some(Outcome::Pauses(_)), actual) => {
-                matches!(actual, Outcome::Waits(_)) || matches!(self.mode, Mode::Racing(_))
-            }
-            (Some(Outcome::Failed(expected)), Outcome::Failed(actual)) => {
-                expected.code == actual.code
-                    || [expected.class, actual.class] == [ErrorClass::ConnectionLost; 2]
-            }
-            (Some(Outcome::Done(expected)), Outcome::Done(actual)) => {
-                let rows = expected.rows.iter().zip(actual.rows.iter());
-                let mut values = rows.flat_map(|(a, b)| a.iter().zip(b.iter()));
-                // The tag is empty if the client fetches the rows in parts.
-                let is_partial = actual.tag.is_empty() || &*actual.tag == "COPY";
-                let counts_match = expected.rows.len() == actual.rows.len()
-                    && (expected.affected == actual.affected || !expected.rows.is_empty());
-                let values_match = !self.compares_values || values.all(|(a, b)| is_alike(a, b));
-                is_partial
-                    || (counts_match && values_match)
-                    || (is_about_server && !sql.contains("advisory"))
-            }
-            _ => false,
+        let actual = match (&self.events[number].outcome, actual, self.mode) {
+            // A statement is paused by making it wait. In a race it is not paused, and its result is
+            // compared at the event that continues it.
+            (Some(pause @ Outcome::Pauses(_)), Outcome::Waits(_), _)
+            | (Some(pause @ Outcome::Pauses(_)), _, Mode::Racing(_)) => pause.clone(),
+            (_, actual, _) => actual,
         };
-        if let Some(expected) = event.outcome.as_ref().filter(|_| !is_same) {
-            let actor = &event.actor;
-            let text = format!("{actor} got `{actual}`, but `{expected}` on the simulator");
-            self.differ(number, text);
-        }
-        self.outcomes[number] = event.outcome.as_ref().map(|expected| ObservedOutcome {
-            outcome: match (expected, actual) {
-                // A statement is paused by making it wait.
-                (Outcome::Pauses(_), Outcome::Waits(_)) => Outcome::Pauses(None),
-                (_, actual) => actual,
-            },
-            matches: is_same,
-        });
+        self.differences.compare_outcome(number, actual, earlier);
     }
 
     /// Lets the processes run to their ends. Returns whether that violates the property.
@@ -663,34 +667,4 @@ fn is_listen(sql: &str) -> bool {
 fn is_setting(sql: &str) -> bool {
     let sql = sql.trim_start().to_ascii_lowercase();
     sql.starts_with("set ") || sql.contains("set_config(")
-}
-
-/// Returns the words of a statement that are not literals or generated names, which differ from
-/// those in the schedule.
-fn shape(sql: &str) -> Vec<&str> {
-    let outside_quotes = sql.split('\'').step_by(2);
-    let words =
-        outside_quotes.flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
-    let mut words: Vec<&str> = words
-        .filter(|word| !word.is_empty() && !word.contains(|c: char| c.is_ascii_digit()))
-        .collect();
-    if let Some(at) = words
-        .iter()
-        .position(|w| w.eq_ignore_ascii_case("savepoint"))
-    {
-        words.truncate(at + 1);
-    }
-    words
-}
-
-/// Returns whether two values are equal, or are of a kind that differs between runs.
-fn is_alike(expected: &Value, actual: &Value) -> bool {
-    let is_uuid = |text: &str| text.len() == 36 && text.matches('-').count() == 4;
-    match (expected, actual) {
-        (Value::Text(a), Value::Text(b)) if is_uuid(a) && is_uuid(b) => true,
-        // The binary format of a user-defined type is not decoded.
-        (Value::Text(text), Value::Bytes(bytes)) => text.as_bytes() == &**bytes,
-        _ if expected.has_finite_timestamp() && actual.has_finite_timestamp() => true,
-        _ => expected.to_string() == actual.to_string(),
-    }
 }

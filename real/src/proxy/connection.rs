@@ -56,6 +56,8 @@ pub(super) struct Connection {
     pub(super) running: Option<Running>,
     /// The outcome of the last request.
     pub(super) outcome: Option<Outcome>,
+    /// The results that preceded `outcome`, if the request had several statements.
+    pub(super) earlier_results: Vec<QueryResult>,
     /// The replies that the client has not received yet.
     pub(super) output: Vec<u8>,
     /// Whether the replies are kept until the rest of their pipeline has run.
@@ -147,6 +149,7 @@ impl Connection {
             is_late: false,
             running: None,
             outcome: None,
+            earlier_results: Vec::new(),
             output: Vec::new(),
             withholds_output: false,
             is_orphan: false,

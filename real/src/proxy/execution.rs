@@ -533,7 +533,12 @@ impl<'a> Execution<'a> {
             self.events[event].outcome = Some(running.outcome());
         }
         if event.is_some() || running.request.continues {
-            self.connections[at].outcome = Some(running.outcome());
+            let connection = &mut self.connections[at];
+            connection.outcome = Some(running.outcome());
+            connection.earlier_results = running.result.replies.clone();
+            if running.result.error.is_none() {
+                connection.earlier_results.pop();
+            }
         }
     }
 

@@ -11,6 +11,7 @@ mod checks;
 mod confirm;
 mod connection;
 mod database;
+mod differences;
 mod execution;
 mod http;
 mod mysql;
@@ -25,13 +26,15 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use rowlock_model::DbError;
+use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::{Counts, Exploration, Violation};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::HarnessError;
-use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use crate::sandbox::Sandbox;
 use crate::target::Target;
+pub use confirm::ConfirmationRun;
+use confirm::Counterexample;
 use database::Database;
 
 /// An error that prevented a run. It says nothing about the programs' correctness.
@@ -142,8 +145,9 @@ impl Proxy {
     }
 
     /// Runs the processes of `case` together in the order of a counterexample, and checks whether
-    /// they violate the same property. Also returns the outcome of each event, as far as it was
-    /// observed in the order of the schedule.
+    /// they violate the same property. `server_ids` are the simulator's session and transaction IDs
+    /// in the counterexample. Unless it has a [trace](Violation::trace), even the results that only
+    /// describe the server must be equal.
     ///
     /// # Errors
     /// See [`ProxyError`].
@@ -151,10 +155,16 @@ impl Proxy {
         &mut self,
         case: &Case,
         violation: &Violation,
+        server_ids: &[(ServerIdKind, i64)],
         interrupt: Interrupt<'_>,
-    ) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ProxyError> {
+    ) -> Result<ConfirmationRun, ProxyError> {
         self.database.forget_setup()?;
-        confirm::confirm(&mut self.database, case, violation, interrupt)
+        let counterexample = Counterexample {
+            case,
+            violation,
+            server_ids,
+        };
+        confirm::confirm(&mut self.database, counterexample, interrupt)
     }
 
     /// Runs the processes of `case` in every order of their statements, until one order violates a

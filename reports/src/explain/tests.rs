@@ -94,7 +94,7 @@ fn trace(states: Vec<ServerState>) -> Trace {
     Trace {
         sessions: labels.map(|(id, l)| (SessionId(id), l.into())).collect(),
         states,
-        cycle: Vec::new(),
+        ..Trace::default()
     }
 }
 

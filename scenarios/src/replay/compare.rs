@@ -1,9 +1,38 @@
 //! Compares expected and actual outcomes, and describes their differences.
 
+use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, Value};
 
 use super::server_ids::IdMap;
 use crate::harness::UNKNOWN_BLOCKER;
+
+/// Compares the run of external programs on a real server with their run on the simulator.
+///
+/// Programs generate UUIDs and timestamps themselves, and these carry no mark. Every UUID therefore
+/// matches up to a consistent renaming, and timestamps also match within text.
+#[derive(Clone, Debug)]
+pub struct Comparison(IdMap);
+
+impl Comparison {
+    /// Starts a comparison. `server_ids` are the simulator's session and transaction IDs. The UUIDs
+    /// in the script `setup` are constants, which match only themselves.
+    pub fn for_programs(server_ids: &[(ServerIdKind, i64)], setup: &str) -> Comparison {
+        let mut ids = IdMap::for_programs(server_ids);
+        let setup = Value::text(setup);
+        ids.unify(&setup, &setup);
+        Comparison(ids)
+    }
+
+    /// Returns whether an outcome matches the expected one, by the rules of a replay.
+    pub fn outcomes_match(&mut self, expected: &Outcome, actual: &Outcome) -> bool {
+        outcomes_match(expected, actual, &mut self.0)
+    }
+
+    /// Returns whether two lists of values match, such as the arguments of two statements.
+    pub fn rows_match(&mut self, expected: &[Value], actual: &[Value]) -> bool {
+        self.0.try_unify(|ids| rows_match(expected, actual, ids))
+    }
+}
 
 /// Returns whether `actual` matches `expected`.
 ///
@@ -15,12 +44,7 @@ use crate::harness::UNKNOWN_BLOCKER;
 pub(super) fn outcomes_match(expected: &Outcome, actual: &Outcome, ids: &mut IdMap) -> bool {
     match (expected, actual) {
         (Outcome::Done(expected), Outcome::Done(actual)) => {
-            let mut tentative = ids.clone();
-            let same = results_match(expected, actual, &mut tentative);
-            if same {
-                *ids = tentative;
-            }
-            same
+            ids.try_unify(|ids| results_match(expected, actual, ids))
         }
         (Outcome::Failed(expected), Outcome::Failed(actual)) => errors_match(expected, actual),
         (Outcome::Waits(expected), Outcome::Waits(actual)) => {
@@ -60,10 +84,14 @@ fn rows_match(expected: &[Value], actual: &[Value], ids: &mut IdMap) -> bool {
 }
 
 fn values_match(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
-    matches!(
-        (expected, actual),
-        (Value::Timestamp(_), Value::Timestamp(_)) | (Value::TimestampTz(_), Value::TimestampTz(_))
-    ) || ids.unify(expected, actual)
+    match (expected, actual) {
+        (Value::Timestamp(_), Value::Timestamp(_))
+        | (Value::TimestampTz(_), Value::TimestampTz(_)) => {
+            expected.has_finite_timestamp() && actual.has_finite_timestamp() || expected == actual
+        }
+        (Value::Array(expected), Value::Array(actual)) => rows_match(expected, actual, ids),
+        _ => ids.unify(expected, actual),
+    }
 }
 
 /// Results with more rows than this are described by their differing rows only.
@@ -95,7 +123,7 @@ fn describe_row_difference(result: &QueryResult, other: &QueryResult) -> Option<
 }
 
 /// Describes an outcome in enough detail to distinguish it from `other`.
-pub(super) fn describe(outcome: &Outcome, other: &Outcome) -> String {
+pub fn describe(outcome: &Outcome, other: &Outcome) -> String {
     let short = match outcome {
         Outcome::Waits(blockers) if !blockers.is_empty() => {
             format!("waits ({})", blockers.join(", "))
@@ -124,5 +152,32 @@ pub(super) fn describe(outcome: &Outcome, other: &Outcome) -> String {
             )
         }
         _ => short,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const IDS: [&str; 3] = [
+        "6ccd780c-baba-4026-9564-5b8c656024db",
+        "7ccd780c-baba-4026-9564-5b8c656024db",
+        "8ccd780c-baba-4026-9564-5b8c656024db",
+    ];
+
+    #[test]
+    fn values_that_programs_generate_match_consistently() {
+        let setup = format!("INSERT INTO job VALUES ('{}')", IDS[0]);
+        let mut comparison = Comparison::for_programs(&[], &setup);
+        let mut matches = |expected: &str, actual: &str| {
+            comparison.rows_match(&[Value::text(expected)], &[Value::text(actual)])
+        };
+        assert!(!matches(IDS[0], IDS[1]), "the setup has a constant");
+        assert!(matches(&format!("é {}", IDS[1]), &format!("é {}", IDS[2])));
+        assert!(matches(&IDS[1].replace('-', ""), &IDS[2].replace('-', "")));
+        assert!(!matches(IDS[1], IDS[1]), "it is already paired");
+        let (early, late) = ("2024-01-01T00:00:00Z", "2026-12-31T10:11:12.5Z");
+        assert!(matches(&format!("at {early} a"), &format!("at {late} a")));
+        assert!(!matches(&format!("at {early} a"), &format!("at {late} b")));
     }
 }

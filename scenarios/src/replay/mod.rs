@@ -34,6 +34,7 @@ use crate::scenario::Case;
 use crate::schedule::ScheduleFile;
 
 pub use branch::{BranchMatch, find_matching_branch};
+pub use compare::{Comparison, describe};
 pub use confirmation::{Confirmation, ObservedOutcome};
 pub use mirror::{Agreement, Difference, Mirror, mirror};
 pub use plans::replay_with_any_plans;

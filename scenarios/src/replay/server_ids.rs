@@ -5,6 +5,7 @@
 use rowlock_model::Value;
 use rowlock_model::server_id::ServerIdKind;
 
+use super::timestamps::mask_timestamps;
 use super::uuid::UuidMap;
 
 /// A bijection between the server-assigned IDs of two runs.
@@ -16,15 +17,35 @@ pub(super) struct IdMap {
     pairs: Vec<(ServerIdKind, i64, i64)>,
     /// The corresponding mapping for generated UUIDs.
     uuids: UuidMap,
+    /// Whether the timestamps within text match each other.
+    masks_timestamps: bool,
 }
 
 impl IdMap {
     pub(super) fn new(ids: &[(ServerIdKind, i64)]) -> IdMap {
         IdMap {
             ids: ids.to_vec(),
-            pairs: Vec::new(),
-            uuids: UuidMap::default(),
+            ..IdMap::default()
         }
+    }
+
+    /// Like [`new`](Self::new), for runs of programs. See [`Comparison`](super::Comparison).
+    pub(super) fn for_programs(ids: &[(ServerIdKind, i64)]) -> IdMap {
+        IdMap {
+            uuids: UuidMap::unmarked(),
+            masks_timestamps: true,
+            ..IdMap::new(ids)
+        }
+    }
+
+    /// Calls `compare`, and keeps the pairs that it adds only if it returns true.
+    pub(super) fn try_unify(&mut self, compare: impl FnOnce(&mut IdMap) -> bool) -> bool {
+        let mut tentative = self.clone();
+        let is_same = compare(&mut tentative);
+        if is_same {
+            *self = tentative;
+        }
+        is_same
     }
 
     fn kind(&self, number: i64) -> Option<ServerIdKind> {
@@ -42,6 +63,9 @@ impl IdMap {
             },
             (Value::Array(e), Value::Array(g)) => {
                 e.len() == g.len() && e.iter().zip(g.iter()).all(|(e, g)| self.unify(e, g))
+            }
+            (Value::Text(e), Value::Text(g)) if self.masks_timestamps => {
+                self.uuids.unify(&mask_timestamps(e), &mask_timestamps(g))
             }
             (Value::Text(e), Value::Text(g)) => self.uuids.unify(e, g),
             (Value::Bytes(e), Value::Bytes(g)) => self.uuids.unify_bytes(e, g),

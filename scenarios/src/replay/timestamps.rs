@@ -80,3 +80,27 @@ impl TimestampMap {
         Ok(first.actual.clone())
     }
 }
+
+/// Replaces each timestamp in ISO 8601 notation by the same one.
+pub(super) fn mask_timestamps(text: &str) -> String {
+    const MASK: &str = "0000-00-00 00:00:00";
+    let fits = |(mask, byte): (u8, u8)| match mask {
+        b'0' => byte.is_ascii_digit(),
+        b' ' => matches!(byte, b' ' | b'T'),
+        _ => byte == mask,
+    };
+    let (mut masked, mut rest) = (String::new(), text);
+    while let Some(first) = rest.chars().next() {
+        if rest.len() >= MASK.len() && MASK.bytes().zip(rest.bytes()).all(fits) {
+            masked.push_str(MASK);
+            rest = &rest[MASK.len()..];
+            if let Some(fraction) = rest.strip_prefix('.') {
+                rest = fraction.trim_start_matches(|c: char| c.is_ascii_digit());
+            }
+        } else {
+            masked.push(first);
+            rest = &rest[first.len_utf8()..];
+        }
+    }
+    masked
+}

@@ -11,7 +11,11 @@ const DASHES: [usize; 4] = [8, 13, 18, 23];
 
 /// A bijection between the UUIDs of two runs, each stored as 32 hexadecimal digits.
 #[derive(Clone, Debug, Default)]
-pub(super) struct UuidMap(Vec<(String, String)>);
+pub(super) struct UuidMap {
+    pairs: Vec<(String, String)>,
+    /// Whether UUIDs without the simulator's mark are paired too.
+    pairs_unmarked: bool,
+}
 
 /// A UUID found in text: its byte range and its hexadecimal digits.
 struct UuidMatch {
@@ -39,6 +43,27 @@ fn find(text: &str, from: usize) -> Option<UuidMatch> {
     None
 }
 
+/// Finds the first UUID of any origin in `text` at or after byte `from`.
+fn find_unmarked(text: &str, from: usize) -> Option<UuidMatch> {
+    let is_digit = |at: usize| text.as_bytes().get(at).is_some_and(u8::is_ascii_hexdigit);
+    let mut starts = (from..text.len()).filter(|at| *at == 0 || !is_digit(at - 1));
+    starts.find_map(|start| {
+        let dashed = digits(text, start, LENGTH).map(|digits| (LENGTH, digits));
+        let bare = LENGTH - DASHES.len();
+        let undashed = || digits(text, start, bare).filter(|digits| is_generated(digits));
+        let (length, digits) = dashed.or_else(|| Some((bare, undashed()?)))?;
+        let end = start + length;
+        (!is_digit(end)).then_some(UuidMatch { start, end, digits })
+    })
+}
+
+/// Returns whether 32 hexadecimal digits have the version and variant of a generated UUID (RFC 9562,
+/// section 4). Without dashes, nothing else distinguishes a UUID from a hash.
+fn is_generated(digits: &str) -> bool {
+    let digits = digits.as_bytes();
+    matches!(digits[12], b'1' | b'4' | b'6' | b'7') && matches!(digits[16], b'8'..=b'b')
+}
+
 /// Returns the hexadecimal digits of the UUID of `length` characters at `start`, if there is one.
 fn digits(text: &str, start: usize, length: usize) -> Option<String> {
     let part = text.get(start..start + length)?;
@@ -58,9 +83,22 @@ fn digits(text: &str, start: usize, length: usize) -> Option<String> {
 }
 
 impl UuidMap {
+    /// Creates a map that pairs all UUIDs, not only those that the simulator generated.
+    pub(super) fn unmarked() -> UuidMap {
+        UuidMap {
+            pairs: Vec::new(),
+            pairs_unmarked: true,
+        }
+    }
+
     /// Returns whether two strings are equal up to the mapping. Pairs UUIDs that have not occurred
     /// before.
     pub(super) fn unify(&mut self, expected: &str, actual: &str) -> bool {
+        let find = if self.pairs_unmarked {
+            find_unmarked
+        } else {
+            find
+        };
         let mut from = 0;
         while let Some(found) = find(expected, from) {
             if expected[from..found.start] != *actual.get(from..found.start).unwrap_or("\0") {
@@ -83,7 +121,8 @@ impl UuidMap {
             return true;
         }
         let (e, g) = (hex::encode(expected), hex::encode(actual));
-        if expected.len() == 16 && actual.len() == 16 && e.ends_with(UUID_NODE) {
+        let is_paired = || e.ends_with(UUID_NODE) || (self.pairs_unmarked && is_generated(&e));
+        if expected.len() == 16 && actual.len() == 16 && is_paired() {
             return self.pair(&e, &g);
         }
         match (std::str::from_utf8(expected), std::str::from_utf8(actual)) {
@@ -93,11 +132,11 @@ impl UuidMap {
     }
 
     fn pair(&mut self, expected: &str, actual: &str) -> bool {
-        let mut pairs = self.0.iter();
+        let mut pairs = self.pairs.iter();
         match pairs.find(|(e, g)| e == expected || g == actual) {
             Some((e, g)) => e == expected && g == actual,
             None => {
-                self.0.push((expected.to_owned(), actual.to_owned()));
+                self.pairs.push((expected.to_owned(), actual.to_owned()));
                 true
             }
         }
@@ -110,7 +149,7 @@ impl UuidMap {
     /// Fails if the value contains a UUID that no earlier result has paired.
     pub(super) fn translate(&self, value: &Value) -> Result<Option<Value>, String> {
         let lookup = |digits: &str| {
-            let pair = self.0.iter().find(|(e, _)| e == digits);
+            let pair = self.pairs.iter().find(|(e, _)| e == digits);
             pair.map(|(_, g)| g.clone())
                 .ok_or_else(|| digits.to_owned())
         };

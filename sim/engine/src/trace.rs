@@ -184,6 +184,7 @@ pub struct Tracer {
     events: Vec<(SessionId, TraceEvent)>,
     /// The locks that existed when transactions ended, if they are being recorded.
     locks: Option<Vec<LockEntry>>,
+    has_shared_access: bool,
 }
 
 impl Tracer {
@@ -191,6 +192,7 @@ impl Tracer {
     pub fn begin(&mut self, level: TraceLevel) {
         self.level = level;
         self.events.clear();
+        self.has_shared_access = false;
     }
 
     /// Stops tracing and returns the collected events.
@@ -216,6 +218,19 @@ impl Tracer {
         if self.level != TraceLevel::Off {
             self.events.push((session, event));
         }
+    }
+
+    /// Records that a session requested, released or examined a lock, or used a sequence or a
+    /// cursor. Every other statement on a user table requests a lock on it.
+    #[inline]
+    pub fn record_shared_access(&mut self) {
+        self.has_shared_access |= self.level != TraceLevel::Off;
+    }
+
+    /// Returns whether [`record_shared_access`](Self::record_shared_access) was called during the
+    /// last trace.
+    pub fn has_shared_access(&self) -> bool {
+        self.has_shared_access
     }
 
     /// Starts recording the locks of all sessions just before each commit. This reveals the locks of

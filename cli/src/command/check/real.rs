@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use rowlock::internals::real::proxy::{Proxy, ProxyError, Search, SearchLimits};
+use rowlock::internals::engine::server_ids::server_ids_in;
+use rowlock::internals::real::proxy::{ConfirmationRun, Proxy, ProxyError, Search, SearchLimits};
 use rowlock::internals::real::server;
 use rowlock::internals::refuse_programs;
 use rowlock::internals::reports::check::{CaseReport, Finding};
@@ -157,14 +158,16 @@ impl Checker<'_> {
         let (case, sandbox) = (selected.case, self.config.sandbox);
         (self.progress).announce(&format!("confirming on {}", case.database));
         let target = target_for(case, None)?;
-        let (server, (confirmation, outcomes)) = if case.has_programs() {
+        let (server, run) = if case.has_programs() {
             let proxy = get_or_open(&mut self.servers.proxies, &target, |target| {
                 Proxy::open(target, sandbox)
             })?;
-            let confirmation = match proxy.confirm(case, violation, &interruption(Duration::ZERO)) {
+            let server_ids = server_ids_in(case.database, &violation.schedule);
+            let stop = interruption(Duration::ZERO);
+            let confirmation = match proxy.confirm(case, violation, &server_ids, &stop) {
                 Ok(confirmation) => confirmation,
                 Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
-                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
+                Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
             };
             (proxy.version(), confirmation)
         } else {
@@ -176,7 +179,7 @@ impl Checker<'_> {
                 Err(ReplayError::Harness(error)) => {
                     return Err(Failure::Environment(error.message));
                 }
-                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
+                Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
             };
             let server = harness.version();
             let server = server.map_err(|error| Failure::Environment(error.message))?;
@@ -186,9 +189,10 @@ impl Checker<'_> {
             case: selected.named.clone(),
             server,
             has_programs: case.has_programs(),
-            confirmation,
+            confirmation: run.confirmation,
+            ignored: run.ignored,
         };
-        self.config.html.add_confirmation(&report, &outcomes);
+        self.config.html.add_confirmation(&report, &run.outcomes);
         Ok(report)
     }
 }
@@ -199,7 +203,7 @@ fn replay_violation(
     harness: &mut LiveHarness,
     selected: &SelectedCase<'_>,
     violation: &Violation,
-) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ReplayError> {
+) -> Result<ConfirmationRun, ReplayError> {
     let file = schedule_file(selected.scenario, selected.case, violation);
     let script = ReplaySource::File(&file);
     let simulated = Some(harnesses::simulated(selected.case.version));
@@ -207,7 +211,7 @@ fn replay_violation(
         Err(ReplayError::CannotForce(_)) => {
             let result = reproduce(harness, script, Some(selected.case), MAX_TRIES)?;
             let (reproduced, rounds) = (result.reproduced, result.rounds);
-            return Ok((Confirmation::Unforced { reproduced, rounds }, Vec::new()));
+            return Ok(Confirmation::Unforced { reproduced, rounds }.into());
         }
         result => result?,
     };
@@ -235,5 +239,8 @@ fn replay_violation(
             Confirmation::Inconclusive(format!("{}: {description}", summary.name()))
         }
     };
-    Ok((confirmation, outcomes.collect()))
+    Ok(ConfirmationRun {
+        outcomes: outcomes.collect(),
+        ..confirmation.into()
+    })
 }

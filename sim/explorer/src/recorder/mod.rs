@@ -30,6 +30,8 @@ pub struct Recorder {
     accessed_tables: BTreeSet<u32>,
     /// The anomaly whose cycle is preferred if the run has several.
     anomaly: Option<Guarantee>,
+    /// See [`Trace::local_steps`].
+    local_steps: Vec<usize>,
 }
 
 impl Recorder {
@@ -47,6 +49,17 @@ impl Recorder {
             }
         }
         self.history.add(events, 0);
+    }
+
+    /// Records whether the step with index `number`, which has just started a statement on `db`, is
+    /// [local](Trace::local_steps).
+    pub(crate) fn classify_step(&mut self, number: usize, db: &mut BoxedEngine) {
+        if db
+            .tracer()
+            .is_some_and(|tracer| !tracer.has_shared_access())
+        {
+            self.local_steps.push(number);
+        }
     }
 
     /// Appends the current state of `db`.
@@ -67,6 +80,7 @@ impl Recorder {
             sessions,
             states: self.states,
             cycle,
+            local_steps: self.local_steps,
         }
     }
 }

@@ -125,6 +125,9 @@ impl GlobalState {
                 .events
                 .push(self.last_event(choice.uninterrupted()));
             if let Some(recorder) = &mut recorder {
+                if matches!(choice, Choice::Step(..)) {
+                    recorder.classify_step(at, &mut self.db);
+                }
                 recorder.add_events(&self.traces);
                 recorder.add_state(&mut self.db);
             }

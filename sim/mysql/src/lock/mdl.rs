@@ -208,6 +208,7 @@ impl Store {
         explicit: bool,
         waits: bool,
     ) -> Result<(), MdlError> {
+        self.world.trace.record_shared_access();
         let queue = self.metadata().queues.get(table);
         let queue = queue.map_or(&[][..], |queue| &queue[..]);
         let held = |l: &MdlLock| l.grants(session, mode) && (l.explicit || !explicit);

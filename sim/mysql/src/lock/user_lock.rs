@@ -71,6 +71,7 @@ impl Store {
         session: SessionId,
         lock: &str,
     ) -> Result<(), UserLockError> {
+        self.world.trace.record_shared_access();
         self.world.footprint.write(name::user_lock(lock));
         match self.user_locks_mut().locks.get_mut(lock) {
             None => {
@@ -99,6 +100,7 @@ impl Store {
 
     /// Returns the holder of a user lock.
     pub fn user_lock_holder(&mut self, lock: &str) -> Option<SessionId> {
+        self.world.trace.record_shared_access();
         self.world.footprint.read(name::user_lock(lock));
         self.user_locks().locks.get(lock).map(|held| held.holder)
     }

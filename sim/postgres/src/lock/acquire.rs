@@ -99,6 +99,7 @@ impl Store {
         policy: WaitPolicy,
         versions: [Option<VersionId>; 2],
     ) -> LockRequestResult {
+        self.world.trace.record_shared_access();
         let held = self.holds(session, tag, mode);
         if held && !matches!(tag, Tag::Advisory(_)) {
             return LockRequestResult::Granted;

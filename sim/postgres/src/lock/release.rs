@@ -9,6 +9,7 @@ use crate::{Store, Xid};
 impl Store {
     /// Releases one hold of a session-level advisory lock. Returns `false` if the lock is not held.
     pub fn unlock(&mut self, session: SessionId, tag: Tag, mode: LockMode) -> bool {
+        self.world.trace.record_shared_access();
         let locks = &mut self.xact_mut(session).session_locks;
         let Some(at) = locks.iter().rposition(|lock| *lock == (tag, mode)) else {
             return false;

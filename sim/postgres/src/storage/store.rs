@@ -531,6 +531,7 @@ impl Store {
     /// Returns a sequence's last value as the session sees it, and whether `nextval` has already
     /// returned it.
     pub fn sequence(&mut self, session: SessionId, rel: RelId) -> Option<(i64, bool)> {
+        self.world.trace.record_shared_access();
         if self.world.footprint.is_on() {
             self.world.footprint.read(name::sequence(rel));
         }

@@ -140,6 +140,8 @@ impl Postgres {
         direction: Direction,
         moves: bool,
     ) -> Result<QueryResult, Interrupt> {
+        // The rows come from tables that `DECLARE` has locked.
+        self.store.world.trace.record_shared_access();
         let cursors = &mut self.store.session_mut(session).cursors;
         let Some(cursor) = Rc::make_mut(cursors).get_mut(name) else {
             return Err(undefined_cursor(name).into());
