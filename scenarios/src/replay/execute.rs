@@ -1,174 +1,234 @@
-//! Performs one event of a replay on the harness. Shared by the replays of pinned schedules and of
-//! schedule files.
+//! The event loop of a replay. It asks an [`EventSource`] for each event, performs the event on the
+//! harness, and lets the source compare the effects with its expectation.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rowlock_model::preemption::{PauseAt, PausePoint, PointKind};
-use rowlock_model::schedule::{Choice, Event, Loss, SessionId};
+use rowlock_model::schedule::{Choice, Event, SessionId};
 use rowlock_model::{DbError, Outcome};
 
-use super::ReplayError;
 use super::compare::describe;
 use super::session_table::{InFlight, Response, SessionTable};
+use super::{FinalQuery, Replay, ReplayError, Step, StepVerdict};
 
-/// The operation that an event performs on the session table.
-pub(super) enum Operation {
-    /// Sends a statement.
-    Send(usize, InFlight),
-    /// Loses a connection, during the given statement or during some other request.
-    Lose(usize, Option<InFlight>, Loss),
-    /// Does nothing that is visible to the server.
-    Nothing,
-    /// Runs a query outside the schedule's sessions.
-    Observe(Arc<str>),
-    Close(usize),
-    Advance(Duration),
-    /// Disconnects the clients of these sessions.
-    Disconnect(Vec<usize>),
-    /// Has the server detect the orphaned sessions of a process, or one of them.
-    Notice(usize, Option<SessionId>),
-    Kill(usize),
-    /// Awaits the response of a blocked session, which has been granted its lock, chosen as a
-    /// deadlock victim or timed out.
-    Await(usize, WakeReason),
-    /// Continues a session that was preempted.
-    Continue(usize),
-    /// Has the pooler assign a server connection to a session.
-    Route(usize, u8),
-    Late(usize),
+/// A pinned schedule or a schedule file, as it is being replayed. Events are numbered from 0.
+pub(super) trait EventSource {
+    /// Returns the next event, which has this number, or `None` at the end of the schedule.
+    fn next_event(
+        &mut self,
+        number: usize,
+        sessions: &mut SessionTable<'_>,
+    ) -> Result<Option<PlannedEvent>, ReplayError>;
+
+    /// Returns how the schedule expects the steps of a session to end, from event `number` on.
+    fn step_ends(&self, number: usize, slot: usize, label: &str) -> Vec<StepEnd<'_>>;
+
+    /// Compares the effects of an event with its expectation. Responses that a later event expects
+    /// are saved in [`SessionTable::early_responses`].
+    fn verdict(
+        &mut self,
+        number: usize,
+        effects: &mut Effects,
+        sessions: &mut SessionTable<'_>,
+    ) -> Result<StepVerdict, ReplayError>;
+
+    /// Checks the state at the end of the schedule.
+    fn finals(&self, sessions: &mut SessionTable<'_>) -> Result<Vec<FinalQuery>, ReplayError>;
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum WakeReason {
-    Resume,
-    Deadlock,
-    Expire,
+/// An event that is about to be performed.
+pub(super) struct PlannedEvent {
+    /// See [`Step::token`].
+    pub(super) token: Arc<str>,
+    pub(super) choice: Choice,
+    pub(super) actor: Arc<str>,
+    pub(super) operation: Operation,
+    /// The request that the record of the event shows.
+    pub(super) shown: Option<InFlight>,
+    /// The session that resumes first if the event unblocks several.
+    pub(super) first: Option<usize>,
+}
+
+/// What an event needs besides its choice. Sessions are identified by their index in the session
+/// table.
+pub(super) enum Operation {
+    /// The choice concerns no particular session.
+    Global,
+    /// The choice concerns this session, whose client may be sending a request.
+    Session(usize, Option<InFlight>),
+    /// In place of the choice, the client closes this session.
+    Close(usize),
+    /// In place of the choice, a query runs outside the schedule's sessions.
+    Observe(Arc<str>),
 }
 
 /// The effects of an event: its own outcome, if any, and the responses of other sessions.
+#[derive(Default)]
 pub(super) struct Effects {
     pub(super) own_outcome: Option<Outcome>,
     pub(super) own_response: Option<Response>,
     pub(super) others: Vec<Response>,
 }
 
-pub(super) fn perform(
-    session_table: &mut SessionTable<'_>,
+/// Replays all events of `source`, or only those up to the first mismatch.
+pub(super) fn run_events(
+    source: &mut dyn EventSource,
+    sessions: &mut SessionTable<'_>,
+    stop_at_difference: bool,
+) -> Result<Replay, ReplayError> {
+    let server = sessions.harness.version()?;
+    let mut steps: Vec<Step> = Vec::new();
+    loop {
+        sessions.harness.trace_state();
+        let differs = |step: &Step| step.verdict != StepVerdict::Same;
+        if stop_at_difference && steps.last().is_some_and(differs) {
+            return Ok(Replay::conclude(server, steps, Vec::new()));
+        }
+        match run_event(source, sessions, steps.len()) {
+            Ok(Some(step)) => steps.push(step),
+            Ok(None) => return Ok(Replay::conclude(server, steps, source.finals(sessions)?)),
+            Err(ReplayError::Schedule { message, .. }) if !stop_at_difference => {
+                let mut so_far = Replay::conclude(server, steps, Vec::new());
+                so_far.ended_early = Some(message);
+                return Ok(so_far);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+fn run_event(
+    source: &mut dyn EventSource,
+    sessions: &mut SessionTable<'_>,
+    number: usize,
+) -> Result<Option<Step>, ReplayError> {
+    let Some(event) = source.next_event(number, sessions)? else {
+        return Ok(None);
+    };
+    let choice = event.choice.uninterrupted();
+    if let Operation::Session(slot, Some(_)) = event.operation
+        && matches!(choice, Choice::Step(..) | Choice::LoseConnection(..))
+    {
+        check_idle(sessions, slot, number)?;
+        if let Choice::Step(..) = choice {
+            sessions.ensure_connected(slot)?;
+        }
+    }
+    let pauses = (sessions.entries.iter().enumerate()).filter_map(|(slot, entry)| {
+        Some((
+            slot,
+            next_pause(source.step_ends(number, slot, &entry.label))?,
+        ))
+    });
+    sessions.set_pauses(pauses.collect())?;
+    let mut effects = perform(sessions, choice, event.operation, event.first)?;
+    let verdict = source.verdict(number, &mut effects, sessions)?;
+    Ok(Some(Step {
+        token: event.token,
+        events: build_events(sessions, event.choice, event.actor, event.shown, &effects),
+        waiting: sessions.blocked_sessions()?,
+        verdict,
+    }))
+}
+
+fn perform(
+    sessions: &mut SessionTable<'_>,
+    choice: Choice,
     operation: Operation,
     first: Option<usize>,
-    pauses: Vec<(usize, PauseAt)>,
-    early_responses: &mut VecDeque<Response>,
 ) -> Result<Effects, ReplayError> {
-    if let Operation::Send(slot, _) = &operation {
-        session_table.ensure_connected(*slot)?;
-    }
-    session_table.set_pauses(pauses)?;
+    let mut effects = Effects::default();
     if let Operation::Observe(sql) = &operation {
-        return Ok(Effects {
-            own_outcome: Some(Outcome::from_result(&session_table.query(sql)?)),
-            own_response: None,
-            others: Vec::new(),
-        });
+        effects.own_outcome = Some(Outcome::from_result(&sessions.query(sql)?));
+        return Ok(effects);
     }
     // An awaited response arrives by itself or from the waiter's own timer, so no priority is
     // needed.
-    if let Some(first) = first.filter(|_| !matches!(operation, Operation::Await(..))) {
-        session_table.prioritize(first)?;
+    let is_awaited = matches!(
+        choice,
+        Choice::Resume(_) | Choice::Deadlock(_) | Choice::Expire(_)
+    );
+    if let Some(first) = first.filter(|_| !is_awaited) {
+        sessions.prioritize(first)?;
     }
-    let mut waits_for = None;
-    let mut own_slot = None;
-    let mut lost = false;
-    let mut responses = match operation {
-        Operation::Nothing | Operation::Observe(_) => Vec::new(),
-        Operation::Continue(slot) => {
-            own_slot = Some(slot);
-            waits_for = Some(slot);
-            session_table.proceed(slot, first)?
-        }
-        Operation::Route(slot, backend) => {
-            own_slot = Some(slot);
-            waits_for = Some(slot);
-            session_table.route(slot, backend, first)?
-        }
-        Operation::Send(slot, sent) => {
-            own_slot = Some(slot);
-            waits_for = Some(slot);
-            session_table.send(slot, sent, first)?
-        }
-        Operation::Lose(slot, sent, loss) => {
-            lost = true;
-            match sent {
-                Some(sent) => session_table.lose_connection(slot, sent, loss, first)?,
-                None => {
-                    session_table.drop_clients(&[slot])?;
-                    session_table.settle(first)?
-                }
-            }
-        }
-        Operation::Close(slot) => session_table.close(slot, first)?,
-        Operation::Advance(by) => session_table.advance(by)?,
-        Operation::Disconnect(members) => {
-            session_table.drop_clients(&members)?;
-            session_table.settle(first)?
-        }
-        Operation::Notice(process, only) => {
-            session_table.detect_disconnect(process, only, first)?
-        }
-        Operation::Kill(slot) => session_table.kill(slot, first)?,
-        Operation::Late(slot) => {
-            own_slot = Some(slot);
-            waits_for = Some(slot);
-            let mut responses = session_table.run_delayed(slot, first)?;
-            if !session_table.is_busy(slot) {
-                session_table.drop_clients(&[slot])?;
-            }
-            responses.sort_by_key(|response| response.slot != slot);
-            responses
-        }
-        Operation::Await(slot, due) => {
-            own_slot = Some(slot);
-            waits_for = Some(slot);
-            match early_responses
-                .iter()
-                .position(|response| response.slot == slot)
-            {
-                Some(at) => early_responses.remove(at).into_iter().collect(),
-                None if due == WakeReason::Deadlock => session_table.deadlock(slot)?,
-                None if due == WakeReason::Expire => session_table.expire(slot)?,
-                None => session_table.settle(Some(slot))?,
-            }
-        }
+    // The session whose response is the outcome of the event.
+    let own_slot = match operation {
+        Operation::Session(slot, _) if is_awaited || choice.as_run().is_some() => Some(slot),
+        _ => None,
     };
-    responses.extend(session_table.new_pauses()?);
-    let mut done = Effects {
-        own_outcome: None,
-        own_response: None,
-        others: Vec::new(),
+    let early = own_slot.filter(|_| is_awaited);
+    let mut responses = match early.and_then(|slot| sessions.take_early_response(slot)) {
+        Some(response) => vec![response],
+        None => apply(sessions, choice, operation, first)?,
     };
-    for response in responses {
-        if own_slot == Some(response.slot) && done.own_response.is_none() {
-            done.own_outcome = Some(response.outcome());
-            done.own_response = Some(response);
-        } else {
-            done.others.push(response);
+    responses.extend(sessions.new_pauses()?);
+    let own = responses.iter().position(|r| Some(r.slot) == own_slot);
+    effects.own_response = own.map(|at| responses.remove(at));
+    effects.others = responses;
+    effects.own_outcome = match (&effects.own_response, own_slot) {
+        _ if matches!(choice, Choice::LoseConnection(..)) => Some(Outcome::Failed(
+            DbError::connection_lost("the connection is lost"),
+        )),
+        (Some(response), _) => Some(response.outcome()),
+        (None, Some(slot)) if sessions.is_busy(slot) => {
+            let waiting = sessions.blocked_sessions()?;
+            let label = &sessions.entries[slot].label;
+            let found = waiting.into_iter().find(|w| w.session == *label);
+            Some(Outcome::Waits(found.map_or(Vec::new(), |w| w.blockers)))
         }
+        (None, _) => None,
+    };
+    Ok(effects)
+}
+
+/// Makes a choice on the harness, and returns the responses that it causes.
+fn apply(
+    sessions: &mut SessionTable<'_>,
+    choice: Choice,
+    operation: Operation,
+    first: Option<usize>,
+) -> Result<Vec<Response>, ReplayError> {
+    use Operation::{Close, Global, Session};
+    match (choice, operation) {
+        (_, Close(slot)) => sessions.close(slot, first),
+        (Choice::Step(..), Session(slot, Some(sent))) => sessions.send(slot, sent, first),
+        (Choice::LoseConnection(.., loss), Session(slot, Some(sent))) => {
+            sessions.lose_connection(slot, sent, loss, first)
+        }
+        (Choice::LoseConnection(..), Session(slot, None)) => {
+            sessions.drop_clients(&[slot])?;
+            sessions.settle(first)
+        }
+        (Choice::Advance(micros), Global) => {
+            sessions.advance(Duration::from_micros(micros.max(0).unsigned_abs()))
+        }
+        (Choice::Crash(process), Global) => {
+            let is_own = |slot: &usize| sessions.entries[*slot].process == usize::from(process.0);
+            let own: Vec<usize> = (0..sessions.entries.len()).filter(is_own).collect();
+            sessions.drop_clients(&own)?;
+            sessions.settle(first)
+        }
+        (Choice::DetectDisconnect(_), Session(slot, _)) => {
+            sessions.detect_disconnect(sessions.entries[slot].process, first)
+        }
+        (Choice::Kill(_), Session(slot, _)) => sessions.kill(slot, first),
+        (Choice::Continue(_), Session(slot, _)) => sessions.proceed(slot, first),
+        (Choice::Route(_, backend), Session(slot, _)) => sessions.route(slot, backend, first),
+        (Choice::RunLate(_), Session(slot, _)) => {
+            let responses = sessions.run_delayed(slot, first)?;
+            if !sessions.is_busy(slot) {
+                sessions.drop_clients(&[slot])?;
+            }
+            Ok(responses)
+        }
+        (Choice::Resume(_), Session(slot, _)) => sessions.settle(Some(slot)),
+        (Choice::Deadlock(_), Session(slot, _)) => sessions.deadlock(slot),
+        (Choice::Expire(_), Session(slot, _)) => sessions.expire(slot),
+        // The server sees nothing of these.
+        (Choice::Step(..) | Choice::Cancel(..), Global) => Ok(Vec::new()),
+        (choice, _) => unreachable!("the source planned another operation for {choice:?}"),
     }
-    if let Some(slot) =
-        waits_for.filter(|slot| done.own_outcome.is_none() && session_table.is_busy(*slot))
-    {
-        let label = &session_table.entries[slot].label.clone();
-        let waiting = session_table.blocked_sessions()?;
-        let found = waiting.into_iter().find(|w| w.session == *label);
-        done.own_outcome = Some(Outcome::Waits(found.map_or(Vec::new(), |w| w.blockers)));
-    }
-    if lost {
-        done.own_outcome = Some(Outcome::Failed(DbError::connection_lost(
-            "the connection is lost",
-        )));
-    }
-    Ok(done)
 }
 
 /// How a schedule expects a step to end.
@@ -183,8 +243,8 @@ pub(super) enum StepEnd<'a> {
 ///
 /// A pause before a commit is selected even while the statement has yet to block, because a real
 /// server must know of it when the statement is sent.
-pub(super) fn next_pause<'a>(outcomes: impl Iterator<Item = StepEnd<'a>>) -> Option<PauseAt> {
-    for (waits, outcome) in outcomes.enumerate() {
+fn next_pause(outcomes: Vec<StepEnd<'_>>) -> Option<PauseAt> {
+    for (waits, outcome) in outcomes.into_iter().enumerate() {
         match outcome {
             StepEnd::Blocks => {}
             StepEnd::Finishes => break,
@@ -207,26 +267,22 @@ pub(super) fn ok() -> Outcome {
     Outcome::Done(rowlock_model::QueryResult::default())
 }
 
-pub(super) fn check_idle(
-    session_table: &SessionTable<'_>,
-    slot: usize,
-    number: usize,
-) -> Result<(), ReplayError> {
-    match session_table.is_busy(slot) {
+fn check_idle(sessions: &SessionTable<'_>, slot: usize, number: usize) -> Result<(), ReplayError> {
+    match sessions.is_busy(slot) {
         false => Ok(()),
         true => Err(ReplayError::Schedule {
             number: number + 1,
             message: format!(
                 "{} is still waiting for the result of its previous statement",
-                session_table.entries[slot].label
+                sessions.entries[slot].label
             ),
         }),
     }
 }
 
 /// Builds the event with its actual outcome, followed by an event for each session that resumed.
-pub(super) fn build_events(
-    session_table: &SessionTable<'_>,
+fn build_events(
+    sessions: &SessionTable<'_>,
     choice: Choice,
     actor: Arc<str>,
     sent: Option<InFlight>,
@@ -246,7 +302,7 @@ pub(super) fn build_events(
     }];
     events.extend(done.others.iter().map(|response| Event {
         choice: Choice::Resume(SessionId(response.slot as u8)),
-        actor: session_table.entries[response.slot].label.as_str().into(),
+        actor: sessions.entries[response.slot].label.as_str().into(),
         step: response.request.step.clone(),
         statement: None,
         outcome: Some(response.outcome()),

@@ -8,10 +8,10 @@ mod branch;
 mod compare;
 mod confirmation;
 mod execute;
-mod file_run;
+mod file_source;
 pub mod free;
 mod mirror;
-mod pinned_run;
+mod pinned_source;
 mod plans;
 mod server_ids;
 mod session_table;
@@ -24,9 +24,14 @@ mod uuid;
 use std::sync::Arc;
 
 use rowlock_model::plan::PlanChoice;
+use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::Event;
 use rowlock_model::server_id::ServerIdKind;
 
+use self::execute::{EventSource, run_events};
+use self::file_source::FileSource;
+use self::pinned_source::PinnedSource;
+use self::session_table::SessionTable;
 use crate::expr::EvalError;
 use crate::harness::{Harness, HarnessError};
 use crate::pinned::Pinned;
@@ -224,12 +229,17 @@ fn run_with_plans(
     stop_at_difference: bool,
 ) -> Result<Replay, ReplayError> {
     harness.set_plans(plans);
-    let mut run = match script {
+    let (mut source, setup): (Box<dyn EventSource>, _) = match script {
         ReplaySource::Pinned(case, pinned) => {
-            pinned_run::run_pinned(harness, case, pinned, stop_at_difference)
+            let source = PinnedSource::new(case, pinned);
+            let setup = source.setup(case);
+            (Box::new(source), setup)
         }
-        ReplaySource::File(file) => file_run::run_file(harness, file, stop_at_difference),
-    }?;
+        ReplaySource::File(file) => (Box::new(FileSource::new(file)), file_source::setup(file)),
+    };
+    let pauses: Vec<PauseAt> = script.pauses().into_iter().map(|(_, at)| at).collect();
+    let mut sessions = SessionTable::open(harness, setup, &pauses)?;
+    let mut run = run_events(&mut *source, &mut sessions, stop_at_difference)?;
     run.plans = plans.to_vec();
     run.unforced_plans = harness.unforced_plans();
     let events = run.steps.iter().flat_map(|step| &step.events);
@@ -263,21 +273,6 @@ impl Replay {
                 true => StepVerdict::OtherBranch { expected, actual },
                 false => StepVerdict::Differs { expected, actual },
             };
-        }
-    }
-
-    /// Handles an error that ended the replay before the end of the schedule.
-    fn ended_early(
-        mut self,
-        error: ReplayError,
-        stop_at_difference: bool,
-    ) -> Result<Replay, ReplayError> {
-        match error {
-            ReplayError::Schedule { message, .. } if !stop_at_difference => {
-                self.ended_early = Some(message);
-                Ok(self)
-            }
-            error => Err(error),
         }
     }
 

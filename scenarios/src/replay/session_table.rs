@@ -1,6 +1,7 @@
 //! Tracks the sessions of a replay: which are open, which have a statement in flight, and which
 //! have responded.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -71,6 +72,9 @@ impl Response {
 pub(super) struct SessionTable<'a> {
     pub(super) harness: &'a mut dyn Harness,
     pub(super) entries: Vec<SessionEntry>,
+    /// Responses that arrived before the event that expects them. A live server resumes a waiter as
+    /// soon as its lock is granted.
+    pub(super) early_responses: VecDeque<Response>,
     /// The sessions whose client has disconnected without the server noticing yet, each with its
     /// process index.
     orphans: Vec<(usize, SessionId)>,
@@ -90,33 +94,44 @@ pub(super) struct SessionConfig {
     pub(super) connect: Option<Arc<str>>,
 }
 
+/// The initial state of a replay.
+pub(super) struct Setup<'a> {
+    pub(super) script: Option<&'a str>,
+    /// The sessions, in the order in which they are opened.
+    pub(super) sessions: Vec<SessionConfig>,
+    /// The indexes of the sessions that will be deadlock victims.
+    pub(super) victims: Vec<usize>,
+    /// The number of server connections of the pooler, or 0 for none.
+    pub(super) pooler: u8,
+    pub(super) found_rows: bool,
+}
+
 impl<'a> SessionTable<'a> {
-    /// Creates the initial database state and opens the sessions in the given order.
+    /// Creates the initial database state, opens the sessions, and prepares for `pauses`.
     pub(super) fn open(
         harness: &'a mut dyn Harness,
-        setup: Option<&str>,
-        configs: Vec<SessionConfig>,
-        victims: &[usize],
+        setup: Setup<'_>,
         pauses: &[PauseAt],
-        (pooler, found_rows): (u8, bool),
     ) -> Result<SessionTable<'a>, ReplayError> {
-        let setup: Vec<String> = setup.map(str::to_owned).into_iter().collect();
-        harness.reset(&setup)?;
+        let pooler = setup.pooler;
+        harness.reset(&Vec::from_iter(setup.script.map(str::to_owned)))?;
         harness.pool(pooler).map_err(ReplayError::Impossible)?;
-        harness.count_found_rows(found_rows);
+        harness.count_found_rows(setup.found_rows);
         let mut table = SessionTable {
             harness,
             entries: Vec::new(),
+            early_responses: VecDeque::new(),
             orphans: Vec::new(),
             preempts: !pauses.is_empty(),
             can_pause: !pauses.is_empty() || pooler > 0,
             paused: Vec::new(),
         };
-        for config in configs {
+        for config in setup.sessions {
             let member = table.add(config);
             table.connect(member)?;
         }
-        let victims: Vec<SessionId> = victims
+        let victims: Vec<SessionId> = setup
+            .victims
             .iter()
             .filter_map(|member| table.entries.get(*member)?.id)
             .collect();
@@ -179,6 +194,12 @@ impl<'a> SessionTable<'a> {
 
     pub(super) fn is_busy(&self, member: usize) -> bool {
         self.entries[member].in_flight.is_some()
+    }
+
+    /// Removes the oldest response of a session that arrived early.
+    pub(super) fn take_early_response(&mut self, slot: usize) -> Option<Response> {
+        let at = self.early_responses.iter().position(|r| r.slot == slot)?;
+        self.early_responses.remove(at)
     }
 
     /// Sends a statement, waits until every session is idle or blocked, and returns the responses
@@ -405,17 +426,15 @@ impl<'a> SessionTable<'a> {
         self.orphans.iter().any(|(owner, _)| *owner == process)
     }
 
-    /// Has the server detect and terminate the orphaned sessions of a process, or only the given
-    /// one.
+    /// Has the server detect and terminate the orphaned sessions of a process.
     pub(super) fn detect_disconnect(
         &mut self,
         process: usize,
-        only: Option<SessionId>,
         first: Option<usize>,
     ) -> Result<Vec<Response>, ReplayError> {
         let mut retained = Vec::new();
         for (owner, id) in std::mem::take(&mut self.orphans) {
-            if owner == process && only.is_none_or(|only| only == id) {
+            if owner == process {
                 self.harness.terminate(id)?;
             } else {
                 retained.push((owner, id));

@@ -14,7 +14,7 @@ use crate::expr::EvalError;
 use crate::harness::StatementResult;
 use crate::pinned::{Expected, Selection};
 use crate::replay::compare::outcomes_match;
-use crate::replay::pinned_run::now_micros;
+use crate::replay::pinned_source::now_micros;
 use crate::replay::server_ids::IdMap;
 use crate::replay::session_table::to_outcome;
 use crate::replay::signals::{Signals, local_action};
