@@ -85,6 +85,8 @@ pub struct Blocked {
     /// The sessions of this harness that block it, in ascending order (`pg_blocking_pids` in
     /// PostgreSQL).
     pub blockers: Vec<SessionId>,
+    /// Whether the server can name blockers. Otherwise `blockers` is empty.
+    pub names_blockers: bool,
     /// A human-readable description of the object that it waits for. Never compared.
     pub object: String,
 }
@@ -110,7 +112,8 @@ pub struct Decision {
 /// A server whose sessions are scheduled by the caller. Sessions are numbered from 0 in connection
 /// order.
 ///
-/// A harness error aborts the run and is never confused with a statement's result.
+/// Every harness has the required methods. The others return its optional capabilities. A harness
+/// error aborts the run and is never confused with a statement's result.
 pub trait Harness {
     /// Returns the dialect of the database.
     fn dialect(&self) -> Dialect;
@@ -136,24 +139,11 @@ pub trait Harness {
 
     /// Waits until every session is idle, closed or blocked, and returns the statements completed
     /// since the last call. `first` names the session to resume first where the server leaves the
-    /// order unspecified. A live server ignores it; see [`prioritize`](Self::prioritize).
+    /// order unspecified. A live server ignores it; see [`Waiters::prioritize`].
     fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError>;
-
-    /// Returns the info string of a session's last result (`mysql_info`), such as
-    /// `Rows matched: 1  Changed: 1  Warnings: 0`. It is empty if the server sent none, and `None`
-    /// if the harness cannot provide it.
-    fn info(&self, session: SessionId) -> Option<String> {
-        let _ = session;
-        None
-    }
 
     /// Returns the sessions that are currently blocked, in ascending order.
     fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError>;
-
-    /// Returns whether [`blocked`](Self::blocked) identifies the blocking sessions.
-    fn reports_blockers(&self) -> bool {
-        true
-    }
 
     /// Resolves an existing deadlock by firing the deadlock check of `victim`, then settles. A live
     /// harness arranges this in advance as far as the server allows, with a per-session
@@ -162,164 +152,6 @@ pub trait Harness {
 
     /// Declares which sessions will be deadlock victims. Must be called before the first statement.
     fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), HarnessError>;
-
-    /// Sets the alternatives that a simulated harness takes at successive nondeterministic choices,
-    /// starting from the next [`reset`](Self::reset). After the list is exhausted, it takes the
-    /// first alternative. A live harness ignores this.
-    fn set_decisions(&mut self, choices: &[u16]) {
-        let _ = choices;
-    }
-
-    /// Returns the decisions made since the last reset. A live harness returns none.
-    fn decisions(&self) -> Vec<Decision> {
-        Vec::new()
-    }
-
-    /// Makes the listed statements use the given query plans, starting from the next
-    /// [`reset`](Self::reset). A live harness forces them as far as it can; see
-    /// [`unforced_plans`](Self::unforced_plans).
-    fn set_plans(&mut self, plans: &[PlanChoice]) {
-        let _ = plans;
-    }
-
-    /// Returns the alternative plans of the statements that have run since the last reset, provided
-    /// that [`set_plans`](Self::set_plans) was called before it. A live harness returns none.
-    fn alternative_plans(&self) -> Vec<PlanChoice> {
-        Vec::new()
-    }
-
-    /// Returns the requested plans that could not be forced when their statements were sent, since
-    /// the last reset. A simulated harness returns none.
-    fn unforced_plans(&self) -> Vec<PlanChoice> {
-        Vec::new()
-    }
-
-    /// Returns the kind of server-assigned ID that `number` is, if it is one. Only a simulated
-    /// harness can determine this; it uses IDs that are unlikely to occur in data.
-    fn server_id_kind(&self, number: i64) -> Option<ServerIdKind> {
-        let _ = number;
-        None
-    }
-
-    /// Prepares the server for the preemptions of a schedule. Must be called after
-    /// [`reset`](Self::reset) and before the first statement, and lasts until the next reset.
-    ///
-    /// # Errors
-    /// Fails if this server cannot pause statements.
-    fn prepare_pauses(&mut self, points: &[PauseAt]) -> Result<(), HarnessError> {
-        let _ = points;
-        Err(HarnessError::cannot_force(
-            "this server cannot preempt statements",
-        ))
-    }
-
-    /// Selects the point at which each of these sessions pauses when it next executes SQL, whether
-    /// it starts, resumes or continues a statement. All other sessions run until they finish or
-    /// block. Replaces the previous selection.
-    ///
-    /// # Errors
-    /// Fails if the server cannot be reached.
-    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError> {
-        let _ = pauses;
-        Ok(())
-    }
-
-    /// Returns the sessions that are currently paused, in ascending order.
-    ///
-    /// # Errors
-    /// Fails if the server cannot be queried.
-    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
-        Ok(Vec::new())
-    }
-
-    /// Continues a paused session until its selected point or the end of its statement. Use
-    /// [`settle`](Self::settle) to wait for that.
-    ///
-    /// # Errors
-    /// Fails if the session is not paused.
-    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
-        Err(HarnessError::new(format!(
-            "session {} is not paused",
-            session.0
-        )))
-    }
-
-    /// Keeps these blocked sessions from resuming until a later call omits them or the harness is
-    /// [reset](Self::reset). This reproduces a slow wake-up, during which other sessions can
-    /// overtake a waiter. Ignored for servers whose waiters cannot be held back.
-    ///
-    /// # Errors
-    /// Fails if holding back waiters is supported but does not succeed.
-    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
-        let _ = sessions;
-        Ok(())
-    }
-
-    /// Returns the points at which a live harness has arranged an exact pause in the current run.
-    /// It holds a statement only near any other point.
-    fn exact_pauses(&self) -> &[PreemptionPoint] {
-        &[]
-    }
-
-    /// Returns whether [`hold`](Self::hold) has an effect in the current run.
-    fn holds_waiters(&self) -> bool {
-        false
-    }
-
-    /// Sets whether [`hold`](Self::hold) has an effect on a simulated harness, so that it can
-    /// imitate a server whose waiters cannot be held back. A live harness ignores this.
-    fn set_holds_waiters(&mut self, holds_waiters: bool) {
-        let _ = holds_waiters;
-    }
-
-    /// Holds back all other waiters until the next [`settle`](Self::settle) finds `session` idle or
-    /// blocked. Call this before an action that may unblock several sessions. A simulated harness
-    /// chooses in `settle` instead, and servers whose waiters cannot be held back ignore it.
-    ///
-    /// # Errors
-    /// Fails if holding back waiters is supported but does not succeed.
-    fn prioritize(&mut self, session: SessionId) -> Result<(), HarnessError> {
-        let _ = session;
-        Ok(())
-    }
-
-    /// Routes sessions opened from now on through a transaction-mode pooler with `size` server
-    /// connections, or directly to the server if `size` is 0. Must be called after
-    /// [`reset`](Self::reset), which clears the setting, and before the first session is opened.
-    ///
-    /// # Errors
-    /// Fails if no pooler is available for this server.
-    fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
-        match size {
-            0 => Ok(()),
-            _ => Err(HarnessError::new(format!(
-                "no pooler is available for {}",
-                self.dialect()
-            ))),
-        }
-    }
-
-    /// Sets whether `UPDATE` reports matched rather than changed rows in sessions opened from now
-    /// on (`CLIENT_FOUND_ROWS` in MySQL and MariaDB). Other servers always report matched rows and
-    /// ignore this.
-    fn count_found_rows(&mut self, found_rows: bool) {
-        let _ = found_rows;
-    }
-
-    /// Has the pooler assign the server connection with zero-based index `backend` to a waiting
-    /// session. Use [`settle`](Self::settle) to wait for the result.
-    ///
-    /// # Errors
-    /// Fails if the session is not waiting for a server connection, or if that connection is in
-    /// use.
-    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
-        Err(HarnessError::new(format!(
-            "session {} is not waiting for a server connection, so it cannot be routed \
-                 to connection {}",
-            session.0,
-            u16::from(backend) + 1
-        )))
-    }
 
     /// Disconnects a session's client without notifying the server. A statement in flight keeps
     /// running.
@@ -334,22 +166,38 @@ pub trait Harness {
     /// Runs a query on the committed state, outside the scheduled sessions.
     fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, HarnessError>;
 
-    /// Lets a caller that loops without sending a statement notice a limit.
-    ///
-    /// # Errors
-    /// Fails if the simulator has reached its time or memory limit, or was interrupted.
-    fn check_limits(&self) -> Result<(), HarnessError> {
-        Ok(())
+    /// Returns the interface for preempting statements, if the harness can do so.
+    fn pauses(&mut self) -> Option<&mut dyn Pauses> {
+        None
     }
 
-    /// Starts recording a [`Trace`] of the next run. A live harness ignores this.
-    fn start_trace(&mut self) {}
+    /// Returns the interface for holding back waiters, if that is possible in the current run.
+    fn waiters(&mut self) -> Option<&mut dyn Waiters> {
+        None
+    }
 
-    /// Appends the server's current state to the trace, if one is being recorded.
-    fn trace_state(&mut self) {}
+    /// Returns the interface for choosing query plans, if the harness can do so.
+    fn plans(&mut self) -> Option<&mut dyn Plans> {
+        None
+    }
 
-    /// Stops recording and returns the trace, if one was being recorded.
-    fn finish_trace(&mut self) -> Option<Trace> {
+    /// Returns the interface of the pooler, if one is available for this server.
+    fn pooler(&mut self) -> Option<&mut dyn Pooler> {
+        None
+    }
+
+    /// Returns the interface for MySQL's client options, if the server is MySQL or MariaDB.
+    fn mysql_client(&mut self) -> Option<&mut dyn MySqlClient> {
+        None
+    }
+
+    /// Returns the interface for recording states, which only a simulated harness has.
+    fn tracing(&mut self) -> Option<&mut dyn Tracing> {
+        None
+    }
+
+    /// Returns the interface of the simulator, which only a simulated harness has.
+    fn simulation(&mut self) -> Option<&mut dyn Simulation> {
         None
     }
 
@@ -357,4 +205,142 @@ pub trait Harness {
     fn free(&mut self) -> Option<&mut dyn FreeHarness> {
         None
     }
+}
+
+/// Preempts statements at chosen points. See [`Harness::pauses`].
+pub trait Pauses {
+    /// Prepares the server for the preemptions of a schedule. Must be called after
+    /// [`reset`](Harness::reset) and before the first statement, and lasts until the next reset.
+    ///
+    /// # Errors
+    /// Fails if this server cannot pause statements.
+    fn prepare_pauses(&mut self, points: &[PauseAt]) -> Result<(), HarnessError>;
+
+    /// Selects the point at which each of these sessions pauses when it next executes SQL, whether
+    /// it starts, resumes or continues a statement. All other sessions run until they finish or
+    /// block. Replaces the previous selection.
+    ///
+    /// # Errors
+    /// Fails if the server cannot be reached.
+    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError>;
+
+    /// Returns the sessions that are currently paused, in ascending order.
+    ///
+    /// # Errors
+    /// Fails if the server cannot be queried.
+    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError>;
+
+    /// Continues a paused session until its selected point or the end of its statement. Use
+    /// [`settle`](Harness::settle) to wait for that.
+    ///
+    /// # Errors
+    /// Fails if the session is not paused.
+    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError>;
+
+    /// Returns the points at which a live harness has arranged an exact pause in the current run.
+    /// It holds a statement only near any other point.
+    fn exact_pauses(&self) -> &[PreemptionPoint];
+}
+
+/// Decides when blocked sessions resume. See [`Harness::waiters`].
+pub trait Waiters {
+    /// Keeps these blocked sessions from resuming until a later call omits them or the harness is
+    /// [reset](Harness::reset). This reproduces a slow wake-up, during which other sessions can
+    /// overtake a waiter.
+    ///
+    /// # Errors
+    /// Fails if a waiter cannot be held back.
+    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError>;
+
+    /// Holds back all other waiters until the next [`settle`](Harness::settle) finds `session` idle or
+    /// blocked. Call this before an action that may unblock several sessions. A simulated harness
+    /// chooses in `settle` instead.
+    ///
+    /// # Errors
+    /// Fails if a waiter cannot be held back.
+    fn prioritize(&mut self, session: SessionId) -> Result<(), HarnessError>;
+}
+
+/// Chooses the query plans of statements. See [`Harness::plans`].
+pub trait Plans {
+    /// Makes the listed statements use the given query plans, starting from the next
+    /// [`reset`](Harness::reset). A live harness forces them as far as it can; see
+    /// [`unforced_plans`](Self::unforced_plans).
+    fn set_plans(&mut self, plans: &[PlanChoice]);
+
+    /// Returns the alternative plans of the statements that have run since the last reset, provided
+    /// that [`set_plans`](Self::set_plans) was called before it. A live harness returns none.
+    fn alternative_plans(&self) -> Vec<PlanChoice>;
+
+    /// Returns the requested plans that could not be forced when their statements were sent, since
+    /// the last reset. A simulated harness returns none.
+    fn unforced_plans(&self) -> Vec<PlanChoice>;
+}
+
+/// Puts a transaction-mode pooler in front of the server. See [`Harness::pooler`].
+pub trait Pooler {
+    /// Routes sessions opened from now on through a transaction-mode pooler with `size` server
+    /// connections, or directly to the server if `size` is 0. Must be called after
+    /// [`reset`](Harness::reset), which clears the setting, and before the first session is opened.
+    ///
+    /// # Errors
+    /// Fails if the pooler cannot be used with this server.
+    fn pool(&mut self, size: u8) -> Result<(), HarnessError>;
+
+    /// Has the pooler assign the server connection with zero-based index `backend` to a waiting
+    /// session. Use [`settle`](Harness::settle) to wait for the result.
+    ///
+    /// # Errors
+    /// Fails if the session is not waiting for a server connection, or if that connection is in
+    /// use.
+    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError>;
+}
+
+/// The options and results that only MySQL's protocol has. See [`Harness::mysql_client`].
+pub trait MySqlClient {
+    /// Sets whether `UPDATE` reports matched rather than changed rows in sessions opened from now
+    /// on (`CLIENT_FOUND_ROWS` in MySQL and MariaDB).
+    fn count_found_rows(&mut self, found_rows: bool);
+
+    /// Returns the info string of a session's last result (`mysql_info`), such as
+    /// `Rows matched: 1  Changed: 1  Warnings: 0`. It is empty if the server sent none, and `None`
+    /// if the harness cannot provide it.
+    fn info(&self, session: SessionId) -> Option<String>;
+}
+
+/// Records the states of the server. See [`Harness::tracing`].
+pub trait Tracing {
+    /// Starts recording a [`Trace`] of the next run.
+    fn start_trace(&mut self);
+
+    /// Appends the server's current state to the trace, if one is being recorded.
+    fn trace_state(&mut self);
+
+    /// Stops recording and returns the trace, if one was being recorded.
+    fn finish_trace(&mut self) -> Option<Trace>;
+}
+
+/// Controls what a real server decides by itself. See [`Harness::simulation`].
+pub trait Simulation {
+    /// Sets the alternatives that the harness takes at successive nondeterministic choices,
+    /// starting from the next [`reset`](Harness::reset). After the list is exhausted, it takes the
+    /// first alternative.
+    fn set_decisions(&mut self, choices: &[u16]);
+
+    /// Returns the decisions made since the last reset.
+    fn decisions(&self) -> Vec<Decision>;
+
+    /// Sets whether the harness offers [`Waiters`], so that it can imitate a server whose waiters
+    /// cannot be held back.
+    fn set_holds_waiters(&mut self, holds_waiters: bool);
+
+    /// Returns the kind of server-assigned ID that `number` is, if it is one. The simulator uses
+    /// IDs that are unlikely to occur in data.
+    fn server_id_kind(&self, number: i64) -> Option<ServerIdKind>;
+
+    /// Lets a caller that loops without sending a statement notice a limit.
+    ///
+    /// # Errors
+    /// Fails if the simulator has reached its time or memory limit, or was interrupted.
+    fn check_limits(&self) -> Result<(), HarnessError>;
 }

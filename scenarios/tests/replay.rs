@@ -120,6 +120,7 @@ impl Harness for Toy {
         let blocked = |session: &SessionId| Blocked {
             session: *session,
             blockers: self.holder.into_iter().collect(),
+            names_blockers: true,
             object: "the lock".into(),
         };
         Ok(self.queue.iter().map(blocked).collect())

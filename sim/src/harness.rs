@@ -11,12 +11,13 @@ use rowlock_explorer::Recorder;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::Trace;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::PauseAt;
+use rowlock_model::preemption::{PauseAt, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::{DbError, Dialect, Isolation, QueryResult};
 use rowlock_scenarios::harness::{
-    Blocked, Completion, Decision, Harness, HarnessError, Paused, StatementResult,
+    Blocked, Completion, Decision, Harness, HarnessError, MySqlClient, Paused, Pauses, Plans,
+    Pooler, Simulation, StatementResult, Tracing, Waiters,
 };
 
 /// A session opened through the harness.
@@ -373,10 +374,6 @@ impl Harness for SimHarness {
         Ok(std::mem::take(&mut self.completions))
     }
 
-    fn info(&self, session: SessionId) -> Option<String> {
-        self.db.info(self.slot(session).ok()?.id)
-    }
-
     fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError> {
         let waits = self.db.waits();
         let mut blocked: Vec<Blocked> = waits
@@ -391,6 +388,7 @@ impl Harness for SimHarness {
                 Some(Blocked {
                     session: self.harness_id(wait.session)?,
                     blockers,
+                    names_blockers: true,
                     object: wait.object,
                 })
             })
@@ -419,101 +417,6 @@ impl Harness for SimHarness {
     fn plan_victims(&mut self, victims: &[SessionId]) -> Result<(), HarnessError> {
         self.victims = victims.to_vec();
         Ok(())
-    }
-
-    fn server_id_kind(&self, number: i64) -> Option<ServerIdKind> {
-        rowlock_engine::server_ids::server_id_kind(self.db.dialect(), number)
-    }
-
-    fn set_plans(&mut self, plans: &[PlanChoice]) {
-        self.plans = Some(plans.to_vec());
-    }
-
-    fn alternative_plans(&self) -> Vec<PlanChoice> {
-        self.db.alternative_plans()
-    }
-
-    fn set_decisions(&mut self, choices: &[u16]) {
-        self.planned_choices = choices.to_vec();
-    }
-
-    fn decisions(&self) -> Vec<Decision> {
-        self.decisions.clone()
-    }
-
-    fn prepare_pauses(&mut self, _: &[PauseAt]) -> Result<(), HarnessError> {
-        match self.db.is_preemptible() {
-            true => Ok(()),
-            false => Err(failure(format!(
-                "{} statements cannot be preempted",
-                self.db.dialect()
-            ))),
-        }
-    }
-
-    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError> {
-        self.pauses = pauses.to_vec();
-        Ok(())
-    }
-
-    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
-        let pauses = self.db.pauses().into_iter();
-        let here = pauses.filter_map(|pause| {
-            Some(Paused {
-                session: self.harness_id(pause.session)?,
-                before: pause.before,
-            })
-        });
-        Ok(here.collect())
-    }
-
-    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
-        let SessionSlot { id, .. } = *self.slot(session)?;
-        let event = ServerEvent::Continue(id);
-        if !self.pending().contains(&(session, event)) {
-            return Err(failure(format!("session {} is not paused", session.0)));
-        }
-        self.step(session, |db| db.apply_event(event))
-    }
-
-    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
-        if self.holds_waiters {
-            self.held = sessions.to_vec();
-        }
-        Ok(())
-    }
-
-    fn holds_waiters(&self) -> bool {
-        self.holds_waiters
-    }
-
-    fn set_holds_waiters(&mut self, holds_waiters: bool) {
-        self.holds_waiters = holds_waiters;
-    }
-
-    fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
-        self.db
-            .set_pool_size(size)
-            .map_err(|error| failure(error.message.to_string()))
-    }
-
-    fn count_found_rows(&mut self, found_rows: bool) {
-        self.db.set_found_rows(found_rows);
-    }
-
-    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
-        let SessionSlot { id, .. } = *self.slot(session)?;
-        let event = ServerEvent::Route(id, backend);
-        if !self.pending().contains(&(session, event)) {
-            let message = format!(
-                "session {} is not first in the queue for a server connection, or \
-                 connection {} is not free",
-                session.0,
-                u16::from(backend) + 1
-            );
-            return Err(failure(message));
-        }
-        self.step(session, |db| db.apply_event(event))
     }
 
     fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError> {
@@ -556,10 +459,135 @@ impl Harness for SimHarness {
         check_limits().map(|()| result)
     }
 
-    fn check_limits(&self) -> Result<(), HarnessError> {
-        check_limits()
+    fn pauses(&mut self) -> Option<&mut dyn Pauses> {
+        Some(self)
     }
 
+    fn waiters(&mut self) -> Option<&mut dyn Waiters> {
+        self.holds_waiters.then_some(self)
+    }
+
+    fn plans(&mut self) -> Option<&mut dyn Plans> {
+        Some(self)
+    }
+
+    fn pooler(&mut self) -> Option<&mut dyn Pooler> {
+        Some(self)
+    }
+
+    fn mysql_client(&mut self) -> Option<&mut dyn MySqlClient> {
+        matches!(self.dialect(), Dialect::MySql | Dialect::MariaDb).then_some(self)
+    }
+
+    fn tracing(&mut self) -> Option<&mut dyn Tracing> {
+        Some(self)
+    }
+
+    fn simulation(&mut self) -> Option<&mut dyn Simulation> {
+        Some(self)
+    }
+}
+
+impl Pauses for SimHarness {
+    fn prepare_pauses(&mut self, _: &[PauseAt]) -> Result<(), HarnessError> {
+        match self.db.is_preemptible() {
+            true => Ok(()),
+            false => Err(failure(format!(
+                "{} statements cannot be preempted",
+                self.db.dialect()
+            ))),
+        }
+    }
+
+    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError> {
+        self.pauses = pauses.to_vec();
+        Ok(())
+    }
+
+    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
+        let pauses = self.db.pauses().into_iter();
+        let here = pauses.filter_map(|pause| {
+            Some(Paused {
+                session: self.harness_id(pause.session)?,
+                before: pause.before,
+            })
+        });
+        Ok(here.collect())
+    }
+
+    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
+        let SessionSlot { id, .. } = *self.slot(session)?;
+        let event = ServerEvent::Continue(id);
+        if !self.pending().contains(&(session, event)) {
+            return Err(failure(format!("session {} is not paused", session.0)));
+        }
+        self.step(session, |db| db.apply_event(event))
+    }
+
+    fn exact_pauses(&self) -> &[PreemptionPoint] {
+        &[]
+    }
+}
+
+impl Waiters for SimHarness {
+    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
+        self.held = sessions.to_vec();
+        Ok(())
+    }
+
+    fn prioritize(&mut self, _: SessionId) -> Result<(), HarnessError> {
+        Ok(())
+    }
+}
+
+impl Plans for SimHarness {
+    fn set_plans(&mut self, plans: &[PlanChoice]) {
+        self.plans = Some(plans.to_vec());
+    }
+
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        self.db.alternative_plans()
+    }
+
+    fn unforced_plans(&self) -> Vec<PlanChoice> {
+        Vec::new()
+    }
+}
+
+impl Pooler for SimHarness {
+    fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
+        self.db
+            .set_pool_size(size)
+            .map_err(|error| failure(error.message.to_string()))
+    }
+
+    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
+        let SessionSlot { id, .. } = *self.slot(session)?;
+        let event = ServerEvent::Route(id, backend);
+        if !self.pending().contains(&(session, event)) {
+            let message = format!(
+                "session {} is not first in the queue for a server connection, or \
+                 connection {} is not free",
+                session.0,
+                u16::from(backend) + 1
+            );
+            return Err(failure(message));
+        }
+        self.step(session, |db| db.apply_event(event))
+    }
+}
+
+impl MySqlClient for SimHarness {
+    fn count_found_rows(&mut self, found_rows: bool) {
+        self.db.set_found_rows(found_rows);
+    }
+
+    fn info(&self, session: SessionId) -> Option<String> {
+        self.db.info(self.slot(session).ok()?.id)
+    }
+}
+
+impl Tracing for SimHarness {
     fn start_trace(&mut self) {
         self.recorder = Some(Recorder::default());
     }
@@ -577,6 +605,28 @@ impl Harness for SimHarness {
             .iter()
             .map(|slot| (slot.id, slot.label.clone()));
         Some(recorder.finish(&self.db, sessions.collect()))
+    }
+}
+
+impl Simulation for SimHarness {
+    fn set_decisions(&mut self, choices: &[u16]) {
+        self.planned_choices = choices.to_vec();
+    }
+
+    fn decisions(&self) -> Vec<Decision> {
+        self.decisions.clone()
+    }
+
+    fn set_holds_waiters(&mut self, holds_waiters: bool) {
+        self.holds_waiters = holds_waiters;
+    }
+
+    fn server_id_kind(&self, number: i64) -> Option<ServerIdKind> {
+        rowlock_engine::server_ids::server_id_kind(self.db.dialect(), number)
+    }
+
+    fn check_limits(&self) -> Result<(), HarnessError> {
+        check_limits()
     }
 }
 

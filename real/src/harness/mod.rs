@@ -20,13 +20,14 @@ use std::time::{Duration, Instant};
 use futures_util::future::select_all;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::preemption::{PauseAt, PreemptionPoint};
+use rowlock_model::preemption::PreemptionPoint;
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, Session, Value,
 };
 use rowlock_scenarios::harness::{
-    Blocked, Completion, Harness, HarnessError, Paused, StatementResult,
+    Blocked, Completion, Harness, HarnessError, MySqlClient, Pauses, Plans, Pooler,
+    StatementResult, Waiters,
 };
 use rowlock_scenarios::replay::free::FreeHarness;
 use tokio::runtime::Runtime;
@@ -80,7 +81,7 @@ pub struct LiveHarness {
     gates: Option<Gates>,
     /// The point at which each session pauses in its next step.
     pauses: Vec<(SessionId, PreemptionPoint)>,
-    /// See [`Harness::exact_pauses`].
+    /// See [`Pauses::exact_pauses`].
     exact_pauses: Vec<PreemptionPoint>,
     /// Whether a statement in flight may terminate other sessions.
     may_terminate: bool,
@@ -421,7 +422,7 @@ impl LiveHarness {
         let all = self.backends();
         let mut running =
             on!(&mut self.server, server => self.runtime.block_on(server.running(busy, &all)))?;
-        let paused = self.paused_sessions()?;
+        let paused = self.paused()?;
         running.retain(|session| paused.iter().all(|paused| paused.session != *session));
         Ok(running)
     }
@@ -604,39 +605,6 @@ impl Harness for LiveHarness {
         self.start_preemptible(session, statement)
     }
 
-    fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
-        match &mut self.server {
-            Server::Postgres(server) => server.set_pool_size(size),
-            _ if size == 0 => Ok(()),
-            _ => Err(harness_error("a pooler is only supported for PostgreSQL")),
-        }
-    }
-
-    fn set_plans(&mut self, plans: &[PlanChoice]) {
-        self.plans.requested = plans.to_vec();
-    }
-
-    fn unforced_plans(&self) -> Vec<PlanChoice> {
-        self.plans.unforced.clone()
-    }
-
-    fn count_found_rows(&mut self, found_rows: bool) {
-        if let Server::MySql(server) = &mut self.server {
-            server.set_found_rows(found_rows);
-        }
-    }
-
-    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
-        let Server::Postgres(server) = &mut self.server else {
-            return Err(harness_error("a pooler is only supported for PostgreSQL"));
-        };
-        let Some(pooled) = &mut server.pooled else {
-            return Err(harness_error("no pooler is configured"));
-        };
-        let statement = self.runtime.block_on(pooled.route(session, backend))?;
-        self.start(session, &statement)
-    }
-
     fn settle(&mut self, first: Option<SessionId>) -> Result<Vec<Completion>, HarnessError> {
         if let Server::Sqlite(server) = &mut self.server {
             server.first = first;
@@ -670,10 +638,6 @@ impl Harness for LiveHarness {
         Ok(blocked)
     }
 
-    fn reports_blockers(&self) -> bool {
-        !matches!(self.server, Server::Sqlite(_))
-    }
-
     fn deadlock(&mut self, victim: SessionId) -> Result<Vec<Completion>, HarnessError> {
         let label = self.slot(victim)?.label.clone();
         let time = on!(&self.server, server => server.victim_timeout())?;
@@ -696,64 +660,6 @@ impl Harness for LiveHarness {
         on!(&mut self.server, server => {
             self.runtime.block_on(server.plan_victims(victims, open))
         })
-    }
-
-    fn prepare_pauses(&mut self, points: &[PauseAt]) -> Result<(), HarnessError> {
-        self.install_gates(points)
-    }
-
-    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError> {
-        self.select_pauses(pauses)
-    }
-
-    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
-        self.paused_sessions()
-    }
-
-    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
-        self.continue_session(session)
-    }
-
-    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
-        let backends: Vec<i64> = self
-            .backends()
-            .into_iter()
-            .filter(|(id, _)| sessions.contains(id))
-            .map(|(_, backend)| backend)
-            .collect();
-        match &mut self.server {
-            Server::Postgres(server) => server.suspend(&backends),
-            Server::Sqlite(server) => {
-                server.held = sessions.to_vec();
-                Ok(())
-            }
-            Server::MySql(_) => Ok(()),
-        }
-    }
-
-    fn exact_pauses(&self) -> &[PreemptionPoint] {
-        &self.exact_pauses
-    }
-
-    fn holds_waiters(&self) -> bool {
-        match &self.server {
-            Server::Postgres(server) => server.can_suspend(),
-            Server::MySql(_) => false,
-            Server::Sqlite(_) => true,
-        }
-    }
-
-    fn prioritize(&mut self, session: SessionId) -> Result<(), HarnessError> {
-        let others: Vec<i64> = self
-            .busy()
-            .into_iter()
-            .filter(|(id, _)| *id != session)
-            .map(|(_, backend)| backend)
-            .collect();
-        match &mut self.server {
-            Server::Postgres(server) => server.defer(&others),
-            _ => Ok(()),
-        }
     }
 
     fn drop_client(&mut self, session: SessionId) -> Result<(), HarnessError> {
@@ -800,7 +706,110 @@ impl Harness for LiveHarness {
         on!(&mut self.server, server => self.runtime.block_on(server.query(sql)))
     }
 
+    fn pauses(&mut self) -> Option<&mut dyn Pauses> {
+        Some(self)
+    }
+
+    fn waiters(&mut self) -> Option<&mut dyn Waiters> {
+        let can_hold = match &self.server {
+            Server::Postgres(server) => server.can_suspend(),
+            Server::MySql(_) => false,
+            Server::Sqlite(_) => true,
+        };
+        can_hold.then_some(self)
+    }
+
+    fn plans(&mut self) -> Option<&mut dyn Plans> {
+        Some(self)
+    }
+
+    fn pooler(&mut self) -> Option<&mut dyn Pooler> {
+        matches!(self.server, Server::Postgres(_)).then_some(self)
+    }
+
+    fn mysql_client(&mut self) -> Option<&mut dyn MySqlClient> {
+        matches!(self.server, Server::MySql(_)).then_some(self)
+    }
+
     fn free(&mut self) -> Option<&mut dyn FreeHarness> {
         Some(self)
+    }
+}
+
+impl Waiters for LiveHarness {
+    fn hold(&mut self, sessions: &[SessionId]) -> Result<(), HarnessError> {
+        let backends: Vec<i64> = self
+            .backends()
+            .into_iter()
+            .filter(|(id, _)| sessions.contains(id))
+            .map(|(_, backend)| backend)
+            .collect();
+        match &mut self.server {
+            Server::Postgres(server) => server.suspend(&backends),
+            Server::Sqlite(server) => {
+                server.held = sessions.to_vec();
+                Ok(())
+            }
+            Server::MySql(_) => Ok(()),
+        }
+    }
+
+    fn prioritize(&mut self, session: SessionId) -> Result<(), HarnessError> {
+        let others: Vec<i64> = self
+            .busy()
+            .into_iter()
+            .filter(|(id, _)| *id != session)
+            .map(|(_, backend)| backend)
+            .collect();
+        match &mut self.server {
+            Server::Postgres(server) => server.defer(&others),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Plans for LiveHarness {
+    fn set_plans(&mut self, plans: &[PlanChoice]) {
+        self.plans.requested = plans.to_vec();
+    }
+
+    fn alternative_plans(&self) -> Vec<PlanChoice> {
+        Vec::new()
+    }
+
+    fn unforced_plans(&self) -> Vec<PlanChoice> {
+        self.plans.unforced.clone()
+    }
+}
+
+impl Pooler for LiveHarness {
+    fn pool(&mut self, size: u8) -> Result<(), HarnessError> {
+        match &mut self.server {
+            Server::Postgres(server) => server.set_pool_size(size),
+            _ => Err(harness_error("a pooler is only supported for PostgreSQL")),
+        }
+    }
+
+    fn route(&mut self, session: SessionId, backend: u8) -> Result<(), HarnessError> {
+        let Server::Postgres(server) = &mut self.server else {
+            return Err(harness_error("a pooler is only supported for PostgreSQL"));
+        };
+        let Some(pooled) = &mut server.pooled else {
+            return Err(harness_error("no pooler is configured"));
+        };
+        let statement = self.runtime.block_on(pooled.route(session, backend))?;
+        self.start(session, &statement)
+    }
+}
+
+impl MySqlClient for LiveHarness {
+    fn count_found_rows(&mut self, found_rows: bool) {
+        if let Server::MySql(server) = &mut self.server {
+            server.set_found_rows(found_rows);
+        }
+    }
+
+    fn info(&self, _: SessionId) -> Option<String> {
+        None
     }
 }

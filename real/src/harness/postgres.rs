@@ -451,27 +451,14 @@ impl PostgresHarness {
         busy: &[(SessionId, i64)],
         all: &[(SessionId, i64)],
     ) -> Result<Vec<SessionId>, HarnessError> {
-        // The same check as in PostgreSQL's isolation tester, extended to blocker 0, which denotes
-        // a prepared transaction.
-        let sql = format!(
-            "SELECT pid FROM unnest('{}'::int[]) AS pid \
-             WHERE NOT (pg_isolation_test_session_is_blocked(pid, '{}') \
-             OR 0 = ANY (pg_blocking_pids(pid)))",
-            pids(busy),
-            self.possible_blockers(all)
-        );
+        let sql = blockers_query(pids(busy), self.possible_blockers(all));
         let result = self.observer_query(&sql).await?;
-        let running: Vec<i64> = result
-            .rows
+        let is_blocked = |pid: i64| result.rows.iter().any(|row| row[0] == Value::Int(pid));
+        let is_held = |pid: i64| self.suspended.contains(pid) || self.deferred.contains(pid);
+        let running = busy
             .iter()
-            .filter_map(|row| row[0].as_int())
-            .filter(|pid| !self.suspended.contains(*pid) && !self.deferred.contains(*pid))
-            .collect();
-        Ok(busy
-            .iter()
-            .filter(|(_, pid)| running.contains(pid))
-            .map(|(session, _)| *session)
-            .collect())
+            .filter(|(_, pid)| !is_blocked(*pid) && !is_held(*pid));
+        Ok(running.map(|(session, _)| *session).collect())
     }
 
     pub(super) async fn blocked(
@@ -483,20 +470,15 @@ impl PostgresHarness {
         if busy.is_empty() {
             return Ok(self.queued());
         }
-        // A transaction waiting for a safe snapshot is not waiting for a lock, so
-        // `pg_blocking_pids` is empty.
         let sql = format!(
-            "SELECT b.pid, pg_blocking_pids(b.pid) || pg_safe_snapshot_blocking_pids(b.pid), l.locktype, l.mode, \
+            "SELECT b.pid, b.blockers, l.locktype, l.mode, \
              CASE WHEN l.relation IS NOT NULL THEN l.relation::regclass::text END, \
              l.page, l.tuple, l.classid, l.objid, l.objsubid, holder.pid \
-             FROM unnest('{}'::int[]) AS b(pid) \
+             FROM ({}) AS b \
              LEFT JOIN pg_locks l ON l.pid = b.pid AND NOT l.granted \
              LEFT JOIN pg_locks holder ON holder.granted AND holder.pid <> b.pid \
-             AND holder.transactionid = l.transactionid \
-             WHERE pg_isolation_test_session_is_blocked(b.pid, '{}') \
-             OR 0 = ANY (pg_blocking_pids(b.pid))",
-            pids(busy),
-            self.possible_blockers(all)
+             AND holder.transactionid = l.transactionid",
+            blockers_query(pids(busy), self.possible_blockers(all))
         );
         let result = self.observer_query(&sql).await?;
         let session_of = |pid: i64| all.iter().find(|(_, p)| *p == pid).map(|(s, _)| *s);
@@ -521,6 +503,7 @@ impl PostgresHarness {
             blocked.push(Blocked {
                 session,
                 blockers,
+                names_blockers: true,
                 object: describe_lock(row, holder.copied()),
             });
         }
@@ -530,15 +513,11 @@ impl PostgresHarness {
         Ok(blocked)
     }
 
-    /// Returns the backends that can block a session, as an `int[]` literal. With a pooler, idle
-    /// backends are included.
-    fn possible_blockers(&self, all: &[(SessionId, i64)]) -> String {
+    /// Returns the backends that can block a session. With a pooler, idle backends are included.
+    fn possible_blockers(&self, all: &[(SessionId, i64)]) -> Vec<i64> {
         match &self.pooled {
-            None => pids(all),
-            Some(pooled) => {
-                let all: Vec<String> = pooled.backends().map(|pid| pid.to_string()).collect();
-                format!("{{{}}}", all.join(","))
-            }
+            None => pids(all).collect(),
+            Some(pooled) => pooled.backends().collect(),
         }
     }
 
@@ -551,6 +530,7 @@ impl PostgresHarness {
         let blocked = waiting.into_iter().map(|session| Blocked {
             session,
             blockers: users.clone(),
+            names_blockers: true,
             object: "a server connection of the pooler".to_owned(),
         });
         blocked.collect()
@@ -618,10 +598,33 @@ impl PostgresHarness {
     }
 }
 
-/// Formats the process IDs as an `int[]` literal.
-fn pids(sessions: &[(SessionId, i64)]) -> String {
-    let pids: Vec<String> = sessions.iter().map(|(_, pid)| pid.to_string()).collect();
-    format!("{{{}}}", pids.join(","))
+fn pids(sessions: &[(SessionId, i64)]) -> impl Iterator<Item = i64> {
+    sessions.iter().map(|(_, pid)| *pid)
+}
+
+/// Returns a query for the backends in `waiters` that are blocked by one in `others`, or by a prepared
+/// transaction, whose process ID is 0. Its columns are `pid` and the array `blockers`.
+///
+/// As in PostgreSQL's isolation tester, a wait for a background process does not count, because it
+/// ends by itself. A wait for a safe snapshot counts, although it involves no lock.
+pub(crate) fn blockers_query(
+    waiters: impl IntoIterator<Item = i64>,
+    others: impl IntoIterator<Item = i64>,
+) -> String {
+    let waiters: Vec<String> = waiters.into_iter().map(|pid| pid.to_string()).collect();
+    let others: Vec<String> = others
+        .into_iter()
+        .chain([0])
+        .map(|pid| pid.to_string())
+        .collect();
+    format!(
+        "SELECT pid, blockers FROM \
+         (SELECT pid, pg_blocking_pids(pid) || pg_safe_snapshot_blocking_pids(pid) AS blockers \
+         FROM unnest('{{{}}}'::int[]) AS pid) AS waiter \
+         WHERE blockers OPERATOR(pg_catalog.&&) '{{{}}}'::int[]",
+        waiters.join(","),
+        others.join(",")
+    )
 }
 
 /// Describes the requested lock in a row of the query in [`PostgresHarness::blocked`].

@@ -4,66 +4,13 @@
 use rowlock_model::preemption::{PauseAt, PausePoint, PreemptionPoint};
 use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{Dialect, Session, TransactionStatus};
-use rowlock_scenarios::harness::{Harness, HarnessError, Paused, StatementResult};
+use rowlock_scenarios::harness::{Harness, HarnessError, Paused, Pauses, StatementResult};
 
 use super::gate::{Gates, has_gate};
 use super::split::{Next, SplitStatement};
 use super::{LiveHarness, Server, harness_error, session_id, with_context};
 
 impl LiveHarness {
-    /// Prepares the server for pausing statements at `points`.
-    pub(super) fn install_gates(&mut self, points: &[PauseAt]) -> Result<(), HarnessError> {
-        if self.dialect() == Dialect::Sqlite || self.pooled().is_some() {
-            let reason = "statements cannot be paused on SQLite or behind a pooler";
-            return Err(HarnessError::cannot_force(reason));
-        }
-        let mut gated = Vec::new();
-        for at in points {
-            let reason = match at {
-                PauseAt::Point(point) if SplitStatement::supports(point) => continue,
-                PauseAt::Point(point) if has_gate(point) => {
-                    gated.push(point.clone());
-                    continue;
-                }
-                PauseAt::Point(point) => format!("a statement cannot be paused before {point}"),
-                _ => "the schedule does not say where a statement pauses".to_owned(),
-            };
-            return Err(HarnessError::cannot_force(reason));
-        }
-        if !gated.is_empty() {
-            let id = SessionId(u8::MAX);
-            let keeper = on!(&mut self.server, server => {
-                self.runtime.block_on(server.connect(id, "rowlock keeper", None))
-            })?;
-            self.gates = Some(self.runtime.block_on(Gates::install(keeper, &gated))?);
-        }
-        Ok(())
-    }
-
-    /// Selects the points at which the sessions pause in their next steps.
-    pub(super) fn select_pauses(
-        &mut self,
-        pauses: &[(SessionId, PauseAt)],
-    ) -> Result<(), HarnessError> {
-        let points = pauses.iter().filter_map(|(session, at)| match at {
-            PauseAt::Point(point) => Some((*session, point.clone())),
-            _ => None,
-        });
-        self.pauses = points.collect();
-        let Some(gates) = &mut self.gates else {
-            return Ok(());
-        };
-        let mut gated: Vec<(SessionId, i64, &PreemptionPoint)> = Vec::new();
-        for (session, point) in self.pauses.iter().filter(|(_, point)| has_gate(point)) {
-            let slot = &self.sessions[usize::from(session.0)];
-            if slot.busy.is_none() {
-                gates.begin_statement(*session);
-            }
-            gated.push((*session, slot.session.backend(), point));
-        }
-        self.runtime.block_on(gates.select(&gated))
-    }
-
     /// Sends a statement, in parts if the point that is selected for its session requires that.
     pub(super) fn start_preemptible(
         &mut self,
@@ -123,9 +70,58 @@ impl LiveHarness {
         }
         None
     }
+}
 
-    /// Returns the sessions that are paused, in ascending order.
-    pub(super) fn paused_sessions(&mut self) -> Result<Vec<Paused>, HarnessError> {
+impl Pauses for LiveHarness {
+    fn prepare_pauses(&mut self, points: &[PauseAt]) -> Result<(), HarnessError> {
+        if self.dialect() == Dialect::Sqlite || self.pooled().is_some() {
+            let reason = "statements cannot be paused on SQLite or behind a pooler";
+            return Err(HarnessError::cannot_force(reason));
+        }
+        let mut gated = Vec::new();
+        for at in points {
+            let reason = match at {
+                PauseAt::Point(point) if SplitStatement::supports(point) => continue,
+                PauseAt::Point(point) if has_gate(point) => {
+                    gated.push(point.clone());
+                    continue;
+                }
+                PauseAt::Point(point) => format!("a statement cannot be paused before {point}"),
+                _ => "the schedule does not say where a statement pauses".to_owned(),
+            };
+            return Err(HarnessError::cannot_force(reason));
+        }
+        if !gated.is_empty() {
+            let id = SessionId(u8::MAX);
+            let keeper = on!(&mut self.server, server => {
+                self.runtime.block_on(server.connect(id, "rowlock keeper", None))
+            })?;
+            self.gates = Some(self.runtime.block_on(Gates::install(keeper, &gated))?);
+        }
+        Ok(())
+    }
+
+    fn set_pauses(&mut self, pauses: &[(SessionId, PauseAt)]) -> Result<(), HarnessError> {
+        let points = pauses.iter().filter_map(|(session, at)| match at {
+            PauseAt::Point(point) => Some((*session, point.clone())),
+            _ => None,
+        });
+        self.pauses = points.collect();
+        let Some(gates) = &mut self.gates else {
+            return Ok(());
+        };
+        let mut gated: Vec<(SessionId, i64, &PreemptionPoint)> = Vec::new();
+        for (session, point) in self.pauses.iter().filter(|(_, point)| has_gate(point)) {
+            let slot = &self.sessions[usize::from(session.0)];
+            if slot.busy.is_none() {
+                gates.begin_statement(*session);
+            }
+            gated.push((*session, slot.session.backend(), point));
+        }
+        self.runtime.block_on(gates.select(&gated))
+    }
+
+    fn paused(&mut self) -> Result<Vec<Paused>, HarnessError> {
         let mut paused = match &mut self.gates {
             Some(gates) => self.runtime.block_on(gates.paused())?,
             None => Vec::new(),
@@ -142,8 +138,7 @@ impl LiveHarness {
         Ok(paused)
     }
 
-    /// Lets a paused session continue.
-    pub(super) fn continue_session(&mut self, session: SessionId) -> Result<(), HarnessError> {
+    fn proceed(&mut self, session: SessionId) -> Result<(), HarnessError> {
         let split = self.slot(session)?.split.as_ref();
         if split.and_then(SplitStatement::paused_at).is_some() {
             self.advance_split(session, None);
@@ -156,5 +151,9 @@ impl LiveHarness {
         }
         let label = &self.slot(session)?.label;
         Err(harness_error(format!("session `{label}` is not paused")))
+    }
+
+    fn exact_pauses(&self) -> &[PreemptionPoint] {
+        &self.exact_pauses
     }
 }

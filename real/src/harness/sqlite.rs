@@ -218,6 +218,7 @@ impl SqliteHarness {
         let blocked = waiting.map(|(session, _)| Blocked {
             session: *session,
             blockers: Vec::new(),
+            names_blockers: false,
             object: "the database file".to_owned(),
         });
         Ok(blocked.collect())

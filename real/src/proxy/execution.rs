@@ -16,6 +16,7 @@ use super::process::{Member, Phase};
 use super::request::RequestEnd;
 use super::runner::Histories;
 use super::{Halt, Interrupt, check_interrupt};
+use crate::harness::postgres::blockers_query;
 use crate::harness::suspend::SuspendedBackends;
 
 /// The maximum time that a statement may run without completing or blocking.
@@ -428,23 +429,20 @@ impl<'a> Execution<'a> {
             return self.find_mysql_blockers(harness, &awaited);
         }
         let awaited = self.connections.iter().filter(|c| self.is_awaited(c));
-        let awaited: Vec<String> = awaited.map(|c| c.pid().to_string()).collect();
-        let result = self.query(&format!(
-            "SELECT pid, pg_blocking_pids(pid) || pg_safe_snapshot_blocking_pids(pid) \
-             FROM unnest('{{{}}}'::int[]) AS pid",
-            awaited.join(",")
-        ))?;
-        // Blocker 0 is a prepared transaction. A wait for a background process ends by itself.
+        let awaited: Vec<i32> = awaited.map(Connection::pid).collect();
         let known = self.connections.iter().map(Connection::pid);
-        let known: BTreeSet<i32> = known.chain(self.gate_keeper).chain([0]).collect();
+        let known = known.chain(self.gate_keeper).map(i64::from);
+        let sql = blockers_query(awaited.iter().copied().map(i64::from), known);
+        let result = self.query(&sql)?;
         let pid = |value: &Value| i32::try_from(value.as_int()?).ok();
         let mut waits = Vec::new();
-        for row in result.rows.iter() {
-            let (Some(waiter), Value::Array(all)) = (pid(&row[0]), &row[1]) else {
-                continue;
+        for waiter in awaited {
+            let row = result.rows.iter().find(|row| pid(&row[0]) == Some(waiter));
+            let blockers: BTreeSet<i32> = match row.map(|row| &row[1]) {
+                Some(Value::Array(all)) => all.iter().filter_map(pid).collect(),
+                _ => BTreeSet::new(),
             };
-            let all: BTreeSet<i32> = all.iter().filter_map(pid).collect();
-            let blockers: Vec<i32> = all.intersection(&known).copied().collect();
+            let blockers = Vec::from_iter(blockers);
             let connection = self.connections.iter_mut().find(|c| c.pid() == waiter);
             if let Some(running) = connection.and_then(|c| c.running.as_mut()) {
                 running.blockers.clone_from(&blockers);

@@ -53,10 +53,14 @@ pub(super) fn find_branch_with_plans(
     let mut choices: Vec<u16> = Vec::new();
     let mut best: Option<BranchMatch> = None;
     for branches in 1.. {
-        simulated.set_decisions(&choices);
+        if let Some(simulation) = simulated.simulation() {
+            simulation.set_decisions(&choices);
+        }
         let found = run_with_plans(simulated, script, plans, !whole);
-        let decisions = simulated.decisions();
-        simulated.set_decisions(&[]);
+        let decisions = simulated.simulation().map_or(Vec::new(), |simulation| {
+            simulation.set_decisions(&[]);
+            simulation.decisions()
+        });
         let next = next_choices(&decisions);
         let mut found = match (found, &next) {
             (Ok(found), _) => found,

@@ -80,7 +80,9 @@ pub(super) fn run_events(
     let server = sessions.harness.version()?;
     let mut steps: Vec<Step> = Vec::new();
     loop {
-        sessions.harness.trace_state();
+        if let Some(tracing) = sessions.harness.tracing() {
+            tracing.trace_state();
+        }
         let differs = |step: &Step| step.verdict != StepVerdict::Same;
         if stop_at_difference && steps.last().is_some_and(differs) {
             return Ok(Replay::conclude(server, steps, Vec::new()));

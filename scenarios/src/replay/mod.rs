@@ -228,7 +228,9 @@ fn run_with_plans(
     plans: &[PlanChoice],
     stop_at_difference: bool,
 ) -> Result<Replay, ReplayError> {
-    harness.set_plans(plans);
+    if let Some(planner) = harness.plans() {
+        planner.set_plans(plans);
+    }
     let (mut source, setup): (Box<dyn EventSource>, _) = match script {
         ReplaySource::Pinned(case, pinned) => {
             let source = PinnedSource::new(case, pinned);
@@ -241,9 +243,14 @@ fn run_with_plans(
     let mut sessions = SessionTable::open(harness, setup, &pauses)?;
     let mut run = run_events(&mut *source, &mut sessions, stop_at_difference)?;
     run.plans = plans.to_vec();
-    run.unforced_plans = harness.unforced_plans();
-    let events = run.steps.iter().flat_map(|step| &step.events);
-    run.server_ids = collect_server_ids(events, |number| harness.server_id_kind(number));
+    run.unforced_plans = match harness.plans() {
+        Some(planner) => planner.unforced_plans(),
+        None => plans.to_vec(),
+    };
+    if let Some(simulation) = harness.simulation() {
+        let events = run.steps.iter().flat_map(|step| &step.events);
+        run.server_ids = collect_server_ids(events, |number| simulation.server_id_kind(number));
+    }
     Ok(run)
 }
 

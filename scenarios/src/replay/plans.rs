@@ -100,7 +100,7 @@ fn search<T>(
     let mut longest = best.as_ref().map_or(Matched::Nothing, |(_, m)| *m);
     let mut tried = BTreeSet::from([initial.clone()]);
     // The combinations to vary, each with the alternatives that its run reported.
-    let mut frontier = vec![(longest, initial, harness.alternative_plans())];
+    let mut frontier = vec![(longest, initial, alternative_plans(harness))];
     while longest != Matched::Everything {
         frontier.sort_by_key(|(matched, plans, _)| (*matched, Reverse(plans.len())));
         let Some((before, plans, alternatives)) = frontier.pop() else {
@@ -119,7 +119,7 @@ fn search<T>(
             };
             // A plan that changes nothing by itself may be needed together with another.
             if matched >= before {
-                frontier.push((matched, varied, harness.alternative_plans()));
+                frontier.push((matched, varied, alternative_plans(harness)));
             }
             // A partial match must not hide the error of the first run.
             if matched > longest && (best.is_ok() || matched == Matched::Everything) {
@@ -131,4 +131,8 @@ fn search<T>(
         }
     }
     best.map(|(found, _)| found)
+}
+
+fn alternative_plans(harness: &mut dyn Harness) -> Vec<PlanChoice> {
+    (harness.plans()).map_or(Vec::new(), |planner| planner.alternative_plans())
 }

@@ -12,7 +12,9 @@ use rowlock_model::{BatchResult, DbError, Isolation, Outcome, QueryResult};
 
 use super::signals::is_notification_wait;
 use super::{BlockedSession, ReplayError};
-use crate::harness::{Completion, Harness, Paused, StatementResult, UNKNOWN_BLOCKER};
+use crate::harness::{
+    Completion, Harness, HarnessError, Paused, Pauses, Pooler, StatementResult, UNKNOWN_BLOCKER,
+};
 
 /// A session, as identified by the schedule.
 pub(super) struct SessionEntry {
@@ -115,8 +117,13 @@ impl<'a> SessionTable<'a> {
     ) -> Result<SessionTable<'a>, ReplayError> {
         let pooler = setup.pooler;
         harness.reset(&Vec::from_iter(setup.script.map(str::to_owned)))?;
-        harness.pool(pooler).map_err(ReplayError::Impossible)?;
-        harness.count_found_rows(setup.found_rows);
+        if pooler > 0 || harness.pooler().is_some() {
+            let pooled = pooler_of(harness).and_then(|pool| pool.pool(pooler));
+            pooled.map_err(ReplayError::Impossible)?;
+        }
+        if let Some(client) = harness.mysql_client() {
+            client.count_found_rows(setup.found_rows);
+        }
         let mut table = SessionTable {
             harness,
             entries: Vec::new(),
@@ -137,8 +144,7 @@ impl<'a> SessionTable<'a> {
             .collect();
         table.harness.plan_victims(&victims)?;
         if !pauses.is_empty() {
-            table
-                .harness
+            pauses_of(table.harness)?
                 .prepare_pauses(pauses)
                 .map_err(|error| ReplayError::CannotForce(error.message))?;
         }
@@ -289,7 +295,7 @@ impl<'a> SessionTable<'a> {
     ) -> Result<Vec<Response>, ReplayError> {
         self.paused.retain(|(paused, _)| *paused != member);
         if let Some(id) = self.id(member) {
-            self.harness.proceed(id)?;
+            pauses_of(self.harness)?.proceed(id)?;
         }
         self.settle(first)
     }
@@ -303,7 +309,7 @@ impl<'a> SessionTable<'a> {
     ) -> Result<Vec<Response>, ReplayError> {
         self.paused.retain(|(paused, _)| *paused != member);
         if let Some(id) = self.id(member) {
-            self.harness.route(id, backend)?;
+            pooler_of(self.harness)?.route(id, backend)?;
         }
         self.settle(first)
     }
@@ -317,7 +323,7 @@ impl<'a> SessionTable<'a> {
         for (slot, at) in pauses {
             selected.extend(self.id(slot).map(|id| (id, at)));
         }
-        self.harness.set_pauses(&selected)?;
+        pauses_of(self.harness)?.set_pauses(&selected)?;
         Ok(())
     }
 
@@ -334,14 +340,14 @@ impl<'a> SessionTable<'a> {
         // A suspended backend could not be polled for notifications.
         let waiters = slots.iter().filter(|slot| !self.is_listening(**slot));
         let ids: Vec<SessionId> = waiters.filter_map(|m| self.id(*m)).collect();
-        Ok(self.harness.hold(&ids)?)
+        Ok(self.harness.waiters().map_or(Ok(()), |w| w.hold(&ids))?)
     }
 
     /// Makes this session resume first among those that the next action unblocks.
     pub(super) fn prioritize(&mut self, member: usize) -> Result<(), ReplayError> {
-        match self.id(member) {
-            Some(id) => Ok(self.harness.prioritize(id)?),
-            None => Ok(()),
+        match (self.id(member), self.harness.waiters()) {
+            (Some(id), Some(waiters)) => Ok(waiters.prioritize(id)?),
+            _ => Ok(()),
         }
     }
 
@@ -352,7 +358,7 @@ impl<'a> SessionTable<'a> {
         }
         let mut paused = Vec::new();
         let mut new = Vec::new();
-        for Paused { session, before } in self.harness.paused()? {
+        for Paused { session, before } in pauses_of(self.harness)?.paused()? {
             let member = self.entries.iter().position(|m| m.id == Some(session));
             let Some(member) = member else {
                 continue;
@@ -522,7 +528,7 @@ impl<'a> SessionTable<'a> {
             let mut blockers: Vec<String> = blocked.blockers.iter().map(|id| label(*id)).collect();
             blockers.sort();
             blockers.dedup();
-            if !self.harness.reports_blockers() {
+            if !blocked.names_blockers {
                 blockers = vec![UNKNOWN_BLOCKER.to_owned()];
             }
             BlockedSession {
@@ -538,6 +544,16 @@ impl<'a> SessionTable<'a> {
     pub(super) fn query(&mut self, sql: &str) -> Result<Result<QueryResult, DbError>, ReplayError> {
         Ok(self.harness.query(sql)?)
     }
+}
+
+fn pauses_of(harness: &mut dyn Harness) -> Result<&mut dyn Pauses, HarnessError> {
+    let missing = || HarnessError::cannot_force("this server cannot preempt statements");
+    harness.pauses().ok_or_else(missing)
+}
+
+fn pooler_of(harness: &mut dyn Harness) -> Result<&mut dyn Pooler, HarnessError> {
+    let missing = || HarnessError::new("a pooler is only supported for PostgreSQL");
+    harness.pooler().ok_or_else(missing)
 }
 
 /// Converts a result to the outcome that files record. For a batch, this is its error or its last

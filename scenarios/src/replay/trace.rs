@@ -21,9 +21,11 @@ pub fn replay_with_trace(
     script: ReplaySource<'_>,
     plans: &[PlanChoice],
 ) -> Result<(Replay, Option<Trace>), ReplayError> {
-    harness.start_trace();
+    if let Some(tracing) = harness.tracing() {
+        tracing.start_trace();
+    }
     let run = run_with_plans(harness, script, plans, true);
-    let trace = harness.finish_trace();
+    let trace = harness.tracing().and_then(|tracing| tracing.finish_trace());
     Ok((run?, trace))
 }
 

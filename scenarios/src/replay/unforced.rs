@@ -5,7 +5,7 @@ use rowlock_model::Outcome;
 use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::Granularity;
 
-use super::branch::find_matching_branch;
+use super::branch::{BranchMatch, find_matching_branch};
 use super::mirror::{Agreement, Mirror, mirror};
 use super::{Conclusion, Replay, ReplayError, ReplaySource, replay};
 use crate::harness::Harness;
@@ -17,7 +17,7 @@ use crate::pinned::Expected;
 /// # Errors
 /// Returns [`ReplayError::CannotForce`] if the mismatch is explained by a different order.
 pub fn check_forced(
-    live: &dyn Harness,
+    live: &mut dyn Harness,
     simulated: &mut dyn Harness,
     script: ReplaySource<'_>,
     run: &Replay,
@@ -28,9 +28,7 @@ pub fn check_forced(
         Conclusion::DivergedAt(at) => Some(at),
     };
     let mut matches_simulator = |holds_waiters| {
-        simulated.set_holds_waiters(holds_waiters);
-        let found = find_matching_branch(simulated, script, run, step.is_none());
-        simulated.set_holds_waiters(true);
+        let found = find_branch(simulated, holds_waiters, script, run, step.is_none());
         found.is_ok_and(|found| found.difference.is_none())
     };
     let reason = if let Some(at) = step.filter(|_| run.took_other_branch()) {
@@ -46,7 +44,7 @@ pub fn check_forced(
             "the statement of step {} cannot be paused at exactly that point",
             at + 1
         )
-    } else if !live.holds_waiters() && matches_simulator(false) && !matches_simulator(true) {
+    } else if live.waiters().is_none() && matches_simulator(false) && !matches_simulator(true) {
         "a waiter must resume late, and this server cannot hold it back".to_owned()
     } else {
         return Ok(());
@@ -77,11 +75,9 @@ pub fn mirror_forced(
         check_forced(live, simulated, script, &run)?;
     }
     let mut mirrored = result?;
-    if !live.holds_waiters() {
+    if live.waiters().is_none() {
         // A waiter may have resumed early without changing any result.
-        simulated.set_holds_waiters(false);
-        let found = find_matching_branch(simulated, script, &mirrored.right, true);
-        simulated.set_holds_waiters(true);
+        let found = find_branch(simulated, false, script, &mirrored.right, true);
         if let Some(found) = found.ok().filter(|found| found.difference.is_none()) {
             mirrored.left = found.simulated;
             mirrored.agreement = Agreement::OtherBranch;
@@ -91,9 +87,28 @@ pub fn mirror_forced(
     Ok(mirrored)
 }
 
+/// Like [`find_matching_branch`], with a choice of whether the simulator holds back waiters.
+fn find_branch(
+    simulated: &mut dyn Harness,
+    holds_waiters: bool,
+    script: ReplaySource<'_>,
+    live: &Replay,
+    whole: bool,
+) -> Result<BranchMatch, ReplayError> {
+    let set = |simulated: &mut dyn Harness, holds_waiters| {
+        if let Some(simulation) = simulated.simulation() {
+            simulation.set_holds_waiters(holds_waiters);
+        }
+    };
+    set(simulated, holds_waiters);
+    let found = find_matching_branch(simulated, script, live, whole);
+    set(simulated, true);
+    found
+}
+
 /// Returns the index of the first step whose pause `live` could only approximate.
-fn first_inexact_pause(live: &dyn Harness, script: ReplaySource<'_>) -> Option<usize> {
-    let mut exact = live.exact_pauses().to_vec();
+fn first_inexact_pause(live: &mut dyn Harness, script: ReplaySource<'_>) -> Option<usize> {
+    let mut exact = (live.pauses()).map_or(Vec::new(), |pauses| pauses.exact_pauses().to_vec());
     script.pauses().into_iter().find_map(|(step, at)| {
         let is_same = |point: &_| matches!(&at, PauseAt::Point(wanted) if wanted == point);
         let Some(found) = exact.iter().position(is_same) else {

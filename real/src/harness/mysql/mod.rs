@@ -286,6 +286,7 @@ impl MySqlHarness {
             blocked.push(Blocked {
                 session: *session,
                 blockers,
+                names_blockers: true,
                 object: wait.object,
             });
         }

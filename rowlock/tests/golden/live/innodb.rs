@@ -4,7 +4,7 @@ use rowlock::{Dialect, QueryResult, SessionId, Value};
 use rowlock_model::schedule::Statement;
 use rowlock_mysql::lock::ListedLock;
 use rowlock_real::LiveHarness;
-use rowlock_scenarios::harness::{Harness, StatementResult};
+use rowlock_scenarios::harness::{Harness, MySqlClient, StatementResult};
 
 use crate::Result;
 use crate::script::MYSQL_DATABASE;

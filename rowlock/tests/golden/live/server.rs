@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rowlock::{Dialect, Isolation, PostgresVersion, ServerVersion, SessionId};
 use rowlock_real::server::Flavor;
 use rowlock_real::{LiveHarness, Sandbox, Target};
-use rowlock_scenarios::harness::{Completion, Harness};
+use rowlock_scenarios::harness::{Completion, Harness, MySqlClient};
 
 use super::{COMPLETION_TIMEOUT, innodb};
 use crate::Result;
@@ -125,7 +125,7 @@ impl Run<'_> {
                     output.status = Some(Status::NotSent);
                     return Ok(output);
                 }
-                self.harness.hold(&self.waiting)?;
+                hold(self.harness, &self.waiting)?;
                 self.harness.send(session, statement)?;
                 self.waiting.push(session);
                 self.collect(&mut output)?;
@@ -143,7 +143,7 @@ impl Run<'_> {
             }
             Action::Kill(name) => {
                 let session = self.session(name)?;
-                self.harness.hold(&self.waiting)?;
+                hold(self.harness, &self.waiting)?;
                 self.harness.terminate(session)?;
                 self.await_completion(session, &mut output)?;
                 output.resumed.retain(|(other, _)| other != name);
@@ -195,7 +195,7 @@ impl Run<'_> {
                 self.hold_others(session)?;
                 self.await_completion(session, out)?;
             } else {
-                self.harness.hold(&[])?;
+                hold(self.harness, &[])?;
                 return self.collect(out);
             }
         }
@@ -215,7 +215,7 @@ impl Run<'_> {
     fn hold_others(&mut self, session: SessionId) -> Result<()> {
         let mut others = self.waiting.clone();
         others.retain(|other| *other != session);
-        Ok(self.harness.hold(&others)?)
+        hold(self.harness, &others)
     }
 
     /// Returns the blocked sessions as the server reports them.
@@ -231,4 +231,9 @@ impl Run<'_> {
         });
         Ok(waits.collect())
     }
+}
+
+/// Keeps these sessions from resuming, if the server allows that.
+fn hold(harness: &mut LiveHarness, sessions: &[SessionId]) -> Result<()> {
+    Ok(harness.waiters().map_or(Ok(()), |w| w.hold(sessions))?)
 }

@@ -108,7 +108,9 @@ pub fn reproduce(
     while result.rounds < max_rounds && result.reproduced < ENOUGH && start.elapsed() < TIME_LIMIT {
         let number = result.rounds as usize;
         harness.reset_free(&setup, may_delay_writes && number % 7 != 6)?;
-        harness.count_found_rows(found_rows);
+        if let Some(client) = harness.mysql_client() {
+            client.count_found_rows(found_rows);
+        }
         // Some rounds vary or ignore the schedule's order, because another order that leads to the
         // same result may be easier to hit.
         let cues: &[Cue] = match number % 4 {

@@ -144,7 +144,9 @@ impl<'a> Tester<'a> {
 
     /// Fails if a limit has been reached, or if `text` is too large to expand.
     fn check_limits(&mut self, text: &str, line: usize) -> Result<(), TestError> {
-        self.harness.check_limits()?;
+        if let Some(simulation) = self.harness.simulation() {
+            simulation.check_limits()?;
+        }
         let sizes = text.split('$').skip(1).map(|rest| {
             let mut names = rest.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
             let value = names.next().and_then(|name| self.variables.get(name));
@@ -728,7 +730,11 @@ impl<'a> Tester<'a> {
             return Ok(String::new());
         }
         let id = self.connection(line)?.id;
-        let Some(info_string) = self.harness.info(id) else {
+        let Some(info_string) = self
+            .harness
+            .mysql_client()
+            .and_then(|client| client.info(id))
+        else {
             let feature = format!("line {line}: the server's info string (`enable_info`)");
             return Err(TestError::Unsupported(feature));
         };
