@@ -12,6 +12,7 @@
 //! [`Target`]). On the former, SQL runs in a [`Sandbox`]. No error message contains a password.
 
 mod busy;
+mod client;
 mod directory;
 mod error;
 mod harness;

@@ -6,6 +6,7 @@
 
 pub(crate) mod decode;
 pub(crate) mod packet;
+pub(crate) mod reply;
 
 use std::path::{Path, PathBuf};
 use std::str::FromStr;

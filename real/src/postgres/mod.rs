@@ -1,6 +1,7 @@
 //! Live sessions on PostgreSQL. Requests are sent through sqlx, and results are decoded from the
 //! recorded protocol messages.
 
+pub(crate) mod frontend;
 pub(crate) mod message;
 mod prepared;
 

@@ -9,9 +9,10 @@ use rowlock_model::{
 };
 use rowlock_program::ConnectionId;
 
-use super::backend::Backend;
 use super::mysql;
-use super::request::{Frontend, Request, RequestEnd, frame, read_values};
+use super::request::{Frontend, Request, RequestEnd, read_values};
+use crate::client::Backend;
+use crate::postgres::frontend::frame;
 use crate::postgres::message::{self, Message, Reader};
 use crate::postgres::types::TypeNames;
 

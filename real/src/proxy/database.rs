@@ -10,9 +10,9 @@ use rowlock_program::WireProtocol;
 use rowlock_scenarios::Case;
 use tokio::runtime::Runtime;
 
-use super::backend::Backend;
 use super::execution::Execution;
 use super::{Halt, Interrupt, ProxyError};
+use crate::client::Backend;
 use crate::harness::mysql::MySqlHarness;
 use crate::harness::postgres::PostgresHarness;
 use crate::harness::{DeadlockTimeouts, runtime, start_postgres};

@@ -9,13 +9,13 @@ use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::script::PropertyEvent;
 
-use super::backend::{self, Backend};
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
 use super::process::{Member, Phase};
 use super::request::RequestEnd;
 use super::runner::Histories;
 use super::{Halt, Interrupt, check_interrupt};
+use crate::client::{self, Backend};
 use crate::harness::postgres::blockers_query;
 use crate::harness::suspend::SuspendedBackends;
 
@@ -381,7 +381,7 @@ impl<'a> Execution<'a> {
                 return Ok(());
             }
             let backends = self.connections.iter().filter_map(|c| c.backend.as_ref());
-            backend::wait(backends, timeout);
+            client::wait(backends, timeout);
             if self.pump() {
                 (since, timeout) = (Instant::now(), Duration::from_micros(500));
                 previous.clear();

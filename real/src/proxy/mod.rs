@@ -6,7 +6,6 @@
 //! order of a counterexample, and [`Proxy::explore`] tries every order. `docs/real-backend.md`
 //! describes both.
 
-pub(crate) mod backend;
 mod checks;
 mod confirm;
 mod connection;

@@ -12,8 +12,9 @@ use super::Halt;
 use super::connection::Connection;
 use super::database::Database;
 use super::execution::Execution;
-use super::request::{RequestEnd, encode_extended, frame};
+use super::request::RequestEnd;
 use crate::harness::gate::{Gates, has_gate};
+use crate::postgres::frontend::{encode_extended, frame};
 use crate::postgres::message::{self, Message};
 use crate::session::LiveSession;
 

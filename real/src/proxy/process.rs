@@ -12,16 +12,17 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
 
-use super::backend::Backend;
 use super::connection::{Connection, Running};
 use super::database::Database;
 use super::execution::{Execution, Observation, Policy};
 use super::http::Server;
 use super::mysql::script_request;
 use super::reports::Reports;
-use super::request::{Incoming, PROTOCOL_3_0, c_string, encode, frame};
+use super::request::Incoming;
 use super::runner::{Histories, Input, Reaction, Runner};
 use super::{Halt, Interrupt, ProxyError, check_interrupt};
+use crate::client::Backend;
+use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Reader};
 
 /// How long to wait for an idle program that listens, and so may be waiting for another process.

@@ -7,16 +7,15 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use rowlock_model::Value;
 use rowlock_model::schedule::Statement;
-use rowlock_model::{DbError, Value};
 use rowlock_mysql_packets::Login;
 
 use crate::postgres::decode::{self, Format};
-use crate::postgres::encode::{oid, write};
+use crate::postgres::frontend::frame;
 use crate::postgres::message::{FieldDescription, Reader};
 use crate::postgres::types::TypeNames;
 
-pub(super) const PROTOCOL_3_0: u32 = 3 << 16;
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
@@ -24,51 +23,6 @@ const GSS_REQUEST: u32 = 80_877_104;
 /// The server's limits on the length of a startup message and of any other message, in bytes.
 const MAX_STARTUP_LENGTH: usize = 10_004;
 const MAX_LENGTH: usize = 1 << 30;
-
-/// Builds a message from its type byte and body.
-pub(super) fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
-    let length = (body.len() as u32 + 4).to_be_bytes();
-    [&[kind], &length[..], body].concat()
-}
-
-pub(super) fn c_string(text: &str) -> Vec<u8> {
-    [text.as_bytes(), &[0]].concat()
-}
-
-/// Encodes a statement as a client would. Its results are in text format.
-pub(super) fn encode(statement: &Statement) -> Result<Vec<u8>, DbError> {
-    match statement.batch {
-        true => Ok(frame(b'Q', &c_string(&statement.sql))),
-        false => encode_extended("", &statement.sql, &statement.args),
-    }
-}
-
-/// Encodes a statement in the extended protocol. `name` names its prepared statement and portal.
-pub(super) fn encode_extended(name: &str, sql: &str, args: &[Value]) -> Result<Vec<u8>, DbError> {
-    let (name, count) = (&c_string(name)[..], &(args.len() as u16).to_be_bytes()[..]);
-    let mut parse = [name, &c_string(sql)[..], count].concat();
-    let mut bind = [name, name, &[0, 1, 0, 1][..], count].concat();
-    for argument in args {
-        parse.extend(oid(argument).to_be_bytes());
-        let mut bytes = Vec::new();
-        let is_present = write(argument, &mut bytes);
-        let is_present = is_present.map_err(|e| DbError::postgres("22023", e.to_string()))?;
-        bind.extend((if is_present { bytes.len() as i32 } else { -1 }).to_be_bytes());
-        bind.extend(bytes);
-    }
-    bind.extend([0, 0]);
-    let portal = [&b"P"[..], name].concat();
-    let messages = [
-        frame(b'P', &parse),
-        frame(b'B', &bind),
-        frame(b'D', &portal),
-        frame(b'E', &[name, &[0; 4][..]].concat()),
-        frame(b'C', &portal),
-        frame(b'C', &[&b"S"[..], name].concat()),
-        frame(b'S', &[]),
-    ];
-    Ok(messages.concat())
-}
 
 /// Something that a client has sent in full.
 #[derive(Debug)]

@@ -14,9 +14,9 @@ use super::{
     Installed, ServerError, SupervisedProcess, create_sandbox, from_template, run_tool,
     template_name, version_matches,
 };
+use crate::client::Backend;
 use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
-use crate::proxy::backend::Backend;
 use crate::sandbox::{self, Sandbox, Secret};
 
 /// The environment variable that names the first directory to search for `postgres` and `initdb`.

@@ -8,9 +8,9 @@ use rowlock_mysql_packets::Login;
 
 use super::Session;
 use super::session::mentions_lock;
+use crate::client::Backend;
 use crate::harness::mysql::MySqlHarness;
 use crate::proxy::Halt;
-use crate::proxy::backend::Backend;
 use crate::proxy::connection::Connection;
 use crate::proxy::execution::Execution;
 

@@ -3,9 +3,7 @@
 //! The proxy performs the handshake with a program itself, and logs in to the server with the
 //! program's capabilities. Each command is then one request, which is forwarded unchanged.
 
-mod backend;
 mod execution;
-mod reply;
 mod session;
 
 pub(super) use self::session::{Session, script_request};

@@ -10,9 +10,9 @@ use rowlock_mysql_packets::{
     ANONYMOUS_CONNECTION_ID, Command, Inbox, Login, Outbox, Parameters, kills_anonymous_connection,
 };
 
-use super::backend::{COM_INIT_DB, COM_QUERY, COM_RESET_CONNECTION, command, interpolate};
-use super::reply::{Form, Reply};
+use crate::client::mysql::{COM_INIT_DB, COM_QUERY, COM_RESET_CONNECTION, command, interpolate};
 use crate::mysql::decode::Format;
+use crate::mysql::reply::{Form, Reply};
 use crate::proxy::connection::{Connection, Unscheduled};
 use crate::proxy::request::{Incoming, Request, RequestEnd};
 

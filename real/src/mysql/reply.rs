@@ -9,7 +9,7 @@ use crate::mysql::packet::{self, Packet, Reader};
 
 /// The form of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
+pub(crate) enum Form {
     /// OK packets and result sets.
     Results(Format),
     /// `COM_STMT_PREPARE_OK` and its definitions.
@@ -20,7 +20,7 @@ pub(super) enum Form {
 
 /// The part of a reply that has arrived.
 #[derive(Debug)]
-pub(super) struct Reply {
+pub(crate) struct Reply {
     form: Form,
     packets: Vec<Packet>,
     /// The number of definitions, and of EOF packets after them, that come next.
@@ -29,7 +29,7 @@ pub(super) struct Reply {
 }
 
 impl Reply {
-    pub(super) fn new(form: Form) -> Reply {
+    pub(crate) fn new(form: Form) -> Reply {
         Reply {
             form,
             packets: Vec::new(),
@@ -39,7 +39,7 @@ impl Reply {
     }
 
     /// Adds the next packet, and returns whether it is the last.
-    pub(super) fn push(&mut self, packet: Packet) -> bool {
+    pub(crate) fn push(&mut self, packet: Packet) -> bool {
         let body = &packet.body[..];
         let is_final = |status: u16| status & StatusFlags::SERVER_MORE_RESULTS_EXISTS.bits() == 0;
         let field = |at: usize| Reader(body.get(at..).unwrap_or_default()).uint(2) as u16;
@@ -71,7 +71,7 @@ impl Reply {
     }
 
     /// Returns the ID and the number of parameters of the statement that was prepared, if one was.
-    pub(super) fn prepared(&self) -> Option<(u32, usize)> {
+    pub(crate) fn prepared(&self) -> Option<(u32, usize)> {
         let first = self
             .packets
             .first()
@@ -82,7 +82,7 @@ impl Reply {
     }
 
     /// Decodes the complete reply to `sql`, which was sent with the status `before`.
-    pub(super) fn decode(&self, sql: &str, before: TransactionStatus) -> BatchResult {
+    pub(crate) fn decode(&self, sql: &str, before: TransactionStatus) -> BatchResult {
         if let Form::Results(format) = self.form {
             let statements = sql_text::statements(sql, Dialect::MySql).into_iter();
             let tags: Vec<_> = statements

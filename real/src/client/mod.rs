@@ -1,5 +1,7 @@
 //! A connection to the server on which messages are sent and received unchanged.
 
+pub(crate) mod mysql;
+
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -13,11 +15,11 @@ use rowlock_model::schedule::Statement;
 use rowlock_model::{DbError, QueryResult, Value};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::request::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::error::{check_login_field, from_io};
 use crate::mysql::packet;
 use crate::postgres::PostgresTarget;
 use crate::postgres::decode::Format;
+use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Message, Reader, Splitter};
 use crate::postgres::types::TypeNames;
 use crate::sandbox::{self, Sandbox};
@@ -28,7 +30,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Divides the server's bytes into the messages of its protocol.
 #[derive(Debug)]
-pub(super) enum Decoder {
+pub(crate) enum Decoder {
     Postgres(Splitter),
     MySql(packet::Splitter),
 }
@@ -39,18 +41,18 @@ pub(crate) struct Backend {
     socket: File,
     decoder: Decoder,
     unsent: Vec<u8>,
-    pub(super) sandbox: Sandbox,
+    pub(crate) sandbox: Sandbox,
     /// The process ID of the backend, or the connection ID on MySQL.
-    pub(super) pid: i32,
+    pub(crate) pid: i32,
     /// The messages from the end of the authentication to the first `ReadyForQuery`.
-    pub(super) greeting: Vec<Message>,
+    pub(crate) greeting: Vec<Message>,
     /// Whether the server has closed the connection. PostgreSQL does so after releasing all locks.
-    pub(super) is_closed: bool,
+    pub(crate) is_closed: bool,
 }
 
 impl Backend {
     /// Opens the socket.
-    pub(super) fn new(
+    pub(crate) fn new(
         endpoint: &Endpoint,
         decoder: Decoder,
         sandbox: Sandbox,
@@ -78,7 +80,7 @@ impl Backend {
 
     /// Connects with a client's startup parameters, and waits until the server is ready. The user
     /// and the database are those of `target`. The client's own options override `options`.
-    pub(super) fn open(
+    pub(crate) fn open(
         target: &PostgresTarget,
         version: u32,
         parameters: &[(String, String)],
@@ -170,7 +172,7 @@ impl Backend {
     }
 
     /// Returns the value that the server reported for a setting at startup.
-    pub(super) fn setting(&self, name: &str) -> Option<String> {
+    pub(crate) fn setting(&self, name: &str) -> Option<String> {
         let reports = self.greeting.iter();
         let reports = reports.filter(|report| report.kind == message::PARAMETER_STATUS);
         let mut settings = reports.map(|report| message::parameter(&report.body));
@@ -178,7 +180,7 @@ impl Backend {
     }
 
     /// Sends bytes, buffering what the socket does not accept.
-    pub(super) fn send(&mut self, bytes: &[u8]) {
+    pub(crate) fn send(&mut self, bytes: &[u8]) {
         self.unsent.extend(bytes);
         while !self.unsent.is_empty() {
             match self.socket.write(&self.unsent) {
@@ -191,7 +193,7 @@ impl Backend {
     }
 
     /// Returns the next message, if it has arrived.
-    pub(super) fn receive(&mut self) -> Option<Message> {
+    pub(crate) fn receive(&mut self) -> Option<Message> {
         let received = self.receive_with(|decoder| match decoder {
             Decoder::Postgres(splitter) => splitter.next(),
             Decoder::MySql(_) => None,
@@ -203,7 +205,7 @@ impl Backend {
     }
 
     /// Reads until `decode` yields something, or until nothing more has arrived.
-    pub(super) fn receive_with<T>(
+    pub(crate) fn receive_with<T>(
         &mut self,
         decode: impl Fn(&mut Decoder) -> Option<T>,
     ) -> Option<T> {
@@ -231,7 +233,7 @@ impl Backend {
     }
 
     /// Waits until `receive` yields something.
-    pub(super) fn wait_for<T>(
+    pub(crate) fn wait_for<T>(
         &mut self,
         receive: fn(&mut Backend) -> Option<T>,
     ) -> Result<T, DbError> {
@@ -251,7 +253,7 @@ impl Backend {
     }
 
     /// Sends a request and waits for all messages up to and including `ReadyForQuery`.
-    pub(super) fn request(&mut self, bytes: &[u8]) -> Result<Vec<Message>, DbError> {
+    pub(crate) fn request(&mut self, bytes: &[u8]) -> Result<Vec<Message>, DbError> {
         self.send(bytes);
         let mut messages = Vec::new();
         loop {
@@ -265,7 +267,7 @@ impl Backend {
     }
 
     /// Runs a script, or one statement with arguments, and waits for the last result.
-    pub(super) fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+    pub(crate) fn query(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
         if let Decoder::MySql(_) = self.decoder {
             return self.query_mysql(sql, args);
         }
@@ -282,7 +284,7 @@ impl Backend {
     }
 
     /// Asks the backend to exit, and waits up to `timeout` until it has.
-    pub(super) fn close(&mut self, timeout: Duration) {
+    pub(crate) fn close(&mut self, timeout: Duration) {
         self.send(&match self.decoder {
             Decoder::Postgres(_) => frame(b'X', &[]),
             // `COM_QUIT`
@@ -298,7 +300,7 @@ impl Backend {
 }
 
 /// Waits up to `timeout` until one of the connections can make progress.
-pub(super) fn wait<'a>(backends: impl IntoIterator<Item = &'a Backend>, timeout: Duration) {
+pub(crate) fn wait<'a>(backends: impl IntoIterator<Item = &'a Backend>, timeout: Duration) {
     let open = backends.into_iter().filter(|backend| !backend.is_closed);
     let mut interests: Vec<PollFd<'_>> = open
         .map(|backend| match backend.unsent.is_empty() {

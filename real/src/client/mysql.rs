@@ -11,32 +11,32 @@ use rowlock_model::{
 };
 use rowlock_mysql_packets::{Login, Outbox};
 
-use super::reply::{Form, Reply};
+use super::{Backend, Decoder};
 use crate::error::{check_login_field, from_io};
 use crate::mysql::MySqlTarget;
 use crate::mysql::decode::Format;
 use crate::mysql::packet::{self, Packet};
-use crate::proxy::backend::{Backend, Decoder};
+use crate::mysql::reply::{Form, Reply};
 use crate::sandbox::{self, Sandbox};
 use crate::tap::{Endpoint, Framing};
 
-pub(super) const COM_INIT_DB: u8 = 0x02;
-pub(super) const COM_QUERY: u8 = 0x03;
+pub(crate) const COM_INIT_DB: u8 = 0x02;
+pub(crate) const COM_QUERY: u8 = 0x03;
 const COM_PING: u8 = 0x0e;
-pub(super) const COM_RESET_CONNECTION: u8 = 0x1f;
+pub(crate) const COM_RESET_CONNECTION: u8 = 0x1f;
 
 /// The length of the random challenge of the password plugins.
 const NONCE_BYTES: usize = 20;
 
 /// Builds the packet of a command.
-pub(super) fn command(code: u8, argument: &str) -> Vec<u8> {
+pub(crate) fn command(code: u8, argument: &str) -> Vec<u8> {
     let mut outbox = Outbox::default();
     outbox.packet(&[&[code], argument.as_bytes()].concat());
     outbox.take()
 }
 
 /// Replaces the placeholders of a statement with its arguments.
-pub(super) fn interpolate(sql: &str, args: &[Value]) -> Result<String, DbError> {
+pub(crate) fn interpolate(sql: &str, args: &[Value]) -> Result<String, DbError> {
     let (mut text, mut at, mut args) = (String::new(), 0, args.iter());
     while let Some(c) = sql[at..].chars().next() {
         let end = sql_text::skip_quoted_or_comment(sql, at, Dialect::MySql);
@@ -128,10 +128,7 @@ fn start_exchange(
 impl Backend {
     /// Connects with the options of a client's handshake, and waits until the server is ready. The
     /// user and the database are those of `target`.
-    pub(in crate::proxy) fn open_mysql(
-        target: &MySqlTarget,
-        login: &Login,
-    ) -> Result<Backend, DbError> {
+    pub(crate) fn open_mysql(target: &MySqlTarget, login: &Login) -> Result<Backend, DbError> {
         check_login_field(target.user())?;
         check_login_field(target.database().unwrap_or_default())?;
         let decoder = Decoder::MySql(packet::Splitter::default());
@@ -188,7 +185,7 @@ impl Backend {
     }
 
     /// Returns the next packet, if it has arrived.
-    pub(super) fn receive_packet(&mut self) -> Option<Packet> {
+    pub(crate) fn receive_packet(&mut self) -> Option<Packet> {
         let received = self.receive_with(|decoder| match decoder {
             Decoder::MySql(splitter) => splitter.next(),
             Decoder::Postgres(_) => None,
@@ -212,7 +209,7 @@ impl Backend {
     }
 
     /// Implements [`Backend::query`].
-    pub(in crate::proxy) fn query_mysql(
+    pub(crate) fn query_mysql(
         &mut self,
         sql: &str,
         args: &[Value],
@@ -222,7 +219,7 @@ impl Backend {
     }
 
     /// Asks the server for the transaction status, which the reply to a failed statement lacks.
-    pub(super) fn ping(&mut self) -> Result<TransactionStatus, DbError> {
+    pub(crate) fn ping(&mut self) -> Result<TransactionStatus, DbError> {
         Ok(self.run_command(COM_PING, "")?.status)
     }
 }
