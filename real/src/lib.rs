@@ -1,4 +1,4 @@
-//! Drivers for live database servers: sessions over sqlx, temporary servers, and harnesses that run
+//! Drivers for live database servers: sessions, temporary servers, and harnesses that run
 //! schedules on them.
 //!
 //! * [`LiveSession`] and [`LiveHost`] implement the `Session` and `Host` traits of `rowlock-model`
@@ -25,7 +25,6 @@ pub mod server;
 mod session;
 mod spec_harness;
 mod sqlite;
-mod tap;
 mod target;
 
 pub use directory::private_directory;

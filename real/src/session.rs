@@ -6,16 +6,15 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::time::Duration;
 
 use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Session, Value};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::AbortHandle;
 
+use crate::client::Endpoint;
 use crate::mysql::MySqlConn;
 use crate::postgres::PostgresConn;
 use crate::sqlite::SqliteConn;
-use crate::tap::Endpoint;
 
 /// A database connection that handles one request at a time.
 pub(crate) trait DriverConnection: Send + 'static {
@@ -50,22 +49,7 @@ pub(crate) trait DriverConnection: Send + 'static {
     fn close(self) -> impl Future<Output = Result<(), DbError>> + Send;
 }
 
-/// The maximum time to wait for a server to accept a connection.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Awaits a connection attempt, failing after `CONNECT_TIMEOUT`.
-pub(crate) async fn with_connect_timeout<T>(
-    opening: impl Future<Output = Result<T, DbError>>,
-) -> Result<T, DbError> {
-    match tokio::time::timeout(CONNECT_TIMEOUT, opening).await {
-        Ok(result) => result,
-        Err(_) => Err(DbError::connection_lost(
-            "timed out connecting to the server",
-        )),
-    }
-}
-
-/// Formats a target for `Debug`, omitting its options because they contain the password.
+/// Formats a target for `Debug`, without its password.
 pub(crate) fn debug_target(
     f: &mut std::fmt::Formatter<'_>,
     name: &str,

@@ -1,8 +1,7 @@
 //! Implements [`SpecHarness`] on a live PostgreSQL server, for running isolation specs.
 //!
-//! Requests are sent through sqlx. Responses are read as text from the recorded protocol messages
-//! ([`crate::tap`]) in arrival order, so that notices are reported before the result that they
-//! precede.
+//! Responses are read as text in the order of their messages, so that notices are reported before
+//! the result that they precede.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +12,11 @@ use rowlock_scenarios::spec::{
 };
 use tokio::runtime::Runtime;
 
+use crate::client::{self, Backend};
 use crate::harness::postgres::PostgresHarness;
 use crate::harness::{DeadlockTimeouts, harness_error, runtime, start_postgres, with_context};
-use crate::postgres::{PostgresConn, RawConn, message};
-use crate::sandbox::{self, Sandbox};
+use crate::postgres::{frontend, message};
+use crate::sandbox::Sandbox;
 use crate::target::Target;
 
 /// The maximum run time of a query that is not blocked by another session of the spec.
@@ -34,7 +34,7 @@ const SETTINGS: &str = "SET DateStyle = 'Postgres, MDY'; SET TimeZone = 'America
 pub struct LiveSpecHarness {
     // Declared before the runtime, so that sessions and servers are dropped first.
     connections: Vec<ConnectionState>,
-    watcher: Option<PostgresConn>,
+    watcher: Option<Backend>,
     harness: PostgresHarness,
     isolation: Option<Isolation>,
     runtime: Runtime,
@@ -43,7 +43,7 @@ pub struct LiveSpecHarness {
 /// A connection and the results received on it.
 #[derive(Debug)]
 struct ConnectionState {
-    link: RawConn,
+    link: Backend,
     busy: bool,
     done: bool,
     results: Results,
@@ -89,16 +89,10 @@ impl LiveSpecHarness {
     /// Processes the messages that the server has sent on a connection.
     fn read(&mut self, connection: ConnectionIndex) -> Result<(), HarnessError> {
         let state = &mut self.connections[connection];
-        // Check this before taking the messages, so that none can arrive after the connection is
-        // seen as closed.
-        let ended = state.link.ended();
-        for message in state.link.take() {
-            if self.harness.target().sandbox == Sandbox::On {
-                sandbox::postgres::observe(&message);
-            }
+        while let Some(message) = state.link.receive() {
             state.handle_message(&message);
         }
-        if ended && state.busy && !state.done {
+        if state.link.is_closed && state.busy && !state.done {
             state.done = true;
             if state.results.error.is_none() {
                 return Err(harness_error(format!("connection {connection} was lost")));
@@ -110,23 +104,18 @@ impl LiveSpecHarness {
     fn is_blocked(&mut self, connection: ConnectionIndex) -> Result<bool, HarnessError> {
         let pids: Vec<String> = self.connections[1..]
             .iter()
-            .map(|state| state.link.pid().to_string())
+            .map(|state| state.link.pid.to_string())
             .collect();
         let sql = format!(
             "SELECT pg_catalog.pg_isolation_test_session_is_blocked({}, '{{{}}}')",
-            self.connections[connection].link.pid(),
+            self.connections[connection].link.pid,
             pids.join(",")
         );
         let Some(watcher) = &mut self.watcher else {
             return Err(harness_error("the harness is not open"));
         };
-        let result = self
-            .runtime
-            .block_on(crate::session::DriverConnection::execute(
-                watcher,
-                &sql,
-                &[],
-            ))
+        let result = watcher
+            .query(&sql, &[])
             .map_err(with_context("cannot query the server for blocked sessions"))?;
         Ok(result.scalar().and_then(|v| v.as_bool()).unwrap_or(false))
     }
@@ -174,15 +163,8 @@ impl SpecHarness for LiveSpecHarness {
             if let Some(isolation) = self.isolation {
                 target = target.with_isolation(isolation);
             }
-            let link = self.runtime.block_on(async {
-                let mut link = target.connect().await?;
-                let batch =
-                    crate::session::DriverConnection::batch_execute(&mut link, SETTINGS).await?;
-                match batch.error {
-                    Some(error) => Err(error),
-                    None => Ok(link.into_raw()),
-                }
-            });
+            let link =
+                (target.log_in()).and_then(|mut link| link.query(SETTINGS, &[]).map(|_| link));
             let link = link.map_err(with_context(&format!("`{name}` cannot connect")))?;
             self.connections.push(ConnectionState {
                 link,
@@ -198,7 +180,7 @@ impl SpecHarness for LiveSpecHarness {
             .harness
             .target()
             .with_application_name("rowlock watcher");
-        let watcher = self.runtime.block_on(watcher.connect());
+        let watcher = watcher.log_in();
         self.watcher = Some(watcher.map_err(with_context("cannot connect"))?);
         Ok(())
     }
@@ -213,7 +195,7 @@ impl SpecHarness for LiveSpecHarness {
         state.done = false;
         state.results = Results::default();
         state.columns = None;
-        state.link.send(sql);
+        (state.link).send(&frontend::query(&self.harness.target().adapt(sql)));
         Ok(())
     }
 
@@ -224,8 +206,7 @@ impl SpecHarness for LiveSpecHarness {
     ) -> Result<QueryStatus, HarnessError> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            self.runtime
-                .block_on(self.connections[connection].link.changed(POLL_INTERVAL));
+            client::wait([&self.connections[connection].link], POLL_INTERVAL);
             self.read(connection)?;
             if self.connections[connection].done {
                 return Ok(QueryStatus::Finished);
@@ -265,7 +246,7 @@ impl SpecHarness for LiveSpecHarness {
         let connection_with_pid = |pid: i32| {
             self.connections
                 .iter()
-                .position(|state| state.link.pid() == pid)
+                .position(|state| state.link.pid == pid)
         };
         let notification = |received: message::NotificationResponse| Notification {
             from: connection_with_pid(received.pid).ok_or(received.pid.into()),

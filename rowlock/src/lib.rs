@@ -23,7 +23,7 @@
 //! | `postgres` | yes | The simulated PostgreSQL, and `Clients` |
 //! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
 //! | `sqlite` | yes | The simulated SQLite |
-//! | `live` | no | Sessions on real servers, through sqlx and Tokio |
+//! | `live` | no | Sessions on real servers, on Tokio |
 //! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
 //!
 //! # A first test

@@ -1,38 +1,59 @@
 //! A connection to the server on which messages are sent and received unchanged.
+//!
+//! Sessions, the spec harness and the proxy all use it. A driver would hide what they compare, such
+//! as command tags, notices and the transaction status.
 
+mod asynchronous;
 pub(crate) mod mysql;
 
+use std::collections::VecDeque;
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpStream, ToSocketAddrs};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use postgres_protocol::authentication::md5_hash;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
 use rowlock_model::schedule::Statement;
-use rowlock_model::{DbError, QueryResult, Value};
+use rowlock_model::{DbError, ErrorClass, QueryResult, Value};
+use rowlock_mysql_packets::Inbox;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use crate::error::{check_login_field, from_io};
-use crate::mysql::packet;
+use crate::error::from_io;
 use crate::postgres::PostgresTarget;
 use crate::postgres::decode::Format;
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
 use crate::postgres::message::{self, Message, Reader, Splitter};
 use crate::postgres::types::TypeNames;
 use crate::sandbox::{self, Sandbox};
-use crate::tap::{Endpoint, Framing};
+pub(crate) use asynchronous::AsyncBackend;
 
-/// The maximum time that the server may take to answer a request of the proxy itself.
+/// The maximum time that the server may take to accept a connection, and for each step of a login.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The maximum time that a method which blocks waits for a later response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// The number of statements that a session keeps prepared. When there are more, it starts afresh.
+pub(crate) const PREPARED_MAX: usize = 100;
+
+/// The address at which a server listens.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Endpoint {
+    /// A Unix domain socket.
+    Socket(PathBuf),
+    /// A TCP host and port.
+    Tcp(String, u16),
+}
 
 /// Divides the server's bytes into the messages of its protocol.
 #[derive(Debug)]
-pub(crate) enum Decoder {
+enum Decoder {
     Postgres(Splitter),
-    MySql(packet::Splitter),
+    MySql(Inbox),
 }
 
 /// A connection to a backend process. No method blocks unless it says so.
@@ -40,8 +61,11 @@ pub(crate) enum Decoder {
 pub(crate) struct Backend {
     socket: File,
     decoder: Decoder,
-    unsent: Vec<u8>,
-    pub(crate) sandbox: Sandbox,
+    unsent: VecDeque<u8>,
+    timeout: Duration,
+    sandbox: Sandbox,
+    /// The version that the server announced.
+    pub(crate) version: String,
     /// The process ID of the backend, or the connection ID on MySQL.
     pub(crate) pid: i32,
     /// The messages from the end of the authentication to the first `ReadyForQuery`.
@@ -52,23 +76,21 @@ pub(crate) struct Backend {
 
 impl Backend {
     /// Opens the socket.
-    pub(crate) fn new(
-        endpoint: &Endpoint,
-        decoder: Decoder,
-        sandbox: Sandbox,
-    ) -> Result<Backend, DbError> {
+    fn new(endpoint: &Endpoint, decoder: Decoder, sandbox: Sandbox) -> Result<Backend, DbError> {
         Ok(Backend {
             socket: connect_socket(endpoint).map_err(from_io)?,
             decoder,
-            unsent: Vec::new(),
+            unsent: VecDeque::new(),
+            timeout: CONNECT_TIMEOUT,
             sandbox,
+            version: String::new(),
             pid: 0,
             greeting: Vec::new(),
             is_closed: false,
         })
     }
 
-    /// Connects for the proxy's own use, and waits until the server is ready.
+    /// Connects for Rowlock's own use, and waits until the server is ready.
     pub(crate) fn connect(target: &PostgresTarget, name: &str) -> Result<Backend, DbError> {
         let parameters = [
             ("application_name".to_owned(), format!("rowlock {name}")),
@@ -117,6 +139,8 @@ impl Backend {
         // A startup message has no type byte.
         backend.send(&frame(0, &body)[1..]);
         backend.authenticate(target)?;
+        backend.version = backend.setting("server_version").unwrap_or_default();
+        backend.timeout = RESPONSE_TIMEOUT;
         Ok(backend)
     }
 
@@ -144,14 +168,14 @@ impl Backend {
                         return Ok(());
                     }
                 }
-                (Some(3), _) => self.send(&frame(b'p', &[password()?, vec![0]].concat())),
+                (Some(3), _) => self.send(&frame(b'p', &[password()?, &[0]].concat())),
                 (Some(5), _) => {
                     let salt = reader.u32().to_be_bytes();
-                    let hash = md5_hash(target.user().as_bytes(), &password()?, salt);
+                    let hash = md5_hash(target.user().as_bytes(), password()?, salt);
                     self.send(&frame(b'p', &c_string(&hash)));
                 }
                 (Some(10), _) => {
-                    let exchange = ScramSha256::new(&password()?, ChannelBinding::unsupported());
+                    let exchange = ScramSha256::new(password()?, ChannelBinding::unsupported());
                     let mut body = c_string(SCRAM_SHA_256);
                     body.extend((exchange.message().len() as u32).to_be_bytes());
                     body.extend(exchange.message());
@@ -183,7 +207,7 @@ impl Backend {
     pub(crate) fn send(&mut self, bytes: &[u8]) {
         self.unsent.extend(bytes);
         while !self.unsent.is_empty() {
-            match self.socket.write(&self.unsent) {
+            match self.socket.write(self.unsent.as_slices().0) {
                 Ok(length) => drop(self.unsent.drain(..length)),
                 Err(error) if is_transient(&error) => break,
                 // Reading reports the closed connection, after the server's last error.
@@ -195,7 +219,7 @@ impl Backend {
     /// Returns the next message, if it has arrived.
     pub(crate) fn receive(&mut self) -> Option<Message> {
         let received = self.receive_with(|decoder| match decoder {
-            Decoder::Postgres(splitter) => splitter.next(),
+            Decoder::Postgres(splitter) => splitter.pop(),
             Decoder::MySql(_) => None,
         })?;
         if self.sandbox == Sandbox::On {
@@ -205,10 +229,7 @@ impl Backend {
     }
 
     /// Reads until `decode` yields something, or until nothing more has arrived.
-    pub(crate) fn receive_with<T>(
-        &mut self,
-        decode: impl Fn(&mut Decoder) -> Option<T>,
-    ) -> Option<T> {
+    fn receive_with<T>(&mut self, decode: impl Fn(&mut Decoder) -> Option<T>) -> Option<T> {
         self.send(&[]);
         loop {
             let received = decode(&mut self.decoder);
@@ -219,7 +240,7 @@ impl Backend {
             match self.socket.read(&mut buffer) {
                 Ok(length @ 1..) => match &mut self.decoder {
                     Decoder::Postgres(splitter) => splitter.push(&buffer[..length]),
-                    Decoder::MySql(splitter) => splitter.push(&buffer[..length]),
+                    Decoder::MySql(inbox) => inbox.push(&buffer[..length]),
                 },
                 Err(error) if is_transient(&error) => return None,
                 Ok(_) | Err(_) => self.is_closed = true,
@@ -233,10 +254,7 @@ impl Backend {
     }
 
     /// Waits until `receive` yields something.
-    pub(crate) fn wait_for<T>(
-        &mut self,
-        receive: fn(&mut Backend) -> Option<T>,
-    ) -> Result<T, DbError> {
+    fn wait_for<T>(&mut self, receive: fn(&mut Backend) -> Option<T>) -> Result<T, DbError> {
         let start = Instant::now();
         loop {
             if let Some(received) = receive(self) {
@@ -245,7 +263,7 @@ impl Backend {
             if self.is_closed {
                 return Err(DbError::connection_lost("the server closed the connection"));
             }
-            if start.elapsed() > RESPONSE_TIMEOUT {
+            if start.elapsed() > self.timeout {
                 return Err(DbError::connection_lost("the server does not respond"));
             }
             wait([&*self], Duration::from_secs(1));
@@ -283,13 +301,18 @@ impl Backend {
         }
     }
 
-    /// Asks the backend to exit, and waits up to `timeout` until it has.
-    pub(crate) fn close(&mut self, timeout: Duration) {
+    /// Asks the backend to exit.
+    pub(crate) fn quit(&mut self) {
         self.send(&match self.decoder {
             Decoder::Postgres(_) => frame(b'X', &[]),
             // `COM_QUIT`
             Decoder::MySql(_) => vec![1, 0, 0, 0, 1],
         });
+    }
+
+    /// Asks the backend to exit, and waits up to `timeout` until it has.
+    pub(crate) fn close(&mut self, timeout: Duration) {
+        self.quit();
         let start = Instant::now();
         while !self.is_closed && start.elapsed() < timeout {
             if self.receive().is_none() {
@@ -314,6 +337,16 @@ pub(crate) fn wait<'a>(backends: impl IntoIterator<Item = &'a Backend>, timeout:
     }
 }
 
+/// Rejects a NUL character in a field of a startup packet or handshake. It would end the field, and
+/// the server would read the rest as other fields, such as the user.
+fn check_login_field(text: &str) -> Result<(), DbError> {
+    let message = "a connection parameter cannot contain a NUL character";
+    match text.contains('\0') {
+        true => Err(DbError::new(ErrorClass::Invalid, "08001", message)),
+        false => Ok(()),
+    }
+}
+
 fn is_transient(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -329,7 +362,12 @@ fn connect_socket(endpoint: &Endpoint) -> io::Result<File> {
             stream.into()
         }
         Endpoint::Tcp(host, port) => {
-            let stream = TcpStream::connect((host.as_str(), *port))?;
+            let mut connected = Err(io::Error::from(io::ErrorKind::AddrNotAvailable));
+            for address in (host.as_str(), *port).to_socket_addrs()? {
+                connected =
+                    connected.or_else(|_| TcpStream::connect_timeout(&address, CONNECT_TIMEOUT));
+            }
+            let stream: TcpStream = connected?;
             stream.set_nodelay(true)?;
             stream.set_nonblocking(true)?;
             stream.into()

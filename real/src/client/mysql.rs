@@ -1,38 +1,80 @@
-//! Logs in to a MySQL or MariaDB server, and runs the proxy's own statements on it.
+//! Logs in to a MySQL or MariaDB server, and builds the commands to send to it.
 
 use mysql_common::auth::plugins::{AuthProc, ChallengeResponsePlugin, Context};
-use mysql_common::constants::{CapabilityFlags, MariadbCapabilities};
+use mysql_common::constants::{CapabilityFlags, ColumnType, MariadbCapabilities};
 use mysql_common::io::{BufMutExt, ParseBuf};
 use mysql_common::packets::{AuthPlugin, AuthSwitchRequest, HandshakePacket};
 use mysql_common::value::Value as WireValue;
 use rowlock_model::value::civil;
 use rowlock_model::{
-    BatchResult, DbError, Dialect, QueryResult, TransactionStatus, Value, sql_text,
+    BatchResult, DbError, Dialect, ErrorClass, QueryResult, TransactionStatus, Value, sql_text,
 };
-use rowlock_mysql_packets::{Login, Outbox};
+use rowlock_mysql_packets::{Inbox, Login, Outbox, Packet};
 
-use super::{Backend, Decoder};
-use crate::error::{check_login_field, from_io};
+use super::{Backend, Decoder, Endpoint, RESPONSE_TIMEOUT, check_login_field};
+use crate::error::from_io;
 use crate::mysql::MySqlTarget;
 use crate::mysql::decode::Format;
-use crate::mysql::packet::{self, Packet};
+use crate::mysql::packet;
 use crate::mysql::reply::{Form, Reply};
 use crate::sandbox::{self, Sandbox};
-use crate::tap::{Endpoint, Framing};
 
 pub(crate) const COM_INIT_DB: u8 = 0x02;
 pub(crate) const COM_QUERY: u8 = 0x03;
 const COM_PING: u8 = 0x0e;
+pub(crate) const COM_STMT_PREPARE: u8 = 0x16;
+const COM_STMT_EXECUTE: u8 = 0x17;
+pub(crate) const COM_STMT_CLOSE: u8 = 0x19;
 pub(crate) const COM_RESET_CONNECTION: u8 = 0x1f;
 
 /// The length of the random challenge of the password plugins.
 const NONCE_BYTES: usize = 20;
 
 /// Builds the packet of a command.
-pub(crate) fn command(code: u8, argument: &str) -> Vec<u8> {
+pub(crate) fn command(code: u8, argument: &(impl AsRef<[u8]> + ?Sized)) -> Vec<u8> {
     let mut outbox = Outbox::default();
-    outbox.packet(&[&[code], argument.as_bytes()].concat());
+    outbox.packet(&[&[code], argument.as_ref()].concat());
     outbox.take()
+}
+
+/// Builds the packet that executes a prepared statement. Decimals and temporal values are sent as
+/// text, as the production library sends them.
+pub(crate) fn execute(id: u32, args: &[Value]) -> Result<Vec<u8>, DbError> {
+    // The flags ask for no cursor, and the iteration count is always 1.
+    let mut body = [&id.to_le_bytes()[..], &[0, 1, 0, 0, 0]].concat();
+    let mut nulls = vec![0_u8; args.len().div_ceil(8)];
+    let (mut types, mut values) = (Vec::new(), Vec::<u8>::new());
+    for (at, value) in args.iter().enumerate() {
+        let kind = match value {
+            Value::Null | Value::Bool(_) | Value::Int(_) => ColumnType::MYSQL_TYPE_LONGLONG,
+            Value::Float(_) => ColumnType::MYSQL_TYPE_DOUBLE,
+            Value::Bytes(_) => ColumnType::MYSQL_TYPE_BLOB,
+            _ => ColumnType::MYSQL_TYPE_VAR_STRING,
+        };
+        types.extend([kind as u8, 0]);
+        match value {
+            Value::Null => nulls[at / 8] |= 1 << (at % 8),
+            Value::Bool(flag) => values.extend(i64::from(*flag).to_le_bytes()),
+            Value::Int(number) => values.extend(number.to_le_bytes()),
+            Value::Float(number) => values.extend(number.to_le_bytes()),
+            Value::Bytes(bytes) => values.put_lenenc_str(bytes),
+            Value::TimestampTz(micros) => {
+                values.put_lenenc_str(Value::Timestamp(*micros).to_string().as_bytes());
+            }
+            Value::Interval { .. } | Value::Array(_) => return Err(unsupported_argument()),
+            _ => values.put_lenenc_str(value.to_string().as_bytes()),
+        }
+    }
+    if !args.is_empty() {
+        // The 1 says that the types follow.
+        body.extend([nulls, vec![1], types, values].concat());
+    }
+    Ok(command(COM_STMT_EXECUTE, &body))
+}
+
+fn unsupported_argument() -> DbError {
+    let message = "MySQL does not support interval or array arguments";
+    DbError::new(ErrorClass::Invalid, "1210", message)
 }
 
 /// Replaces the placeholders of a statement with its arguments.
@@ -62,10 +104,7 @@ fn literal(value: &Value) -> Result<String, DbError> {
         Value::Timestamp(micros) | Value::TimestampTz(micros) => {
             format!("TIMESTAMP'{}'", civil::timestamp(*micros))
         }
-        Value::Interval { .. } | Value::Array(_) => {
-            let message = "MySQL does not support interval or array arguments";
-            return Err(rowlock_mysql_packets::error(1210, "HY000", message));
-        }
+        Value::Interval { .. } | Value::Array(_) => return Err(unsupported_argument()),
     })
 }
 
@@ -131,7 +170,7 @@ impl Backend {
     pub(crate) fn open_mysql(target: &MySqlTarget, login: &Login) -> Result<Backend, DbError> {
         check_login_field(target.user())?;
         check_login_field(target.database().unwrap_or_default())?;
-        let decoder = Decoder::MySql(packet::Splitter::default());
+        let decoder = Decoder::MySql(Inbox::default());
         let mut backend = Backend::new(target.endpoint(), decoder, target.sandbox)?;
         let greeting = backend.next_packet()?;
         if greeting.body.starts_with(&[0xff]) {
@@ -139,8 +178,11 @@ impl Backend {
         }
         let handshake: HandshakePacket<'_> = ParseBuf(&greeting.body).parse(()).map_err(from_io)?;
         backend.pid = handshake.connection_id() as i32;
+        // MariaDB prefixes its version for compatibility with old replication clients.
+        let version = handshake.server_version_str();
+        backend.version = version.trim_start_matches("5.5.5-").to_owned();
         let mut credentials = Credentials {
-            password: target.password().unwrap_or_default(),
+            password: target.password().unwrap_or_default().to_vec(),
             nonce: Vec::new(),
             is_local: matches!(target.endpoint(), Endpoint::Socket(_)),
         };
@@ -155,7 +197,10 @@ impl Backend {
         loop {
             let received = backend.next_packet()?;
             match received.body.split_first() {
-                Some((0x00, _)) => return Ok(backend),
+                Some((0x00, _)) => {
+                    backend.timeout = RESPONSE_TIMEOUT;
+                    return Ok(backend);
+                }
                 Some((0x01, challenge)) => {
                     let response = exchange
                         .run(&credentials, challenge)
@@ -187,7 +232,7 @@ impl Backend {
     /// Returns the next packet, if it has arrived.
     pub(crate) fn receive_packet(&mut self) -> Option<Packet> {
         let received = self.receive_with(|decoder| match decoder {
-            Decoder::MySql(splitter) => splitter.next(),
+            Decoder::MySql(inbox) => inbox.pop().ok().flatten(),
             Decoder::Postgres(_) => None,
         })?;
         if self.sandbox == Sandbox::On && received.body.starts_with(&[0xff]) {

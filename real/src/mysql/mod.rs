@@ -8,7 +8,8 @@ pub(crate) mod decode;
 pub(crate) mod packet;
 pub(crate) mod reply;
 
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
 
@@ -17,22 +18,30 @@ use rowlock_model::sql_text;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Isolation, QueryResult, TransactionStatus, Value,
 };
-use sqlx::mysql::{MySqlArguments, MySqlConnectOptions, MySqlConnection, MySqlSslMode};
-use sqlx::{AssertSqlSafe, ConnectOptions, Connection, Executor};
+use rowlock_mysql_packets::Login;
+use sqlx::ConnectOptions;
+use sqlx::mysql::{MySqlConnectOptions, MySqlSslMode};
 
-use crate::directory::private_directory;
-use crate::error::{self, UrlError};
+use crate::client::mysql::{self, COM_QUERY, COM_STMT_CLOSE, COM_STMT_PREPARE, command};
+use crate::client::{AsyncBackend, Backend, Endpoint, PREPARED_MAX};
+use crate::error::UrlError;
 use crate::sandbox::{self, Sandbox};
-use crate::session::{DriverConnection, debug_target, percent_decode, with_connect_timeout};
-use crate::tap::{Endpoint, Tap};
+use crate::session::{DriverConnection, debug_target, percent_decode};
 use decode::Format;
-use packet::{Handshake, Packet, Splitter};
+use reply::{Form, Reply};
+
+/// The time zone of a session, unless its URL names one.
+const TIME_ZONE: &str = "+00:00";
 
 /// The address and credentials of a MySQL or MariaDB server.
 #[derive(Clone)]
 pub struct MySqlTarget {
-    options: MySqlConnectOptions,
     endpoint: Endpoint,
+    user: String,
+    password: Option<Vec<u8>>,
+    database: Option<String>,
+    /// The statement that sets the time zone and the character set of a session.
+    settings: String,
     isolation: Option<Isolation>,
     found_rows: bool,
     /// Whether the server is sandboxed.
@@ -41,12 +50,7 @@ pub struct MySqlTarget {
 
 impl std::fmt::Debug for MySqlTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        debug_target(
-            f,
-            "MySqlTarget",
-            &self.endpoint,
-            self.options.get_database(),
-        )
+        debug_target(f, "MySqlTarget", &self.endpoint, self.database())
     }
 }
 
@@ -65,27 +69,37 @@ impl MySqlTarget {
         if needs_tls {
             return Err(UrlError::Tls);
         }
-        Ok(MySqlTarget::from_options(options))
+        Ok(MySqlTarget::from_options(&options, &time_zone(url)))
     }
 
     /// Creates a target for a server that listens on a Unix socket.
     pub fn on_socket(socket: impl AsRef<Path>, user: &str) -> MySqlTarget {
         let options = MySqlConnectOptions::new().socket(socket).username(user);
-        MySqlTarget::from_options(options)
+        MySqlTarget::from_options(&options, TIME_ZONE)
     }
 
-    fn from_options(options: MySqlConnectOptions) -> MySqlTarget {
+    fn from_options(options: &MySqlConnectOptions, time_zone: &str) -> MySqlTarget {
         let endpoint = match options.get_socket() {
-            Some(socket) => Endpoint::Socket(PathBuf::from(socket)),
+            Some(socket) => Endpoint::Socket(socket.clone()),
             None => Endpoint::Tcp(options.get_host().to_owned(), options.get_port()),
         };
+        // sqlx reveals the password only in a URL, and panics if the user or host is unusual.
+        let url = options
+            .clone()
+            .username("user")
+            .host("localhost")
+            .to_url_lossy();
+        let charset = options.get_charset();
+        let mut settings = format!("SET time_zone = '{time_zone}', NAMES {charset}");
+        if let Some(collation) = options.get_collation() {
+            settings += &format!(" COLLATE {collation}");
+        }
         MySqlTarget {
-            options: options
-                .disable_statement_logging()
-                // Keep the server's own `sql_mode`, which sqlx would otherwise extend.
-                .pipes_as_concat(false)
-                .no_engine_substitution(false),
             endpoint,
+            user: options.get_username().to_owned(),
+            password: url.password().and_then(percent_decode),
+            database: options.get_database().map(str::to_owned),
+            settings,
             isolation: None,
             found_rows: false,
             sandbox: Sandbox::Off,
@@ -94,7 +108,7 @@ impl MySqlTarget {
 
     /// Returns the name of the database to connect to.
     pub fn database(&self) -> Option<&str> {
-        self.options.get_database()
+        self.database.as_deref()
     }
 
     pub(crate) fn endpoint(&self) -> &Endpoint {
@@ -102,20 +116,18 @@ impl MySqlTarget {
     }
 
     pub(crate) fn user(&self) -> &str {
-        self.options.get_username()
+        &self.user
     }
 
-    pub(crate) fn password(&self) -> Option<Vec<u8>> {
-        // sqlx reveals the password only in a URL, and panics if the user or host is unusual.
-        let options = self.options.clone().username("user").host("localhost");
-        percent_decode(options.to_url_lossy().password()?)
+    pub(crate) fn password(&self) -> Option<&[u8]> {
+        self.password.as_deref()
     }
 
     /// Returns a target for a different database on the same server.
     #[must_use]
     pub fn with_database(&self, database: &str) -> MySqlTarget {
         let mut target = self.clone();
-        target.options = target.options.database(database);
+        target.database = Some(database.to_owned());
         target
     }
 
@@ -138,172 +150,152 @@ impl MySqlTarget {
 
     /// Opens a connection.
     pub(crate) async fn connect(&self) -> Result<MySqlConn, DbError> {
-        with_connect_timeout(MySqlConn::open(self)).await
+        let target = self.clone();
+        let backend = AsyncBackend::open(move || {
+            // Both servers have MariaDB's collation, which `SET NAMES` then replaces.
+            let login = Login::internal(Dialect::MariaDb, target.found_rows);
+            let mut backend = Backend::open_mysql(&target, &login)?;
+            backend.query(&target.settings, &[])?;
+            if let Some(level) = target.isolation.map(Isolation::name) {
+                backend.query(
+                    &format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}"),
+                    &[],
+                )?;
+            }
+            Ok(backend)
+        });
+        let backend = backend.await?;
+        Ok(MySqlConn {
+            dialect: match backend.version.contains("MariaDB") {
+                true => Dialect::MariaDb,
+                false => Dialect::MySql,
+            },
+            backend,
+            status: TransactionStatus::Idle,
+            termination: None,
+            prepared: BTreeMap::new(),
+            sandbox: self.sandbox,
+        })
     }
 }
 
-/// An sqlx connection, with a tap that records the packets that the server sends.
+/// Returns the time zone that a URL names, which sqlx parses but does not reveal.
+fn time_zone(url: &str) -> String {
+    let query = url.split_once('?').map_or("", |(_, query)| query);
+    let mut parameters = query.split('&').filter_map(|pair| pair.split_once('='));
+    let named = parameters.rfind(|(name, _)| ["timezone", "time-zone"].contains(name));
+    let zone = named.and_then(|(_, zone)| String::from_utf8(percent_decode(zone)?).ok());
+    zone.unwrap_or_else(|| TIME_ZONE.to_owned())
+}
+
+/// The connection of a session.
 #[derive(Debug)]
 pub(crate) struct MySqlConn {
-    connection: MySqlConnection,
-    tap: Arc<Tap<Packet>>,
-    handshake: Handshake,
+    backend: AsyncBackend,
     dialect: Dialect,
     status: TransactionStatus,
-    broken: bool,
+    /// The error with which the server ended the idle session.
+    termination: Option<DbError>,
+    /// The ID and the number of parameters of each prepared statement, by its text.
+    prepared: BTreeMap<String, (u32, usize)>,
     sandbox: Sandbox,
 }
 
 impl MySqlConn {
-    async fn open(target: &MySqlTarget) -> Result<MySqlConn, DbError> {
-        error::check_login_field(target.user())?;
-        error::check_login_field(target.database().unwrap_or_default())?;
-        let directory = private_directory("tap").map_err(error::from_io)?;
-        let socket = directory.path().join("s");
-        let patch_handshake = match target.found_rows {
-            true => |_: &mut [u8]| {},
-            false => packet::clear_found_rows_flag,
-        };
-        let tap = Tap::open::<Splitter>(&target.endpoint, &socket, patch_handshake)
-            .await
-            .map_err(error::from_io)?;
-        let options = target
-            .options
-            .clone()
-            .socket(&socket)
-            .ssl_mode(MySqlSslMode::Disabled);
-        let connected = MySqlConnection::connect_with(&options).await;
-        let packets = tap.take();
-        let connection = match connected {
-            Ok(connection) => connection,
-            Err(failure) => {
-                return Err(last_error(&packets).unwrap_or_else(|| error::from_sqlx(&failure)));
-            }
-        };
-        let handshake = packets.first().map(|p| packet::parse_handshake(&p.body));
-        let handshake = handshake.unwrap_or_default();
-        let dialect = match handshake.version.contains("MariaDB") {
-            true => Dialect::MariaDb,
-            false => Dialect::MySql,
-        };
-        let mut link = MySqlConn {
-            connection,
-            tap,
-            handshake,
-            dialect,
-            status: TransactionStatus::Idle,
-            broken: false,
-            sandbox: target.sandbox,
-        };
-        if let Some(isolation) = target.isolation {
-            let level = isolation.name();
-            let sql = format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}");
-            link.execute(&sql, &[]).await?;
-        }
-        Ok(link)
-    }
-
     /// Returns the connection ID, as used by `KILL`.
     pub(crate) fn connection_id(&self) -> u32 {
-        self.handshake.connection_id
+        self.backend.pid as u32
     }
 
     /// Returns the version as `VERSION()` gives it.
     pub(crate) fn full_version(&self) -> &str {
-        &self.handshake.version
+        &self.backend.version
     }
 
     /// Returns the server's name and version, such as `MariaDB 10.11.14`.
     pub(crate) fn version(&self) -> String {
-        let number = self.handshake.version.split('-').next().unwrap_or("");
+        let number = self.backend.version.split('-').next().unwrap_or("");
         match self.dialect {
             Dialect::MariaDb => format!("MariaDB {number}"),
             _ => format!("MySQL {number}"),
         }
     }
 
-    /// Sends one request and returns the packets of its response.
-    async fn request(
-        &mut self,
-        sql: &str,
-        args: Option<MySqlArguments>,
-    ) -> Result<Vec<Packet>, DbError> {
-        if self.broken || self.tap.is_closed() {
-            return Err(self.connection_lost_error());
+    /// Sends one command and returns its reply.
+    async fn exchange(&mut self, request: &[u8], form: Form) -> Result<Reply, DbError> {
+        self.check_open()?;
+        self.backend.send(request);
+        let mut reply = Reply::new(form);
+        while let Some(packet) = self.backend.next(Backend::receive_packet).await {
+            if reply.push(packet) {
+                return Ok(reply);
+            }
         }
-        // Discard packets left over from sqlx's own requests. A fatal error among them would
-        // already have closed the connection.
-        self.tap.take();
-        let text = AssertSqlSafe(match self.sandbox {
+        Err(self.connection_lost_error())
+    }
+
+    /// Fails if the session has ended, which is the only reason for a packet between commands.
+    fn check_open(&mut self) -> Result<(), DbError> {
+        if let Some(packet) = self.backend.receive_packet() {
+            self.termination = Some(packet::error(&packet.body));
+        }
+        match self.termination.is_some() || self.backend.is_closed {
+            true => Err(self.connection_lost_error()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns the text to send to this server for `sql`.
+    fn adapt(&self, sql: &str) -> String {
+        match self.sandbox {
             Sandbox::On => sandbox::mysql::delegate(sql, self.dialect).into_owned(),
             Sandbox::Off => sql.to_owned(),
-        });
-        let result = match args {
-            None => self.connection.execute(sqlx::raw_sql(text)).await,
-            Some(args) => {
-                let query = sqlx::query_with(text, args).persistent(true);
-                self.connection.execute(query).await
-            }
-        };
-        match result {
-            Ok(_) => Ok(self.tap.take()),
-            Err(sqlx::Error::Database(_)) => Ok(self.tap.take()),
-            // The number of arguments is wrong, so nothing was executed.
-            Err(sqlx::Error::Protocol(message)) if message.contains("parameters") => {
-                Err(DbError::new(
-                    ErrorClass::Invalid,
-                    "1210",
-                    "Incorrect arguments to EXECUTE",
-                ))
-            }
-            Err(_) => {
-                self.broken = true;
-                Err(self.connection_lost_error())
-            }
         }
+    }
+
+    /// Sends `sql` with the text protocol.
+    async fn request(&mut self, sql: &str) -> Result<Reply, DbError> {
+        let request = command(COM_QUERY, &self.adapt(sql));
+        self.exchange(&request, Form::Results(Format::Text)).await
+    }
+
+    /// Executes `sql` as a prepared statement. If it cannot be prepared, returns that reply.
+    async fn request_prepared(&mut self, sql: &str, args: &[Value]) -> Result<Reply, DbError> {
+        if !self.prepared.contains_key(sql) {
+            if self.prepared.len() == PREPARED_MAX {
+                for (id, _) in std::mem::take(&mut self.prepared).into_values() {
+                    (self.backend).send(&command(COM_STMT_CLOSE, &id.to_le_bytes()));
+                }
+            }
+            let request = command(COM_STMT_PREPARE, &self.adapt(sql));
+            let reply = self.exchange(&request, Form::Prepared).await?;
+            let Some(statement) = reply.prepared() else {
+                return Ok(reply);
+            };
+            self.prepared.insert(sql.to_owned(), statement);
+        }
+        let (id, parameters) = self.prepared[sql];
+        let request = mysql::execute(id, args)?;
+        if parameters != args.len() {
+            let message = "Incorrect arguments to EXECUTE";
+            return Err(DbError::new(ErrorClass::Invalid, "1210", message));
+        }
+        self.exchange(&request, Form::Results(Format::Binary)).await
     }
 
     /// Returns the error for a lost connection, using the server's last error if it sent one.
     fn connection_lost_error(&self) -> DbError {
-        let mut error = last_error(&self.tap.messages())
+        let mut error = (self.termination.clone())
             .unwrap_or_else(|| DbError::connection_lost("Lost connection to server during query"));
         error.class = ErrorClass::ConnectionLost;
         error
     }
 
-    fn decode_batch(
-        &mut self,
-        packets: &[Packet],
-        format: Format,
-        tags: &[Arc<str>],
-    ) -> BatchResult {
-        let batch = packet::batch(
-            packet::last_response(packets),
-            self.handshake.deprecate_eof,
-            format,
-            tags,
-            self.status,
-        );
+    fn decode_batch(&mut self, reply: &Reply, format: Format, tags: &[Arc<str>]) -> BatchResult {
+        let batch = packet::batch(&reply.packets, format, tags, self.status);
         self.status = batch.status;
-        if let (Sandbox::On, Some(error)) = (self.sandbox, &batch.error) {
-            sandbox::mysql::observe(error);
-        }
         batch
     }
-}
-
-/// Returns the last error that the server sent.
-fn last_error(packets: &[Packet]) -> Option<DbError> {
-    packets
-        .iter()
-        .rev()
-        .find(|p| p.body.first() == Some(&0xff))
-        .map(|p| packet::error(&p.body))
-}
-
-fn bind(arguments: &mut MySqlArguments, value: &Value) -> Result<(), DbError> {
-    let unsupported = "MySQL does not support interval or array arguments";
-    rowlock_codec::arguments::add(arguments, value, "1210", unsupported)
 }
 
 impl DriverConnection for MySqlConn {
@@ -315,16 +307,12 @@ impl DriverConnection for MySqlConn {
         // As on PostgreSQL, multiple statements are sent as a prepared statement so that the server
         // rejects them.
         let is_single = sql_text::statements(sql, self.dialect).len() <= 1;
-        let (packets, format) = if args.is_empty() && is_single {
-            (self.request(sql, None).await?, Format::Text)
+        let (reply, format) = if args.is_empty() && is_single {
+            (self.request(sql).await?, Format::Text)
         } else {
-            let mut arguments = MySqlArguments::default();
-            for value in args {
-                bind(&mut arguments, value)?;
-            }
-            (self.request(sql, Some(arguments)).await?, Format::Binary)
+            (self.request_prepared(sql, args).await?, Format::Binary)
         };
-        let mut batch = self.decode_batch(&packets, format, &[command_tag(sql, self.dialect)]);
+        let mut batch = self.decode_batch(&reply, format, &[command_tag(sql, self.dialect)]);
         if let Some(error) = batch.error {
             return Err(error);
         }
@@ -340,21 +328,17 @@ impl DriverConnection for MySqlConn {
         if tags.is_empty() {
             return Ok(BatchResult::default());
         }
-        let packets = self.request(sql, None).await?;
-        let batch = self.decode_batch(&packets, Format::Text, &tags);
+        let reply = self.request(sql).await?;
+        let batch = self.decode_batch(&reply, Format::Text, &tags);
         match batch.error {
             Some(error) if error.class == ErrorClass::ConnectionLost => Err(error),
             _ => Ok(batch),
         }
     }
 
-    async fn close(self) -> Result<(), DbError> {
-        if self.tap.is_closed() {
-            return Err(self.connection_lost_error());
-        }
-        self.connection
-            .close()
-            .await
-            .map_err(|failure| error::from_sqlx(&failure))
+    async fn close(mut self) -> Result<(), DbError> {
+        self.check_open()?;
+        self.backend.quit();
+        Ok(())
     }
 }

@@ -6,63 +6,12 @@ use std::sync::Arc;
 use rowlock_model::{
     BatchResult, Column, DbError, ErrorClass, QueryResult, Row, TransactionStatus, Value,
 };
+use rowlock_mysql_packets::Packet;
 
 use super::decode::{self, Format};
-use crate::tap::Framing;
-
-/// A protocol packet: its sequence number within a response, and its payload.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Packet {
-    pub(crate) sequence: u8,
-    pub(crate) body: Vec<u8>,
-}
-
-/// The maximum payload length. A packet of this length is continued by the next one.
-const MAX_PAYLOAD_LEN: usize = 0xff_ff_ff;
-
-/// The `CLIENT_DEPRECATE_EOF` capability: rows end with an OK packet, and no EOF packet follows the
-/// column definitions.
-const DEPRECATE_EOF: u32 = 1 << 24;
 
 const STATUS_IN_TRANSACTION: u16 = 0x0001;
 const STATUS_MORE_RESULTS: u16 = 0x0008;
-
-/// Splits a byte stream into packets.
-#[derive(Debug, Default)]
-pub(crate) struct Splitter {
-    pending: Vec<u8>,
-    /// The payload received so far of a packet that is continued.
-    partial: Option<Packet>,
-}
-
-impl Framing for Splitter {
-    type Message = Packet;
-
-    fn push(&mut self, bytes: &[u8]) {
-        self.pending.extend(bytes);
-    }
-
-    fn next(&mut self) -> Option<Packet> {
-        loop {
-            let [a, b, c, sequence] = *self.pending.first_chunk()?;
-            let length = u32::from_le_bytes([a, b, c, 0]) as usize;
-            let body = self.pending.get(4..4 + length)?.to_vec();
-            self.pending.drain(..4 + length);
-            let mut packet = match self.partial.take() {
-                Some(partial) => partial,
-                None => Packet {
-                    sequence,
-                    body: Vec::new(),
-                },
-            };
-            packet.body.extend(body);
-            if length < MAX_PAYLOAD_LEN {
-                return Some(packet);
-            }
-            self.partial = Some(packet);
-        }
-    }
-}
 
 /// Reads the fields of a packet. Reading past the end yields zeros instead of panicking.
 pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
@@ -95,51 +44,6 @@ impl<'a> Reader<'a> {
     pub(super) fn bytes(&mut self) -> &'a [u8] {
         let length = self.length();
         self.take(length)
-    }
-
-    fn until_zero(&mut self) -> &'a [u8] {
-        let end = self.0.iter().position(|b| *b == 0);
-        let bytes = self.take(end.unwrap_or(self.0.len()));
-        self.take(1);
-        bytes
-    }
-}
-
-/// The server's initial handshake.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Handshake {
-    /// The server version, such as `8.4.0` or `10.11.14-MariaDB-...`.
-    pub(super) version: String,
-    /// The connection ID, as used by `KILL`.
-    pub(super) connection_id: u32,
-    /// Whether rows end with an OK packet (`CLIENT_DEPRECATE_EOF`).
-    pub(super) deprecate_eof: bool,
-}
-
-/// Clears `CLIENT_FOUND_ROWS` in a `HandshakeResponse41`. `response` includes the packet header.
-pub(super) fn clear_found_rows_flag(response: &mut [u8]) {
-    const HEADER: usize = 4;
-    const CLIENT_FOUND_ROWS: u8 = 2;
-    if let Some(capabilities) = response.get_mut(HEADER) {
-        *capabilities &= !CLIENT_FOUND_ROWS;
-    }
-}
-
-/// Parses a `HandshakeV10` packet.
-pub(super) fn parse_handshake(body: &[u8]) -> Handshake {
-    let mut reader = Reader(body);
-    reader.take(1); // protocol version
-    let version = String::from_utf8_lossy(reader.until_zero()).into_owned();
-    let connection_id = reader.uint(4) as u32;
-    reader.take(9); // first part of the auth data, and filler
-    let low = reader.uint(2) as u32;
-    reader.take(3); // character set, status
-    let high = reader.uint(2) as u32;
-    Handshake {
-        // MariaDB prefixes its version for compatibility with old replication clients.
-        version: version.trim_start_matches("5.5.5-").to_owned(),
-        connection_id,
-        deprecate_eof: (low | high << 16) & DEPRECATE_EOF != 0,
     }
 }
 
@@ -245,19 +149,10 @@ pub(crate) fn error(body: &[u8]) -> DbError {
     .with_sqlstate(&sqlstate)
 }
 
-/// Returns the packets of the last response. Sequence numbers restart at 1 for each request.
-pub(super) fn last_response(packets: &[Packet]) -> &[Packet] {
-    // In a long response the sequence number wraps around through 0.
-    let begins = |at: &usize| packets[*at].sequence == 1 && packets[at - 1].sequence != 0;
-    let start = (1..packets.len()).rfind(begins);
-    &packets[start.unwrap_or(0)..]
-}
-
 /// Decodes the complete response to a request. `tags` holds the command tags of its statements, in
 /// order.
 pub(crate) fn batch(
     packets: &[Packet],
-    deprecate_eof: bool,
     format: Format,
     tags: &[Arc<str>],
     before: TransactionStatus,
@@ -288,7 +183,7 @@ pub(crate) fn batch(
                 batch.error = Some(error(first));
                 break;
             }
-            Some(_) => match rows(&mut packets, first, deprecate_eof, format, &mut result) {
+            Some(_) => match rows(&mut packets, first, format, &mut result) {
                 Ok(status) => status,
                 Err(error) => {
                     batch.error = Some(error);
@@ -331,15 +226,13 @@ pub(crate) fn ok(body: &[u8]) -> (u64, u16) {
 fn rows<'a>(
     packets: &mut impl Iterator<Item = &'a [u8]>,
     first: &[u8],
-    deprecate_eof: bool,
     format: Format,
     result: &mut QueryResult,
 ) -> Result<u16, DbError> {
     let count = Reader(first).length();
     let columns: Vec<ColumnDefinition> = packets.take(count).map(ColumnDefinition::read).collect();
-    if !deprecate_eof {
-        packets.next();
-    }
+    // An EOF packet follows the definitions.
+    packets.next();
     result.columns = columns
         .iter()
         .map(|column| Column {
@@ -352,10 +245,6 @@ fn rows<'a>(
     for body in packets {
         match body.first() {
             Some(0xff) => return Err(error(body)),
-            Some(0xfe) if deprecate_eof && body.len() < MAX_PAYLOAD_LEN => {
-                status = ok(body).1;
-                break;
-            }
             Some(0xfe) if body.len() < 9 => {
                 status = Reader(body.get(3..).unwrap_or(&[])).uint(2) as u16;
                 break;
@@ -402,30 +291,6 @@ fn row(body: &[u8], columns: &[ColumnDefinition], format: Format) -> Row {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn packets_split_at_any_boundary() {
-        let stream = [b"\x02\0\0\x01ab".as_slice(), b"\x01\0\0\x02c"].concat();
-        for cut in 0..stream.len() {
-            let mut splitter = Splitter::default();
-            let mut bodies: Vec<Vec<u8>> = Vec::new();
-            for part in [&stream[..cut], &stream[cut..]] {
-                splitter.push(part);
-                bodies.extend(std::iter::from_fn(|| splitter.next()).map(|p| p.body));
-            }
-            assert_eq!(bodies, [b"ab".to_vec(), b"c".to_vec()], "cut at {cut}");
-        }
-    }
-
-    #[test]
-    fn response_continues_across_sequence_wraparound() {
-        let packet = |number: u32| Packet {
-            sequence: number as u8,
-            body: Vec::new(),
-        };
-        let packets: Vec<_> = (1..=3).chain(1..=600).map(packet).collect();
-        assert_eq!(last_response(&packets).len(), 600);
-    }
 
     #[test]
     fn errors_have_number_class_and_text() {

@@ -3,9 +3,10 @@
 use mysql_common::constants::StatusFlags;
 use rowlock_codec::command::command_tag;
 use rowlock_model::{BatchResult, Dialect, QueryResult, TransactionStatus, sql_text};
+use rowlock_mysql_packets::Packet;
 
 use crate::mysql::decode::Format;
-use crate::mysql::packet::{self, Packet, Reader};
+use crate::mysql::packet::{self, Reader};
 
 /// The form of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,7 +23,7 @@ pub(crate) enum Form {
 #[derive(Debug)]
 pub(crate) struct Reply {
     form: Form,
-    packets: Vec<Packet>,
+    pub(super) packets: Vec<Packet>,
     /// The number of definitions, and of EOF packets after them, that come next.
     definitions: usize,
     is_in_rows: bool,
@@ -88,7 +89,7 @@ impl Reply {
             let tags: Vec<_> = statements
                 .map(|range| command_tag(&sql[range], Dialect::MySql))
                 .collect();
-            return packet::batch(&self.packets, false, format, &tags, before);
+            return packet::batch(&self.packets, format, &tags, before);
         }
         let last = self.packets.last().map(|packet| &packet.body);
         let error = last.filter(|body| body.starts_with(&[0xff]));

@@ -1,8 +1,9 @@
 //! Builds the frontend messages of the PostgreSQL protocol (manual, "Message Formats").
 
 use rowlock_model::schedule::Statement;
-use rowlock_model::{DbError, Value};
+use rowlock_model::{DbError, ErrorClass, Value};
 
+use super::decode::Format;
 use super::encode::{oid, write};
 
 pub(crate) const PROTOCOL_3_0: u32 = 3 << 16;
@@ -20,34 +21,72 @@ pub(crate) fn c_string(text: &str) -> Vec<u8> {
 /// Encodes a statement as a client would. Its results are in text format.
 pub(crate) fn encode(statement: &Statement) -> Result<Vec<u8>, DbError> {
     match statement.batch {
-        true => Ok(frame(b'Q', &c_string(&statement.sql))),
+        true => Ok(query(&statement.sql)),
         false => encode_extended("", &statement.sql, &statement.args),
     }
 }
 
 /// Encodes a statement in the extended protocol. `name` names its prepared statement and portal.
 pub(crate) fn encode_extended(name: &str, sql: &str, args: &[Value]) -> Result<Vec<u8>, DbError> {
-    let (name, count) = (&c_string(name)[..], &(args.len() as u16).to_be_bytes()[..]);
-    let mut parse = [name, &c_string(sql)[..], count].concat();
-    let mut bind = [name, name, &[0, 1, 0, 1][..], count].concat();
+    let messages = [
+        parse(name, sql, args),
+        execute(name, name, args, Format::Text)?,
+        close_statement(name),
+        sync(),
+    ];
+    Ok(messages.concat())
+}
+
+pub(crate) fn query(sql: &str) -> Vec<u8> {
+    frame(b'Q', &c_string(sql))
+}
+
+/// Builds the message that prepares a statement for arguments of the types of `args`.
+pub(super) fn parse(name: &str, sql: &str, args: &[Value]) -> Vec<u8> {
+    let mut body = [c_string(name), c_string(sql)].concat();
+    body.extend((args.len() as u16).to_be_bytes());
+    body.extend(args.iter().flat_map(|argument| oid(argument).to_be_bytes()));
+    frame(b'P', &body)
+}
+
+/// Builds the messages that bind, describe, execute and close a portal of a prepared statement.
+pub(super) fn execute(
+    portal: &str,
+    statement: &str,
+    args: &[Value],
+    results: Format,
+) -> Result<Vec<u8>, DbError> {
+    const ALL_BINARY: &[u8] = &[0, 1, 0, 1];
+    const ALL_TEXT: &[u8] = &[0, 0];
+    let portal = &c_string(portal)[..];
+    let mut bind = [portal, &c_string(statement)[..], ALL_BINARY].concat();
+    bind.extend((args.len() as u16).to_be_bytes());
     for argument in args {
-        parse.extend(oid(argument).to_be_bytes());
         let mut bytes = Vec::new();
-        let is_present = write(argument, &mut bytes);
-        let is_present = is_present.map_err(|e| DbError::postgres("22023", e.to_string()))?;
+        let is_present = write(argument, &mut bytes)
+            .map_err(|cause| DbError::new(ErrorClass::Invalid, "22023", cause.to_string()))?;
         bind.extend((if is_present { bytes.len() as i32 } else { -1 }).to_be_bytes());
         bind.extend(bytes);
     }
-    bind.extend([0, 0]);
-    let portal = [&b"P"[..], name].concat();
+    bind.extend(match results {
+        Format::Text => ALL_TEXT,
+        Format::Binary => ALL_BINARY,
+    });
+    let named_portal = [&b"P"[..], portal].concat();
     let messages = [
-        frame(b'P', &parse),
         frame(b'B', &bind),
-        frame(b'D', &portal),
-        frame(b'E', &[name, &[0; 4][..]].concat()),
-        frame(b'C', &portal),
-        frame(b'C', &[&b"S"[..], name].concat()),
-        frame(b'S', &[]),
+        frame(b'D', &named_portal),
+        frame(b'E', &[portal, &[0; 4][..]].concat()),
+        frame(b'C', &named_portal),
     ];
     Ok(messages.concat())
+}
+
+/// Builds the message that closes a prepared statement, which need not exist.
+pub(super) fn close_statement(name: &str) -> Vec<u8> {
+    frame(b'C', &[&b"S"[..], &c_string(name)[..]].concat())
+}
+
+pub(super) fn sync() -> Vec<u8> {
+    frame(b'S', &[])
 }

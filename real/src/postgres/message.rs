@@ -1,7 +1,6 @@
 //! Parses the backend messages of the PostgreSQL protocol (manual, "Message Formats"), as far as is
 //! needed to decode results.
 
-use std::borrow::Cow;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -9,7 +8,6 @@ use rowlock_model::{BatchResult, DbError, Notice, QueryResult, Row, TransactionS
 
 use super::decode::{self, Format};
 use super::types::TypeNames;
-use crate::tap::Framing;
 
 impl Message {
     /// Returns whether this is `ReadyForQuery`, which ends a response.
@@ -32,6 +30,8 @@ pub(crate) struct Message {
 
 pub(crate) const BACKEND_KEY_DATA: u8 = b'K';
 pub(crate) const COMMAND_COMPLETE: u8 = b'C';
+/// `CopyInResponse`, `CopyOutResponse` and `CopyBothResponse`.
+pub(super) const COPY_RESPONSES: [u8; 3] = *b"GHW";
 pub(crate) const DATA_ROW: u8 = b'D';
 pub(crate) const ERROR: u8 = b'E';
 pub(crate) const NOTIFICATION: u8 = b'A';
@@ -47,14 +47,14 @@ pub(crate) struct Splitter {
     pending: VecDeque<u8>,
 }
 
-impl Framing for Splitter {
-    type Message = Message;
-
-    fn push(&mut self, bytes: &[u8]) {
+impl Splitter {
+    /// Appends received bytes.
+    pub(crate) fn push(&mut self, bytes: &[u8]) {
         self.pending.extend(bytes);
     }
 
-    fn next(&mut self) -> Option<Message> {
+    /// Removes the next message, if all of it has arrived.
+    pub(crate) fn pop(&mut self) -> Option<Message> {
         if self.pending.len() < 5 {
             return None;
         }
@@ -68,24 +68,6 @@ impl Framing for Splitter {
         let body = self.pending.drain(..length.max(4) - 4).collect();
         Some(Message { kind, body })
     }
-
-    /// Omits notifications, which sqlx treats as a protocol error outside its `PgListener`.
-    fn relayed<'a>(_received: &'a [u8], messages: &[Message]) -> Cow<'a, [u8]> {
-        let mut bytes = Vec::new();
-        for Message { kind, body } in messages.iter().filter(|m| m.kind != NOTIFICATION) {
-            bytes.push(*kind);
-            bytes.extend((body.len() as u32 + 4).to_be_bytes());
-            bytes.extend(body);
-        }
-        Cow::Owned(bytes)
-    }
-}
-
-/// Returns whether the messages end with `ReadyForQuery`, apart from notifications, which may
-/// arrive at any time.
-pub(super) fn is_complete(messages: &[Message]) -> bool {
-    let last = messages.iter().rfind(|m| m.kind != NOTIFICATION);
-    last.is_some_and(Message::is_ready)
 }
 
 /// Reads the fields of a message body. Reading past the end yields zeros instead of panicking.
@@ -363,11 +345,11 @@ mod tests {
         for cut in 0..stream.len() {
             let mut splitter = Splitter::default();
             splitter.push(&stream[..cut]);
-            let mut kinds: Vec<u8> = std::iter::from_fn(|| splitter.next())
+            let mut kinds: Vec<u8> = std::iter::from_fn(|| splitter.pop())
                 .map(|m| m.kind)
                 .collect();
             splitter.push(&stream[cut..]);
-            kinds.extend(std::iter::from_fn(|| splitter.next()).map(|m| m.kind));
+            kinds.extend(std::iter::from_fn(|| splitter.pop()).map(|m| m.kind));
             assert_eq!(kinds, [READY_FOR_QUERY, COMMAND_COMPLETE], "cut at {cut}");
         }
     }

@@ -119,7 +119,7 @@ impl Session {
                 if self.login.iter().any(|login| login.database == *name) {
                     name = self.database.as_str().into();
                 }
-                request.bytes = command(COM_INIT_DB, &name);
+                request.bytes = command(COM_INIT_DB, &*name);
                 request.statement = text_statement(&format!("USE `{name}`"));
                 Some(Form::Results(Format::Text))
             }

@@ -22,6 +22,8 @@ pub(crate) const TESTS: &[Test] = &[
     ("killed_sessions_are_lost", killed),
     ("positions_are_byte_offsets", positions),
     ("several_statements_in_one_are_refused", several_statements),
+    ("copy_ends_the_session", copy),
+    ("prepared_statements_are_bounded", many_statements),
 ];
 
 async fn expect_error(session: &mut impl Session, sql: &str) -> DbError {
@@ -221,6 +223,29 @@ fn positions() -> TestResult {
         let position = error.position.expect("the error has a position");
         assert!(sql[position..].starts_with("no_such_column"));
         assert_eq!(error.class, ErrorClass::Invalid);
+        Ok(())
+    })
+}
+
+fn copy() -> TestResult {
+    block_on(async {
+        for sql in ["COPY t FROM STDIN", "COPY t TO STDOUT"] {
+            let mut session = session().await;
+            run(&mut session, "CREATE TEMP TABLE t AS SELECT 1").await;
+            assert_eq!(&*expect_error(&mut session, sql).await.code, "08P01");
+            let error = expect_error(&mut session, "SELECT 1").await;
+            assert_eq!(error.class, ErrorClass::ConnectionLost);
+        }
+        Ok(())
+    })
+}
+
+fn many_statements() -> TestResult {
+    block_on(async {
+        let mut session = session().await;
+        super::run_many_statements(&mut session, "$1").await?;
+        let count = run(&mut session, "SELECT count(*) FROM pg_prepared_statements").await;
+        assert_eq!(count.scalar(), Some(&Value::Int(100)));
         Ok(())
     })
 }

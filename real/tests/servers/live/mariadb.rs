@@ -15,6 +15,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("values_of_every_type", values),
     ("tags_counts_and_columns", tags),
     ("arguments", arguments),
+    ("many_statements_with_a_password", many_statements),
     ("errors", errors),
     ("scripts", scripts),
     ("builtins_are_listed", super::builtins::mysql),
@@ -79,6 +80,25 @@ async fn run(session: &mut LiveSession, sql: &str) -> QueryResult {
         Ok(result) => result,
         Err(error) => panic!("{sql}: {error}"),
     }
+}
+
+/// MySQL handles the first login of an account differently from later ones.
+fn many_statements(flavor: Flavor) -> TestResult {
+    block_on(async {
+        let mut admin = session(flavor, "many").await;
+        run(
+            &mut admin,
+            "CREATE USER visitor@localhost IDENTIFIED BY 's3cret/'",
+        )
+        .await;
+        let socket = socket(flavor).display().to_string();
+        let url = format!("mysql://visitor:s3cret%2F@localhost?socket={socket}&timezone=%2B02:00");
+        let host = LiveHost::new("visitor", MySqlTarget::from_url(&url)?);
+        super::run_many_statements(&mut host.connect().await?, "?").await?;
+        let zone = run(&mut host.connect().await?, "SELECT @@time_zone").await;
+        assert_eq!(zone.scalar(), Some(&Value::from("+02:00")));
+        Ok(())
+    })
 }
 
 fn values(flavor: Flavor) -> TestResult {

@@ -22,7 +22,7 @@ mod worker;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use libtest_mimic::{Failed, Trial};
-use rowlock_model::{Dialect, Host, QueryResult, Session};
+use rowlock_model::{Dialect, Host, QueryResult, Session, Value};
 use rowlock_real::server::{Flavor, Installed, PostgresServer};
 use rowlock_real::{DeadlockTimeouts, LiveHarness, LiveHost, LiveSession};
 
@@ -174,4 +174,17 @@ fn new_harness(setup: &str) -> LiveHarness {
         LiveHarness::on_server(shared_server(), DeadlockTimeouts::default()).expect("a stage");
     stage.reset(&[setup.to_owned()]).expect("an empty database");
     stage
+}
+
+/// Runs more statements than a session keeps prepared, and one that is larger than a socket's buffer.
+async fn run_many_statements(session: &mut LiveSession, placeholder: &str) -> TestResult {
+    for n in (0..120).chain(0..120) {
+        let sql = format!("SELECT {n} + {placeholder}");
+        let sum = session.execute(&sql, &[Value::Int(1)]).await?;
+        assert_eq!(sum.scalar(), Some(&Value::Int(n + 1)));
+    }
+    let large = [Value::text("x".repeat(1 << 20))];
+    let sql = format!("SELECT {placeholder}");
+    assert!(session.execute(&sql, &large).await?.scalar() == Some(&large[0]));
+    Ok(())
 }
