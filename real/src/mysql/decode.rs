@@ -1,11 +1,14 @@
 //! Decodes MySQL values from the text protocol and from the binary protocol of prepared statements.
 
+use mysql_common::constants::ColumnType;
+use mysql_common::io::ParseBuf;
+use mysql_common::value::{BinValue, Value as WireValue, ValueDeserializer};
 use rowlock_codec::iso;
 use rowlock_model::Value;
 use rowlock_model::value::civil;
 use rust_decimal::Decimal;
 
-use super::packet::{ColumnDefinition, Reader};
+use super::packet::ColumnDefinition;
 
 /// The wire format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,65 +54,36 @@ fn string_or_bits(column: &ColumnDefinition, bytes: &[u8]) -> Value {
     }
 }
 
-/// Decodes a binary protocol value and advances the reader past it.
-pub(super) fn from_binary(column: &ColumnDefinition, reader: &mut Reader<'_>) -> Value {
-    match column.kind {
-        1 => integer(column, reader, 1),
-        2 | 13 => integer(column, reader, 2),
-        3 | 9 => integer(column, reader, 4),
-        8 => integer(column, reader, 8),
-        4 => Value::Float(f32::from_bits(reader.uint(4) as u32).into()),
-        5 => Value::Float(f64::from_bits(reader.uint(8))),
-        10 => {
-            let (days, _) = date_and_time(reader.bytes());
-            Value::Date(i32::try_from(days).unwrap_or(0))
-        }
-        7 | 12 => {
-            let (days, micros) = date_and_time(reader.bytes());
-            Value::Timestamp(days * civil::DAY_MICROS + micros)
-        }
-        11 => Value::Time(time(reader.bytes())),
-        // All other types use the same encoding as the text protocol.
-        _ => from_text(column, reader.bytes()),
+/// Consumes a binary protocol value. Returns `None` if it is malformed.
+pub(super) fn from_binary(column: &ColumnDefinition, buffer: &mut ParseBuf<'_>) -> Option<Value> {
+    // Only integers, floating-point numbers and temporal values are not sent as their text.
+    if !matches!(column.kind, 1..=5 | 7..=13) {
+        return Some(from_text(column, buffer.checked_eat_lenenc_str()?));
     }
-}
-
-fn integer(column: &ColumnDefinition, reader: &mut Reader<'_>, width: usize) -> Value {
-    let bits = reader.uint(width);
-    let unused = 64 - 8 * width as u32;
-    if column.is_unsigned() {
-        return match i64::try_from(bits) {
-            Ok(i) => Value::Int(i),
-            Err(_) => Value::Decimal(bits.into()),
-        };
-    }
-    // Sign-extend to 64 bits.
-    Value::Int((bits << unused) as i64 >> unused)
-}
-
-/// Decodes a datetime into days since 1970-01-01 and microseconds since midnight. Trailing zero
-/// fields are omitted on the wire.
-fn date_and_time(bytes: &[u8]) -> (i64, i64) {
-    let mut reader = Reader(bytes);
-    let (year, month, day) = (reader.uint(2), reader.uint(1), reader.uint(1));
-    let (hour, minute, second) = (reader.uint(1), reader.uint(1), reader.uint(1));
-    let micros = reader.uint(4);
-    let seconds = (hour * 60 + minute) * 60 + second;
-    (
-        civil::days(year as i64, month as u32, day as u32),
-        (seconds * 1_000_000 + micros) as i64,
-    )
-}
-
-/// Decodes a `TIME` value into microseconds. The wire form has a sign, followed by separate day and
-/// time fields.
-fn time(bytes: &[u8]) -> i64 {
-    let mut reader = Reader(bytes);
-    let negative = reader.uint(1) == 1;
-    let days = reader.uint(4) as i64;
-    let (hour, minute, second) = (reader.uint(1), reader.uint(1), reader.uint(1));
-    let micros = reader.uint(4);
-    let seconds = (hour * 60 + minute) * 60 + second;
-    let magnitude = days * civil::DAY_MICROS + (seconds * 1_000_000 + micros) as i64;
-    if negative { -magnitude } else { magnitude }
+    let kind = ColumnType::try_from(column.kind).ok()?;
+    let parsed = buffer.parse::<ValueDeserializer<BinValue>>((kind, column.flags));
+    let time = |days: i64, [hours, minutes, seconds]: [u8; 3], micros: u32| {
+        let seconds = i64::from(hours) * 3600 + i64::from(minutes) * 60 + i64::from(seconds);
+        days * civil::DAY_MICROS + seconds * 1_000_000 + i64::from(micros)
+    };
+    Some(match parsed.ok()?.0 {
+        WireValue::Int(number) => Value::Int(number),
+        WireValue::UInt(number) => {
+            i64::try_from(number).map_or_else(|_| Value::Decimal(number.into()), Value::Int)
+        }
+        WireValue::Float(number) => Value::Float(number.into()),
+        WireValue::Double(number) => Value::Float(number),
+        WireValue::Date(year, month, day, hours, minutes, seconds, micros) => {
+            let days = civil::days(year.into(), month.into(), day.into());
+            match kind {
+                ColumnType::MYSQL_TYPE_DATE => Value::Date(i32::try_from(days).ok()?),
+                _ => Value::Timestamp(time(days, [hours, minutes, seconds], micros)),
+            }
+        }
+        WireValue::Time(is_negative, days, hours, minutes, seconds, micros) => {
+            let micros = time(days.into(), [hours, minutes, seconds], micros);
+            Value::Time(if is_negative { -micros } else { micros })
+        }
+        WireValue::NULL | WireValue::Bytes(_) => return None,
+    })
 }

@@ -3,6 +3,8 @@
 
 use std::sync::Arc;
 
+use mysql_common::constants::{ColumnFlags, StatusFlags};
+use mysql_common::io::ParseBuf;
 use rowlock_model::{
     BatchResult, Column, DbError, ErrorClass, QueryResult, Row, TransactionStatus, Value,
 };
@@ -10,80 +12,34 @@ use rowlock_mysql_packets::Packet;
 
 use super::decode::{self, Format};
 
-const STATUS_IN_TRANSACTION: u16 = 0x0001;
-const STATUS_MORE_RESULTS: u16 = 0x0008;
-
-/// Reads the fields of a packet. Reading past the end yields zeros instead of panicking.
-pub(crate) struct Reader<'a>(pub(crate) &'a [u8]);
-
-impl<'a> Reader<'a> {
-    pub(super) fn take(&mut self, n: usize) -> &'a [u8] {
-        let (head, rest) = self.0.split_at(n.min(self.0.len()));
-        self.0 = rest;
-        head
-    }
-
-    /// Reads a little-endian integer of `n` bytes.
-    pub(crate) fn uint(&mut self, n: usize) -> u64 {
-        let bytes = self.take(n);
-        bytes.iter().rev().fold(0, |n, b| n << 8 | u64::from(*b))
-    }
-
-    /// Reads a length-encoded integer, which takes one to nine bytes.
-    pub(crate) fn length(&mut self) -> usize {
-        let n = match self.uint(1) {
-            0xfc => self.uint(2),
-            0xfd => self.uint(3),
-            0xfe => self.uint(8),
-            n => n,
-        };
-        usize::try_from(n).unwrap_or(usize::MAX)
-    }
-
-    /// Reads a length-encoded string.
-    pub(super) fn bytes(&mut self) -> &'a [u8] {
-        let length = self.length();
-        self.take(length)
-    }
-}
-
 /// A column definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ColumnDefinition {
     name: Arc<str>,
     pub(super) kind: u8,
-    pub(super) flags: u16,
+    pub(super) flags: ColumnFlags,
     /// Whether the values are bytes rather than text.
     pub(super) is_binary: bool,
     length: u32,
 }
 
-const FLAG_UNSIGNED: u16 = 0x20;
-const FLAG_ENUM: u16 = 0x100;
-const FLAG_SET: u16 = 0x800;
-
 impl ColumnDefinition {
-    pub(super) fn is_unsigned(&self) -> bool {
-        self.flags & FLAG_UNSIGNED != 0
-    }
-
-    fn read(body: &[u8]) -> ColumnDefinition {
-        let mut reader = Reader(body);
+    /// Parses a definition. That of `mysql_common` cannot skip MariaDB's extended metadata.
+    fn read(body: &[u8]) -> Option<ColumnDefinition> {
+        let mut buffer = ParseBuf(body);
         for _ in 0..4 {
-            reader.bytes(); // catalog, schema, table, original table
+            buffer.checked_eat_lenenc_str()?; // catalog, schema, table, original table
         }
-        let name = String::from_utf8_lossy(reader.bytes()).into();
-        // MariaDB may put extended metadata before the fixed fields, which come last.
-        let mut reader = Reader(&body[body.len().saturating_sub(12)..]);
-        let charset = reader.uint(2);
-        let length = reader.uint(4) as u32;
-        ColumnDefinition {
+        let name = String::from_utf8_lossy(buffer.checked_eat_lenenc_str()?).into();
+        // The extended metadata precedes the fixed fields, which come last.
+        let mut fixed = ParseBuf(body.last_chunk::<12>()?);
+        Some(ColumnDefinition {
             name,
-            kind: reader.uint(1) as u8,
-            flags: reader.uint(2) as u16,
-            is_binary: charset == 63,
-            length,
-        }
+            is_binary: fixed.eat_u16_le() == 63,
+            length: fixed.eat_u32_le(),
+            kind: fixed.eat_u8(),
+            flags: ColumnFlags::from_bits_truncate(fixed.eat_u16_le()),
+        })
     }
 
     /// Returns the type name as `SHOW COLUMNS` prints it, without the length.
@@ -111,8 +67,8 @@ impl ColumnDefinition {
             16 => return "bit".to_owned(),
             245 => "json",
             255 => "geometry",
-            _ if self.flags & FLAG_ENUM != 0 || self.kind == 247 => "enum",
-            _ if self.flags & FLAG_SET != 0 || self.kind == 248 => "set",
+            _ if self.flags.contains(ColumnFlags::ENUM_FLAG) || self.kind == 247 => "enum",
+            _ if self.flags.contains(ColumnFlags::SET_FLAG) || self.kind == 248 => "set",
             249..=252 => match self.length {
                 0..=1023 => return by_charset("tinytext", "tinyblob"),
                 0x00ff_ffff.. if self.length > 0x0fff_ffff => {
@@ -124,7 +80,7 @@ impl ColumnDefinition {
             254 => return by_charset("char", "binary"),
             _ => return by_charset("varchar", "varbinary"),
         };
-        match self.is_unsigned() {
+        match self.flags.contains(ColumnFlags::UNSIGNED_FLAG) {
             true => format!("{name} unsigned"),
             false => name.to_owned(),
         }
@@ -133,18 +89,15 @@ impl ColumnDefinition {
 
 /// Converts an `ERR_Packet` into an error.
 pub(crate) fn error(body: &[u8]) -> DbError {
-    let mut reader = Reader(body);
-    reader.take(1);
-    let number = reader.uint(2) as u16;
-    let mut sqlstate = String::new();
-    if reader.0.first() == Some(&b'#') {
-        reader.take(1);
-        sqlstate = String::from_utf8_lossy(reader.take(5)).into_owned();
-    }
+    let mut buffer = ParseBuf(body.get(1..).unwrap_or_default());
+    let number = buffer.checked_eat_u16_le().unwrap_or(0);
+    // An error in place of the greeting has no SQLSTATE.
+    let marked = buffer.0.starts_with(b"#").then(|| buffer.checked_eat(6));
+    let sqlstate = String::from_utf8_lossy(marked.flatten().map_or(&[][..], |field| &field[1..]));
     DbError::new(
         ErrorClass::from_errno(number, &sqlstate),
         &number.to_string(),
-        String::from_utf8_lossy(reader.0).into_owned(),
+        String::from_utf8_lossy(buffer.0).into_owned(),
     )
     .with_sqlstate(&sqlstate)
 }
@@ -192,11 +145,11 @@ pub(crate) fn batch(
             },
         };
         batch.replies.push(result);
-        batch.status = match status & STATUS_IN_TRANSACTION {
-            0 => TransactionStatus::Idle,
-            _ => TransactionStatus::InTransaction,
+        batch.status = match status.contains(StatusFlags::SERVER_STATUS_IN_TRANS) {
+            true => TransactionStatus::InTransaction,
+            false => TransactionStatus::Idle,
         };
-        if status & STATUS_MORE_RESULTS == 0 {
+        if !status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS) {
             break;
         }
     }
@@ -214,12 +167,27 @@ pub(crate) fn batch(
 }
 
 /// Returns the affected row count and status flags of an `OK_Packet`.
-pub(crate) fn ok(body: &[u8]) -> (u64, u16) {
-    let mut reader = Reader(body);
-    reader.take(1);
-    let affected = reader.length() as u64;
-    reader.length(); // last insert id
-    (affected, reader.uint(2) as u16)
+pub(super) fn ok(body: &[u8]) -> (u64, StatusFlags) {
+    let mut buffer = ParseBuf(body.get(1..).unwrap_or_default());
+    let affected = buffer.checked_eat_lenenc_int().unwrap_or(0);
+    buffer.checked_eat_lenenc_int(); // last insert id
+    let status = buffer.checked_eat_u16_le().unwrap_or(0);
+    (affected, StatusFlags::from_bits_truncate(status))
+}
+
+/// Returns the status flags of an `EOF_Packet`, or `None` for any other packet.
+pub(super) fn eof(body: &[u8]) -> Option<StatusFlags> {
+    let [0xfe, _, _, low, high] = *body else {
+        return None;
+    };
+    Some(StatusFlags::from_bits_truncate(u16::from_le_bytes([
+        low, high,
+    ])))
+}
+
+/// Returns the number of columns that the first packet of a result set announces.
+pub(super) fn column_count(body: &[u8]) -> usize {
+    ParseBuf(body).checked_eat_lenenc_int().unwrap_or(0) as usize
 }
 
 /// Reads a result set into `result` and returns the status flags that terminate it.
@@ -228,9 +196,12 @@ fn rows<'a>(
     first: &[u8],
     format: Format,
     result: &mut QueryResult,
-) -> Result<u16, DbError> {
-    let count = Reader(first).length();
-    let columns: Vec<ColumnDefinition> = packets.take(count).map(ColumnDefinition::read).collect();
+) -> Result<StatusFlags, DbError> {
+    let malformed = || DbError::connection_lost("the server sent a malformed packet");
+    let columns = packets
+        .take(column_count(first))
+        .map(ColumnDefinition::read);
+    let columns: Vec<ColumnDefinition> = columns.collect::<Option<_>>().ok_or_else(malformed)?;
     // An EOF packet follows the definitions.
     packets.next();
     result.columns = columns
@@ -241,51 +212,33 @@ fn rows<'a>(
         })
         .collect();
     let mut rows: Vec<Row> = Vec::new();
-    let mut status = 0;
     for body in packets {
-        match body.first() {
-            Some(0xff) => return Err(error(body)),
-            Some(0xfe) if body.len() < 9 => {
-                status = Reader(body.get(3..).unwrap_or(&[])).uint(2) as u16;
-                break;
-            }
-            _ => rows.push(row(body, &columns, format)),
+        if body.starts_with(&[0xff]) {
+            return Err(error(body));
         }
+        if let Some(status) = eof(body) {
+            result.rows = rows.into();
+            return Ok(status);
+        }
+        rows.push(row(body, &columns, format).ok_or_else(malformed)?);
     }
-    result.rows = rows.into();
-    Ok(status)
+    Err(malformed())
 }
 
-fn row(body: &[u8], columns: &[ColumnDefinition], format: Format) -> Row {
-    let mut reader = Reader(body);
-    match format {
-        Format::Text => columns
-            .iter()
-            .map(|column| match reader.0.first() {
-                Some(0xfb) => {
-                    reader.take(1);
-                    Value::Null
-                }
-                _ => decode::from_text(column, reader.bytes()),
-            })
-            .collect(),
-        Format::Binary => {
-            reader.take(1);
-            // The first two bits of the null bitmap are reserved.
-            let nulls = reader.take((columns.len() + 9) / 8);
-            columns
-                .iter()
-                .enumerate()
-                .map(|(i, column)| {
-                    let bit = i + 2;
-                    match nulls.get(bit / 8).is_some_and(|b| b >> (bit % 8) & 1 == 1) {
-                        true => Value::Null,
-                        false => decode::from_binary(column, &mut reader),
-                    }
-                })
-                .collect()
-        }
-    }
+fn row(body: &[u8], columns: &[ColumnDefinition], format: Format) -> Option<Row> {
+    let mut buffer = ParseBuf(body);
+    let nulls: &[u8] = match format {
+        Format::Text => &[],
+        // A header byte precedes the null bitmap, whose first two bits are reserved.
+        Format::Binary => &buffer.checked_eat(1 + (columns.len() + 2).div_ceil(8))?[1..],
+    };
+    let value = |(column, bit): (&ColumnDefinition, usize)| match format {
+        Format::Text if buffer.0.starts_with(&[0xfb]) => buffer.checked_eat(1).map(|_| Value::Null),
+        Format::Text => Some(decode::from_text(column, buffer.checked_eat_lenenc_str()?)),
+        Format::Binary if nulls[bit / 8] >> (bit % 8) & 1 == 1 => Some(Value::Null),
+        Format::Binary => decode::from_binary(column, &mut buffer),
+    };
+    columns.iter().zip(2..).map(value).collect()
 }
 
 #[cfg(test)]

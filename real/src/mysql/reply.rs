@@ -1,12 +1,14 @@
 //! Recognizes the end of the server's reply to a command.
 
 use mysql_common::constants::StatusFlags;
+use mysql_common::io::ParseBuf;
+use mysql_common::packets::StmtPacket;
 use rowlock_codec::command::command_tag;
 use rowlock_model::{BatchResult, Dialect, QueryResult, TransactionStatus, sql_text};
 use rowlock_mysql_packets::Packet;
 
 use crate::mysql::decode::Format;
-use crate::mysql::packet::{self, Reader};
+use crate::mysql::packet;
 
 /// The form of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,8 +44,8 @@ impl Reply {
     /// Adds the next packet, and returns whether it is the last.
     pub(crate) fn push(&mut self, packet: Packet) -> bool {
         let body = &packet.body[..];
-        let is_final = |status: u16| status & StatusFlags::SERVER_MORE_RESULTS_EXISTS.bits() == 0;
-        let field = |at: usize| Reader(body.get(at..).unwrap_or_default()).uint(2) as u16;
+        let is_final =
+            |status: StatusFlags| !status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS);
         let is_last = match (body.first(), self.form) {
             (None | Some(0xff), _) | (_, Form::Single) => true,
             _ if self.definitions > 0 => {
@@ -52,17 +54,19 @@ impl Reply {
             }
             (_, Form::Prepared) => {
                 let with_eof = |count: u16| usize::from(count) + usize::from(count > 0);
-                self.definitions = with_eof(field(5)) + with_eof(field(7));
+                let statement = ParseBuf(body).parse::<StmtPacket>(());
+                self.definitions =
+                    statement.map_or(0, |s| with_eof(s.num_columns()) + with_eof(s.num_params()));
                 self.definitions == 0
             }
-            (Some(0xfe), _) if body.len() < 9 => {
+            _ if let Some(status) = packet::eof(body) => {
                 self.is_in_rows = false;
-                is_final(field(3))
+                is_final(status)
             }
             _ if self.is_in_rows => false,
             (Some(0), _) => is_final(packet::ok(body).1),
             _ => {
-                self.definitions = Reader(body).length().saturating_add(1);
+                self.definitions = packet::column_count(body).saturating_add(1);
                 self.is_in_rows = true;
                 false
             }
@@ -77,9 +81,8 @@ impl Reply {
             .packets
             .first()
             .filter(|_| self.form == Form::Prepared)?;
-        let mut reader = Reader(first.body.strip_prefix(&[0])?);
-        let (id, _columns) = (reader.uint(4), reader.uint(2));
-        Some((id as u32, reader.uint(2) as usize))
+        let statement: StmtPacket = ParseBuf(&first.body).parse(()).ok()?;
+        Some((statement.statement_id(), statement.num_params().into()))
     }
 
     /// Decodes the complete reply to `sql`, which was sent with the status `before`.
