@@ -1,11 +1,14 @@
 //! Converts between [`Value`](rowlock_model::Value) and the formats of database drivers.
 //!
 //! The production sessions of `rowlock-claims` and the replay sessions of `rowlock-real` share this
-//! code, so that both send the same arguments and return the same values. It is not a stable API.
+//! code, so that both send the same arguments and return the same values. The simulator's
+//! wire protocol shares [`numeric`] and [`mod@array`]. This is not a stable API.
 
 #[cfg(feature = "sqlx")]
 pub mod arguments;
+pub mod array;
 pub mod command;
 pub mod iso;
+pub mod numeric;
 #[cfg(feature = "postgres")]
 pub mod postgres;

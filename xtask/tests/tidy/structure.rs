@@ -30,7 +30,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("mysql-packets", "model"),
     (
         "wire",
-        "model engine sql-postgres sql-mysql-sqlite explorer program mysql-packets",
+        "model codec engine sql-postgres sql-mysql-sqlite explorer program mysql-packets",
     ),
     ("real", "model codec scenarios program mysql-packets"),
     ("reports", "model scenarios"),

@@ -5,13 +5,11 @@
 //! encoding is not their text (`tsvector`, ranges, `inet` and others) are returned as
 //! [`Value::Bytes`]; cast them to `text` to read them.
 
-use std::sync::Arc;
-
 use rowlock_model::Value;
 use rust_decimal::Decimal;
 
 use super::types::{TypeNames, element_type};
-use crate::iso;
+use crate::{array, iso, numeric};
 
 /// The wire format of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +105,7 @@ fn from_binary(oid: u32, bytes: &[u8], types: &TypeNames) -> Option<Value> {
             days: read_i32(bytes.get(8..12)?)?,
             months: read_i32(bytes.get(12..)?)?,
         }),
-        1700 => decimal(&numeric_text(bytes)?),
+        1700 => decimal(&numeric::decode(bytes)?),
         2950 => uuid(bytes).map(Value::text),
         3220 => {
             let lsn = read_i64(bytes)? as u64;
@@ -160,48 +158,6 @@ fn decimal(text: &str) -> Option<Value> {
         Ok(decimal) => Some(Value::Decimal(decimal)),
         Err(_) => Some(Value::text(text)),
     }
-}
-
-/// Converts a binary `numeric` to text. The format (`numeric_send`) consists of the digit count,
-/// the weight of the first digit, the sign, the display scale and the base-10,000 digits.
-fn numeric_text(bytes: &[u8]) -> Option<String> {
-    let word = |i: usize| {
-        Some(u16::from_be_bytes(
-            bytes.get(2 * i..2 * i + 2)?.try_into().ok()?,
-        ))
-    };
-    let (count, weight) = (word(0)?, i32::from(word(1)? as i16));
-    let (sign, scale) = (word(2)?, usize::from(word(3)?));
-    match sign {
-        0xC000 => return Some("NaN".to_owned()),
-        0xD000 => return Some("Infinity".to_owned()),
-        0xF000 => return Some("-Infinity".to_owned()),
-        _ => {}
-    }
-    let digit = |position: i32| -> Option<u16> {
-        match usize::try_from(weight - position) {
-            Ok(index) if index < usize::from(count) => word(4 + index),
-            _ => Some(0),
-        }
-    };
-    let mut whole = String::new();
-    for position in (0..=weight.max(0)).rev() {
-        whole.push_str(&format!("{:04}", digit(position)?));
-    }
-    let whole = whole.trim_start_matches('0');
-    let mut fraction = String::new();
-    let groups = i32::try_from(scale.div_ceil(4)).ok()?;
-    for position in 1..=groups {
-        fraction.push_str(&format!("{:04}", digit(-position)?));
-    }
-    fraction.truncate(scale);
-    let sign = if sign == 0x4000 { "-" } else { "" };
-    let whole = if whole.is_empty() { "0" } else { whole };
-    Some(if scale == 0 {
-        format!("{sign}{whole}")
-    } else {
-        format!("{sign}{whole}.{fraction}")
-    })
 }
 
 /// Parses an interval in `IntervalStyle = postgres`, such as `1 year 2 mons -3 days +04:05:06.7`.
@@ -277,32 +233,14 @@ fn array_items(item: u32, rest: &mut &str, types: &TypeNames) -> Option<Value> {
     }
 }
 
-/// Decodes a binary array (`array_send`): the dimension count, null flag, element type, length and
-/// lower bound per dimension, and elements.
 fn array_from_binary(bytes: &[u8], types: &TypeNames) -> Option<Value> {
-    let dimensions = read_i32(bytes.get(..4)?)?;
-    let item = read_i32(bytes.get(8..12)?)? as u32;
-    if dimensions == 0 {
-        return Some(Value::Array([].into()));
-    }
-    if dimensions != 1 || read_i32(bytes.get(16..20)?)? != 1 {
-        return None;
-    }
-    let mut rest = bytes.get(20..)?;
-    let mut items: Vec<Value> = Vec::new();
-    for _ in 0..read_i32(bytes.get(12..16)?)? {
-        let length = read_i32(rest.get(..4)?)?;
-        rest = &rest[4..];
-        items.push(match usize::try_from(length) {
-            Err(_) => Value::Null,
-            Ok(length) => {
-                let decoded = value(item, Format::Binary, rest.get(..length)?, types);
-                rest = &rest[length..];
-                decoded
-            }
-        });
-    }
-    Some(Value::Array(Arc::from(items)))
+    let (oid, items) = array::split(bytes).ok()?;
+    let decode = |item: Option<&[u8]>| {
+        item.map_or(Value::Null, |bytes| {
+            value(oid, Format::Binary, bytes, types)
+        })
+    };
+    Some(Value::Array(items.into_iter().map(decode).collect()))
 }
 
 #[cfg(test)]

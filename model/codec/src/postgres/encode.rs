@@ -5,7 +5,6 @@
 //! the argument (`$1::jsonb`); otherwise the server's error is returned.
 
 use rowlock_model::Value;
-use rust_decimal::Decimal;
 use sqlx::encode::{Encode, IsNull};
 use sqlx::error::BoxDynError;
 use sqlx::postgres::types::Oid;
@@ -13,6 +12,7 @@ use sqlx::postgres::{PgArgumentBuffer, PgTypeInfo, Postgres};
 
 use super::decode::{EPOCH_DAYS, EPOCH_MICROS};
 use super::types::array_type;
+use crate::{array, numeric};
 
 /// Wraps a value for use as an sqlx argument.
 #[derive(Debug)]
@@ -70,7 +70,9 @@ pub fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
         Value::Bool(b) => out.push(u8::from(*b)),
         Value::Int(i) => out.extend(i.to_be_bytes()),
         Value::Float(x) => out.extend(x.to_be_bytes()),
-        Value::Decimal(decimal) => numeric(*decimal, out),
+        Value::Decimal(decimal) => {
+            out.extend(numeric::encode(&decimal.to_string()).ok_or("invalid decimal")?);
+        }
         Value::Text(text) => out.extend(text.as_bytes()),
         Value::Bytes(bytes) => out.extend(bytes.iter()),
         Value::Date(infinite @ (i32::MAX | i32::MIN)) => out.extend(infinite.to_be_bytes()),
@@ -105,14 +107,7 @@ fn array(items: &[Value], out: &mut Vec<u8>) -> Result<(), BoxDynError> {
     if array_type(item).is_none() {
         return Err("arrays of arrays are not supported as arguments".into());
     }
-    out.extend(i32::from(!items.is_empty()).to_be_bytes());
-    out.extend(i32::from(items.iter().any(Value::is_null)).to_be_bytes());
-    out.extend(item.to_be_bytes());
-    if items.is_empty() {
-        return Ok(());
-    }
-    out.extend(i32::try_from(items.len())?.to_be_bytes());
-    out.extend(1i32.to_be_bytes());
+    out.extend(array::header(item, items, (!items.is_empty()).then_some(1)));
     for value in items {
         let mut bytes = Vec::new();
         let length = match write(value, &mut bytes)? {
@@ -125,44 +120,10 @@ fn array(items: &[Value], out: &mut Vec<u8>) -> Result<(), BoxDynError> {
     Ok(())
 }
 
-/// Encodes a `numeric` for `numeric_recv`. See [`super::decode`] for the format.
-fn numeric(decimal: Decimal, out: &mut Vec<u8>) {
-    let scale = decimal.scale() as usize;
-    let digits = decimal.mantissa().unsigned_abs().to_string();
-    let digits = format!("{digits:0>width$}", width = scale + 1);
-    let (whole, fraction) = digits.split_at(digits.len() - scale);
-    // Split into groups of four digits, aligned at the decimal point.
-    let whole = format!("{whole:0>width$}", width = whole.len().div_ceil(4) * 4);
-    let fraction = format!("{fraction:0<width$}", width = scale.div_ceil(4) * 4);
-    let mut weight = (whole.len() / 4) as i16 - 1;
-    let all = format!("{whole}{fraction}");
-    let mut groups: Vec<i16> = (0..all.len() / 4)
-        .map(|i| all[4 * i..4 * i + 4].parse().unwrap_or(0))
-        .collect();
-    while groups.last() == Some(&0) {
-        groups.pop();
-    }
-    while groups.first() == Some(&0) {
-        groups.remove(0);
-        weight -= 1;
-    }
-    if groups.is_empty() {
-        weight = 0;
-    }
-    let sign: u16 = if decimal.is_sign_negative() {
-        0x4000
-    } else {
-        0
-    };
-    out.extend((groups.len() as i16).to_be_bytes());
-    out.extend(weight.to_be_bytes());
-    out.extend(sign.to_be_bytes());
-    out.extend((scale as i16).to_be_bytes());
-    groups.iter().for_each(|g| out.extend(g.to_be_bytes()));
-}
-
 #[cfg(test)]
 mod tests {
+    use rust_decimal::Decimal;
+
     use super::*;
     use crate::postgres::decode::{Format, value};
     use crate::postgres::types::TypeNames;

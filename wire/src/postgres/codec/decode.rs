@@ -3,14 +3,16 @@
 use bytes::Buf;
 use postgres_protocol::types as wire;
 use postgres_types::{Kind, Type};
+use rowlock_codec::array::{self, ArrayError};
+use rowlock_codec::numeric;
 use rowlock_engine::protocol::{TypeInfo, TypeKind};
 use rowlock_model::value::civil::DAY_MICROS;
 use rowlock_model::{DbError, Value};
 use rowlock_sql_postgres::plan::types::{Type as SqlType, datetime, input, output};
 
 use super::{
-    EPOCH_DAYS, builtin, element_type, is_oid_like, is_textual, numeric, range_flags, take_field,
-    text, unsupported_binary, utf8,
+    EPOCH_DAYS, builtin, element_type, is_oid_like, is_textual, range_flags, take_field, text,
+    unsupported_binary, utf8,
 };
 
 fn invalid() -> DbError {
@@ -126,28 +128,16 @@ fn check_type(found: u32, expected: &TypeInfo) -> Result<(), DbError> {
     Ok(())
 }
 
-fn array(mut bytes: &[u8], element: &TypeInfo) -> Result<Value, DbError> {
-    let dimensions = take_u32(&mut bytes)?;
-    let _has_nulls = take_u32(&mut bytes)?;
-    check_type(take_u32(&mut bytes)?, element)?;
-    let (length, lower_bound) = match dimensions {
-        0 => (0, 1),
-        1 => (take_u32(&mut bytes)?, take_u32(&mut bytes)?),
-        2..=6 => return Err(DbError::unsupported("multidimensional arrays", None)),
-        _ => return Err(invalid()),
-    };
-    if lower_bound != 1 && length > 0 {
-        return Err(DbError::unsupported(
-            "arrays whose lower bound is not 1",
-            None,
-        ));
-    }
-    let mut items = Vec::new();
-    for _ in 0..length {
-        items.push(take_value(&mut bytes, element)?);
-    }
-    exactly(bytes, 0).ok_or_else(invalid)?;
-    Ok(Value::Array(items.into()))
+fn array(bytes: &[u8], element: &TypeInfo) -> Result<Value, DbError> {
+    let (oid, items) = array::split(bytes).map_err(|error| match error {
+        ArrayError::Invalid => invalid(),
+        ArrayError::Multidimensional => DbError::unsupported("multidimensional arrays", None),
+        ArrayError::LowerBound => DbError::unsupported("arrays whose lower bound is not 1", None),
+    })?;
+    check_type(oid, element)?;
+    let value = |item: Option<&[u8]>| item.map_or(Ok(Value::Null), |item| decode(item, element));
+    let values = items.into_iter().map(value).collect::<Result<_, _>>();
+    values.map(Value::Array)
 }
 
 fn row(mut bytes: &[u8], fields: &[TypeInfo]) -> Result<Value, DbError> {

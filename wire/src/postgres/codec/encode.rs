@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use bytes::{BufMut, BytesMut};
 use postgres_protocol::types as wire;
 use postgres_types::{Kind, Type};
+use rowlock_codec::{array, numeric};
 use rowlock_engine::protocol::{TypeInfo, TypeKind};
 use rowlock_model::{DbError, Value};
 use rowlock_sql_postgres::plan::types::{Type as SqlType, composite, input};
 
 use super::{
     EPOCH_DAYS, EPOCH_MICROS, Format, builtin, element_type, is_oid_like, is_textual, is_vector,
-    numeric, put_field, range_flags, text, unsupported_binary,
+    put_field, range_flags, text, unsupported_binary,
 };
 
 /// Appends a value that is not NULL. A value of any type may be given as its output text, which is
@@ -112,7 +113,7 @@ fn scalar_from_text(text: &str, ty: &Type, out: &mut BytesMut) -> Option<()> {
         _ if is_textual(ty) => wire::text_to_sql(text, out),
         _ if is_oid_like(ty) => wire::oid_to_sql(text.parse().ok()?, out),
         "char" => out.put_u8(text.bytes().next().unwrap_or(0)),
-        "numeric" => numeric::encode(text, out)?,
+        "numeric" => out.put_slice(&numeric::encode(text)?),
         "jsonb" | "jsonpath" => {
             out.put_u8(1);
             wire::text_to_sql(text, out);
@@ -172,14 +173,11 @@ fn array(
             None,
         ));
     }
-    let has_dimension = !items.is_empty() || is_vector(ty);
-    out.put_u32(has_dimension.into());
-    out.put_u32(items.iter().any(Value::is_null).into());
-    out.put_u32(element.oid);
-    if has_dimension {
-        out.put_u32(items.len() as u32);
-        out.put_u32(if is_vector(ty) { 0 } else { 1 });
-    }
+    let lower_bound = match is_vector(ty) {
+        true => Some(0),
+        false => (!items.is_empty()).then_some(1),
+    };
+    out.put_slice(&array::header(element.oid, &items, lower_bound));
     items
         .iter()
         .try_for_each(|item| put_field(item, element, Format::Binary, out))

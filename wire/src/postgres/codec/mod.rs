@@ -2,7 +2,6 @@
 
 mod decode;
 mod encode;
-mod numeric;
 
 use std::sync::Arc;
 

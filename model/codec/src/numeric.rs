@@ -1,20 +1,16 @@
-//! The binary format of `numeric`: a weight, a sign, a scale and digits in base 10,000.
+//! PostgreSQL's binary format of `numeric`: a weight, a sign, a scale and digits in base 10,000.
 
 use std::fmt::Write;
-
-use bytes::{Buf, BufMut, BytesMut};
 
 const POSITIVE: u16 = 0x0000;
 const NEGATIVE: u16 = 0x4000;
 const SPECIAL: [(u16, &str); 3] = [(0xc000, "NaN"), (0xd000, "Infinity"), (0xf000, "-Infinity")];
 
 /// Encodes the output text of a number. Returns `None` if it is not one.
-pub(super) fn encode(text: &str, out: &mut BytesMut) -> Option<()> {
+pub fn encode(text: &str) -> Option<Vec<u8>> {
+    let to_bytes = |words: &[u16]| words.iter().flat_map(|word| word.to_be_bytes()).collect();
     if let Some((sign, _)) = SPECIAL.iter().find(|(_, name)| *name == text) {
-        [0, 0, *sign, 0]
-            .into_iter()
-            .for_each(|word| out.put_u16(word));
-        return Some(());
+        return Some(to_bytes(&[0, 0, *sign, 0]));
     }
     let unsigned = text.trim_start_matches('-');
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
@@ -31,38 +27,41 @@ pub(super) fn encode(text: &str, out: &mut BytesMut) -> Option<()> {
         .iter()
         .rposition(|group| *group != 0)
         .map_or(0, |at| at + 1);
-    let is_zero = end == 0;
-    out.put_u16((end - start) as u16);
-    out.put_i16(if is_zero {
-        0
-    } else {
-        (before / 4) as i16 - 1 - start as i16
-    });
-    out.put_u16(if text.starts_with('-') && !is_zero {
-        NEGATIVE
-    } else {
-        POSITIVE
-    });
-    out.put_u16(fraction.len() as u16);
-    groups[start..end]
-        .iter()
-        .for_each(|group| out.put_u16(*group));
-    Some(())
+    let (weight, sign) = match end {
+        0 => (0, POSITIVE),
+        _ => (
+            (before / 4) as i16 - 1 - start as i16,
+            if text.starts_with('-') {
+                NEGATIVE
+            } else {
+                POSITIVE
+            },
+        ),
+    };
+    let header = [
+        (end - start) as u16,
+        weight as u16,
+        sign,
+        fraction.len() as u16,
+    ];
+    Some(to_bytes(&[&header, &groups[start..end]].concat()))
 }
 
 /// Decodes a number to its output text. Returns `None` if the bytes are invalid.
-pub(super) fn decode(mut bytes: &[u8]) -> Option<String> {
-    let count = usize::from(bytes.try_get_u16().ok()?);
-    let weight = i32::from(bytes.try_get_i16().ok()?);
-    let sign = bytes.try_get_u16().ok()?;
-    let scale = bytes.try_get_u16().ok()?;
+pub fn decode(bytes: &[u8]) -> Option<String> {
+    let pairs = bytes
+        .chunks(2)
+        .map(|pair| pair.try_into().ok().map(u16::from_be_bytes));
+    let words: Vec<u16> = pairs.collect::<Option<_>>()?;
+    let (&[count, weight, sign, scale], groups) = words.split_first_chunk()?;
+    let weight = i32::from(weight as i16);
     if let Some((_, name)) = SPECIAL.iter().find(|(special, _)| *special == sign) {
         return Some((*name).to_owned());
     }
-    if bytes.len() != 2 * count || scale > 0x3fff || ![POSITIVE, NEGATIVE].contains(&sign) {
+    if groups.len() != usize::from(count) || scale > 0x3fff || ![POSITIVE, NEGATIVE].contains(&sign)
+    {
         return None;
     }
-    let groups: Vec<u16> = (0..count).map(|_| bytes.get_u16()).collect();
     if groups.iter().any(|group| *group >= 10_000) {
         return None;
     }
