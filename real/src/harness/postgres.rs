@@ -374,9 +374,10 @@ impl PostgresHarness {
         if completed.is_empty() {
             return Ok(());
         }
+        let backends: Vec<String> = pids(completed).map(|pid| pid.to_string()).collect();
         let sql = format!(
-            "SELECT pid FROM pg_stat_activity WHERE state = 'idle' AND pid = ANY ('{}'::int[])",
-            pids(completed)
+            "SELECT pid FROM pg_stat_activity WHERE state = 'idle' AND pid = ANY ('{{{}}}'::int[])",
+            backends.join(",")
         );
         let result = self.observer_query(&sql).await?;
         let idle: Vec<i64> = result
