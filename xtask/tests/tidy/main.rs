@@ -315,7 +315,12 @@ fn golden_files_belong_to_a_test() {
         })
         .collect();
     let mut problems = BTreeSet::new();
+    let mut directories = BTreeSet::new();
     for file in files() {
+        // The answer is the same for all files of a directory, and searching is slow.
+        if !directories.insert(file.parent().map(Path::to_owned)) {
+            continue;
+        }
         let parts: Vec<String> = file
             .components()
             .map(|c| c.as_os_str().to_string_lossy().into_owned())
