@@ -4,9 +4,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock::internals::scenarios::versions;
+use rowlock::input::{CaseFilter, default_versions};
 use rowlock::live::{Sandbox, Target as LiveTarget};
-use rowlock::run::{ProgramLimits, ScheduleFile};
+use rowlock::run::ProgramLimits;
 use rowlock::{
     DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, Limits, PlanMode, Reductions,
     ServerVersion, Strategy, Threads,
@@ -73,7 +73,7 @@ fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
     Ok(ProgramLimits {
         timeout: Duration::from_millis(timeout_ms),
         repeats: args.program_repeats,
-        is_interrupted: crate::interrupt::is_requested,
+        is_interrupted: rowlock::supervise::is_interrupted,
         ..ProgramLimits::default()
     })
 }
@@ -81,7 +81,7 @@ fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
 impl Check {
     /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(args: args::CheckOptions) -> Result<Check, Failure> {
-        let mut filter = CaseFilter::from_args(&args.filter)?;
+        let mut filter = args.filter.parse()?;
         let real = parse_real(&args)?;
         filter.databases = match &real {
             Some(real) => {
@@ -134,50 +134,18 @@ impl Check {
     }
 }
 
-/// Selects cases by database, isolation level and variant. An empty list matches everything.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct CaseFilter {
-    pub(crate) databases: Vec<DatabaseName>,
-    pub(crate) isolations: Vec<Isolation>,
-    pub(crate) variants: Vec<String>,
-}
-
-impl CaseFilter {
-    /// Builds a filter from the parsed arguments. The filter matches every database.
-    pub(crate) fn from_args(args: &args::CaseFilter) -> Result<CaseFilter, Failure> {
-        let isolations = args
-            .isolation
-            .iter()
+impl args::CaseFilter {
+    /// Builds the filter, which matches every database.
+    pub(crate) fn parse(&self) -> Result<CaseFilter, Failure> {
+        let isolations = (self.isolation.iter())
             .map(|level| level.to_lowercase().parse())
             .collect::<Result<Vec<Isolation>, _>>()
             .map_err(|e| Failure::Usage(format!("--isolation: {e}")))?;
         Ok(CaseFilter {
             databases: Vec::new(),
             isolations,
-            variants: args.variant.clone(),
+            variants: self.variant.clone(),
         })
-    }
-
-    /// Returns whether a schedule file matches the filter. It can be replayed on any version of its
-    /// database.
-    pub(crate) fn includes_file(&self, file: &ScheduleFile) -> bool {
-        let mut versions = ServerVersion::all_of(file.database);
-        versions.any(|version| self.includes(&file.variant, version, file.isolation))
-    }
-
-    /// Returns whether a case matches the filter.
-    pub(crate) fn includes(
-        &self,
-        variant: &str,
-        version: ServerVersion,
-        isolation: Isolation,
-    ) -> bool {
-        fn any<T: PartialEq>(list: &[T], item: &T) -> bool {
-            list.is_empty() || list.contains(item)
-        }
-        (self.databases.is_empty() || self.databases.iter().any(|name| name.includes(version)))
-            && any(&self.isolations, &isolation)
-            && (self.variants.is_empty() || self.variants.iter().any(|v| v == variant))
     }
 }
 
@@ -247,11 +215,6 @@ impl Target {
     }
 }
 
-/// Returns the newest versions, or those that the environment names.
-pub(crate) fn default_versions() -> Result<DefaultVersions, Failure> {
-    versions::default_versions().map_err(|error| Failure::Usage(error.to_string()))
-}
-
 /// The configuration of `rowlock replay` and `rowlock mirror`.
 #[derive(Clone, Debug)]
 pub(crate) struct Replay {
@@ -271,7 +234,7 @@ impl Replay {
     /// Validates and converts the parsed arguments.
     pub(crate) fn from_args(args: args::Replay) -> Result<Replay, Failure> {
         let target = Target::from_args(&args.target)?;
-        let mut filter = CaseFilter::from_args(&args.filter)?;
+        let mut filter = args.filter.parse()?;
         if let Some(version) = target.version() {
             filter.databases = vec![DatabaseName::Version(version)];
         } else if let Target::Live(live) = &target {
@@ -607,17 +570,5 @@ mod tests {
             let message = format!("{:?}", Target::from_args(&args).unwrap_err());
             assert!(!message.contains("s3cret"), "{message}");
         }
-    }
-
-    #[test]
-    fn empty_filter_matches_everything() {
-        let filter = CaseFilter::default();
-        assert!(filter.includes("", ServerVersion::Sqlite, Isolation::Serializable));
-        let filter = CaseFilter {
-            variants: vec!["fixed".into()],
-            ..CaseFilter::default()
-        };
-        assert!(!filter.includes("", ServerVersion::Sqlite, Isolation::Serializable));
-        assert!(filter.includes("fixed", ServerVersion::Sqlite, Isolation::Serializable));
     }
 }

@@ -1,9 +1,8 @@
 //! Exit codes of the command-line tool, and the errors that map to them.
 
-use std::fmt;
 use std::process::ExitCode;
 
-use rowlock::report::Diagnostic;
+use rowlock::run::Failure;
 
 /// The exit status of a command. The numeric codes are documented in `rowlock --help` and in
 /// `docs/ci.md`.
@@ -50,59 +49,14 @@ impl Exit {
     }
 }
 
-/// An error that prevents a command from completing.
-#[derive(Debug)]
-pub(crate) enum Failure {
-    /// The command line is invalid.
-    Usage(String),
-    /// Input files are invalid. Holds every diagnostic found in them.
-    Files(Vec<Diagnostic>),
-    /// A server cannot be used.
-    Environment(String),
-    /// Writing a file failed.
-    Io(String),
-    /// A limit or Ctrl-C stopped the simulator. Names the limit and the statement.
-    Incomplete(String),
-    /// Rowlock has a bug. Holds the whole report.
-    Internal(String),
-    /// Standard output was closed by its reader. The command stops and exits successfully.
-    BrokenPipe,
-}
-
-impl Failure {
-    /// Returns the exit status for this error.
-    pub(crate) fn exit(&self) -> Exit {
-        match self {
+impl From<&Failure> for Exit {
+    fn from(failure: &Failure) -> Exit {
+        match failure {
             Failure::Usage(_) | Failure::Files(_) => Exit::Usage,
             Failure::Environment(_) | Failure::Io(_) => Exit::Environment,
             Failure::Incomplete(_) => Exit::Inconclusive,
             Failure::Internal(_) => Exit::Internal,
             Failure::BrokenPipe => Exit::Passed,
-        }
-    }
-}
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Usage(message)
-            | Failure::Environment(message)
-            | Failure::Io(message)
-            | Failure::Internal(message) => f.write_str(message),
-            Failure::Incomplete(limit) => write!(f, "incomplete: {limit}"),
-            Failure::Files(problems) => write!(f, "{} errors in input files", problems.len()),
-            Failure::BrokenPipe => f.write_str("standard output was closed"),
-        }
-    }
-}
-
-/// Converts an error from writing to standard output.
-impl From<std::io::Error> for Failure {
-    fn from(error: std::io::Error) -> Failure {
-        if error.kind() == std::io::ErrorKind::BrokenPipe {
-            Failure::BrokenPipe
-        } else {
-            Failure::Io(format!("standard output: {error}"))
         }
     }
 }

@@ -3,16 +3,16 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock::input::{self, InputFile};
 use rowlock::internals::real::server;
 use rowlock::internals::scenarios::harness::{Harness, HarnessError};
 use rowlock::internals::sim::harness::SimHarness;
 use rowlock::live::{LiveHarness, Sandbox, Target as LiveTarget};
+use rowlock::run::Failure;
 use rowlock::servers::{MySql, Pooler};
 use rowlock::{BoxedEngine, ServerVersion};
 
 use crate::config::{self, Target};
-use crate::exit::Failure;
-use crate::input::{self, InputFile};
 use crate::output::Output;
 use crate::scripts::{ReplayItem, select_items};
 

@@ -1,8 +1,8 @@
 //! The layout of `rowlock --help`, which lists the commands in sections.
 
 use clap::{Command, CommandFactory, FromArgMatches};
-use rowlock::internals::output::secrets;
-use rowlock::internals::reports::layout::wrap;
+use rowlock::report::text::wrap;
+use rowlock::sanitize;
 
 use crate::args::Args;
 use crate::output;
@@ -35,7 +35,7 @@ pub(crate) fn parse_args() -> Args {
 fn hide_passwords(command: Command) -> Command {
     let command = command.mut_args(|arg| {
         let value = arg.get_env().and_then(std::env::var_os);
-        match value.is_some_and(|value| !secrets().find(&value.to_string_lossy()).is_empty()) {
+        match value.is_some_and(|value| sanitize::has_password(&value.to_string_lossy())) {
             true => arg.hide_env_values(true),
             false => arg,
         }

@@ -1,13 +1,12 @@
 //! Ctrl-C handling for long searches. The first Ctrl-C stops the search, which reports its
 //! progress; the second terminates the process.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+
+use rowlock::supervise;
 
 /// The conventional exit code of a process terminated by Ctrl-C (128 + SIGINT).
 const SIGINT_EXIT_CODE: i32 = 130;
-
-static REQUESTED: AtomicBool = AtomicBool::new(false);
 
 /// Installs the Ctrl-C handler. Without it, Ctrl-C terminates the process as usual.
 pub(crate) fn install_handler() {
@@ -18,17 +17,12 @@ pub(crate) fn install_handler() {
     thread::spawn(move || {
         runtime.block_on(async {
             if tokio::signal::ctrl_c().await.is_ok() {
-                REQUESTED.store(true, Ordering::Relaxed);
+                supervise::interrupt();
             }
             if tokio::signal::ctrl_c().await.is_ok() {
-                rowlock::internals::program::kill_all();
+                supervise::kill_programs();
                 std::process::exit(SIGINT_EXIT_CODE);
             }
         });
     });
-}
-
-/// Returns whether the user has pressed Ctrl-C.
-pub(crate) fn is_requested() -> bool {
-    REQUESTED.load(Ordering::Relaxed)
 }

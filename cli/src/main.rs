@@ -4,6 +4,9 @@
 
 use std::process::ExitCode;
 
+use rowlock::run::Failure;
+use rowlock::supervise;
+
 mod args;
 mod command;
 mod config;
@@ -11,12 +14,10 @@ mod exit;
 mod harnesses;
 mod help;
 mod html;
-mod input;
 mod interrupt;
 mod output;
 mod progress;
 mod scripts;
-mod supervise;
 
 fn main() -> ExitCode {
     let args = help::parse_args();
@@ -25,6 +26,9 @@ fn main() -> ExitCode {
         rowlock::run::allow_outside_files();
     }
     let has_verdict = args.command.is_pass_fail();
+    let words = std::env::args_os().skip(1);
+    let words: Vec<_> = (words.map(|word| output::shell_word(&word.to_string_lossy()))).collect();
+    supervise::set_reproducer(format!("rowlock {}", words.join(" ")));
     // `supervise` reports the panics of the threads that it covers. This hook gets the others.
     let hook_output = output;
     std::panic::set_hook(Box::new(move |panic| {
@@ -33,13 +37,13 @@ fn main() -> ExitCode {
     let code = match supervise::catch(|| run(args, &output)).flatten() {
         Ok(exit) => exit.code(),
         // A truncated listing is harmless, but a truncated check has no known result.
-        Err(exit::Failure::BrokenPipe) if has_verdict => exit::Exit::Inconclusive.code(),
+        Err(Failure::BrokenPipe) if has_verdict => exit::Exit::Inconclusive.code(),
         Err(failure) => {
             output.report_failure(&failure);
-            failure.exit().code()
+            Exit::from(&failure).code()
         }
     };
-    if code != ExitCode::SUCCESS && rowlock::internals::real::sandbox_has_denied() {
+    if code != ExitCode::SUCCESS && rowlock::live::sandbox_has_denied() {
         output.error_line(
             "note: the server denied a privilege. SQL runs in a sandbox, without a superuser's \
              rights; if it needs them and you trust it, use --no-sandbox",
@@ -49,7 +53,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs one subcommand.
-fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, exit::Failure> {
+fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, Failure> {
     match args.command {
         args::Command::Init(args) => command::init::run(&args, output),
         args::Command::Schema(_) => command::schema::run(output),

@@ -10,14 +10,13 @@ use std::io::{self, IsTerminal, Write};
 use std::process;
 
 use anstream::{AutoStream, ColorChoice};
-use rowlock::internals::output::secrets;
-use rowlock::internals::reports::check::github;
-use rowlock::internals::reports::sanitize;
-use rowlock::internals::reports::style::paint;
-use rowlock::report::{Palette, RenderOptions};
+use rowlock::report::text::paint;
+use rowlock::report::{Case, Palette, RenderOptions, github, json};
+use rowlock::run::Failure;
+use rowlock::sanitize;
 
-use crate::args::{ColorMode, Global};
-use crate::exit::Failure;
+use crate::args::{ColorMode, Format, Global};
+use crate::exit::Exit;
 
 /// The output width when standard output is not a terminal.
 const WIDTH_WITHOUT_TERMINAL: usize = 100;
@@ -55,26 +54,22 @@ impl Output {
     /// Writes text to standard output.
     pub(crate) fn write(&self, text: &str) -> Result<(), Failure> {
         let has_color = self.render_options.palette != Palette::plain();
-        write_stdout(&sanitize::text(text, &secrets(), has_color))
+        write_stdout(&sanitize::text(text, has_color))
     }
 
     /// Writes JSON values to standard output, one per line.
     pub(crate) fn json(&self, lines: &str) -> Result<(), Failure> {
-        let secrets = secrets();
-        let lines = lines
-            .lines()
-            .map(|line| sanitize::json(line, &secrets) + "\n");
-        write_stdout(&lines.collect::<String>())
+        write_stdout(&sanitize::json(lines))
     }
 
     /// Writes an XML document to standard output.
     pub(crate) fn xml(&self, document: &str) -> Result<(), Failure> {
-        write_stdout(&github::disarm(&sanitize::markup(document, &secrets())))
+        write_stdout(&sanitize::xml(document))
     }
 
     /// Writes a workflow command for GitHub Actions. The other methods cannot produce one.
     pub(crate) fn annotation(&self, annotation: &github::Annotation) -> Result<(), Failure> {
-        write_stdout(&format!("{}\n", annotation.sanitized(&secrets())))
+        write_stdout(&format!("{}\n", sanitize::annotation(annotation)))
     }
 
     /// Writes one line.
@@ -102,6 +97,22 @@ impl Output {
         }
     }
 
+    /// Reports that the work on `name` was stopped or failed, and returns the exit status for it.
+    pub(crate) fn report_stopped(
+        &self,
+        failure: &Failure,
+        name: &str,
+        case: Option<&Case>,
+        format: Format,
+    ) -> Result<Exit, Failure> {
+        let (message, exit) = (format!("{name}: {failure}"), Exit::from(failure));
+        self.error_line(&message);
+        if format == Format::Json {
+            self.json(&json::stopped(case, exit == Exit::Internal, &message))?;
+        }
+        Ok(exit)
+    }
+
     /// Writes a line to standard error. Write errors are ignored, because they cannot be reported.
     pub(crate) fn error_line(&self, text: &str) {
         write_stderr(&format!("{text}\n"), self.color_errors);
@@ -119,25 +130,27 @@ pub(crate) fn exit_with(error: &clap::Error) -> ! {
         write_stderr(&text, has_color);
     } else {
         let (text, has_color) = render(AutoStream::choice(&io::stdout()));
-        let _ = write_stdout(&sanitize::text(&text, &secrets(), has_color));
+        let _ = write_stdout(&sanitize::text(&text, has_color));
     }
     process::exit(error.exit_code())
 }
 
 /// Sanitizes text that a library will draw on standard error.
 pub(crate) fn status_line(text: &str) -> String {
-    sanitize::text(text, &secrets(), false).replace('\n', " ")
+    sanitize::text(text, false).replace('\n', " ")
 }
 
 fn write_stdout(sanitized: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    stdout.write_all(sanitized.as_bytes())?;
-    stdout.flush()?;
-    Ok(())
+    let written = (stdout.write_all(sanitized.as_bytes())).and_then(|()| stdout.flush());
+    written.map_err(|error| match error.kind() {
+        io::ErrorKind::BrokenPipe => Failure::BrokenPipe,
+        _ => Failure::Io(format!("standard output: {error}")),
+    })
 }
 
 fn write_stderr(text: &str, has_color: bool) {
-    let _ = io::stderr().write_all(sanitize::text(text, &secrets(), has_color).as_bytes());
+    let _ = io::stderr().write_all(sanitize::text(text, has_color).as_bytes());
 }
 
 /// Returns the number of columns that standard output may use.
@@ -151,5 +164,14 @@ fn use_color(color: ColorMode, auto: impl FnOnce() -> ColorChoice) -> bool {
         ColorMode::Always => true,
         ColorMode::Never => false,
         ColorMode::Auto => auto() != ColorChoice::Never,
+    }
+}
+
+/// Quotes a word for a POSIX shell if necessary.
+pub(crate) fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "._-/".contains(c);
+    match word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }

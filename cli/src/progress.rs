@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
 use rowlock::Progress;
-use rowlock::internals::reports::layout::{pluralize, with_separators};
 use rowlock::report::Case;
+use rowlock::report::text::{pluralize, with_separators};
 
 use crate::output::{self, Output};
 

@@ -1,15 +1,12 @@
 //! Collects the schedules that a command runs, from schedule files and from the pinned schedules of
 //! scenarios.
 
+use rowlock::input::{CaseFilter, InputFile};
 use rowlock::internals::scenarios::pinned::Pinned;
 use rowlock::internals::scenarios::replay::{ReplayError, ReplaySource};
 use rowlock::report::{Case as ReportCase, Diagnostic};
-use rowlock::run::{Case, Scenario};
+use rowlock::run::{Case, Failure, Scenario};
 use rowlock::{ErrorClass, ServerVersion};
-
-use crate::config::CaseFilter;
-use crate::exit::Failure;
-use crate::input::InputFile;
 
 /// A schedule selected for replay.
 pub(crate) struct ReplayItem<'a> {

@@ -241,10 +241,15 @@
 mod client;
 mod database;
 mod effects;
+#[cfg(feature = "live")]
+pub mod input;
 mod output;
 mod plans;
 pub mod run;
+pub mod sanitize;
 mod setup;
+#[cfg(feature = "live")]
+pub mod supervise;
 mod threads;
 mod verify;
 
@@ -338,7 +343,7 @@ pub mod claims {
 pub mod live {
     pub use rowlock_real::{
         Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
-        PostgresTarget, Sandbox, SqliteTarget, Target, TargetError, UrlError,
+        PostgresTarget, Sandbox, SqliteTarget, Target, TargetError, UrlError, sandbox_has_denied,
     };
 }
 
@@ -348,6 +353,16 @@ pub mod report {
         Case, CaseResult, Columns, Diagnostic, Palette, RenderOptions, Tally, Timeline, json,
         terminal,
     };
+
+    pub use rowlock_reports::check::github;
+
+    /// Styles and aligns text as the reports do.
+    pub mod text {
+        pub use rowlock_reports::layout::{
+            padding, pluralize, truncate, width, with_separators, wrap,
+        };
+        pub use rowlock_reports::style::paint;
+    }
 }
 
 /// The workspace's own crates, for the command-line tool, tests and benchmarks. Not a stable API.

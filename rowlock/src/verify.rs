@@ -13,11 +13,11 @@ use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_reports::html::{self, Report, Run};
 use rowlock_reports::status::Status;
-use rowlock_reports::{Palette, RenderOptions, plans, sanitize, terminal};
+use rowlock_reports::{Palette, RenderOptions, plans, terminal};
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess, with_valid_labels};
 
-use crate::output::{file, secrets, write_html_report, write_schedule};
+use crate::output::{file, write_html_report, write_schedule};
 
 /// The environment variable that names a schedule file. The test that wrote the file replays it
 /// instead of exploring.
@@ -279,7 +279,7 @@ fn fail(message: &str) -> ! {
 }
 
 fn sanitized(text: &str) -> String {
-    sanitize::text(text, &secrets(), false)
+    crate::sanitize::text(text, false)
 }
 
 /// Saves a schedule under the name of its test. `ROWLOCK_REPLAY` runs the code again, which sends

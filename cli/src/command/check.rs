@@ -20,18 +20,18 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rowlock::Random;
+use rowlock::input::{self, LoadedScenario};
 use rowlock::internals::reports::check::{FileReport, ProblemKind, RunReport};
 use rowlock::internals::reports::status::Status;
 use rowlock::report::{Case as ReportCase, Diagnostic};
-use rowlock::run::{Case, CaseOutcome, ExploreOptions, Scenario, SearchMode, check_case};
+use rowlock::run::{Case, CaseOutcome, ExploreOptions, Failure, Scenario, SearchMode, check_case};
+use rowlock::{Random, supervise};
 
-use crate::exit::{Exit, Failure};
-use crate::input::{self, LoadedScenario};
+use crate::exit::Exit;
 use crate::output::Output;
 use crate::progress::ProgressBar;
 use crate::scripts::report_case;
-use crate::{args, config, interrupt, supervise};
+use crate::{args, config, interrupt};
 use case::Checker;
 use reporter::Reporter;
 
@@ -98,18 +98,18 @@ fn report_scenarios(
     run.reporter.start()?;
     if let Some(mut searches) = merged.map(Vec::into_iter) {
         run.check_files(&files, |_| {
-            searches.next().filter(|_| !interrupt::is_requested())
+            searches.next().filter(|_| !supervise::is_interrupted())
         })?;
     } else if config.swarm.is_some() {
         run.check_files(&files, |selected| {
-            (!interrupt::is_requested()).then(|| tasks::run_swarm(config, selected, &progress))
+            (!supervise::is_interrupted()).then(|| tasks::run_swarm(config, selected, &progress))
         })?;
     } else if jobs(&cases, config).min(cases.len()) > 1 {
         run.check_in_parallel(&files, &cases, config)?;
     } else {
         let _core = config.threads.occupy();
         run.check_files(&files, |selected| {
-            (!interrupt::is_requested()).then(|| search(config, selected, &progress))
+            (!supervise::is_interrupted()).then(|| search(config, selected, &progress))
         })?;
     }
     progress.clear();
@@ -167,7 +167,7 @@ fn select_files<'a>(files: &'a [LoadedScenario], config: &config::Check) -> Vec<
         .collect()
 }
 
-fn select_cases<'a>(scenario: &'a Scenario, filter: &config::CaseFilter) -> Vec<SelectedCase<'a>> {
+fn select_cases<'a>(scenario: &'a Scenario, filter: &input::CaseFilter) -> Vec<SelectedCase<'a>> {
     (scenario.cases.iter())
         .filter(|case| filter.includes(&case.variant, case.version, case.isolation))
         .map(|case| SelectedCase {
@@ -331,7 +331,7 @@ impl Run<'_> {
                 let core = config.threads.occupy();
                 scope.spawn(move || {
                     let _core = core;
-                    while !interrupt::is_requested() {
+                    while !supervise::is_interrupted() {
                         let at = next.fetch_add(1, Ordering::Relaxed);
                         let Some(selected) = cases.get(at) else { break };
                         if sender

@@ -2,12 +2,12 @@
 
 use std::path::PathBuf;
 
+use rowlock::input;
+use rowlock::input::CaseFilter;
 use rowlock::internals::reports::style::paint;
-use rowlock::run::Scenario;
+use rowlock::run::{Failure, Scenario};
 
-use crate::config::CaseFilter;
-use crate::exit::{Exit, Failure};
-use crate::input;
+use crate::exit::Exit;
 use crate::output::Output;
 
 /// Lists every case of the scenarios in `paths`.

@@ -4,16 +4,17 @@
 use rowlock::internals::reports::replay::{self as report, MirrorReport};
 use rowlock::internals::scenarios::replay::mirror_forced;
 use rowlock::report::{Columns, json};
+use rowlock::run::Failure;
+use rowlock::supervise;
 
 use crate::args::Format;
 use crate::command::replay::{no_schedule_error, report_stopped};
 use crate::command::unforced::Fallback;
 use crate::config::{self, Target};
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::harnesses::{self, HarnessCache};
 use crate::output::Output;
 use crate::scripts::select_items;
-use crate::supervise;
 
 /// Runs every selected schedule on the simulator and on the live server.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use rowlock::input::{CaseFilter, InputFile};
 use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::replay::{
@@ -9,17 +10,18 @@ use rowlock::internals::scenarios::replay::{
     replay_with_any_plans,
 };
 use rowlock::report::{Columns, Diagnostic, json};
+use rowlock::run::Failure;
+use rowlock::supervise;
 
 use crate::args::Format;
 use crate::command::unforced::Fallback;
-use crate::config::{self, CaseFilter, Target};
-use crate::exit::{Exit, Failure};
+use crate::config::{self, Target};
+use crate::exit::Exit;
 use crate::harnesses::{self, HarnessCache};
 use crate::html::HtmlReport;
-use crate::input::InputFile;
+use crate::interrupt;
 use crate::output::Output;
 use crate::scripts::{ReplayFailure, ReplayItem, select_items};
-use crate::{interrupt, supervise};
 
 /// Runs every selected schedule.
 pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
@@ -41,7 +43,7 @@ fn replay_all(config: &config::Replay, output: &Output) -> Result<Exit, Failure>
     let mut confirmed: u64 = 0;
     let mut fallback = Fallback::new("replay", config, columns, output);
     for item in &items {
-        if interrupt::is_requested() {
+        if supervise::is_interrupted() {
             let message = "interrupted: the remaining schedules were not replayed".to_owned();
             output.error_line(&message);
             config.html.add_failure(&Failure::Environment(message));
@@ -135,13 +137,7 @@ pub(crate) fn report_stopped(
     let problem = Diagnostic::file(&*item.case.file, format!("{}: {failure}", item.name));
     config.html.add_error(&item.case, &problem);
     let name = format!("{}: {}", item.case.name(), item.name);
-    supervise::report(
-        failure,
-        &name,
-        Some(&item.case),
-        config.report.format,
-        output,
-    )
+    output.report_stopped(failure, &name, Some(&item.case), config.report.format)
 }
 
 /// Reports a replay error and returns its exit status. Only an unusable server aborts the command.

@@ -2,18 +2,18 @@
 
 use std::path::Path;
 
-use rowlock::Dialect;
 use rowlock::internals::output::secrets;
 use rowlock::internals::scenarios::scenario::Test;
 use rowlock::internals::scenarios::setup::Setup;
 use rowlock::internals::scenarios::source::Text;
-use rowlock::run::{Scenario, Source};
+use rowlock::run::{Failure, Scenario, Source};
+use rowlock::{Dialect, input};
 use toml::{Table, Value, toml};
 
 use crate::command::check::{Origin, check_scenarios};
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
-use crate::{args, config, input};
+use crate::{args, config};
 
 /// The checks that apply if the command line states no property.
 const BUILT_IN_CHECKS: [&str; 3] = ["no deadlock", "serializable", "no leak"];
@@ -36,9 +36,12 @@ pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
     };
     config.html.write_after(output, || {
         let parse = |defaults| Scenario::parse_with(source.clone(), defaults);
-        let mut scenario =
-            input::on_versions(&config.filter.databases, config::default_versions()?, parse)
-                .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
+        let mut scenario = input::on_versions(
+            &config.filter.databases,
+            rowlock::input::default_versions()?,
+            parse,
+        )
+        .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
         attach_setup(&mut scenario, name, &setups?);
         check_scenarios(&[Ok(scenario)], Origin::CommandLine, &config, output)
     })

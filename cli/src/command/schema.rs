@@ -1,8 +1,8 @@
 //! `rowlock schema`: prints the JSON Schema of scenario files.
 
-use rowlock::internals::scenarios::scenario::json_schema;
+use rowlock::run::{Failure, json_schema};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 
 /// Print the JSON Schema of scenario files, for completion in editors

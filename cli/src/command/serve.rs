@@ -4,18 +4,20 @@ use std::cell::Cell;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{self, Command};
 
+use rowlock::input::default_versions;
 use rowlock::internals::engine::database::BoxedEngine;
 use rowlock::internals::model::{psql_script, sql_text};
 use rowlock::internals::scenarios::setup::Setup;
 use rowlock::internals::wire::protocol_of;
 use rowlock::internals::wire::serve::{Listener, ServeError, Server};
 use rowlock::report::Diagnostic;
-use rowlock::{DatabaseName, DbError, Dialect, ServerVersion};
+use rowlock::run::Failure;
+use rowlock::{DatabaseName, DbError, Dialect, ServerVersion, input, supervise};
 
-use crate::config::{default_versions, parse_resources};
-use crate::exit::{Exit, Failure};
+use crate::config::parse_resources;
+use crate::exit::Exit;
 use crate::output::Output;
-use crate::{args, harnesses, input, interrupt, supervise};
+use crate::{args, harnesses, interrupt};
 
 /// Serves until Ctrl-C. With a command, serves until it ends and exits with its status.
 pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> {
@@ -46,7 +48,7 @@ pub(crate) fn run(args: &args::Serve, output: &Output) -> Result<Exit, Failure> 
     let Some((program, arguments)) = args.command.split_first() else {
         output.line(&url)?;
         let _ctrl_c = supervise::watch_ctrl_c();
-        server.run(interrupt::is_requested).map_err(failure)?;
+        server.run(supervise::is_interrupted).map_err(failure)?;
         return Ok(match has_panicked.get() {
             true => Exit::Internal,
             false => Exit::Passed,

@@ -1,12 +1,13 @@
 //! `rowlock servers`: lists the database servers available for replay on this machine.
 
+use rowlock::input::default_versions;
 use rowlock::internals::real::server::{self, Installed};
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::live::{LiveHarness, Target};
+use rowlock::run::Failure;
 use rowlock::{DatabaseName, Dialect, ServerVersion};
 
-use crate::config::default_versions;
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 
 /// Lists the simulated versions and the installed servers. If `start` is set, also starts one

@@ -1,22 +1,21 @@
 //! `rowlock show`: prints scenarios and their schedules in human-readable form.
 
 use rowlock::Violation;
+use rowlock::input::{self, CaseFilter, InputFile, default_versions};
 use rowlock::internals::reports::pinned;
 use rowlock::internals::reports::style::paint;
 use rowlock::internals::scenarios::pinned::Pinned;
 use rowlock::internals::scenarios::scenario::{Body, Launch, Process, StepAction, Test, When};
 use rowlock::report::{Timeline, terminal};
-use rowlock::run::{Case, Scenario, ScheduleFile};
+use rowlock::run::{Case, Failure, Scenario, ScheduleFile};
 
 use crate::args;
-use crate::config::{CaseFilter, default_versions};
-use crate::exit::{Exit, Failure};
-use crate::input::{self, InputFile};
+use crate::exit::Exit;
 use crate::output::Output;
 
 /// Prints every selected case.
 pub(crate) fn run(args: &args::Show, output: &Output) -> Result<Exit, Failure> {
-    let filter = CaseFilter::from_args(&args.filter)?;
+    let filter = args.filter.parse()?;
     for file in input::load_schedules(&args.paths, default_versions()?)? {
         match file {
             InputFile::Scenario(scenario) => {

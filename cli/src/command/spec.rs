@@ -1,6 +1,6 @@
 //! `rowlock spec`: runs specs written for PostgreSQL's isolation tester.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rowlock::internals::engine::interrupt as limits;
 use rowlock::internals::scenarios::files::Project;
@@ -10,19 +10,20 @@ use rowlock::internals::scenarios::spec::{
 };
 use rowlock::internals::sim::spec_harness::SimSpecHarness;
 use rowlock::report::json;
-use rowlock::run::Source;
+use rowlock::run::{Failure, Source};
+use rowlock::{input, supervise};
 
 use crate::args::Format;
 use crate::config::{self, Target};
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
+use crate::interrupt;
 use crate::output::Output;
-use crate::{input, interrupt, supervise};
 
 /// Runs every spec file.
 pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failure> {
     let mut exit = Exit::Passed;
     let mut total = Count::default();
-    let specs = input::load_specs(&config.paths)?;
+    let specs = load_specs(&config.paths)?;
     let mut harnesses = Harnesses {
         primary: open_harness(&config.target, config)?,
         reference: match &config.against {
@@ -137,7 +138,7 @@ fn run_file(
     let mut exit = Exit::Passed;
     let report_stopped = |failure: Failure, done: usize| {
         let name = format!("{}, after {done} permutations", source.path);
-        supervise::report(&failure, &name, None, config.format, output)
+        output.report_stopped(&failure, &name, None, config.format)
     };
     let ended = match ended {
         Ok(ended) => ended,
@@ -319,4 +320,27 @@ fn print_failure(
         }
     }
     Ok(())
+}
+
+/// Reads the isolation specs in `paths`.
+///
+/// # Errors
+/// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
+fn load_specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failure> {
+    let mut problems = Vec::new();
+    let mut specs = Vec::new();
+    for file in input::expand_paths(paths, &["spec"])? {
+        match input::read_source(&file) {
+            Ok(source) => match Spec::parse(&source) {
+                Ok(spec) => specs.push((source, spec)),
+                Err(error) => problems.extend(input::diagnostics(&error)),
+            },
+            Err(problem) => problems.push(*problem),
+        }
+    }
+    if problems.is_empty() {
+        Ok(specs)
+    } else {
+        Err(Failure::Files(problems))
+    }
 }

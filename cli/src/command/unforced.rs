@@ -2,19 +2,19 @@
 
 use std::path::Path;
 
+use rowlock::input;
 use rowlock::internals::reports::unforced::{self as report, UnforcedReport};
 use rowlock::internals::scenarios::files::Project;
 use rowlock::internals::scenarios::harness::Harness;
 use rowlock::internals::scenarios::replay::free::reproduce;
 use rowlock::internals::scenarios::replay::{ReplayError, ReplaySource};
 use rowlock::report::Columns;
-use rowlock::run::{Case, Scenario};
+use rowlock::run::{Case, Failure, Scenario};
 
 use crate::args::Format;
 use crate::command::replay::report_replay_error;
 use crate::config;
-use crate::exit::{Exit, Failure};
-use crate::input;
+use crate::exit::Exit;
 use crate::output::Output;
 use crate::scripts::ReplayItem;
 

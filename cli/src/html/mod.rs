@@ -15,9 +15,9 @@ use rowlock::internals::reports::status::Status;
 use rowlock::internals::reports::unforced::UnforcedReport;
 use rowlock::internals::scenarios::replay::{Confirmation, ObservedOutcome};
 use rowlock::report::{Case as ReportCase, Diagnostic};
-use rowlock::run::{Case, Scenario};
+use rowlock::run::{Case, Failure, Scenario};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 use crate::scripts::ReplayItem;
 
@@ -88,7 +88,7 @@ impl HtmlReport {
             Err(failure) => {
                 output.report_failure(&failure);
                 draft.add_failure(&failure);
-                failure.exit()
+                Exit::from(&failure)
             }
         };
         draft.save()?;

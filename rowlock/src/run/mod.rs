@@ -29,6 +29,7 @@
 //! ```
 
 mod coverage;
+mod failure;
 mod hints;
 pub(crate) mod permission;
 #[cfg(feature = "_programs")]
@@ -49,13 +50,14 @@ use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
 
 use crate::{Threads, database};
 
+pub use failure::Failure;
 use rowlock_engine::database::{BoxedEngine, Response};
 use rowlock_engine::panics;
 use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions,
 };
-pub use rowlock_scenarios::files::allow_outside_files;
+pub use rowlock_scenarios::scenario::{json_schema, parse_duration};
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
 use rowlock_sim::scenario::Actors;

@@ -42,7 +42,8 @@ fn collect(items: &[Item], directory: &Path, module: &str, exports: &mut Vec<Str
                 let module = format!("{module}::{}", item.ident);
                 let items = match &item.content {
                     Some((_, items)) => items,
-                    None => &parse(&directory.join("mod.rs")),
+                    None if root().join(&directory).is_dir() => &parse(&directory.join("mod.rs")),
+                    None => &parse(&directory.with_extension("rs")),
                 };
                 collect(items, &directory, &module, exports);
                 continue;

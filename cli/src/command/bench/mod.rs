@@ -9,9 +9,10 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use rowlock::Dialect;
+use rowlock::run::Failure;
 
 use crate::args::{BenchClaims, BenchFormat};
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 use database::BenchDatabase;
 use work::{Load, Measurement, Workload};
@@ -87,7 +88,8 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
             }
         }
     }
-    let runtime = tokio::runtime::Runtime::new()?;
+    let runtime =
+        tokio::runtime::Runtime::new().map_err(|error| Failure::Environment(error.to_string()))?;
     let mut results = Vec::new();
     for dialect in databases(&args.on)? {
         let environment = |reason: String| Failure::Environment(format!("{dialect}: {reason}"));

@@ -16,15 +16,14 @@ use rowlock::internals::scenarios::replay::{
 use rowlock::internals::scenarios::scenario::{Expectation, StepAction, Test};
 use rowlock::internals::scenarios::source::Text;
 use rowlock::report::{CaseResult, Diagnostic};
-use rowlock::run::{Case, CaseOutcome, ScheduleFile, schedule_file, schedule_file_name};
-use rowlock::{Event, Exploration, Limits, PlanMode, Verdict, Violation};
+use rowlock::run::{Case, CaseOutcome, Failure, ScheduleFile, schedule_file, schedule_file_name};
+use rowlock::{Event, Exploration, Limits, PlanMode, Random, Verdict, Violation, supervise};
 
 use super::{Origin, Search, SelectedCase, hints, real};
 use crate::args::CheckFormat;
-use crate::exit::Failure;
 use crate::progress::ProgressBar;
 use crate::scripts::{ReplayFailure, ReplayItem, pinned_items};
-use crate::{config, harnesses, supervise};
+use crate::{config, harnesses};
 
 /// The time that pinned schedules get even if the search has used up the time limit.
 const PINNED_TIME_MIN_MS: u64 = 400;

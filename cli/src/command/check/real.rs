@@ -19,14 +19,13 @@ use rowlock::internals::scenarios::replay::{
 use rowlock::internals::scenarios::scenario::Expectation;
 use rowlock::live::{LiveHarness, Target as LiveTarget};
 use rowlock::report::Diagnostic;
-use rowlock::run::{Case, CaseOutcome, schedule_file};
-use rowlock::{Counts, Note, Progress, Violation};
+use rowlock::run::{Case, CaseOutcome, Failure, schedule_file};
+use rowlock::{Counts, Progress, Violation, supervise};
 
 use super::SelectedCase;
 use super::case::Checker;
 use crate::command::replay::replay_with_retries;
-use crate::exit::Failure;
-use crate::{config, harnesses, interrupt};
+use crate::{config, harnesses};
 
 /// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
 const MAX_TRIES: u32 = 200;
@@ -70,7 +69,7 @@ fn target_for(case: &Case, requested: Option<&LiveTarget>) -> Result<LiveTarget,
 fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
     let start = Instant::now();
     move || {
-        if interrupt::is_requested() {
+        if supervise::is_interrupted() {
             ControlFlow::Break("interrupted".to_owned())
         } else if !time_limit.is_zero() && start.elapsed() > time_limit {
             ControlFlow::Break(format!("time limit of {time_limit:?}"))

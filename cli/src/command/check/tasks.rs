@@ -6,13 +6,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rowlock::Verdict;
 use rowlock::internals::explorer::{PlanLog, PlanShare};
 use rowlock::run::{CaseOutcome, ExploreOptions, SearchMode, check_case};
+use rowlock::{Verdict, supervise};
 
 use super::{Search, SelectedCase, jobs, mode, swarm};
+use crate::config;
 use crate::progress::ProgressBar;
-use crate::{config, interrupt, supervise};
 
 /// One search.
 #[derive(Clone, Copy, Debug)]
@@ -101,7 +101,7 @@ impl<'a> Runner<'a> {
         let work = || {
             let _core = self.config.threads.occupy();
             let mut results = Vec::new();
-            while !interrupt::is_requested()
+            while !supervise::is_interrupted()
                 && let Some(&task) = tasks.get(next.fetch_add(1, Ordering::Relaxed))
             {
                 if self.is_needed(task) {

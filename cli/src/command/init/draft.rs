@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use rowlock::internals::engine::database::{Progress, Request};
+use rowlock::run::Failure;
 use rowlock::{BoxedEngine, DatabaseName};
 
 use super::catalog::{self, Column, Table};
 use super::rows::{self, Rows, SUPPLIES, Values};
 use super::{Args, JSON_SCHEMA_FILE};
-use crate::exit::Failure;
 
 /// Parts of the names of the tables that frameworks and migration tools keep for themselves.
 const BOOKKEEPING: [&str; 8] = [

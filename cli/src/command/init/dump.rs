@@ -10,10 +10,9 @@ use std::process::{Command, Stdio};
 use percent_encoding::percent_decode_str;
 use rowlock::internals::model::sql_text;
 use rowlock::live::{Connector, SqliteTarget};
+use rowlock::run::Failure;
 use rowlock::{DatabaseName, DbError, Dialect, Session as _};
 use url::Url;
-
-use crate::exit::Failure;
 
 /// The parameters that Prisma adds to a URL and that libpq rejects.
 const CLIENT_PARAMETERS: [&str; 4] = ["schema", "connection_limit", "pool_timeout", "pgbouncer"];
@@ -74,7 +73,8 @@ impl Database {
         match self {
             Database::Postgres(url) => pg_dump(url),
             Database::MySql(url) => mysqldump(url),
-            Database::Sqlite(file) => tokio::runtime::Runtime::new()?
+            Database::Sqlite(file) => tokio::runtime::Runtime::new()
+                .map_err(|error| Failure::Environment(error.to_string()))?
                 .block_on(sqlite_schema(file))
                 .map_err(|error| Failure::Environment(format!("{}: {error}", file.display()))),
         }

@@ -9,21 +9,18 @@ mod rows;
 use std::convert::Infallible;
 use std::path::{Component, Path, PathBuf};
 
+use rowlock::input::default_versions;
 use rowlock::internals::engine;
 use rowlock::internals::model::redact::mask;
 use rowlock::internals::output::file::{self, Access};
 use rowlock::internals::scenarios::scenario::json_schema;
 use rowlock::internals::scenarios::setup::Setup;
-use rowlock::run::{Scenario, Source};
-use rowlock::{DatabaseName, ErrorClass, Isolation};
+use rowlock::run::{Failure, Scenario, Source};
+use rowlock::{DatabaseName, ErrorClass, Isolation, input, supervise};
 
-use crate::config::default_versions;
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::harnesses::simulator;
-use crate::input;
-use crate::output::Output;
-use crate::supervise;
-
+use crate::output::{Output, shell_word};
 use draft::Draft;
 use dump::Database;
 
@@ -197,13 +194,4 @@ fn relative_path(directory: &Path, target: &Path) -> std::io::Result<String> {
         true => ".".to_owned(),
         false => path.display().to_string(),
     })
-}
-
-/// Quotes a word for a POSIX shell if necessary.
-pub(crate) fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "._-/".contains(c);
-    match word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }

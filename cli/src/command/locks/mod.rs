@@ -7,17 +7,18 @@ mod render;
 use std::path::PathBuf;
 
 use clap::ValueEnum;
+use rowlock::input::default_versions;
 use rowlock::internals::engine::setup;
 use rowlock::internals::scenarios::scenario::default_isolation;
 use rowlock::report::Diagnostic;
-use rowlock::{DatabaseName, DbError, Dialect, ErrorClass, Isolation, ServerVersion};
+use rowlock::run::Failure;
+use rowlock::{
+    DatabaseName, DbError, Dialect, ErrorClass, Isolation, ServerVersion, input, supervise,
+};
 
-use crate::config::default_versions;
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::harnesses::simulator;
-use crate::input;
 use crate::output::Output;
-use crate::supervise;
 
 /// Show which locks a statement takes, and what they block
 ///

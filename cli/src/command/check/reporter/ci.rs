@@ -7,10 +7,11 @@ use rowlock::internals::reports::check::{
     CaseReport, FileReport, RunReport, github, junit, overview,
 };
 use rowlock::report::{Palette, RenderOptions};
+use rowlock::run::Failure;
 
 use super::human::Human;
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 
 /// Prints one XML document at the end.

@@ -3,10 +3,11 @@
 use rowlock::internals::reports::check::detail::{self, Drawing};
 use rowlock::internals::reports::check::{CaseReport, FileReport, RunReport, overview};
 use rowlock::internals::reports::layout::width;
+use rowlock::run::Failure;
 
 use super::{Origin, Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::config;
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 
 pub(super) struct Human<'a> {

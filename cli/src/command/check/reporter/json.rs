@@ -4,10 +4,11 @@ use rowlock::Verdict;
 use rowlock::internals::reports::check::{CaseReport, FileReport, Finding, ProblemKind, RunReport};
 use rowlock::internals::reports::replay;
 use rowlock::report::{Tally, json};
+use rowlock::run::Failure;
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::config;
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 
 pub(super) struct Json<'a> {

@@ -6,11 +6,12 @@ mod json;
 
 use rowlock::internals::reports::check::{CaseReport, FileReport, RunReport};
 use rowlock::report::Diagnostic;
+use rowlock::run::Failure;
 
 use super::{Origin, SelectedFile};
 use crate::args::CheckFormat;
 use crate::config;
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 
 /// Prints results as they arrive. Every format prints diagnostics to standard error.

@@ -18,8 +18,8 @@ use rowlock::internals::output::file::{self, Access};
 use rowlock::internals::output::secrets;
 use rowlock::internals::scenarios::files::require_regular;
 use rowlock::report::Diagnostic;
-use rowlock::run::CaseOutcome;
-use rowlock::{Exploration, Note, Verdict, Violation};
+use rowlock::run::{CaseOutcome, Failure};
+use rowlock::{Exploration, Verdict, Violation};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
@@ -28,7 +28,6 @@ use super::Shard;
 use crate::args;
 use crate::command::check::SelectedCase;
 use crate::command::check::tasks::{Finished, Task};
-use crate::exit::Failure;
 
 const SIGNATURE: &str = "rowlock shard ";
 const VERSION: &str = env!("CARGO_PKG_VERSION");

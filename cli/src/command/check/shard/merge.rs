@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use rowlock::internals::scenarios::files::Project;
+use rowlock::input;
+use rowlock::run::Failure;
 use serde_json::Value;
 
 use super::file::{self, Header};
@@ -11,9 +12,9 @@ use super::refuse_real_server;
 use crate::args::{self, CheckFormat};
 use crate::command::check::tasks::{self, Finished};
 use crate::command::check::{Origin, Search, SelectedCase, report_scenarios, select_files, swarm};
-use crate::exit::{Exit, Failure};
+use crate::config;
+use crate::exit::Exit;
 use crate::output::Output;
-use crate::{config, input};
 
 /// The number of missing shards that an error names.
 const MISSING_SHOWN: usize = 20;

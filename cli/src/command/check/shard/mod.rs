@@ -11,14 +11,16 @@ use std::str::FromStr;
 use std::{io, process, thread};
 
 use rowlock::internals::reports::layout::pluralize;
+use rowlock::run::Failure;
+use rowlock::{input, supervise};
 
 use super::tasks::{self, Runner};
 use super::{Origin, SelectedCase, hints, select_files, swarm, validate};
 use crate::args::{self, CheckFormat};
-use crate::exit::{Exit, Failure};
+use crate::exit::Exit;
 use crate::output::Output;
 use crate::progress::ProgressBar;
-use crate::{config, input, interrupt};
+use crate::{config, interrupt};
 use file::{Header, Identity};
 
 /// The options of `rowlock check` that concern shards. The hidden ones are for `rowlock.dask`.
@@ -123,7 +125,7 @@ pub(super) fn run(args: args::Check, output: &Output) -> Result<Exit, Failure> {
     }
     let results = runner.run(&own, || bar.advance());
     bar.clear();
-    if interrupt::is_requested() {
+    if supervise::is_interrupted() {
         return Err(Failure::Incomplete(
             "interrupted; the shard has no results".to_owned(),
         ));

@@ -1,30 +1,70 @@
-//! Finds, reads and parses the input files named on the command line.
+//! Finds, reads and parses the input files of checks and replays.
+//!
+//! The passwords in every file that is read here are masked by [`crate::sanitize`].
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use rowlock::internals::output::remember_passwords;
-use rowlock::internals::scenarios::files::{self, Project, VisitedDirectories};
-use rowlock::internals::scenarios::scenario::default_isolation;
-use rowlock::internals::scenarios::setup::{self, Setup};
-use rowlock::internals::scenarios::spec::Spec;
-use rowlock::report::Diagnostic;
-use rowlock::run::{Case, FileError, Scenario, ScheduleFile, Source};
-use rowlock::{DatabaseName, DbError, DefaultVersions, Dialect, ServerVersion};
+use rowlock_scenarios::files::{self, Project, VisitedDirectories};
+use rowlock_scenarios::scenario::default_isolation;
+use rowlock_scenarios::setup::{self, Setup};
+use rowlock_scenarios::versions;
 
-use crate::config::{CaseFilter, default_versions};
-use crate::exit::Failure;
+use crate::output::remember_passwords;
+use crate::report::Diagnostic;
+use crate::run::{Case, Failure, FileError, Scenario, ScheduleFile, Source};
+use crate::{DatabaseName, DbError, DefaultVersions, Dialect, Isolation, ServerVersion};
+
+/// Selects cases by database, isolation level and variant. An empty list matches everything.
+#[derive(Clone, Debug, Default)]
+pub struct CaseFilter {
+    /// The databases, with or without a version.
+    pub databases: Vec<DatabaseName>,
+    /// The isolation levels.
+    pub isolations: Vec<Isolation>,
+    /// The names of variants. The empty name selects the top level of a file.
+    pub variants: Vec<String>,
+}
+
+impl CaseFilter {
+    /// Returns whether a schedule file matches the filter. It can be replayed on any version of its
+    /// database.
+    pub fn includes_file(&self, file: &ScheduleFile) -> bool {
+        let mut versions = ServerVersion::all_of(file.database);
+        versions.any(|version| self.includes(&file.variant, version, file.isolation))
+    }
+
+    /// Returns whether a case matches the filter.
+    pub fn includes(&self, variant: &str, version: ServerVersion, isolation: Isolation) -> bool {
+        fn any<T: PartialEq>(list: &[T], item: &T) -> bool {
+            list.is_empty() || list.contains(item)
+        }
+        (self.databases.is_empty() || self.databases.iter().any(|name| name.includes(version)))
+            && any(&self.isolations, &isolation)
+            && (self.variants.is_empty() || self.variants.iter().any(|v| v == variant))
+    }
+}
+
+/// Returns the newest versions, or those that the environment names.
+///
+/// # Errors
+/// Fails if the environment names a version that is not simulated.
+pub fn default_versions() -> Result<DefaultVersions, Failure> {
+    versions::default_versions().map_err(|error| Failure::Usage(error.to_string()))
+}
 
 /// A file or directory that could not be loaded.
 #[derive(Debug)]
-pub(crate) struct BrokenFile {
-    pub(crate) path: String,
-    pub(crate) errors: Vec<Diagnostic>,
+pub struct BrokenFile {
+    /// The path, as it was given.
+    pub path: String,
+    /// The reasons.
+    pub errors: Vec<Diagnostic>,
 }
 
 /// The result of loading one scenario file.
-pub(crate) type LoadedScenario = Result<Scenario, BrokenFile>;
+pub type LoadedScenario = Result<Scenario, BrokenFile>;
 
 /// Reads the scenarios in `paths`. Directories are searched for `*.toml` and `*.spec` files.
 /// Isolation specs do not state an isolation level, so they use the levels of `filter`, or the
@@ -32,7 +72,7 @@ pub(crate) type LoadedScenario = Result<Scenario, BrokenFile>;
 ///
 /// # Errors
 /// Fails if the environment names an unknown version. An invalid file is an element of the result.
-pub(crate) fn load_each_scenario(
+pub fn load_each_scenario(
     paths: &[PathBuf],
     filter: &CaseFilter,
 ) -> Result<Vec<LoadedScenario>, Failure> {
@@ -89,7 +129,7 @@ fn scenario_diagnostics(error: &FileError) -> Vec<Diagnostic> {
 
 /// Parses a scenario, and repeats each case that names no version for every version in `requested`.
 /// The file is parsed once per version, because its expectations can depend on the version.
-pub(crate) fn on_versions(
+pub fn on_versions(
     requested: &[DatabaseName],
     defaults: DefaultVersions,
     parse: impl Fn(DefaultVersions) -> Result<Scenario, FileError>,
@@ -109,32 +149,9 @@ pub(crate) fn on_versions(
     Ok(scenario)
 }
 
-/// Reads the isolation specs in `paths`.
-///
-/// # Errors
-/// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
-pub(crate) fn load_specs(paths: &[PathBuf]) -> Result<Vec<(Source, Spec)>, Failure> {
-    let mut problems = Vec::new();
-    let mut specs = Vec::new();
-    for file in expand_paths(paths, &["spec"])? {
-        match read_source(&file) {
-            Ok(source) => match Spec::parse(&source) {
-                Ok(spec) => specs.push((source, spec)),
-                Err(error) => problems.extend(diagnostics(&error)),
-            },
-            Err(problem) => problems.push(*problem),
-        }
-    }
-    if problems.is_empty() {
-        Ok(specs)
-    } else {
-        Err(Failure::Files(problems))
-    }
-}
-
 /// A parsed file that contains schedules.
 #[derive(Debug)]
-pub(crate) enum InputFile {
+pub enum InputFile {
     /// A scenario, which may contain pinned schedules.
     Scenario(Box<Scenario>),
     /// A schedule file with its path, and the version that it records or else the default one.
@@ -145,7 +162,7 @@ pub(crate) enum InputFile {
 ///
 /// # Errors
 /// Returns the diagnostics of all invalid files. Nothing runs if any file is invalid.
-pub(crate) fn load_schedules(
+pub fn load_schedules(
     paths: &[PathBuf],
     defaults: DefaultVersions,
 ) -> Result<Vec<InputFile>, Failure> {
@@ -185,7 +202,10 @@ fn load(source: Source, defaults: DefaultVersions) -> Result<InputFile, FileErro
 
 /// Expands `paths` into files. A directory contributes its files with one of `extensions`, in
 /// sorted order.
-fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, Failure> {
+///
+/// # Errors
+/// Fails if a directory cannot be read or has no such file.
+pub fn expand_paths(paths: &[PathBuf], extensions: &[&str]) -> Result<Vec<PathBuf>, Failure> {
     let mut out = Vec::new();
     for path in paths {
         if !path.is_dir() {
@@ -252,7 +272,10 @@ fn collect_files(
 }
 
 /// Reads one file.
-pub(crate) fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
+///
+/// # Errors
+/// Fails if the file cannot be read, is too large or is not UTF-8.
+pub fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
     let path = file.display().to_string();
     let bytes = files::read_named(file);
     match bytes.and_then(|bytes| std::io::read_to_string(&bytes[..])) {
@@ -265,7 +288,10 @@ pub(crate) fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
 }
 
 /// Reads SQL files and migrations directories as one setup. Returns `None` if `paths` is empty.
-pub(crate) fn read_setup(paths: &[PathBuf], dialect: Dialect) -> Result<Option<Setup>, Failure> {
+///
+/// # Errors
+/// Fails if a file cannot be read, or if a directory does not contain SQL migrations.
+pub fn read_setup(paths: &[PathBuf], dialect: Dialect) -> Result<Option<Setup>, Failure> {
     let mut files = Vec::new();
     for path in paths {
         files.extend(read_setup_files(path)?);
@@ -274,7 +300,7 @@ pub(crate) fn read_setup(paths: &[PathBuf], dialect: Dialect) -> Result<Option<S
 }
 
 /// Reads an SQL file or the migrations in a directory.
-pub(crate) fn read_setup_files(path: &Path) -> Result<Vec<Source>, Failure> {
+pub fn read_setup_files(path: &Path) -> Result<Vec<Source>, Failure> {
     setup::read(path).map_err(|error| {
         let problem = Diagnostic::file(error.path.display().to_string(), error.message);
         Failure::Files(vec![problem])
@@ -282,7 +308,7 @@ pub(crate) fn read_setup_files(path: &Path) -> Result<Vec<Source>, Failure> {
 }
 
 /// Describes an error at byte `at` of a setup, in the file that contains it.
-pub(crate) fn setup_diagnostic(setup: &Setup, at: Option<usize>, error: &DbError) -> Diagnostic {
+pub fn setup_diagnostic(setup: &Setup, at: Option<usize>, error: &DbError) -> Diagnostic {
     let (source, span) = setup.locate(at);
     Diagnostic {
         source: source.text.to_string(),
@@ -297,7 +323,7 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
 }
 
 /// Converts each problem in a file into a diagnostic with its location.
-pub(crate) fn diagnostics(error: &FileError) -> Vec<Diagnostic> {
+pub fn diagnostics(error: &FileError) -> Vec<Diagnostic> {
     let problems = error.problems.iter();
     problems
         .map(|problem| Diagnostic {
@@ -309,4 +335,21 @@ pub(crate) fn diagnostics(error: &FileError) -> Vec<Diagnostic> {
             help: problem.help.clone(),
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_filter_matches_everything() {
+        let filter = CaseFilter::default();
+        assert!(filter.includes("", ServerVersion::Sqlite, Isolation::Serializable));
+        let filter = CaseFilter {
+            variants: vec!["fixed".into()],
+            ..CaseFilter::default()
+        };
+        assert!(!filter.includes("", ServerVersion::Sqlite, Isolation::Serializable));
+        assert!(filter.includes("fixed", ServerVersion::Sqlite, Isolation::Serializable));
+    }
 }
