@@ -83,11 +83,11 @@ impl CheckFormat {
 pub(crate) enum Command {
     Init(crate::command::init::Args),
     Run(Run),
-    Check(Check),
-    Merge(crate::command::check::shard::merge::Args),
+    Check(crate::command::check::Args),
+    Merge(crate::command::merge::Args),
     Locks(crate::command::locks::Args),
-    Replay(Replay),
-    Mirror(Mirror),
+    Replay(crate::command::replay::Args),
+    Mirror(crate::command::mirror::Args),
     Spec(Spec),
     Show(Show),
     List(List),
@@ -164,35 +164,6 @@ pub(crate) enum BenchFormat {
     Table,
     /// One JSON object per line
     Json,
-}
-
-/// Find race conditions in scenario files
-///
-/// Explores all interleavings of each scenario, compares the verdict with the expected one, and runs
-/// the pinned schedules on the simulator. Directories are searched for `*.toml` and `*.spec` files.
-///
-/// A single file is reported case by case, with its counterexamples. Several files get one line
-/// each, and details only where the result is not the expected one.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  rowlock check job.toml --confirm
-  rowlock check scenarios --format junit > junit.xml
-  rowlock check job.toml --on sim:postgres --isolation 'repeatable read'
-  rowlock check job.toml --write-schedules out      then: rowlock replay out/... --on postgres
-  rowlock check big.toml --random 100000 --seed 7")]
-pub(crate) struct Check {
-    /// Scenario files, PostgreSQL isolation specs (`*.spec`), or directories
-    #[arg(required = true, value_name = "PATH")]
-    pub(crate) paths: Vec<PathBuf>,
-    /// Run the programs that the files name with `command` or `setup_command`; use this only for
-    /// files that you trust
-    #[arg(long)]
-    pub(crate) allow_programs: bool,
-    #[command(flatten)]
-    pub(crate) options: CheckOptions,
-    #[command(flatten)]
-    pub(crate) shard: crate::command::check::shard::Args,
 }
 
 /// Find race conditions in an unmodified program
@@ -453,58 +424,6 @@ pub(crate) struct Report<F: ValueEnum + Clone + Send + Sync + 'static = Format> 
     /// Also write an HTML report that steps through each counterexample and pinned schedule
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
-}
-
-/// Rerun a counterexample or a pinned schedule, and check every step
-///
-/// Each step must match the file: the same rows, the same error code, and blocking at the same
-/// points on the same sessions.
-///
-/// Replays drop tables and terminate sessions, so a live server must either be started by rowlock
-/// or have its database marked as disposable:
-///
-/// COMMENT ON DATABASE mydb IS 'rowlock: disposable'
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  rowlock replay out/job.schedule --on postgres
-  rowlock replay scenarios/bugs --on postgres
-  rowlock replay job.schedule --on sim
-  ROWLOCK_ON=postgres://me@db/scratch rowlock replay job.schedule")]
-pub(crate) struct Replay {
-    /// Schedule files, scenario files, or directories of scenarios
-    #[arg(required = true, value_name = "FILE")]
-    pub(crate) paths: Vec<PathBuf>,
-    #[command(flatten)]
-    pub(crate) target: Target,
-    #[command(flatten)]
-    pub(crate) filter: CaseFilter,
-    /// Run only pinned schedules with this name (repeatable)
-    #[arg(long, value_name = "NAME", help_heading = "Selection")]
-    pub(crate) pinned: Vec<String>,
-    /// Maximum number of tries per schedule when the server nondeterministically produces another
-    /// permitted outcome
-    #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_TRIES")]
-    pub(crate) tries: u32,
-    /// Maximum number of rounds to run the processes freely when the order of a schedule cannot be
-    /// forced
-    #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_ROUNDS")]
-    pub(crate) rounds: u32,
-    #[command(flatten)]
-    pub(crate) report: Report,
-    #[command(flatten, next_help_heading = "Limits per schedule on the simulator")]
-    pub(crate) resources: Resources,
-}
-
-/// Run schedules on the simulator and a real server, and show the first difference
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Example:
-  rowlock mirror scenarios --on postgres")]
-#[command(mut_arg("html", |arg| arg.hide(true)))]
-pub(crate) struct Mirror {
-    #[command(flatten)]
-    pub(crate) replay: Replay,
 }
 
 /// Run PostgreSQL isolation specs, as isolationtester does

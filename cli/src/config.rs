@@ -4,17 +4,15 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use rowlock::input::{CaseFilter, default_versions};
-use rowlock::live::{Sandbox, Target as LiveTarget};
-use rowlock::run::ProgramLimits;
-use rowlock::{
-    DatabaseName, DefaultVersions, Dialect, Guarantee, Isolation, Limits, PlanMode, Reductions,
-    ServerVersion, Strategy, Threads,
-};
+use rowlock::input::CaseFilter;
+use rowlock::live::{Sandbox, Target as LiveTarget, parse_target, resolve_target};
+use rowlock::replay::Target;
+use rowlock::report::HtmlReport;
+use rowlock::run::{CheckOptions, ExploreOptions, Failure, ProgramLimits, ReplayHints, SearchMode};
+use rowlock::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads};
 
 use crate::args;
 use crate::exit::Failure;
-use crate::html::HtmlReport;
 
 /// The number of schedules of each member of a swarm, unless `--random` gives one.
 const SWARM_SCHEDULES: u64 = 1000;
@@ -22,45 +20,12 @@ const SWARM_SCHEDULES: u64 = 1000;
 /// The configuration of `rowlock check` and `rowlock run`.
 #[derive(Clone, Debug)]
 pub(crate) struct Check {
-    pub(crate) filter: CaseFilter,
-    /// The real server to explore on, in place of the simulator.
-    pub(crate) real: Option<LiveTarget>,
-    /// Whether to rerun the simulator's counterexamples on a real server.
-    pub(crate) confirm: bool,
-    pub(crate) sandbox: Sandbox,
-    pub(crate) limits: Limits,
-    pub(crate) programs: ProgramLimits,
-    /// Whether scenarios may run external programs.
-    pub(crate) allow_programs: bool,
-    pub(crate) reductions: Reductions,
+    pub(crate) options: CheckOptions,
+    /// The seed, which is reported even if the search is not random.
     pub(crate) seed: u64,
-    /// The number of seeds to run each case with. If set, each result is labeled with its seed.
-    pub(crate) seeds: Option<u16>,
-    /// The number of random searches that make up the swarm of each case.
-    pub(crate) swarm: Option<u16>,
-    /// Whether the results are saved for `rowlock merge`, which may need their traces.
-    pub(crate) is_shard: bool,
-    pub(crate) random: Option<u64>,
-    pub(crate) strategy: Strategy,
-    /// Whether to count the distinct states that random schedules visit.
-    pub(crate) coverage: bool,
-    pub(crate) guarantees: Vec<Guarantee>,
-    pub(crate) iterative: bool,
-    pub(crate) granularity: Option<rowlock::Granularity>,
-    /// The number of cases to explore at the same time.
-    pub(crate) jobs: usize,
-    /// Whether the user chose `jobs`. External programs run side by side only then, because they may
-    /// share files or ports.
-    pub(crate) has_explicit_jobs: bool,
-    pub(crate) threads: Threads,
-    pub(crate) plans: Option<PlanMode>,
-    pub(crate) write_schedules: Option<PathBuf>,
     /// Whether JSON output includes each counterexample as text.
     pub(crate) draw: bool,
-    pub(crate) html: HtmlReport,
     pub(crate) report: args::Report<args::CheckFormat>,
-    /// Whether reports include wall-clock times, which differ between runs.
-    pub(crate) timings: bool,
 }
 
 fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
@@ -80,7 +45,10 @@ fn parse_program_limits(args: &args::Limits) -> Result<ProgramLimits, Failure> {
 
 impl Check {
     /// Validates and converts the parsed arguments.
-    pub(crate) fn from_args(args: args::CheckOptions) -> Result<Check, Failure> {
+    pub(crate) fn from_args(
+        args: args::CheckOptions,
+        allow_programs: bool,
+    ) -> Result<Check, Failure> {
         let mut filter = args.filter.parse()?;
         let real = parse_real(&args)?;
         filter.databases = match &real {
@@ -90,31 +58,15 @@ impl Check {
             }
             None => (args.on.iter().map(|on| parse_simulated(on))).collect::<Result<_, _>>()?,
         };
-        Ok(Check {
-            filter,
-            confirm: args.confirm && real.is_none(),
-            real,
-            sandbox: args.sandbox.into(),
-            limits: parse_limits(&args.limits)?,
-            programs: parse_program_limits(&args.limits)?,
-            allow_programs: false,
+        let limits = parse_limits(&args.limits)?;
+        let programs = parse_program_limits(&args.limits)?;
+        let explore = ExploreOptions {
+            limits,
+            programs,
+            allow_programs,
             reductions: parse_reductions(&args.reduce)?,
-            seed: args.seed,
-            seeds: args.seeds,
-            swarm: args.swarm,
-            is_shard: false,
-            random: args.random.or(args.swarm.map(|_| SWARM_SCHEDULES)),
-            strategy: parse_strategy(&args.strategy)?,
-            coverage: !args.no_coverage,
-            iterative: args.iterative,
+            search: parse_search(&args)?,
             granularity: args.granularity,
-            jobs: match (args.jobs, &args.limits.resources.max_memory) {
-                (Some(jobs), _) => jobs.into(),
-                // Each case may use the whole limit.
-                (None, Some(_)) => 1,
-                (None, None) => Threads::all_cores().count(),
-            },
-            has_explicit_jobs: args.jobs.is_some(),
             threads: match args.threads {
                 Some(count) => Threads::new(count.into()),
                 None => Threads::all_cores().shared(),
@@ -122,16 +74,54 @@ impl Check {
             plans: args.plans,
             guarantees: Guarantee::parse_list(args.guarantee.as_deref().unwrap_or_default())
                 .map_err(|e| Failure::Usage(format!("--guarantee: {e}")))?,
+            ..ExploreOptions::default()
+        };
+        let options = CheckOptions {
+            explore,
+            filter,
+            confirm: args.confirm && real.is_none(),
+            real,
+            sandbox: args.sandbox.into(),
+            seeds: args.seeds,
+            swarm: args.swarm,
+            // Each case may use the whole memory limit.
+            jobs: (args.jobs.map(usize::from)).or(args.limits.resources.max_memory.map(|_| 1)),
             write_schedules: args.write_schedules,
-            draw: args.draw,
-            html: HtmlReport::new(
-                args.report.html.clone(),
-                args.report.format == args::CheckFormat::Human,
-            ),
-            report: args.report,
+            html: HtmlReport::new(args.report.html.clone()),
+            replay_hints: match args.report.format {
+                args::CheckFormat::Json => ReplayHints::Never,
+                _ if args.report.steps => ReplayHints::Always,
+                _ => ReplayHints::Relevant,
+            },
             timings: args.timings,
+            ..CheckOptions::default()
+        };
+        Ok(Check {
+            options,
+            seed: args.seed,
+            draw: args.draw,
+            report: args.report,
         })
     }
+
+    /// Returns whether people read standard output.
+    pub(crate) fn is_human(&self) -> bool {
+        self.report.format == args::CheckFormat::Human
+    }
+}
+
+fn parse_search(args: &args::CheckOptions) -> Result<SearchMode, Failure> {
+    let strategy = parse_strategy(&args.strategy)?;
+    Ok(match args.random.or(args.swarm.map(|_| SWARM_SCHEDULES)) {
+        Some(executions) => SearchMode::Random(Random {
+            seed: args.seed,
+            executions,
+            strategy,
+            coverage: !args.no_coverage,
+        }),
+        None if args.iterative => SearchMode::Iterative,
+        None => SearchMode::Exhaustive,
+    })
 }
 
 impl args::CaseFilter {
@@ -149,112 +139,16 @@ impl args::CaseFilter {
     }
 }
 
-/// The backend that schedules run on.
-#[derive(Clone, Debug)]
-pub(crate) enum Target {
-    /// The simulator for the database that each schedule targets, or for the one named here.
-    Simulator(Option<DatabaseName>),
-    /// A live server.
-    Live(LiveTarget),
-}
-
-impl Target {
+impl args::Target {
     /// Resolves `--on`. Error messages never include a URL, because it may contain a password.
-    pub(crate) fn from_args(args: &args::Target) -> Result<Target, Failure> {
-        if args.on == "sim" {
+    pub(crate) fn parse(&self) -> Result<Target, Failure> {
+        if self.on == "sim" {
             return Ok(Target::Simulator(None));
         }
-        if args.on.starts_with("sim:") && !args.on.contains('@') {
-            return Ok(Target::Simulator(Some(parse_simulated(&args.on)?)));
+        if self.on.starts_with("sim:") && !self.on.contains('@') {
+            return Ok(Target::Simulator(Some(parse_simulated(&self.on)?)));
         }
-        let url = args
-            .postgres_url
-            .as_deref()
-            .filter(|_| args.on == "postgres");
-        let live = url.unwrap_or(&args.on).parse::<LiveTarget>();
-        if let (Some(_), Ok(live)) = (url, &live)
-            && live.dialect() != Dialect::Postgres
-        {
-            let message = format!(
-                "ROWLOCK_POSTGRES_URL: expected a PostgreSQL URL, found a {} URL",
-                live.dialect()
-            );
-            return Err(Failure::Usage(message));
-        }
-        live.map(Target::Live).map_err(|e| {
-            let origin = if url.is_some() {
-                "ROWLOCK_POSTGRES_URL"
-            } else {
-                "--on"
-            };
-            Failure::Usage(format!("{origin}: {e}"))
-        })
-    }
-
-    /// Returns the simulated version that the target names, if any.
-    pub(crate) fn version(&self) -> Option<ServerVersion> {
-        match self {
-            Target::Simulator(name) => name.and_then(DatabaseName::version),
-            Target::Live(LiveTarget::PostgresVersion(number)) => {
-                ServerVersion::from_release(Dialect::Postgres, number)
-            }
-            Target::Live(LiveTarget::MySql(flavor, Some(number))) => {
-                ServerVersion::from_release(flavor.dialect(), number)
-            }
-            Target::Live(_) => None,
-        }
-    }
-
-    /// Returns the versions of the databases that name none: the target's own version, then those
-    /// from the environment, then the newest.
-    pub(crate) fn default_versions(&self) -> Result<DefaultVersions, Failure> {
-        let defaults = default_versions()?;
-        Ok(self
-            .version()
-            .map_or(defaults, |version| defaults.with(version)))
-    }
-}
-
-/// The configuration of `rowlock replay` and `rowlock mirror`.
-#[derive(Clone, Debug)]
-pub(crate) struct Replay {
-    pub(crate) paths: Vec<PathBuf>,
-    pub(crate) target: Target,
-    pub(crate) sandbox: Sandbox,
-    pub(crate) filter: CaseFilter,
-    pub(crate) pinned: Vec<String>,
-    pub(crate) tries: u32,
-    pub(crate) rounds: u32,
-    pub(crate) limits: Limits,
-    pub(crate) html: HtmlReport,
-    pub(crate) report: args::Report,
-}
-
-impl Replay {
-    /// Validates and converts the parsed arguments.
-    pub(crate) fn from_args(args: args::Replay) -> Result<Replay, Failure> {
-        let target = Target::from_args(&args.target)?;
-        let mut filter = args.filter.parse()?;
-        if let Some(version) = target.version() {
-            filter.databases = vec![DatabaseName::Version(version)];
-        } else if let Target::Live(live) = &target {
-            filter.databases = vec![DatabaseName::Product(live.dialect())];
-        }
-        Ok(Replay {
-            paths: args.paths,
-            target,
-            sandbox: args.target.sandbox.into(),
-            filter,
-            pinned: args.pinned,
-            tries: args.tries.max(1),
-            rounds: args.rounds,
-            limits: parse_resources(&args.resources)?,
-            html: HtmlReport::new(
-                args.report.html.clone(),
-                args.report.format == args::Format::Human,
-            ),
-            report: args.report,
-        })
+        parse_target(&self.on, self.postgres_url.as_deref()).map(Target::Live)
     }
 }
 
@@ -287,11 +181,11 @@ impl Spec {
         });
         Ok(Spec {
             paths: args.paths,
-            target: Target::from_args(&args.target)?,
+            target: args.target.parse()?,
             sandbox: args.target.sandbox.into(),
             isolation: isolation.map_err(|e| Failure::Usage(format!("--isolation: {e}")))?,
             expected: args.expected,
-            against: against.map(|args| Target::from_args(&args)).transpose()?,
+            against: against.map(|args| args.parse()).transpose()?,
             tries: args.tries.max(1),
             permutations: args
                 .permutations
@@ -312,20 +206,6 @@ fn parse_range(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
         _ => Err(Failure::Usage(format!(
             "--permutations {text}: expected a positive number or a range, such as 7 or 3-5"
         ))),
-    }
-}
-
-/// Resolves the name or URL of a real server. `postgres` is `ROWLOCK_POSTGRES_URL` if that is set.
-pub(crate) fn live_target(on: &str) -> Result<LiveTarget, Failure> {
-    let postgres_url = std::env::var("ROWLOCK_POSTGRES_URL").ok();
-    let args = args::Target {
-        on: on.to_owned(),
-        postgres_url: postgres_url.filter(|url| !url.is_empty()),
-        sandbox: args::SandboxOption::default(),
-    };
-    match Target::from_args(&args)? {
-        Target::Live(target) => Ok(target),
-        Target::Simulator(_) => Err(Failure::Usage(format!("--on {on}: expected a real server"))),
     }
 }
 
@@ -351,7 +231,7 @@ fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> 
         Some((option, _)) => Err(Failure::Usage(format!(
             "--on: a real server cannot be combined with {option}"
         ))),
-        None => live_target(on).map(Some),
+        None => resolve_target(on).map(Some),
     }
 }
 
@@ -490,6 +370,8 @@ fn parse_milliseconds(text: &str) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use rowlock::Dialect;
+
     use super::*;
 
     #[test]
@@ -560,14 +442,14 @@ mod tests {
                 on: on.to_owned(),
                 postgres_url: None,
             };
-            let message = format!("{:?}", Target::from_args(&args).unwrap_err());
+            let message = format!("{:?}", args.parse().unwrap_err());
             assert!(!message.contains("s3cret"), "{message}");
             let args = args::Target {
                 sandbox: args::SandboxOption::default(),
                 on: "postgres".to_owned(),
                 postgres_url: Some(on.to_owned()),
             };
-            let message = format!("{:?}", Target::from_args(&args).unwrap_err());
+            let message = format!("{:?}", args.parse().unwrap_err());
             assert!(!message.contains("s3cret"), "{message}");
         }
     }

@@ -11,13 +11,10 @@ mod args;
 mod command;
 mod config;
 mod exit;
-mod harnesses;
 mod help;
-mod html;
 mod interrupt;
 mod output;
 mod progress;
-mod scripts;
 
 fn main() -> ExitCode {
     let args = help::parse_args();
@@ -59,18 +56,15 @@ fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, Failure>
         args::Command::Schema(_) => command::schema::run(output),
         args::Command::Run(args) => command::run::run(args, output),
         args::Command::Check(args) => command::check::run(args, output),
-        args::Command::Merge(args) => command::check::shard::merge::run(args, output),
+        args::Command::Merge(args) => command::merge::run(args, output),
         args::Command::Completions(args) => command::completions::run(&args, output),
         args::Command::Locks(args) => command::locks::run(&args, output),
         args::Command::Serve(args) => command::serve::run(&args, output),
         args::Command::Servers(args) => command::servers::run(args.start, output),
         args::Command::Show(args) => command::show::run(&args, output),
-        args::Command::Replay(args) => {
-            command::replay::run(config::Replay::from_args(args)?, output)
-        }
-        args::Command::Mirror(args) => {
-            command::mirror::run(config::Replay::from_args(args.replay)?, output)
-        }
+        args::Command::Replay(args) => command::replay::run(&args, output),
+        args::Command::Mirror(args) => command::mirror::run(&args, output),
+        args::Command::Mysqltest(args) => command::mysqltest::run(args, output),
         args::Command::Spec(args) => command::spec::run(&config::Spec::from_args(args)?, output),
         args::Command::Bench(args::Bench::Claims(args)) => command::bench::run(&args, output),
         args::Command::List(args) => command::list::run(&args.paths, output),

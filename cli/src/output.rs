@@ -11,7 +11,7 @@ use std::process;
 
 use anstream::{AutoStream, ColorChoice};
 use rowlock::report::text::paint;
-use rowlock::report::{Case, Palette, RenderOptions, github, json};
+use rowlock::report::{Case, HtmlReport, Palette, RenderOptions, github, json};
 use rowlock::run::Failure;
 use rowlock::sanitize;
 
@@ -109,6 +109,37 @@ impl Output {
         self.error_line(&message);
         if format == Format::Json {
             self.json(&json::stopped(case, exit == Exit::Internal, &message))?;
+        }
+        Ok(exit)
+    }
+
+    /// Runs a command and then writes its HTML report and prints the path, even if the command
+    /// fails. `is_human` says whether people read standard output.
+    pub(crate) fn with_html(
+        &self,
+        html: &HtmlReport,
+        is_human: bool,
+        command: impl FnOnce() -> Result<Exit, Failure>,
+    ) -> Result<Exit, Failure> {
+        html.save_unfinished()?;
+        let exit = match command() {
+            Ok(exit) => exit,
+            Err(failure) if !html.is_requested() => return Err(failure),
+            Err(Failure::BrokenPipe) => {
+                return html.save_unfinished().and(Err(Failure::BrokenPipe));
+            }
+            Err(failure) => {
+                self.report_failure(&failure);
+                html.add_failure(&failure);
+                Exit::from(&failure)
+            }
+        };
+        if let Some(path) = html.save()? {
+            let line = format!("HTML report: {}", path.display());
+            match is_human {
+                true => self.line(&line)?,
+                false => self.error_line(&line),
+            }
         }
         Ok(exit)
     }

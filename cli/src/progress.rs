@@ -7,6 +7,7 @@ use indicatif::{ProgressDrawTarget, ProgressStyle};
 use rowlock::Progress;
 use rowlock::report::Case;
 use rowlock::report::text::{pluralize, with_separators};
+use rowlock::run::Observer;
 
 use crate::output::{self, Output};
 
@@ -56,8 +57,19 @@ impl ProgressBar {
         });
     }
 
-    /// Describes the search of `case`, which has run for `elapsed`.
-    pub(crate) fn update(&self, case: &Case, progress: &Progress, elapsed: Duration) {
+    /// Removes the bar while `print` runs.
+    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
+        self.bar.suspend(print)
+    }
+
+    /// Removes the bar for good.
+    pub(crate) fn clear(&self) {
+        self.bar.finish_and_clear();
+    }
+}
+
+impl Observer for ProgressBar {
+    fn update(&self, case: &Case, progress: &Progress, elapsed: Duration) {
         if !self.is_due() {
             return;
         }
@@ -76,29 +88,17 @@ impl ProgressBar {
         ));
     }
 
-    /// Shows the bar at once, before an operation that can be slow and reports no progress.
-    pub(crate) fn announce(&self, activity: &str) {
+    fn announce(&self, activity: &str) {
         if self.is_enabled {
             self.show(activity.to_owned());
         }
     }
 
-    /// Counts a finished case.
-    pub(crate) fn advance(&self) {
+    fn advance(&self) {
         self.bar.inc(1);
         if self.is_due() {
             self.show(String::new());
         }
-    }
-
-    /// Removes the bar while `print` runs.
-    pub(crate) fn suspend<T>(&self, print: impl FnOnce() -> T) -> T {
-        self.bar.suspend(print)
-    }
-
-    /// Removes the bar for good.
-    pub(crate) fn clear(&self) {
-        self.bar.finish_and_clear();
     }
 }
 

@@ -102,3 +102,39 @@ pub(crate) fn simulator(version: ServerVersion, pool_size: Option<u8>) -> Option
         _ => None,
     }
 }
+
+/// Returns a harness that runs schedules on the simulator of `version`.
+///
+/// # Panics
+/// Panics if the product's Cargo feature is disabled.
+#[cfg(feature = "live")]
+pub(crate) fn harness(version: ServerVersion) -> Box<dyn rowlock_scenarios::harness::Harness> {
+    #[cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))]
+    use rowlock_sim::harness::SimHarness;
+
+    let name = format!("simulated {version}");
+    match version {
+        // The pool size is set later, by a schedule that uses a pooler.
+        #[cfg(feature = "postgres")]
+        ServerVersion::Postgres(version) => Box::new(SimHarness::new(name, move || {
+            Pooler::new(postgres_version(version), 0)
+        })),
+        #[cfg(feature = "mysql")]
+        ServerVersion::MySql => Box::new(SimHarness::new(name, mysql)),
+        #[cfg(feature = "mysql")]
+        ServerVersion::MariaDb(version) => {
+            Box::new(SimHarness::new(name, move || mariadb_version(version)))
+        }
+        #[cfg(feature = "sqlite")]
+        ServerVersion::Sqlite => Box::new(SimHarness::new(name, sqlite)),
+        #[cfg(not(all(feature = "postgres", feature = "mysql", feature = "sqlite")))]
+        _ => panic!("the {name} is not enabled in the Cargo features of `rowlock`"),
+    }
+}
+
+/// Returns whether the Cargo feature for a database is enabled.
+#[cfg(feature = "live")]
+pub(crate) fn is_enabled(database: rowlock_model::Dialect) -> bool {
+    let mut versions = ServerVersion::all_of(database);
+    versions.any(|version| simulator(version, None).is_some())
+}

@@ -242,12 +242,18 @@ mod client;
 mod database;
 mod effects;
 #[cfg(feature = "live")]
+mod html;
+#[cfg(feature = "live")]
 pub mod input;
 mod output;
 mod plans;
+#[cfg(feature = "live")]
+pub mod replay;
 pub mod run;
 pub mod sanitize;
 mod setup;
+#[cfg(feature = "tools")]
+pub mod shard;
 #[cfg(feature = "live")]
 pub mod supervise;
 mod threads;
@@ -341,20 +347,31 @@ pub mod claims {
 /// Sessions on real servers, for production code and for replaying counterexamples.
 #[cfg(feature = "live")]
 pub mod live {
+    pub use crate::replay::target::{parse_target, resolve_target};
     pub use rowlock_real::{
         Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
         PostgresTarget, Sandbox, SqliteTarget, Target, TargetError, UrlError, sandbox_has_denied,
     };
 }
 
-/// Renders results as terminal text or JSON lines.
+/// The results of checks and replays, and their rendering as text, JSON, JUnit XML or HTML.
 pub mod report {
     pub use rowlock_reports::{
         Case, CaseResult, Columns, Diagnostic, Palette, RenderOptions, Tally, Timeline, json,
         terminal,
     };
 
-    pub use rowlock_reports::check::github;
+    #[cfg(feature = "live")]
+    pub use crate::html::HtmlReport;
+    pub use rowlock_reports::check::{
+        CaseReport, FileReport, Finding, Problem, ProblemKind, RunReport, detail, github, junit,
+        overview,
+    };
+    pub use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
+    pub use rowlock_reports::status::Status;
+    pub use rowlock_reports::{replay, unforced};
+    pub use rowlock_scenarios::replay::Confirmation;
+    pub use rowlock_scenarios::replay::free::Evidence;
 
     /// Styles and aligns text as the reports do.
     pub mod text {
@@ -374,7 +391,6 @@ pub mod internals {
             file, remember_passwords, secrets, write_html_report, write_markup, write_schedule,
         };
     }
-    pub use crate::run::permission::refuse_programs;
     pub use rowlock_claims as claims;
     pub use rowlock_engine as engine;
     pub use rowlock_explorer as explorer;

@@ -1,216 +1,237 @@
 //! `rowlock replay`: runs schedules and compares each step with the outcome that the file expects.
 
-use std::collections::BTreeSet;
+use std::path::PathBuf;
 
-use rowlock::input::{CaseFilter, InputFile};
-use rowlock::internals::reports::replay::{self as report, ReplayReport, Summary};
-use rowlock::internals::scenarios::harness::Harness;
-use rowlock::internals::scenarios::replay::{
-    Conclusion, ReplayError, ReplaySource, check_forced, find_matching_branch, replay,
-    replay_with_any_plans,
-};
-use rowlock::report::{Columns, Diagnostic, json};
+use rowlock::DatabaseName;
+use rowlock::replay::{self, ReplayEvent, ReplayOptions, Target};
+use rowlock::report::replay::{self as report, MirrorReport, ReplayReport, Summary};
+use rowlock::report::unforced::{self, UnforcedReport};
+use rowlock::report::{Columns, HtmlReport, ProblemKind, Status, json};
 use rowlock::run::Failure;
-use rowlock::supervise;
 
-use crate::args::Format;
-use crate::command::unforced::Fallback;
-use crate::config::{self, Target};
+use crate::args::{self, Format};
+use crate::config::parse_resources;
 use crate::exit::Exit;
-use crate::harnesses::{self, HarnessCache};
-use crate::html::HtmlReport;
 use crate::interrupt;
 use crate::output::Output;
-use crate::scripts::{ReplayFailure, ReplayItem, select_items};
+
+/// Rerun a counterexample or a pinned schedule, and check every step
+///
+/// Each step must match the file: the same rows, the same error code, and blocking at the same
+/// points on the same sessions.
+///
+/// Replays drop tables and terminate sessions, so a live server must either be started by rowlock
+/// or have its database marked as disposable:
+///
+/// COMMENT ON DATABASE mydb IS 'rowlock: disposable'
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  rowlock replay out/job.schedule --on postgres
+  rowlock replay scenarios/bugs --on postgres
+  rowlock replay job.schedule --on sim
+  ROWLOCK_ON=postgres://me@db/scratch rowlock replay job.schedule")]
+pub(crate) struct Args {
+    /// Schedule files, scenario files, or directories of scenarios
+    #[arg(required = true, value_name = "FILE")]
+    paths: Vec<PathBuf>,
+    #[command(flatten)]
+    target: args::Target,
+    #[command(flatten)]
+    filter: args::CaseFilter,
+    /// Run only pinned schedules with this name (repeatable)
+    #[arg(long, value_name = "NAME", help_heading = "Selection")]
+    pinned: Vec<String>,
+    /// Maximum number of tries per schedule when the server nondeterministically produces another
+    /// permitted outcome
+    #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_TRIES")]
+    tries: u32,
+    /// Maximum number of rounds to run the processes freely when the order of a schedule cannot be
+    /// forced
+    #[arg(long, value_name = "N", default_value_t = 200, env = "ROWLOCK_ROUNDS")]
+    rounds: u32,
+    #[command(flatten)]
+    report: args::Report,
+    #[command(flatten, next_help_heading = "Limits per schedule on the simulator")]
+    resources: args::Resources,
+}
+
+impl Args {
+    /// Validates and converts the arguments.
+    pub(super) fn options(&self) -> Result<ReplayOptions, Failure> {
+        let target = self.target.parse()?;
+        let mut filter = self.filter.parse()?;
+        if let Some(version) = target.version() {
+            filter.databases = vec![DatabaseName::Version(version)];
+        } else if let Target::Live(live) = &target {
+            filter.databases = vec![DatabaseName::Product(live.dialect())];
+        }
+        Ok(ReplayOptions {
+            paths: self.paths.clone(),
+            target,
+            sandbox: self.target.sandbox.into(),
+            filter,
+            pinned: self.pinned.clone(),
+            tries: self.tries.max(1),
+            rounds: self.rounds,
+            limits: parse_resources(&self.resources)?,
+            html: HtmlReport::new(self.report.html.clone()),
+        })
+    }
+}
 
 /// Runs every selected schedule.
-pub(crate) fn run(config: config::Replay, output: &Output) -> Result<Exit, Failure> {
-    if config.html.is_requested() || matches!(config.target, Target::Simulator(_)) {
+pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
+    let options = args.options()?;
+    if options.html.is_requested() || matches!(options.target, Target::Simulator(_)) {
         interrupt::install_handler();
     }
-    (config.html).write_after(output, || replay_all(&config, output))
+    output.with_html(&options.html, args.report.format == Format::Human, || {
+        let mut printer = Printer::new("replay", args, output);
+        replay::run(&options, &mut |event| printer.print(event))?;
+        printer.finish("confirmed")
+    })
 }
 
-fn replay_all(config: &config::Replay, output: &Output) -> Result<Exit, Failure> {
-    let mut harnesses = HarnessCache::new(config, output);
-    let loaded = harnesses.load_schedules(config)?;
-    let items = select_items(&loaded, &config.filter, &config.pinned);
-    if items.is_empty() {
-        return Err(no_schedule_error(&loaded));
-    }
-    let columns = Columns::fitting(items.iter().map(|item| &item.case));
-    let mut exit = Exit::Passed;
-    let mut confirmed: u64 = 0;
-    let mut fallback = Fallback::new("replay", config, columns, output);
-    for item in &items {
-        if supervise::is_interrupted() {
-            let message = "interrupted: the remaining schedules were not replayed".to_owned();
-            output.error_line(&message);
-            config.html.add_failure(&Failure::Environment(message));
-            exit = exit.combine(Exit::Inconclusive);
-            break;
-        }
-        let Some((harness, _)) = harnesses.get_or_open(item)? else {
-            let message = format!("{}: not replayed: it requires {}", item.name, item.version);
-            let problem = Diagnostic::file(&*item.case.file, message);
-            config.html.add_error(&item.case, &problem);
-            exit = exit.combine(Exit::Inconclusive);
-            continue;
-        };
-        let simulated = match config.target {
-            Target::Simulator(_) => None,
-            _ => Some(harnesses::simulated(item.version)),
-        };
-        let replay = || replay_with_retries(harness, simulated, item.script, config.tries);
-        let (run, tries) = match supervise::run(&config.limits, replay) {
-            Ok(Ok(run)) => run,
-            Ok(Err(error)) => {
-                exit = exit.combine(fallback.handle(harness, item, error)?);
-                continue;
-            }
-            Err(failure) => {
-                exit = exit.combine(report_stopped(item, &failure, config, output)?);
-                continue;
-            }
-        };
-        let replayed = ReplayReport {
-            case: item.case.clone(),
-            schedule: item.name.clone(),
-            replay: run,
-            tries,
-        };
-        exit = exit.combine(match replayed.summary() {
-            Summary::Confirmed => Exit::Passed,
-            Summary::OtherBranch | Summary::PlanNotForced => Exit::Inconclusive,
-            Summary::Differs if replayed.is_unsupported() => Exit::Inconclusive,
-            Summary::Refuted | Summary::Differs => Exit::Failed,
-        });
-        let is_real = matches!(config.target, Target::Live(_));
-        let record = || config.html.add_replay(item, &replayed, is_real);
-        if let Err(failure) = supervise::run(&config.limits, record) {
-            exit = exit.combine(report_stopped(item, &failure, config, output)?);
-        }
-        confirmed += u64::from(replayed.summary() == Summary::Confirmed);
-        print_result(&replayed, columns, config, output)?;
-    }
-    let all = items.len() as u64;
-    match config.report.format {
-        Format::Human => {
-            output.line(&(report::summary(all, confirmed, "confirmed") + &fallback.summary()))?;
-        }
-        Format::Json => {
-            let same = confirmed + fallback.reproduced;
-            output.json(&json::replay_summary(all, same, exit.number()))?;
-        }
-    }
-    Ok(exit)
-}
-
-/// Builds the usage error for a selection that matches no schedule. It lists the databases that do
-/// have schedules.
-pub(crate) fn no_schedule_error(loaded: &[InputFile]) -> Failure {
-    let all = select_items(loaded, &CaseFilter::default(), &[]);
-    let databases: BTreeSet<&str> = all.iter().map(|item| item.case.database.name()).collect();
-    if databases.is_empty() {
-        return Failure::Usage(
-            "no schedule to run: the scenarios have no pinned schedules; `rowlock check \
-             FILE` saves a schedule for each violation and prints the command that replays \
-             it"
-            .to_owned(),
-        );
-    }
-    let databases: Vec<&str> = databases.into_iter().collect();
-    Failure::Usage(format!(
-        "no schedule matches the given filters: the available schedules are for {} and are \
-         excluded by --on or another option",
-        databases.join(", ")
-    ))
-}
-
-/// Reports a replay that reached a limit or panicked, and returns its exit status.
-pub(crate) fn report_stopped(
-    item: &ReplayItem<'_>,
-    failure: &Failure,
-    config: &config::Replay,
-    output: &Output,
-) -> Result<Exit, Failure> {
-    let problem = Diagnostic::file(&*item.case.file, format!("{}: {failure}", item.name));
-    config.html.add_error(&item.case, &problem);
-    let name = format!("{}: {}", item.case.name(), item.name);
-    output.report_stopped(failure, &name, Some(&item.case), config.report.format)
-}
-
-/// Reports a replay error and returns its exit status. Only an unusable server aborts the command.
-pub(crate) fn report_replay_error(
-    item: &ReplayItem<'_>,
-    error: ReplayError,
-    html: &HtmlReport,
-    output: &Output,
-) -> Result<Exit, Failure> {
-    let (diagnostic, exit) = match item.classify_error(error) {
-        ReplayFailure::Fatal(failure) => return Err(failure),
-        ReplayFailure::Unsupported(diagnostic) => (diagnostic, Exit::Inconclusive),
-        ReplayFailure::Invalid(diagnostic) => (diagnostic, Exit::Usage),
-    };
-    html.add_error(&item.case, &diagnostic);
-    output.report_failure(&Failure::Files(vec![diagnostic]));
-    Ok(exit)
-}
-
-/// Replays a schedule up to `tries` times, retrying while the server produces a different permitted
-/// outcome. If a simulator is given, it decides which outcomes are permitted, and a run in which
-/// the order was not forced is an error.
-pub(crate) fn replay_with_retries(
-    harness: &mut dyn Harness,
-    mut simulated: Option<Box<dyn Harness>>,
-    script: ReplaySource<'_>,
-    tries: u32,
-) -> Result<(rowlock::internals::scenarios::replay::Replay, u32), ReplayError> {
-    let mut number = 1;
-    loop {
-        let mut run = match simulated {
-            Some(_) => replay(harness, script)?,
-            // The harness is itself the simulator.
-            None => replay_with_any_plans(harness, script)?,
-        };
-        let diverged = matches!(run.conclusion, Conclusion::DivergedAt(_));
-        if let Some(simulated) = simulated.as_deref_mut().filter(|_| diverged) {
-            let allowed = find_matching_branch(simulated, script, &run, false);
-            if let Ok(allowed) = allowed {
-                // The simulator's default branch follows the schedule. If the server matches that
-                // branch, the order was right and the expected outcome is wrong.
-                run.classify_divergence(allowed.difference.is_none() && allowed.other_branch);
-            }
-        }
-        if number >= tries || !run.took_other_branch() {
-            if let Some(simulated) = simulated.as_deref_mut() {
-                check_forced(harness, simulated, script, &run)?;
-            }
-            return Ok((run, number));
-        }
-        number += 1;
-    }
-}
-
-fn print_result(
-    replayed: &ReplayReport,
+/// Prints the results of `replay` or `mirror`, and derives the exit status from them.
+pub(super) struct Printer<'a> {
+    /// The name of the command.
+    command: &'static str,
+    report: &'a args::Report,
+    output: &'a Output,
     columns: Columns,
-    config: &config::Replay,
-    output: &Output,
-) -> Result<(), Failure> {
-    let steps = config.report.steps;
-    if config.report.format == Format::Json {
-        output.json(&report::json(replayed))?;
-        return if steps {
-            output.json(&report::json_steps(replayed))
-        } else {
-            Ok(())
+    exit: Exit,
+    selected: u64,
+    /// The number of schedules that matched at every step.
+    same: u64,
+    reproduced: u64,
+    not_reproduced: u64,
+}
+
+impl<'a> Printer<'a> {
+    pub(super) fn new(command: &'static str, args: &'a Args, output: &'a Output) -> Printer<'a> {
+        Printer {
+            command,
+            report: &args.report,
+            output,
+            columns: Columns::default(),
+            exit: Exit::Passed,
+            selected: 0,
+            same: 0,
+            reproduced: 0,
+            not_reproduced: 0,
+        }
+    }
+
+    pub(super) fn print(&mut self, event: ReplayEvent<'_>) -> Result<(), Failure> {
+        let output = self.output;
+        let exit = match event {
+            ReplayEvent::Selected(cases) => {
+                (self.columns, self.selected) = (Columns::fitting(cases), cases.len() as u64);
+                Exit::Passed
+            }
+            ReplayEvent::Warning(message) => {
+                output.error_line(&format!("warning: {message}"));
+                Exit::Passed
+            }
+            ReplayEvent::Replayed(replayed) => self.replayed(replayed)?,
+            ReplayEvent::Mirrored(mirrored) => self.mirrored(mirrored)?,
+            ReplayEvent::Unforced(result) => self.unforced(result)?,
+            ReplayEvent::Skipped => Exit::Inconclusive,
+            ReplayEvent::Problem(problem) => {
+                output.report_failure(&Failure::Files(vec![problem.diagnostic.clone()]));
+                match problem.kind {
+                    ProblemKind::Unsupported => Exit::Inconclusive,
+                    _ => Exit::Usage,
+                }
+            }
+            ReplayEvent::Stopped {
+                case,
+                schedule,
+                failure,
+            } => {
+                let name = format!("{}: {schedule}", case.name());
+                output.report_stopped(failure, &name, Some(case), self.report.format)?
+            }
+            ReplayEvent::Interrupted(message) => {
+                output.error_line(message);
+                Exit::Inconclusive
+            }
         };
+        self.exit = self.exit.combine(exit);
+        Ok(())
     }
-    let options = &output.render_options;
-    output.line(&report::line(replayed, columns, options))?;
-    if steps || output.render_options.verbose || replayed.summary() != Summary::Confirmed {
-        output.line(&format!("\n{}", report::timeline(replayed, options)))?;
+
+    fn replayed(&mut self, replayed: &ReplayReport) -> Result<Exit, Failure> {
+        let (output, steps) = (self.output, self.report.steps);
+        let is_confirmed = replayed.summary() == Summary::Confirmed;
+        self.same += u64::from(is_confirmed);
+        if self.report.format == Format::Json {
+            output.json(&report::json(replayed))?;
+            if steps {
+                output.json(&report::json_steps(replayed))?;
+            }
+        } else {
+            let options = &output.render_options;
+            output.line(&report::line(replayed, self.columns, options))?;
+            if steps || options.verbose || !is_confirmed {
+                output.line(&format!("\n{}", report::timeline(replayed, options)))?;
+            }
+        }
+        Ok(match replayed.status() {
+            Status::Pass => Exit::Passed,
+            Status::Inconclusive => Exit::Inconclusive,
+            _ => Exit::Failed,
+        })
     }
-    Ok(())
+
+    fn mirrored(&mut self, mirrored: &MirrorReport) -> Result<Exit, Failure> {
+        let (output, agrees) = (self.output, mirrored.mirror.difference.is_none());
+        self.same += u64::from(agrees);
+        if self.report.format == Format::Json {
+            output.json(&report::mirror_json(mirrored))?;
+        } else {
+            let options = &output.render_options;
+            output.line(&report::mirror_line(mirrored, self.columns, options))?;
+            let timeline = report::mirror_timeline(mirrored, options);
+            if !timeline.is_empty() {
+                output.line(&format!("\n{timeline}"))?;
+            }
+        }
+        Ok(if agrees { Exit::Passed } else { Exit::Failed })
+    }
+
+    fn unforced(&mut self, result: &UnforcedReport) -> Result<Exit, Failure> {
+        let (output, options) = (self.output, &self.output.render_options);
+        match self.report.format {
+            Format::Human => output.line(&unforced::text(result, self.columns, options))?,
+            Format::Json => output.json(&unforced::json(result, self.command))?,
+        }
+        if result.is_reproduced() {
+            self.reproduced += 1;
+            return Ok(Exit::Passed);
+        }
+        self.not_reproduced += 1;
+        Ok(Exit::Inconclusive)
+    }
+
+    /// Prints the summary, in which `verb` describes the schedules that matched.
+    pub(super) fn finish(self, verb: &str) -> Result<Exit, Failure> {
+        match self.report.format {
+            Format::Human => {
+                let unforced = unforced::summary(self.reproduced, self.not_reproduced);
+                (self.output)
+                    .line(&(report::summary(self.selected, self.same, verb) + &unforced))?;
+            }
+            Format::Json => {
+                let same = self.same + self.reproduced;
+                (self.output).json(&json::replay_summary(
+                    self.selected,
+                    same,
+                    self.exit.number(),
+                ))?;
+            }
+        }
+        Ok(self.exit)
+    }
 }

@@ -6,11 +6,11 @@ use rowlock::internals::output::secrets;
 use rowlock::internals::scenarios::scenario::Test;
 use rowlock::internals::scenarios::setup::Setup;
 use rowlock::internals::scenarios::source::Text;
-use rowlock::run::{Failure, Scenario, Source};
+use rowlock::run::{Failure, Origin, Scenario, Source, Suite};
 use rowlock::{Dialect, input};
 use toml::{Table, Value, toml};
 
-use crate::command::check::{Origin, check_scenarios};
+use super::check;
 use crate::exit::Exit;
 use crate::output::Output;
 use crate::{args, config};
@@ -30,20 +30,19 @@ pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
         .map(|database| Ok((*database, input::read_setup(&args.setup, *database)?)));
     let setups: Result<Vec<_>, Failure> = setups.collect();
     let name = report_name(&args);
-    let config = config::Check {
-        allow_programs: true,
-        ..config::Check::from_args(args.options)?
-    };
-    config.html.write_after(output, || {
+    let mut config = config::Check::from_args(args.options, true)?;
+    config.options.origin = Origin::CommandLine;
+    output.with_html(&config.options.html, config.is_human(), || {
         let parse = |defaults| Scenario::parse_with(source.clone(), defaults);
         let mut scenario = input::on_versions(
-            &config.filter.databases,
+            &config.options.filter.databases,
             rowlock::input::default_versions()?,
             parse,
         )
         .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
         attach_setup(&mut scenario, name, &setups?);
-        check_scenarios(&[Ok(scenario)], Origin::CommandLine, &config, output)
+        let files = [Ok(scenario)];
+        check::report(Suite::select(&files, &config.options), &config, output)
     })
 }
 

@@ -9,15 +9,15 @@ use rowlock::internals::scenarios::spec::{
     run as run_spec,
 };
 use rowlock::internals::sim::spec_harness::SimSpecHarness;
+use rowlock::replay::Target;
 use rowlock::report::json;
 use rowlock::run::{Failure, Source};
 use rowlock::{input, supervise};
 
 use crate::args::Format;
-use crate::config::{self, Target};
 use crate::exit::Exit;
-use crate::interrupt;
 use crate::output::Output;
+use crate::{config, interrupt};
 
 /// Runs every spec file.
 pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failure> {

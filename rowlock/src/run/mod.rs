@@ -1,5 +1,9 @@
 //! Model-checks the cases of a scenario file, as `rowlock check` does.
 //!
+//! [`check_case`] runs the search of one case. With the feature `live`, `check` also compares the
+//! verdict with the file's expectation, confirms a counterexample on a real server and runs the
+//! pinned schedules, and a `Suite` does all that for several files.
+//!
 //! ```
 //! use std::ops::ControlFlow;
 //!
@@ -28,13 +32,27 @@
 //! }
 //! ```
 
+#[cfg(feature = "live")]
+mod check;
 mod coverage;
 mod failure;
 mod hints;
+#[cfg(feature = "live")]
+mod options;
+#[cfg(feature = "live")]
+mod origin;
 pub(crate) mod permission;
 #[cfg(feature = "_programs")]
 mod programs;
+#[cfg(feature = "live")]
+pub(crate) mod real;
 mod schedule;
+#[cfg(feature = "live")]
+pub(crate) mod suite;
+#[cfg(feature = "live")]
+pub(crate) mod swarm;
+#[cfg(feature = "live")]
+pub(crate) mod tasks;
 
 use std::cell::RefCell;
 use std::ops::Range;
@@ -50,13 +68,20 @@ use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
 
 use crate::{Threads, database};
 
+#[cfg(feature = "live")]
+pub use check::check;
 pub use failure::Failure;
+#[cfg(feature = "live")]
+pub use options::{CheckOptions, Observer, ReplayHints};
+#[cfg(feature = "live")]
+pub use origin::Origin;
 use rowlock_engine::database::{BoxedEngine, Response};
 use rowlock_engine::panics;
 use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions,
 };
+pub use rowlock_reports::check::CaseReport;
 pub use rowlock_scenarios::scenario::{json_schema, parse_duration};
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
@@ -64,6 +89,8 @@ use rowlock_sim::scenario::Actors;
 #[cfg(feature = "_programs")]
 pub use rowlock_wire::explore::ProgramLimits;
 pub use schedule::{schedule_file, schedule_file_name};
+#[cfg(feature = "live")]
+pub use suite::{SelectedFile, Suite, SuiteEvent};
 
 use crate::run::coverage::{Coverage, CoverageMonitor};
 
@@ -160,17 +187,20 @@ fn check_on_simulator(
         return CaseOutcome::Invalid(refusal);
     }
     let Some(db) = simulator(case) else {
-        let message = format!(
-            "{} is not enabled in the Cargo features of `rowlock`",
-            case.database
-        );
-        return CaseOutcome::Unsupported(Diagnostic::file(&*scenario.source.path, message));
+        return CaseOutcome::Unsupported(disabled(scenario, case));
     };
     #[cfg(feature = "_programs")]
     if case.has_programs() {
         return programs::check_case(scenario, case, options, db, on_progress);
     }
     check_on(scenario, case, options, db, &|_| None, on_progress)
+}
+
+/// Returns the error for a case whose simulator is not compiled in.
+fn disabled(scenario: &Scenario, case: &Case) -> Diagnostic {
+    let database = case.database;
+    let message = format!("{database} is not enabled in the Cargo features of `rowlock`");
+    Diagnostic::file(&*scenario.source.path, message)
 }
 
 fn simulator(case: &Case) -> Option<BoxedEngine> {

@@ -3,10 +3,9 @@
 use std::path::Path;
 use std::{env, fs};
 
-use rowlock::internals::reports::check::{
-    CaseReport, FileReport, RunReport, github, junit, overview,
+use rowlock::report::{
+    CaseReport, FileReport, Palette, RenderOptions, RunReport, github, junit, overview,
 };
-use rowlock::report::{Palette, RenderOptions};
 use rowlock::run::Failure;
 
 use super::human::Human;

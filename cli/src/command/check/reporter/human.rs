@@ -1,11 +1,11 @@
 //! `--format human`: results in the style of a test runner.
 
-use rowlock::internals::reports::check::detail::{self, Drawing};
-use rowlock::internals::reports::check::{CaseReport, FileReport, RunReport, overview};
-use rowlock::internals::reports::layout::width;
-use rowlock::run::Failure;
+use rowlock::report::detail::{self, Drawing};
+use rowlock::report::text::width;
+use rowlock::report::{CaseReport, FileReport, RunReport, overview};
+use rowlock::run::{Failure, Origin};
 
-use super::{Origin, Reporter, SelectedFile, print_diagnostics, print_problems};
+use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::config;
 use crate::exit::Exit;
 use crate::output::Output;
@@ -13,7 +13,6 @@ use crate::output::Output;
 pub(super) struct Human<'a> {
     config: &'a config::Check,
     output: &'a Output,
-    origin: Origin,
     is_single_file: bool,
     /// Whether every case is shown. Otherwise each file has a line, and only the cases that did not
     /// succeed are shown.
@@ -25,7 +24,6 @@ pub(super) struct Human<'a> {
 impl<'a> Human<'a> {
     pub(super) fn new(
         files: &[SelectedFile<'_>],
-        origin: Origin,
         config: &'a config::Check,
         output: &'a Output,
     ) -> Human<'a> {
@@ -34,7 +32,6 @@ impl<'a> Human<'a> {
         Human {
             config,
             output,
-            origin,
             is_single_file: files.len() == 1,
             shows_cases: files.len() == 1 || options.verbose || config.report.steps,
             path_width: longest_path.unwrap_or(0).min(options.width / 2),
@@ -104,14 +101,14 @@ impl Reporter for Human<'_> {
             return Ok(());
         }
         if earlier.is_empty() {
-            let heading = match self.origin {
+            let heading = match self.config.options.origin {
                 Origin::Files => format!("{}: {}", file.path, file.title),
                 Origin::CommandLine => file.title.to_owned(),
             };
             self.start_paragraph()?;
             self.write(&(detail::heading(&heading, &self.output.render_options) + "\n"))?;
         }
-        let labels = file.cases.iter().map(|case| width(&case.named.label()));
+        let labels = file.cases().map(|case| width(&case.label()));
         self.write_case(earlier, report, labels.max().unwrap_or(0))
     }
 

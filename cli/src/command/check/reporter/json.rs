@@ -1,9 +1,9 @@
 //! `--format json`: one JSON object per line.
 
 use rowlock::Verdict;
-use rowlock::internals::reports::check::{CaseReport, FileReport, Finding, ProblemKind, RunReport};
-use rowlock::internals::reports::replay;
-use rowlock::report::{Tally, json};
+use rowlock::report::{
+    CaseReport, FileReport, Finding, ProblemKind, RunReport, Tally, json, replay,
+};
 use rowlock::run::Failure;
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};

@@ -4,11 +4,9 @@ mod ci;
 mod human;
 mod json;
 
-use rowlock::internals::reports::check::{CaseReport, FileReport, RunReport};
-use rowlock::report::Diagnostic;
-use rowlock::run::Failure;
+use rowlock::report::{CaseReport, Diagnostic, FileReport, RunReport};
+use rowlock::run::{Failure, SelectedFile};
 
-use super::{Origin, SelectedFile};
 use crate::args::CheckFormat;
 use crate::config;
 use crate::exit::Exit;
@@ -39,11 +37,10 @@ pub(super) trait Reporter {
 /// Returns the reporter for `--format`.
 pub(super) fn for_format<'a>(
     files: &[SelectedFile<'_>],
-    origin: Origin,
     config: &'a config::Check,
     output: &'a Output,
 ) -> Box<dyn Reporter + 'a> {
-    let human = || human::Human::new(files, origin, config, output);
+    let human = || human::Human::new(files, config, output);
     match config.report.format {
         CheckFormat::Human => Box::new(human()),
         CheckFormat::Json => Box::new(json::Json { config, output }),

@@ -6,42 +6,40 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use rowlock::internals::explorer::{PlanLog, PlanShare};
-use rowlock::run::{CaseOutcome, ExploreOptions, SearchMode, check_case};
-use rowlock::{Verdict, supervise};
+use rowlock_explorer::{PlanLog, PlanShare};
 
-use super::{Search, SelectedCase, jobs, mode, swarm};
-use crate::config;
-use crate::progress::ProgressBar;
+use super::suite::{Search, SelectedCase, jobs, mode};
+use super::{CaseOutcome, CheckOptions, ExploreOptions, Observer, SearchMode, check_case, swarm};
+use crate::{Verdict, supervise};
 
 /// One search.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Task {
+pub(crate) struct Task {
     /// The position of the case among the selected ones.
-    pub(super) case: usize,
+    pub(crate) case: usize,
     /// The position of the task among those of its case. Each is a member of a swarm if there is
     /// one, and otherwise has a share of the alternative plans.
-    pub(super) part: usize,
+    pub(crate) part: usize,
     /// The number of tasks of the case.
-    pub(super) parts: usize,
+    pub(crate) parts: usize,
 }
 
 /// The result of a task.
 #[derive(Debug)]
-pub(super) struct Finished {
-    pub(super) outcome: CaseOutcome,
+pub(crate) struct Finished {
+    pub(crate) outcome: CaseOutcome,
     /// The alternative plans that were searched, if the task had only a share of them.
-    pub(super) plans: PlanLog,
-    pub(super) elapsed: Duration,
+    pub(crate) plans: PlanLog,
+    pub(crate) elapsed: Duration,
 }
 
 /// Returns the tasks of `cases`, in order.
 ///
 /// Each share of a case's alternative plans repeats the search with the default plans, so plans are
 /// divided only if some of the `shards` would otherwise have nothing to do.
-pub(super) fn divide(
+pub(crate) fn divide(
     cases: &[&SelectedCase<'_>],
-    config: &config::Check,
+    config: &CheckOptions,
     shards: usize,
 ) -> Vec<Task> {
     let explored = (cases.iter().enumerate()).filter(|(_, s)| !s.case.processes.is_empty());
@@ -51,7 +49,7 @@ pub(super) fn divide(
         let parts = match config.swarm {
             Some(members) => usize::from(members),
             // The searches of a program share its recording, and report the total number of runs.
-            None if config.random.is_some() || selected.case.has_programs() => 1,
+            None if config.random().is_some() || selected.case.has_programs() => 1,
             None => (shards / count + usize::from(nth < shards % count)).max(1),
         };
         tasks.extend((0..parts).map(|part| Task { case, part, parts }));
@@ -60,19 +58,19 @@ pub(super) fn divide(
 }
 
 /// Runs tasks on the threads of this machine.
-pub(super) struct Runner<'a> {
+pub(crate) struct Runner<'a> {
     cases: &'a [&'a SelectedCase<'a>],
-    config: &'a config::Check,
-    bar: &'a ProgressBar,
+    config: &'a CheckOptions,
+    bar: &'a dyn Observer,
     /// For each case, the first member that is known to end its swarm.
     last_members: Vec<AtomicUsize>,
 }
 
 impl<'a> Runner<'a> {
-    pub(super) fn new(
+    pub(crate) fn new(
         cases: &'a [&'a SelectedCase<'a>],
-        config: &'a config::Check,
-        bar: &'a ProgressBar,
+        config: &'a CheckOptions,
+        bar: &'a dyn Observer,
     ) -> Runner<'a> {
         Runner {
             cases,
@@ -84,7 +82,7 @@ impl<'a> Runner<'a> {
 
     /// Drops the members after `member` from the swarm of `case`. Earlier ones still run, so that
     /// the reported violation does not depend on which search is faster.
-    pub(super) fn end_swarm(&self, case: usize, member: usize) {
+    pub(crate) fn end_swarm(&self, case: usize, member: usize) {
         if let Some(last) = self.last_members.get(case) {
             last.fetch_min(member, Ordering::Relaxed);
         }
@@ -96,10 +94,10 @@ impl<'a> Runner<'a> {
 
     /// Runs `tasks`, and returns the results in their order. It omits the tasks that were not
     /// started before an interrupt, and those that follow the end of a swarm.
-    pub(super) fn run(&self, tasks: &[Task], on_done: impl Fn() + Sync) -> Vec<(Task, Finished)> {
+    pub(crate) fn run(&self, tasks: &[Task], on_done: impl Fn() + Sync) -> Vec<(Task, Finished)> {
         let next = AtomicUsize::new(0);
         let work = || {
-            let _core = self.config.threads.occupy();
+            let _core = self.config.explore.threads.occupy();
             let mut results = Vec::new();
             while !supervise::is_interrupted()
                 && let Some(&task) = tasks.get(next.fetch_add(1, Ordering::Relaxed))
@@ -131,7 +129,6 @@ impl<'a> Runner<'a> {
                 .then(|| PlanShare::new(task.part, task.parts)),
             ..mode(self.config, selected)
         };
-        options.record_traces |= self.config.is_shard;
         if is_swarm && let SearchMode::Random(random) = &mut options.search {
             (random.seed, random.strategy) = swarm::member(self.config, task.part);
         }
@@ -161,10 +158,10 @@ impl<'a> Runner<'a> {
 }
 
 /// Runs the whole swarm of one case on this machine.
-pub(super) fn run_swarm(
-    config: &config::Check,
+pub(crate) fn run_swarm(
+    config: &CheckOptions,
     selected: &SelectedCase<'_>,
-    bar: &ProgressBar,
+    bar: &dyn Observer,
 ) -> Search {
     let cases = [selected];
     let results = Runner::new(&cases, config, bar).run(&divide(&cases, config, 1), || {});
@@ -174,7 +171,7 @@ pub(super) fn run_swarm(
 
 /// Joins the results of the tasks of one case, which must be in order and have no gaps. Returns the
 /// outcome of the case and the sum of the durations.
-pub(super) fn join(mut results: Vec<Finished>, config: &config::Check) -> (CaseOutcome, Duration) {
+pub(crate) fn join(mut results: Vec<Finished>, config: &CheckOptions) -> (CaseOutcome, Duration) {
     let elapsed = results.iter().map(|result| result.elapsed).sum();
     if config.swarm.is_some() {
         let outcomes = results.into_iter().map(|result| result.outcome);

@@ -1,8 +1,16 @@
 //! Hints that depend on whether a scenario comes from a file or from the flags of `rowlock run`.
 
-use rowlock::{Note, Setting};
+use crate::{Note, Setting};
 
-use super::Origin;
+/// Where the scenarios come from. Hints name the keys of a file or the flags of `rowlock run`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Origin {
+    /// Scenario files.
+    #[default]
+    Files,
+    /// The command line of `rowlock run`.
+    CommandLine,
+}
 
 /// Returns the phrase for a user of `rowlock run`, who has no scenario file.
 fn flag_phrase(setting: Setting) -> &'static str {
@@ -27,7 +35,7 @@ pub(super) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
 }
 
 /// Returns the error for options that select no case.
-pub(super) fn no_case(origin: Origin) -> String {
+pub(crate) fn no_case(origin: Origin) -> String {
     let advice = match origin {
         Origin::Files => "run `rowlock list` to see the available cases",
         Origin::CommandLine => "a program has no variants",

@@ -4,28 +4,26 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use rowlock::internals::engine::server_ids::server_ids_in;
-use rowlock::internals::real::proxy::{ConfirmationRun, Proxy, ProxyError, Search, SearchLimits};
-use rowlock::internals::real::server;
-use rowlock::internals::refuse_programs;
-use rowlock::internals::reports::check::{CaseReport, Finding};
-use rowlock::internals::reports::real::{ConfirmationReport, NoViolationReport};
-use rowlock::internals::reports::replay::{ReplayReport, Summary};
-use rowlock::internals::scenarios::harness::Harness;
-use rowlock::internals::scenarios::replay::free::{Evidence, reproduce};
-use rowlock::internals::scenarios::replay::{
+use rowlock_real::proxy::{Proxy, ProxyError, Search, SearchLimits};
+use rowlock_real::server;
+use rowlock_reports::check::{CaseReport, Finding};
+use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
+use rowlock_reports::replay::{ReplayReport, Summary};
+use rowlock_scenarios::harness::Harness;
+use rowlock_scenarios::replay::free::{Evidence, reproduce};
+use rowlock_scenarios::replay::{
     Confirmation, ObservedOutcome, ReplayError, ReplaySource, StepVerdict,
 };
-use rowlock::internals::scenarios::scenario::Expectation;
-use rowlock::live::{LiveHarness, Target as LiveTarget};
-use rowlock::report::Diagnostic;
-use rowlock::run::{Case, CaseOutcome, Failure, schedule_file};
-use rowlock::{Counts, Progress, Violation, supervise};
+use rowlock_scenarios::scenario::Expectation;
 
-use super::SelectedCase;
-use super::case::Checker;
-use crate::command::replay::replay_with_retries;
-use crate::{config, harnesses};
+use super::check::Checker;
+use super::suite::SelectedCase;
+use crate::live::{LiveHarness, Target as LiveTarget, resolve_target};
+use crate::replay::replay_with_retries;
+use crate::report::Diagnostic;
+use crate::run::permission::refuse_programs;
+use crate::run::{Case, CaseOutcome, Failure, schedule_file};
+use crate::{Counts, Progress, Violation, config, database, harnesses, supervise};
 
 /// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
 const MAX_TRIES: u32 = 200;
@@ -33,7 +31,7 @@ const MAX_TRIES: u32 = 200;
 /// The servers of one command, by the `Debug` form of their targets. Each starts on first use, and
 /// one that fails to start is not tried again.
 #[derive(Default)]
-pub(super) struct Servers {
+pub(crate) struct Servers {
     proxies: BTreeMap<String, Result<Proxy, String>>,
     harnesses: BTreeMap<String, Result<LiveHarness, String>>,
 }
@@ -54,7 +52,7 @@ fn get_or_open<'a, T, E: ToString>(
 fn target_for(case: &Case, requested: Option<&LiveTarget>) -> Result<LiveTarget, Failure> {
     let target = match requested {
         Some(target) => target.clone(),
-        None => config::live_target(case.database.name())?,
+        None => resolve_target(case.database.name())?,
     };
     let is_open = matches!(target, LiveTarget::Postgres | LiveTarget::MySql(_, None));
     let is_available =
@@ -79,14 +77,23 @@ fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
     }
 }
 
+/// Returns how long a program may sleep.
+#[cfg_attr(not(feature = "postgres"), expect(unused_variables))]
+fn program_timeout(options: &super::ExploreOptions) -> Duration {
+    #[cfg(feature = "postgres")]
+    return options.programs.timeout;
+    #[cfg(not(feature = "postgres"))]
+    Duration::from_secs(10)
+}
+
 impl Checker<'_> {
     /// Explores the orders of a case's statements on a real server, and adds the result to `report`.
-    pub(super) fn explore_on_server(
+    pub(crate) fn explore_on_server(
         &mut self,
         selected: &SelectedCase<'_>,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        if !self.config.allow_programs
+        if !self.config.explore.allow_programs
             && let Some(refusal) = refuse_programs(selected.scenario, selected.case)
         {
             return Err(Failure::Files(vec![refusal]));
@@ -98,11 +105,11 @@ impl Checker<'_> {
             Proxy::open(target, config.sandbox)
         })?;
         let mut case = selected.case.clone();
-        case.guarantees.extend(&config.guarantees);
+        case.guarantees.extend(&config.explore.guarantees);
         let limits = SearchLimits {
-            states: config.limits.states,
-            depth: config.limits.depth,
-            program_timeout: config.programs.timeout,
+            states: config.explore.limits.states,
+            depth: config.explore.limits.depth,
+            program_timeout: program_timeout(&config.explore),
         };
         let mut on_run = |counts: &Counts| {
             let progress = Progress {
@@ -114,7 +121,7 @@ impl Checker<'_> {
             self.progress
                 .update(&selected.named, &progress, start.elapsed());
         };
-        let stop = interruption(Duration::from_millis(config.limits.time_ms));
+        let stop = interruption(Duration::from_millis(config.explore.limits.time_ms));
         let search = proxy.explore(&case, &limits, &stop, &mut on_run);
         let server = proxy.version();
         report.elapsed = config.timings.then(|| start.elapsed());
@@ -137,7 +144,7 @@ impl Checker<'_> {
             }
             Ok(Search::Other(exploration)) => {
                 let mut notes = exploration.notes.clone();
-                notes.push(Note::hint(format!("the programs ran on {server}")));
+                notes.push(format!("the programs ran on {server}"));
                 CaseOutcome::Done(*exploration, notes)
             }
             Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
@@ -149,7 +156,7 @@ impl Checker<'_> {
     }
 
     /// Reruns a counterexample of the simulator on a real server.
-    pub(super) fn confirm(
+    pub(crate) fn confirm(
         &mut self,
         selected: &SelectedCase<'_>,
         violation: &Violation,
@@ -157,16 +164,14 @@ impl Checker<'_> {
         let (case, sandbox) = (selected.case, self.config.sandbox);
         (self.progress).announce(&format!("confirming on {}", case.database));
         let target = target_for(case, None)?;
-        let (server, run) = if case.has_programs() {
+        let (server, (confirmation, outcomes)) = if case.has_programs() {
             let proxy = get_or_open(&mut self.servers.proxies, &target, |target| {
                 Proxy::open(target, sandbox)
             })?;
-            let server_ids = server_ids_in(case.database, &violation.schedule);
-            let stop = interruption(Duration::ZERO);
-            let confirmation = match proxy.confirm(case, violation, &server_ids, &stop) {
+            let confirmation = match proxy.confirm(case, violation, &interruption(Duration::ZERO)) {
                 Ok(confirmation) => confirmation,
                 Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
-                Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
+                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
             };
             (proxy.version(), confirmation)
         } else {
@@ -178,7 +183,7 @@ impl Checker<'_> {
                 Err(ReplayError::Harness(error)) => {
                     return Err(Failure::Environment(error.message));
                 }
-                Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
+                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
             };
             let server = harness.version();
             let server = server.map_err(|error| Failure::Environment(error.message))?;
@@ -188,10 +193,9 @@ impl Checker<'_> {
             case: selected.named.clone(),
             server,
             has_programs: case.has_programs(),
-            confirmation: run.confirmation,
-            ignored: run.ignored,
+            confirmation,
         };
-        self.config.html.add_confirmation(&report, &run.outcomes);
+        self.config.html.add_confirmation(&report, &outcomes);
         Ok(report)
     }
 }
@@ -202,15 +206,15 @@ fn replay_violation(
     harness: &mut LiveHarness,
     selected: &SelectedCase<'_>,
     violation: &Violation,
-) -> Result<ConfirmationRun, ReplayError> {
+) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ReplayError> {
     let file = schedule_file(selected.scenario, selected.case, violation);
     let script = ReplaySource::File(&file);
-    let simulated = Some(harnesses::simulated(selected.case.version));
+    let simulated = Some(database::harness(selected.case.version));
     let (replay, tries) = match replay_with_retries(harness, simulated, script, MAX_TRIES) {
         Err(ReplayError::CannotForce(_)) => {
             let result = reproduce(harness, script, Some(selected.case), MAX_TRIES)?;
             let (reproduced, rounds) = (result.reproduced, result.rounds);
-            return Ok(Confirmation::Unforced { reproduced, rounds }.into());
+            return Ok((Confirmation::Unforced { reproduced, rounds }, Vec::new()));
         }
         result => result?,
     };
@@ -238,8 +242,5 @@ fn replay_violation(
             Confirmation::Inconclusive(format!("{}: {description}", summary.name()))
         }
     };
-    Ok(ConfirmationRun {
-        outcomes: outcomes.collect(),
-        ..confirmation.into()
-    })
+    Ok((confirmation, outcomes.collect()))
 }

@@ -6,28 +6,27 @@
 //! 4. the XXH3-128 checksum of all that.
 
 use std::collections::BTreeSet;
+use std::fs;
 use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{env, fs};
 
-use rowlock::internals::explorer::PlanLog;
-use rowlock::internals::model::inspection::Trace;
-use rowlock::internals::output::file::{self, Access};
-use rowlock::internals::output::secrets;
-use rowlock::internals::scenarios::files::require_regular;
-use rowlock::report::Diagnostic;
-use rowlock::run::{CaseOutcome, Failure};
-use rowlock::{Exploration, Verdict, Violation};
+use rowlock_explorer::PlanLog;
+use rowlock_model::inspection::Trace;
+use rowlock_scenarios::files::require_regular;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::Shard;
-use crate::args;
-use crate::command::check::SelectedCase;
-use crate::command::check::tasks::{Finished, Task};
+use crate::output::file::{self, Access};
+use crate::output::secrets;
+use crate::report::Diagnostic;
+use crate::run::suite::SelectedCase;
+use crate::run::tasks::{Finished, Task};
+use crate::run::{CaseOutcome, Failure};
+use crate::{Exploration, Note, Verdict, Violation};
 
 const SIGNATURE: &str = "rowlock shard ";
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -46,7 +45,7 @@ pub(super) struct Header {
 pub(super) struct Identity {
     /// The paths on the command line.
     pub(super) paths: Vec<String>,
-    /// See [`describe_options`].
+    /// See [`super::Job::options`].
     pub(super) options: Map<String, Value>,
     /// See [`digests`].
     pub(super) files: Vec<(String, String)>,
@@ -64,20 +63,6 @@ impl Identity {
             files: digests(cases),
         }
     }
-}
-
-/// Returns everything on the command line and in the environment that can change the result of a
-/// search. Options are named as on the command line, without the leading dashes.
-pub(super) fn describe_options(args: &args::Check) -> Result<Map<String, Value>, Failure> {
-    let Ok(Value::Object(mut options)) = serde_json::to_value(&args.options) else {
-        return Err(Failure::Internal(
-            "internal error: the options cannot be serialized".to_owned(),
-        ));
-    };
-    options.insert("allow-programs".to_owned(), args.allow_programs.into());
-    let plans = env::var("ROWLOCK_PLANS").ok().filter(|v| !v.is_empty());
-    options.insert("ROWLOCK_PLANS".to_owned(), plans.into());
-    Ok(options)
 }
 
 /// Returns the path of each scenario that has selected cases, with a digest of its text and of the

@@ -4,60 +4,72 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rowlock::internals::engine::interrupt;
-use rowlock::internals::output::{file, write_schedule};
-use rowlock::internals::reports::check::{CaseReport, Finding, Problem, ProblemKind};
-use rowlock::internals::reports::replay::ReplayReport;
-use rowlock::internals::reports::status::Status;
-use rowlock::internals::reports::terminal::highlighted_events;
-use rowlock::internals::scenarios::replay::{
-    Conclusion, ReplaySource, replay, replay_with_any_plans,
-};
-use rowlock::internals::scenarios::scenario::{Expectation, StepAction, Test};
-use rowlock::internals::scenarios::source::Text;
-use rowlock::report::{CaseResult, Diagnostic};
-use rowlock::run::{Case, CaseOutcome, Failure, ScheduleFile, schedule_file, schedule_file_name};
-use rowlock::{Event, Exploration, Limits, PlanMode, Random, Verdict, Violation, supervise};
+use rowlock_engine::interrupt;
+use rowlock_reports::check::{CaseReport, Finding, Problem, ProblemKind};
+use rowlock_reports::replay::ReplayReport;
+use rowlock_reports::status::Status;
+use rowlock_reports::terminal::highlighted_events;
+use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay, replay_with_any_plans};
+use rowlock_scenarios::scenario::{Expectation, StepAction, Test};
+use rowlock_scenarios::source::Text;
 
-use super::{Origin, Search, SelectedCase, hints, real};
-use crate::args::CheckFormat;
-use crate::progress::ProgressBar;
-use crate::scripts::{ReplayFailure, ReplayItem, pinned_items};
-use crate::{config, harnesses};
+use super::suite::{self, Search, SelectedCase};
+use super::{
+    Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
+    ScheduleFile, origin, real, schedule_file, schedule_file_name,
+};
+use crate::output::{file, write_schedule};
+use crate::replay::scripts::{ReplayFailure, ReplayItem, pinned_items};
+use crate::report::{CaseResult, Diagnostic};
+use crate::{Event, Exploration, Limits, PlanMode, Verdict, Violation, database, supervise};
 
 /// The time that pinned schedules get even if the search has used up the time limit.
 const PINNED_TIME_MIN_MS: u64 = 400;
 
+/// Checks one case of a scenario as `rowlock check` does: searches it, compares the verdict with the
+/// one that the file expects, confirms a counterexample if [`CheckOptions::confirm`] is set, and runs
+/// the pinned schedules. Whatever goes wrong becomes one of the report's
+/// [`problems`](CaseReport::problems), so [`CaseReport::status`] covers everything.
+///
+/// Each call starts its own temporary server. A [`Suite`](super::Suite) shares one among its cases.
+pub fn check(scenario: &Scenario, case: &Case, options: &CheckOptions) -> CaseReport {
+    let selected = SelectedCase::new(scenario, case);
+    if let Err(failure) = suite::validate(&[&selected], options) {
+        let mut report = CaseReport::new(selected.named);
+        add_failure(&mut report, failure);
+        return report;
+    }
+    let search = suite::search_alone(options, &selected, &());
+    Checker::new(options, &(), 1).complete(&selected, search)
+}
+
 /// Completes the reports of cases, and owns the real servers that this needs.
-pub(super) struct Checker<'a> {
-    pub(super) config: &'a config::Check,
-    pub(super) progress: &'a ProgressBar,
-    pub(super) servers: real::Servers,
-    origin: Origin,
+pub(crate) struct Checker<'a> {
+    pub(crate) config: &'a CheckOptions,
+    pub(crate) progress: &'a dyn Observer,
+    pub(crate) servers: real::Servers,
     /// Whether a counterexample is shown even if the file expects it.
     shows_expected: bool,
 }
 
 impl<'a> Checker<'a> {
-    /// Creates the checker for a command that reports on `file_count` files.
-    pub(super) fn new(
-        config: &'a config::Check,
-        origin: Origin,
-        progress: &'a ProgressBar,
+    /// Creates the checker for a run that reports on `file_count` files.
+    pub(crate) fn new(
+        config: &'a CheckOptions,
+        progress: &'a dyn Observer,
         file_count: usize,
     ) -> Checker<'a> {
         Checker {
             config,
             progress,
             servers: real::Servers::default(),
-            origin,
-            shows_expected: file_count == 1 || config.report.steps,
+            shows_expected: file_count == 1 || config.replay_hints == ReplayHints::Always,
         }
     }
 
     /// Does what remains after the search of a case. A failure becomes a problem of the case, so
     /// that a missing server neither hides the verdict nor stops the other cases.
-    pub(super) fn complete(&mut self, selected: &SelectedCase<'_>, search: Search) -> CaseReport {
+    pub(crate) fn complete(&mut self, selected: &SelectedCase<'_>, search: Search) -> CaseReport {
         let mut report = CaseReport::new(selected.named.clone());
         report.is_explored = !selected.case.processes.is_empty();
         let completed = supervise::catch(|| match self.config.real {
@@ -77,7 +89,7 @@ impl<'a> Checker<'a> {
         search: Search,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        let limits = &self.config.limits;
+        let limits = &self.config.explore.limits;
         let mut elapsed_ms = 0;
         if let Some((outcome, elapsed)) = search {
             elapsed_ms = elapsed.as_millis() as u64;
@@ -96,7 +108,7 @@ impl<'a> Checker<'a> {
         }
         report.replay_hint = self.replay_hint(selected, report);
         // Pinned schedules do not depend on the seed, so they run only once.
-        if (selected.named.seed).is_some_and(|seed| seed != self.config.seed) {
+        if (selected.named.seed).is_some_and(|seed| seed != self.config.seed()) {
             return Ok(());
         }
         let remaining = Limits {
@@ -108,6 +120,11 @@ impl<'a> Checker<'a> {
         };
         let items = pinned_items(selected.scenario, selected.case, &[]);
         report.pinned_count = items.len();
+        if !items.is_empty() && !database::is_enabled(selected.case.database) {
+            let diagnostic = super::disabled(selected.scenario, selected.case);
+            add_problem(report, ProblemKind::Unsupported, diagnostic);
+            return Ok(());
+        }
         supervise::run(&remaining, || {
             let items = items.iter().take_while(|_| !interrupt::is_pending());
             items.for_each(|item| self.add_pinned(item, report));
@@ -115,7 +132,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Adds the outcome of a search to `report`.
-    pub(super) fn add_outcome(
+    pub(crate) fn add_outcome(
         &self,
         selected: &SelectedCase<'_>,
         outcome: CaseOutcome,
@@ -152,20 +169,20 @@ impl<'a> Checker<'a> {
             CaseOutcome::Done(exploration, notes) => {
                 result.found = exploration.verdict.to_string();
                 result.as_expected = meets_expectation(expect, &exploration.verdict);
-                result.notes = hints::render(&notes, self.origin);
+                result.notes = origin::render(&notes, self.config.origin);
                 if let Some(directory) = &self.config.write_schedules
                     && let Err(failure) = save_all(
                         selected,
                         &exploration,
                         directory,
-                        &self.config.limits,
+                        &self.config.explore.limits,
                         &mut result,
                     )
                 {
                     add_failure(report, failure);
                 }
                 if let (Verdict::Violated(violation), Origin::Files) =
-                    (&exploration.verdict, self.origin)
+                    (&exploration.verdict, self.config.origin)
                 {
                     report.line = locate(selected, violation);
                 }
@@ -180,8 +197,8 @@ impl<'a> Checker<'a> {
     /// Replays a pinned schedule on the simulator. The simulator is deterministic, so it is retried
     /// only with other query plans.
     fn add_pinned(&self, item: &ReplayItem<'_>, report: &mut CaseReport) {
-        let mut harness = harnesses::simulated(item.version);
-        let run = match self.config.plans {
+        let mut harness = database::harness(item.version);
+        let run = match self.config.explore.plans {
             Some(PlanMode::Default) => replay(&mut *harness, item.script),
             _ => replay_with_any_plans(&mut *harness, item.script),
         };
@@ -214,7 +231,7 @@ impl<'a> Checker<'a> {
     fn replay_hint(&self, selected: &SelectedCase<'_>, report: &CaseReport) -> Option<String> {
         let violation = report.violation()?;
         let is_shown = self.shows_expected || !report.status().is_success();
-        if !is_shown || self.config.report.format == CheckFormat::Json {
+        if !is_shown || self.config.replay_hints == ReplayHints::Never {
             return None;
         }
         if selected.case.has_programs() {
@@ -233,7 +250,7 @@ impl<'a> Checker<'a> {
                         selected,
                         violation,
                         &schedule_path(selected, &directory),
-                        &self.config.limits,
+                        &self.config.explore.limits,
                     )
                 }),
         };
@@ -315,7 +332,7 @@ fn save(
 ) -> Result<String, Failure> {
     let schedule = schedule_file(selected.scenario, selected.case, violation);
     let still_replays = |masked: &ScheduleFile| {
-        let mut harness = harnesses::simulated(selected.case.version);
+        let mut harness = database::harness(selected.case.version);
         let replay = supervise::run(limits, || replay(&mut *harness, ReplaySource::File(masked)));
         matches!(replay, Ok(Ok(replay)) if replay.conclusion == Conclusion::Confirmed)
     };

@@ -1,4 +1,4 @@
-//! `--html FILE`: collects the results of a command and writes them as an HTML report.
+//! Collects the results of checks and replays, and writes them as an HTML report.
 
 mod runs;
 
@@ -6,20 +6,18 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rowlock::internals::output::{file, write_html_report};
-use rowlock::internals::reports::check::{CaseReport, Finding};
-use rowlock::internals::reports::html::{self, RealRun, Report};
-use rowlock::internals::reports::real::ConfirmationReport;
-use rowlock::internals::reports::replay::ReplayReport;
-use rowlock::internals::reports::status::Status;
-use rowlock::internals::reports::unforced::UnforcedReport;
-use rowlock::internals::scenarios::replay::{Confirmation, ObservedOutcome};
-use rowlock::report::{Case as ReportCase, Diagnostic};
-use rowlock::run::{Case, Failure, Scenario};
+use rowlock_reports::check::{CaseReport, Finding};
+use rowlock_reports::html::{self, RealRun, Report};
+use rowlock_reports::real::ConfirmationReport;
+use rowlock_reports::replay::ReplayReport;
+use rowlock_reports::status::Status;
+use rowlock_reports::unforced::UnforcedReport;
+use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
-use crate::exit::Exit;
-use crate::output::Output;
-use crate::scripts::ReplayItem;
+use crate::output::{file, write_html_report};
+use crate::replay::scripts::ReplayItem;
+use crate::report::{Case as ReportCase, Diagnostic};
+use crate::run::{Case, Failure, Scenario};
 
 /// The width of a diagnostic in the report, in characters.
 const DIAGNOSTIC_WIDTH: usize = 100;
@@ -27,15 +25,14 @@ const DIAGNOSTIC_WIDTH: usize = 100;
 /// The minimum time between two writes of the file while the command runs.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The report of one command. Without `--html`, every method does nothing.
-#[derive(Clone, Debug)]
-pub(crate) struct HtmlReport(Option<Arc<Mutex<Draft>>>);
+/// An HTML report, to which checks and replays add their results. Clones share one report. The
+/// default has no file, and ignores everything.
+#[derive(Clone, Debug, Default)]
+pub struct HtmlReport(Option<Arc<Mutex<Draft>>>);
 
 #[derive(Clone, Debug)]
 struct Draft {
     path: PathBuf,
-    /// Whether standard output is read by people, so that it can name the file.
-    is_human: bool,
     report: Report,
     /// The case that the last entry of the report belongs to.
     last: Option<ReportCase>,
@@ -43,12 +40,11 @@ struct Draft {
 }
 
 impl HtmlReport {
-    /// Creates the report for `--html`. `is_human` says whether people read standard output.
-    pub(crate) fn new(path: Option<PathBuf>, is_human: bool) -> HtmlReport {
+    /// Creates an empty report that will be written to `path`, if there is one.
+    pub fn new(path: Option<PathBuf>) -> HtmlReport {
         HtmlReport(path.map(|path| {
             Arc::new(Mutex::new(Draft {
                 path,
-                is_human,
                 report: Report::default(),
                 last: None,
                 next_save: Instant::now(),
@@ -56,7 +52,8 @@ impl HtmlReport {
         }))
     }
 
-    pub(crate) fn is_requested(&self) -> bool {
+    /// Returns whether the report has a file.
+    pub fn is_requested(&self) -> bool {
         self.0.is_some()
     }
 
@@ -65,39 +62,29 @@ impl HtmlReport {
         Some(draft.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Runs a command and then writes the report and prints its path, even if the command fails.
-    pub(crate) fn write_after(
-        &self,
-        output: &Output,
-        command: impl FnOnce() -> Result<Exit, Failure>,
-    ) -> Result<Exit, Failure> {
-        if let Some(draft) = self.draft() {
-            draft.refuse_input_file()?;
-            // This replaces an earlier report, and detects a wrong path before a long search.
-            draft.save_unfinished()?;
-        }
-        let result = command();
-        let Some(mut draft) = self.draft() else {
-            return result;
+    /// Writes the results so far, marked as incomplete. Call this before a long search, to replace
+    /// an earlier report and to detect a wrong path.
+    ///
+    /// # Errors
+    /// Fails if the file cannot be written, or if its name is that of an input file.
+    pub fn save_unfinished(&self) -> Result<(), Failure> {
+        let Some(draft) = self.draft() else {
+            return Ok(());
         };
-        let exit = match result {
-            Ok(exit) => exit,
-            Err(Failure::BrokenPipe) => {
-                return draft.save_unfinished().and(Err(Failure::BrokenPipe));
-            }
-            Err(failure) => {
-                output.report_failure(&failure);
-                draft.add_failure(&failure);
-                Exit::from(&failure)
-            }
+        draft.refuse_input_file()?;
+        draft.save_unfinished()
+    }
+
+    /// Writes the complete report, and returns the path of its file if it has one.
+    ///
+    /// # Errors
+    /// Fails as [`save_unfinished`](Self::save_unfinished) does.
+    pub fn save(&self) -> Result<Option<PathBuf>, Failure> {
+        let Some(draft) = self.draft() else {
+            return Ok(None);
         };
-        draft.save()?;
-        let line = format!("HTML report: {}", draft.path.display());
-        match draft.is_human {
-            true => output.line(&line)?,
-            false => output.error_line(&line),
-        }
-        Ok(exit)
+        draft.refuse_input_file()?;
+        draft.save().map(|()| Some(draft.path.clone()))
     }
 
     /// Changes the report. The file is updated from time to time, so that a command that is killed
@@ -116,7 +103,7 @@ impl HtmlReport {
     }
 
     /// Adds an error that is not specific to a case, such as a file that cannot be loaded.
-    pub(crate) fn add_failure(&self, failure: &Failure) {
+    pub fn add_failure(&self, failure: &Failure) {
         self.update(|draft| draft.add_failure(failure));
     }
 

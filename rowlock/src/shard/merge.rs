@@ -1,99 +1,83 @@
-//! `rowlock merge`: verifies that some shards make up one whole check, and reports on it.
+//! Verifies that some shards make up one whole check, and joins their results.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use rowlock::input;
-use rowlock::run::Failure;
-use serde_json::Value;
+use rowlock_scenarios::files::Project;
+use serde_json::{Map, Value};
 
 use super::file::{self, Header};
 use super::refuse_real_server;
-use crate::args::{self, CheckFormat};
-use crate::command::check::tasks::{self, Finished};
-use crate::command::check::{Origin, Search, SelectedCase, report_scenarios, select_files, swarm};
-use crate::config;
-use crate::exit::Exit;
-use crate::output::Output;
+use crate::run::suite::{Search, SelectedCase};
+use crate::run::tasks::{self, Finished};
+use crate::run::{CheckOptions, Failure, Suite, swarm};
 
 /// The number of missing shards that an error names.
 const MISSING_SHOWN: usize = 20;
 
-/// Report on a check that was divided with `check --shard`
-///
-/// Prints the same report and has the same exit code as the undivided check. The scenario files
-/// must be at the paths that the shards were given. If a shard is missing, repeated, damaged or
-/// from another check, there is no report and the exit code is 2.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Example:
-  rowlock check scenarios --shard 1/2 --shard-file 1.shard
-  rowlock check scenarios --shard 2/2 --shard-file 2.shard
-  rowlock merge 1.shard 2.shard --format junit > junit.xml")]
-pub(crate) struct Args {
-    /// The files of all shards, in any order
-    #[arg(required = true, value_name = "FILE")]
-    shards: Vec<PathBuf>,
-    /// Let --confirm run the programs that the scenario files name; use this only for files that
-    /// you trust
-    #[arg(long)]
-    allow_programs: bool,
-    /// Rerun each counterexample on a real server, as `rowlock check --confirm` does
-    #[arg(long, help_heading = "Counterexamples")]
-    confirm: bool,
-    /// Write each counterexample to a schedule file in this directory
-    #[arg(long, value_name = "DIR", help_heading = "Counterexamples")]
-    write_schedules: Option<PathBuf>,
-    #[command(flatten)]
-    sandbox: args::SandboxOption,
-    #[command(flatten)]
-    report: args::Report<CheckFormat>,
-    /// Report how long the searches of each case took together
-    #[arg(long, help_heading = "Report")]
-    timings: bool,
-}
-
 /// The results of all shards, by the `case` and the `part` of their task.
 type Results = BTreeMap<(usize, usize), Finished>;
 
-/// Merges the shards and prints the report.
-pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
-    let (header, results) = read_all(&args.shards)?;
-    let identity = header.identity;
-    // The files supply only options of the search, and never a path to write or a permission.
-    let options = serde_json::from_value(Value::Object(identity.options))
-        .map_err(|error| Failure::Usage(file::other_build(&error)))?;
-    let config = config::Check {
-        allow_programs: args.allow_programs,
-        ..config::Check::from_args(args::CheckOptions {
-            confirm: args.confirm,
-            sandbox: args.sandbox,
-            write_schedules: args.write_schedules,
-            report: args.report,
-            timings: args.timings,
-            ..options
-        })?
-    };
-    refuse_real_server(&config)?;
-    config.html.write_after(output, || {
-        let paths: Vec<PathBuf> = identity.paths.iter().map(PathBuf::from).collect();
+/// The results of all shards of one check.
+#[derive(Debug)]
+pub struct Shards {
+    header: Header,
+    results: Results,
+}
+
+impl Shards {
+    /// Reads the files of the shards, in any order.
+    ///
+    /// # Errors
+    /// Fails if a shard is missing, repeated, damaged or from another check.
+    pub fn read(files: &[PathBuf]) -> Result<Shards, Failure> {
+        let (header, results) = read_all(files)?;
+        Ok(Shards { header, results })
+    }
+
+    /// Returns the paths that the shards loaded their scenarios from.
+    ///
+    /// # Errors
+    /// Fails if one is outside the project of the working directory.
+    pub fn paths(&self) -> Result<Vec<PathBuf>, Failure> {
+        let paths = self.header.identity.paths.iter();
+        let paths: Vec<PathBuf> = paths.map(PathBuf::from).collect();
         require_in_project(&paths)?;
-        let loaded = input::load_each_scenario(&paths, &config.filter)?;
-        let files = select_files(&loaded, &config);
-        let cases: Vec<&SelectedCase<'_>> = files.iter().flat_map(|file| &file.cases).collect();
-        if let Some(path) = first_difference(&identity.files, &file::digests(&cases)) {
+        Ok(paths)
+    }
+
+    /// Decodes the [options](super::Job::options) that the shards recorded.
+    ///
+    /// # Errors
+    /// Fails if they do not fit `T`.
+    pub fn options<T: serde::de::DeserializeOwned>(&self) -> Result<T, Failure> {
+        let options: Map<String, Value> = self.header.identity.options.clone();
+        serde_json::from_value(Value::Object(options))
+            .map_err(|error| Failure::Usage(file::other_build(&error)))
+    }
+
+    /// Gives the results to a suite, whose [`run`](Suite::run) then reports them instead of
+    /// searching. The suite must have the options that the shards searched with.
+    ///
+    /// # Errors
+    /// Fails if the cases of the suite are not those that the shards checked.
+    pub fn merge_into(self, suite: &mut Suite<'_>) -> Result<(), Failure> {
+        let (cases, config) = (suite.cases(), suite.config);
+        refuse_real_server(config)?;
+        if let Some(path) = first_difference(&self.header.identity.files, &file::digests(&cases)) {
             return Err(Failure::Usage(format!(
                 "{path} is not what the shards checked: the file, its setup or its server version \
                  was changed, or it was added or cannot be loaded here"
             )));
         }
-        if config.confirm && !config.allow_programs && cases.iter().any(|s| s.case.has_programs()) {
+        if config.confirm && !config.explore.allow_programs && suite.has_programs() {
             let message = "--confirm runs the programs of the scenarios; add --allow-programs";
             return Err(Failure::Usage(message.to_owned()));
         }
-        let searches = join(&cases, results, header.shard.count.into(), &config)?;
-        report_scenarios(&loaded, Origin::Files, Some(searches), &config, output)
-    })
+        let searches = join(&cases, self.results, self.header.shard.count.into(), config)?;
+        suite.merged = Some(searches);
+        Ok(())
+    }
 }
 
 /// Fails if a shard names a scenario outside the project of the working directory.
@@ -138,7 +122,8 @@ fn read_all(paths: &[PathBuf]) -> Result<(Header, Results), Failure> {
         results.extend(found);
         first.get_or_insert((path, header));
     }
-    let (_, header) = first.expect("the command line has at least one file");
+    let (_, header) =
+        first.ok_or_else(|| Failure::Usage("there is no shard to merge".to_owned()))?;
     let count = header.shard.count;
     let missing = (1..=count).filter(|number| !seen.contains_key(number));
     let mut missing: Vec<String> = missing.map(|n| format!("{n}/{count}")).collect();
@@ -204,7 +189,7 @@ fn join(
     cases: &[&SelectedCase<'_>],
     mut results: Results,
     shards: usize,
-    config: &config::Check,
+    config: &CheckOptions,
 ) -> Result<Vec<Search>, Failure> {
     let mut searches: Vec<Search> = cases.iter().map(|_| None).collect();
     for tasks in tasks::divide(cases, config, shards).chunk_by(|a, b| a.case == b.case) {

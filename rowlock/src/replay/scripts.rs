@@ -1,12 +1,13 @@
 //! Collects the schedules that a command runs, from schedule files and from the pinned schedules of
 //! scenarios.
 
-use rowlock::input::{CaseFilter, InputFile};
-use rowlock::internals::scenarios::pinned::Pinned;
-use rowlock::internals::scenarios::replay::{ReplayError, ReplaySource};
-use rowlock::report::{Case as ReportCase, Diagnostic};
-use rowlock::run::{Case, Failure, Scenario};
-use rowlock::{ErrorClass, ServerVersion};
+use rowlock_scenarios::pinned::Pinned;
+use rowlock_scenarios::replay::{ReplayError, ReplaySource};
+
+use crate::input::{CaseFilter, InputFile};
+use crate::report::{Case as ReportCase, Diagnostic};
+use crate::run::{Case, Failure, Scenario};
+use crate::{ErrorClass, ServerVersion};
 
 /// A schedule selected for replay.
 pub(crate) struct ReplayItem<'a> {

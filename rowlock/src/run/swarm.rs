@@ -1,13 +1,12 @@
 //! Swarm verification (Holzmann, Joshi and Groce, IEEE TSE 2011): many independent, bounded
 //! searches that differ in their seed and strategy, for a case that is too large to exhaust.
 
-use rowlock::internals::model::scope::Scope;
-use rowlock::run::CaseOutcome;
-use rowlock::{
+use rowlock_model::scope::Scope;
+
+use super::{CaseOutcome, CheckOptions};
+use crate::{
     Counts, Exploration, IncompleteReason, Note, SearchStage, Strategy, VacuousReason, Verdict,
 };
-
-use crate::config;
 
 /// The strategies that the members use in turn, with their names for `--strategy`.
 const STRATEGIES: [(Strategy, &str); 6] = [
@@ -20,13 +19,13 @@ const STRATEGIES: [(Strategy, &str); 6] = [
 ];
 
 /// Returns the seed and the strategy of the member with this zero-based index.
-pub(super) fn member(config: &config::Check, index: usize) -> (u64, Strategy) {
-    let seed = config.seed.wrapping_add(index as u64);
+pub(crate) fn member(config: &CheckOptions, index: usize) -> (u64, Strategy) {
+    let seed = config.seed().wrapping_add(index as u64);
     (seed, STRATEGIES[index % STRATEGIES.len()].0)
 }
 
 /// Returns whether the outcome of a member ends its swarm.
-pub(super) fn is_decisive(outcome: &CaseOutcome) -> bool {
+pub(crate) fn is_decisive(outcome: &CaseOutcome) -> bool {
     match outcome {
         CaseOutcome::Done(exploration, _) => matches!(exploration.verdict, Verdict::Violated(_)),
         CaseOutcome::Unsupported(_) | CaseOutcome::Invalid(_) | CaseOutcome::Internal(_) => true,
@@ -35,9 +34,9 @@ pub(super) fn is_decisive(outcome: &CaseOutcome) -> bool {
 
 /// Returns the outcome of a swarm from those of its members, in order. Members after the first
 /// decisive one do not count.
-pub(super) fn combine(
+pub(crate) fn combine(
     outcomes: impl Iterator<Item = CaseOutcome>,
-    config: &config::Check,
+    config: &CheckOptions,
 ) -> CaseOutcome {
     let mut members = Vec::new();
     for outcome in outcomes {
@@ -89,11 +88,11 @@ fn total(members: &[Exploration]) -> Counts {
     }
 }
 
-fn how_to_repeat(config: &config::Check, index: usize) -> String {
+fn how_to_repeat(config: &CheckOptions, index: usize) -> String {
     format!(
         "found by search {} of the swarm, which is `--random {} --seed {} --strategy {}`",
         index + 1,
-        config.random.unwrap_or_default(),
+        config.random().map_or(0, |random| random.executions),
         member(config, index).0,
         STRATEGIES[index % STRATEGIES.len()].1,
     )
@@ -112,7 +111,7 @@ fn is_refutable(verdict: &Verdict) -> bool {
 fn without_violation(
     members: &[Exploration],
     counts: &Counts,
-    config: &config::Check,
+    config: &CheckOptions,
 ) -> Exploration {
     let informative = || members.iter().filter(|m| !is_refutable(&m.verdict));
     let is_vacuous = |member: &&Exploration| matches!(member.verdict, Verdict::Vacuous(_));
@@ -129,14 +128,17 @@ fn without_violation(
         })
         .collect();
     let (executions, searches) = (counts.executions, members.len());
-    let coverage = config.coverage.then(|| {
-        let sum: u64 = members.iter().map(|member| member.counts.states).sum();
-        format!(
-            "at least {} distinct states (the most in one search); {sum} summed over the \
+    let coverage = config
+        .random()
+        .is_some_and(|random| random.coverage)
+        .then(|| {
+            let sum: u64 = members.iter().map(|member| member.counts.states).sum();
+            format!(
+                "at least {} distinct states (the most in one search); {sum} summed over the \
              searches, which may overlap",
-            counts.states
-        )
-    });
+                counts.states
+            )
+        });
     let reason = match limits.first() {
         None => IncompleteReason::Sampled {
             executions,

@@ -1,20 +1,19 @@
 //! Converts counterexamples and replays into the runs that an HTML report steps through.
 
-use rowlock::internals::model::inspection::Trace;
-use rowlock::internals::reports::frame::OutcomeText;
-use rowlock::internals::reports::html::{Finding, RealOutcome, RealRun, Run, RunKind, Step};
-use rowlock::internals::reports::plans;
-use rowlock::internals::reports::replay::{ReplayReport, Summary};
-use rowlock::internals::scenarios::replay::{
+use rowlock_model::inspection::Trace;
+use rowlock_reports::frame::OutcomeText;
+use rowlock_reports::html::{Finding, RealOutcome, RealRun, Run, RunKind, Step};
+use rowlock_reports::plans;
+use rowlock_reports::replay::{ReplayReport, Summary};
+use rowlock_scenarios::replay::{
     Conclusion, ObservedOutcome, Replay, ReplaySource, StepVerdict, observed_outcomes,
     replay_with_any_plans, replay_with_trace,
 };
-use rowlock::report::CaseResult;
-use rowlock::run::{Case, Scenario, schedule_file};
-use rowlock::{Verdict, Violation};
 
-use crate::harnesses;
-use crate::scripts::ReplayItem;
+use crate::replay::scripts::ReplayItem;
+use crate::report::CaseResult;
+use crate::run::{Case, Scenario, schedule_file};
+use crate::{Verdict, Violation, database};
 
 /// Returns the counterexample of a case, followed by those of its plan-dependent warnings.
 pub(super) fn counterexamples(scenario: &Scenario, case: &Case, result: &CaseResult) -> Vec<Run> {
@@ -45,7 +44,7 @@ pub(super) fn counterexamples(scenario: &Scenario, case: &Case, result: &CaseRes
 
 /// Returns the run of a replay on the simulator, which is repeated to record its states.
 pub(super) fn simulated_replay(item: &ReplayItem<'_>, result: &ReplayReport) -> Run {
-    let mut harness = harnesses::simulated(item.version);
+    let mut harness = database::harness(item.version);
     let recorded = replay_with_trace(&mut *harness, item.script, &result.replay.plans);
     let trace = recorded.ok().and_then(|(_, trace)| trace);
     from_replay(item, &result.replay, trace)
@@ -77,7 +76,7 @@ pub(super) fn real_replay(item: &ReplayItem<'_>, result: &ReplayReport) -> Run {
 
 /// Runs a schedule on the simulator, if that is possible.
 pub(super) fn simulate(item: &ReplayItem<'_>) -> Option<(Run, Replay)> {
-    let mut harness = harnesses::simulated(item.version);
+    let mut harness = database::harness(item.version);
     let plans = replay_with_any_plans(&mut *harness, item.script)
         .ok()?
         .plans;

@@ -3,50 +3,15 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock::input::{self, InputFile};
-use rowlock::internals::real::server;
-use rowlock::internals::scenarios::harness::{Harness, HarnessError};
-use rowlock::internals::sim::harness::SimHarness;
-use rowlock::live::{LiveHarness, Sandbox, Target as LiveTarget};
-use rowlock::run::Failure;
-use rowlock::servers::{MySql, Pooler};
-use rowlock::{BoxedEngine, ServerVersion};
+use rowlock_real::server;
+use rowlock_scenarios::harness::{Harness, HarnessError};
 
-use crate::config::{self, Target};
-use crate::output::Output;
-use crate::scripts::{ReplayItem, select_items};
-
-/// Returns an empty simulated MySQL or MariaDB database with default settings.
-fn simulated_mysql(version: ServerVersion) -> MySql {
-    match version {
-        ServerVersion::MariaDb(version) => rowlock::mariadb_version(version),
-        _ => rowlock::mysql(),
-    }
-}
-
-/// Returns an empty simulated database of `version`.
-pub(crate) fn simulator(version: ServerVersion) -> BoxedEngine {
-    match version {
-        ServerVersion::Postgres(version) => Box::new(rowlock::postgres_version(version)),
-        ServerVersion::MySql | ServerVersion::MariaDb(_) => Box::new(simulated_mysql(version)),
-        ServerVersion::Sqlite => Box::new(rowlock::sqlite()),
-    }
-}
-
-/// Returns a harness for the simulator of `version`.
-pub(crate) fn simulated(version: ServerVersion) -> Box<dyn Harness> {
-    let name = format!("simulated {version}");
-    Box::new(match version {
-        // The pool size is set later, by a schedule that uses a pooler.
-        ServerVersion::Postgres(version) => SimHarness::new(name, move || {
-            Pooler::new(rowlock::postgres_version(version), 0)
-        }),
-        ServerVersion::MySql | ServerVersion::MariaDb(_) => {
-            SimHarness::new(name, move || simulated_mysql(version))
-        }
-        ServerVersion::Sqlite => SimHarness::new(name, rowlock::sqlite),
-    })
-}
+use super::{OnEvent, ReplayEvent, ReplayOptions, Target};
+use crate::input::{self, InputFile};
+use crate::live::{LiveHarness, Sandbox, Target as LiveTarget};
+use crate::replay::scripts::{ReplayItem, select_items};
+use crate::run::Failure;
+use crate::{ServerVersion, database};
 
 /// A harness, and the simulated version that is closest to its server.
 pub(crate) type VersionedHarness<'a> = (&'a mut dyn Harness, ServerVersion);
@@ -65,7 +30,6 @@ struct OpenHarness {
 pub(crate) struct HarnessCache<'a> {
     target: &'a Target,
     sandbox: Sandbox,
-    output: &'a Output,
     /// The harnesses, by the version that was asked for when they were opened. The key `None`
     /// stands for the server that the target names.
     open: BTreeMap<Option<ServerVersion>, OpenHarness>,
@@ -76,12 +40,10 @@ pub(crate) struct HarnessCache<'a> {
 }
 
 impl<'a> HarnessCache<'a> {
-    /// Creates an empty cache that prints its warnings to `output`.
-    pub(crate) fn new(config: &'a config::Replay, output: &'a Output) -> HarnessCache<'a> {
+    pub(crate) fn new(config: &'a ReplayOptions) -> HarnessCache<'a> {
         HarnessCache {
             target: &config.target,
             sandbox: config.sandbox,
-            output,
             open: BTreeMap::new(),
             installed: BTreeMap::new(),
             reported: BTreeSet::new(),
@@ -95,7 +57,7 @@ impl<'a> HarnessCache<'a> {
     /// Fails if a file is invalid or the server is unusable.
     pub(crate) fn load_schedules(
         &mut self,
-        config: &config::Replay,
+        config: &ReplayOptions,
     ) -> Result<Vec<InputFile>, Failure> {
         let defaults = self.target.default_versions()?;
         let loaded = input::load_schedules(&config.paths, defaults)?;
@@ -113,7 +75,7 @@ impl<'a> HarnessCache<'a> {
     }
 
     /// Returns the harness for a schedule, opening it if necessary. If the server is not of the
-    /// schedule's version, prints a warning. The result is then `None` for a case that names its
+    /// schedule's version, reports a warning. The result is then `None` for a case that names its
     /// version, because its outcomes are not expected to hold on another.
     ///
     /// # Errors
@@ -121,24 +83,25 @@ impl<'a> HarnessCache<'a> {
     pub(crate) fn get_or_open(
         &mut self,
         item: &ReplayItem<'_>,
+        on_event: &mut OnEvent<'_>,
     ) -> Result<Option<VersionedHarness<'_>>, Failure> {
         let (wanted, key) = (item.version, self.key(item));
         let open = self.open(key)?;
         let (found, server) = (open.version, open.description.clone());
         if found != Some(wanted) && item.case.version.is_some() {
-            self.output.error_line(&format!(
-                "warning: {}: {}: not replayed, because it requires {wanted} and the server is \
+            on_event(ReplayEvent::Warning(&format!(
+                "{}: {}: not replayed, because it requires {wanted} and the server is \
                  {server}",
                 item.case.name(),
                 item.name
-            ));
+            )))?;
             return Ok(None);
         }
         if found != Some(wanted) && self.reported.insert(wanted) {
-            self.output.error_line(&format!(
-                "warning: replaying schedules for {wanted} on {server}; results can differ \
+            on_event(ReplayEvent::Warning(&format!(
+                "replaying schedules for {wanted} on {server}; results can differ \
                  between versions"
-            ));
+            )))?;
         }
         let harness = &mut *self.open(key)?.harness;
         Ok(Some((harness, found.unwrap_or(wanted))))
@@ -177,7 +140,7 @@ impl<'a> HarnessCache<'a> {
                 let target = key.map_or_else(|| target.clone(), LiveTarget::from);
                 Box::new(LiveHarness::open_with(&target, self.sandbox).map_err(environment)?)
             }
-            (Target::Simulator(_), Some(version)) => simulated(version),
+            (Target::Simulator(_), Some(version)) => database::harness(version),
             (Target::Simulator(_), None) => unreachable!("a simulator always has a version"),
         };
         let description = harness.version().map_err(environment)?;

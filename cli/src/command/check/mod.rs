@@ -1,0 +1,115 @@
+//! `rowlock check`: explores scenarios and compares each verdict with the one that the scenario
+//! file expects. A [`reporter`] prints the reports in the requested format.
+
+mod reporter;
+mod shard;
+
+use std::path::PathBuf;
+
+use rowlock::input;
+use rowlock::report::{ProblemKind, RunReport, Status};
+use rowlock::run::{Failure, Suite, SuiteEvent};
+
+use crate::exit::Exit;
+use crate::output::Output;
+use crate::progress::ProgressBar;
+use crate::{args, config, interrupt};
+
+/// Find race conditions in scenario files
+///
+/// Explores all interleavings of each scenario, compares the verdict with the expected one, and runs
+/// the pinned schedules on the simulator. Directories are searched for `*.toml` and `*.spec` files.
+///
+/// A single file is reported case by case, with its counterexamples. Several files get one line
+/// each, and details only where the result is not the expected one.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  rowlock check job.toml --confirm
+  rowlock check scenarios --format junit > junit.xml
+  rowlock check job.toml --on sim:postgres --isolation 'repeatable read'
+  rowlock check job.toml --write-schedules out      then: rowlock replay out/... --on postgres
+  rowlock check big.toml --random 100000 --seed 7")]
+pub(crate) struct Args {
+    /// Scenario files, PostgreSQL isolation specs (`*.spec`), or directories
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    /// Run the programs that the files name with `command` or `setup_command`; use this only for
+    /// files that you trust
+    #[arg(long)]
+    allow_programs: bool,
+    #[command(flatten)]
+    options: args::CheckOptions,
+    #[command(flatten)]
+    shard: shard::Args,
+}
+
+/// Checks every selected case.
+pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    if args.shard.is_requested() {
+        return shard::run(args, output);
+    }
+    let config = config::Check::from_args(args.options, args.allow_programs)?;
+    output.with_html(&config.options.html, config.is_human(), || {
+        let files = input::load_each_scenario(&args.paths, &config.options.filter)?;
+        report(Suite::select(&files, &config.options), &config, output)
+    })
+}
+
+/// Runs a suite and prints the results.
+pub(super) fn report(
+    suite: Suite<'_>,
+    config: &config::Check,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    match config.report.format.is_for_ci() {
+        true => suite.validate()?,
+        false => suite.require_cases()?,
+    }
+    interrupt::install_handler();
+    let all = suite.case_count();
+    let progress = ProgressBar::new(output, all);
+    let mut reporter = reporter::for_format(suite.files(), config, output);
+    reporter.start()?;
+    let report = suite.run(&progress, &mut |event| {
+        progress.suspend(|| match event {
+            SuiteEvent::Case {
+                file,
+                earlier,
+                report,
+            } => reporter.case(file, earlier, report),
+            SuiteEvent::File(report) => reporter.file(report),
+        })
+    })?;
+    progress.clear();
+    if report.unchecked > 0 {
+        let left = report.unchecked;
+        let message = format!("interrupted: {left} of {all} cases were not checked");
+        output.error_line(&message);
+        (config.options.html).add_failure(&Failure::Environment(message));
+    }
+    let exit = exit_status(&report);
+    reporter.finish(&report, exit)?;
+    Ok(exit)
+}
+
+fn exit_status(run: &RunReport) -> Exit {
+    let exits = run.files.iter().map(|file| {
+        let has = |kind| {
+            let mut problems = file.cases.iter().flat_map(|case| &case.problems);
+            problems.any(|problem| problem.kind == kind)
+        };
+        match file.status() {
+            Status::Pass | Status::XFail => Exit::Passed,
+            Status::Inconclusive => Exit::Inconclusive,
+            Status::Fail => Exit::Failed,
+            Status::Error if has(ProblemKind::Internal) => Exit::Internal,
+            Status::Error if file.errors.is_empty() && !has(ProblemKind::Invalid) => {
+                Exit::Environment
+            }
+            Status::Error => Exit::Usage,
+        }
+    });
+    let unchecked = (run.unchecked > 0).then_some(Exit::Inconclusive);
+    exits.chain(unchecked).fold(Exit::Passed, Exit::combine)
+}

@@ -1,0 +1,126 @@
+//! `rowlock check --shard I/N`: runs every Nth task of a check and saves the results in a file.
+
+use std::path::PathBuf;
+use std::{env, io, process, thread};
+
+use rowlock::report::text::pluralize;
+use rowlock::run::{Failure, Suite};
+use rowlock::shard::{self, Job, Shard};
+use rowlock::{input, supervise};
+use serde_json::{Map, Value};
+
+use crate::args::{self, CheckFormat};
+use crate::exit::Exit;
+use crate::output::Output;
+use crate::progress::ProgressBar;
+use crate::{config, interrupt};
+
+/// The options of `rowlock check` that concern shards. The hidden ones are for `rowlock.dask`.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Several machines")]
+#[group(skip)]
+pub(crate) struct Args {
+    /// Run only part I of N of the searches, such as 1/4, and report no verdict; `rowlock merge`
+    /// reports on all parts
+    #[arg(long, value_name = "I/N", requires = "shard_file")]
+    shard: Option<Shard>,
+    /// File to which --shard writes its results
+    #[arg(long, value_name = "FILE", requires = "shard")]
+    shard_file: Option<PathBuf>,
+    /// Print the number of tasks and the input files as JSON, and run nothing
+    #[arg(long, hide = true, conflicts_with = "shard")]
+    describe_tasks: bool,
+    /// Skip the members of a case's swarm that follow one which another shard found decisive
+    #[arg(long, hide = true, num_args = 2, value_names = ["CASE", "MEMBER"], requires = "shard")]
+    swarm_end: Vec<usize>,
+    /// Exit when standard input is closed, so as not to outlive a worker that is killed
+    #[arg(long, hide = true, requires = "shard")]
+    watch_stdin: bool,
+}
+
+impl Args {
+    /// Returns whether the command is something other than an ordinary check.
+    pub(super) fn is_requested(&self) -> bool {
+        self.shard.is_some() || self.describe_tasks
+    }
+}
+
+/// Runs one shard.
+pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
+    refuse_report_options(&args.options)?;
+    let described = describe_options(&args)?;
+    let mut options = config::Check::from_args(args.options, args.allow_programs)?.options;
+    // The merge may be asked for an HTML report.
+    options.explore.record_traces = true;
+    shard::refuse_real_server(&options)?;
+    let loaded = input::load_each_scenario(&args.paths, &options.filter)?;
+    let suite = Suite::select(&loaded, &options);
+    suite.require_cases()?;
+    let (Some(shard), Some(file)) = (args.shard.shard, &args.shard.shard_file) else {
+        let description = serde_json::json!({
+            "tasks": Shard::WHOLE.task_counts(&suite).1,
+            "files": shard::input_paths(&suite),
+            "has_programs": suite.has_programs(),
+        });
+        output.json(&description.to_string())?;
+        return Ok(Exit::Passed);
+    };
+
+    interrupt::install_handler();
+    if args.shard.watch_stdin {
+        thread::spawn(exit_with_stdin);
+    }
+    let swarm_ends = args.shard.swarm_end.chunks_exact(2);
+    let job = Job {
+        file,
+        paths: &args.paths,
+        options: described,
+        swarm_ends: swarm_ends.map(|end| (end[0], end[1])).collect(),
+    };
+    let (own, all) = shard.task_counts(&suite);
+    let count = shard.run(&suite, job, &ProgressBar::new(output, own))?;
+    output.error_line(&format!(
+        "shard {shard}: ran {count} of {}\nthis is not a verdict; run `rowlock merge` on the files of \
+         all shards",
+        pluralize(all as u64, "task"),
+    ));
+    Ok(Exit::Passed)
+}
+
+/// Returns everything on the command line and in the environment that can change the result of a
+/// search. Options are named as on the command line, without the leading dashes.
+fn describe_options(args: &super::Args) -> Result<Map<String, Value>, Failure> {
+    let Ok(Value::Object(mut options)) = serde_json::to_value(&args.options) else {
+        return Err(Failure::Internal(
+            "internal error: the options cannot be serialized".to_owned(),
+        ));
+    };
+    options.insert("allow-programs".to_owned(), args.allow_programs.into());
+    let plans = env::var("ROWLOCK_PLANS").ok().filter(|v| !v.is_empty());
+    options.insert("ROWLOCK_PLANS".to_owned(), plans.into());
+    Ok(options)
+}
+
+/// Rejects the options that a shard would ignore.
+fn refuse_report_options(options: &args::CheckOptions) -> Result<(), Failure> {
+    let given = [
+        ("--format", options.report.format != CheckFormat::Human),
+        ("--steps", options.report.steps),
+        ("--html", options.report.html.is_some()),
+        ("--timings", options.timings),
+        ("--confirm", options.confirm),
+        ("--write-schedules", options.write_schedules.is_some()),
+    ];
+    match given.iter().find(|(_, is_given)| *is_given) {
+        Some((name, _)) => Err(Failure::Usage(format!(
+            "a shard reports no verdict; pass {name} to `rowlock merge` instead"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn exit_with_stdin() {
+    let _ = io::copy(&mut io::stdin(), &mut io::sink());
+    supervise::kill_programs();
+    process::exit(Exit::Inconclusive.number().into());
+}

@@ -1,0 +1,74 @@
+//! Selects the server that schedules run on.
+
+use crate::input::default_versions;
+use crate::live::Target as LiveTarget;
+use crate::run::Failure;
+use crate::{DatabaseName, DefaultVersions, Dialect, ServerVersion};
+
+/// The backend that schedules run on.
+#[derive(Clone, Debug)]
+pub enum Target {
+    /// The simulator for the database that each schedule targets, or for the one named here.
+    Simulator(Option<DatabaseName>),
+    /// A live server.
+    Live(LiveTarget),
+}
+
+impl Target {
+    /// Returns the simulated version that the target names, if any.
+    pub fn version(&self) -> Option<ServerVersion> {
+        match self {
+            Target::Simulator(name) => name.and_then(DatabaseName::version),
+            Target::Live(LiveTarget::PostgresVersion(number)) => {
+                ServerVersion::from_release(Dialect::Postgres, number)
+            }
+            Target::Live(LiveTarget::MySql(flavor, Some(number))) => {
+                ServerVersion::from_release(flavor.dialect(), number)
+            }
+            Target::Live(_) => None,
+        }
+    }
+
+    /// Returns the versions of the databases that name none: the target's own version, then those
+    /// from the environment, then the newest.
+    ///
+    /// # Errors
+    /// Fails if the environment names a version that is not simulated.
+    pub fn default_versions(&self) -> Result<DefaultVersions, Failure> {
+        let defaults = default_versions()?;
+        Ok(self
+            .version()
+            .map_or(defaults, |version| defaults.with(version)))
+    }
+}
+
+/// Resolves the name or URL of a real server, such as `mysql` or `postgres:18`. The name `postgres`
+/// stands for `postgres_url`, if there is one.
+///
+/// # Errors
+/// Fails if the name or the URL is invalid. The message never includes a URL, because it may contain
+/// a password.
+pub fn parse_target(name: &str, postgres_url: Option<&str>) -> Result<LiveTarget, Failure> {
+    let url = postgres_url.filter(|_| name == "postgres");
+    let live = url.unwrap_or(name).parse::<LiveTarget>();
+    if let (Some(_), Ok(live)) = (url, &live)
+        && live.dialect() != Dialect::Postgres
+    {
+        let message = format!(
+            "ROWLOCK_POSTGRES_URL: expected a PostgreSQL URL, found a {} URL",
+            live.dialect()
+        );
+        return Err(Failure::Usage(message));
+    }
+    let origin = url.map_or("--on", |_| "ROWLOCK_POSTGRES_URL");
+    live.map_err(|e| Failure::Usage(format!("{origin}: {e}")))
+}
+
+/// Like [`parse_target`], with the URL in the environment variable `ROWLOCK_POSTGRES_URL`.
+///
+/// # Errors
+/// Fails as [`parse_target`] does.
+pub fn resolve_target(name: &str) -> Result<LiveTarget, Failure> {
+    let url = std::env::var("ROWLOCK_POSTGRES_URL").ok();
+    parse_target(name, url.as_deref().filter(|url| !url.is_empty()))
+}

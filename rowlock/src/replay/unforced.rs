@@ -1,0 +1,61 @@
+//! The fallback of `replay` and `mirror` for a schedule whose order cannot be forced.
+
+use std::path::Path;
+
+use rowlock_reports::unforced::UnforcedReport;
+use rowlock_scenarios::files::Project;
+use rowlock_scenarios::harness::Harness;
+use rowlock_scenarios::replay::free::reproduce;
+use rowlock_scenarios::replay::{ReplayError, ReplaySource};
+
+use super::scripts::ReplayItem;
+use super::{OnEvent, ReplayEvent, ReplayOptions, report_replay_error};
+use crate::input;
+use crate::run::{Case, Failure, Scenario};
+
+/// Runs the processes of `item` freely if `error` says that its order cannot be forced, and
+/// otherwise reports the error.
+pub(super) fn handle(
+    harness: &mut dyn Harness,
+    item: &ReplayItem<'_>,
+    error: ReplayError,
+    config: &ReplayOptions,
+    on_event: &mut OnEvent<'_>,
+) -> Result<(), Failure> {
+    let (ReplayError::CannotForce(reason), Some(harness)) = (&error, harness.free()) else {
+        return report_replay_error(item, error, &config.html, on_event);
+    };
+    let case = original_case(item);
+    let result = reproduce(harness, item.script, case.as_ref(), config.rounds);
+    let result = result.and_then(|reproduction| Ok((reproduction, harness.version()?)));
+    let (reproduction, server) = match result {
+        Ok(result) => result,
+        Err(ReplayError::CannotForce(_)) => {
+            return report_replay_error(item, error, &config.html, on_event);
+        }
+        Err(error) => return report_replay_error(item, error, &config.html, on_event),
+    };
+    let unforced = UnforcedReport {
+        case: item.case.clone(),
+        schedule: item.name.clone(),
+        server,
+        reason: reason.clone(),
+        reproduction,
+    };
+    config.html.add_unforced(item, &unforced);
+    on_event(ReplayEvent::Unforced(&unforced))
+}
+
+/// Returns the case in which a schedule file was found, if its scenario can still be read.
+fn original_case(item: &ReplayItem<'_>) -> Option<Case> {
+    let ReplaySource::File(file) = item.script else {
+        return None;
+    };
+    let path = Path::new(&*file.scenario);
+    let project = Project::of(Path::new(&item.case.file)).including(Path::new("."));
+    project.resolve(path).ok().filter(|real| real.is_file())?;
+    let scenario = Scenario::parse(input::read_source(path).ok()?).ok()?;
+    let wanted = (&file.variant, file.database, file.isolation);
+    let mut cases = scenario.cases.into_iter();
+    cases.find(|case| (&case.variant, case.database, case.isolation) == wanted)
+}

@@ -1,0 +1,89 @@
+//! The options of a check, and the observer of its progress.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::{ExploreOptions, Origin, SearchMode};
+use crate::html::HtmlReport;
+use crate::input::CaseFilter;
+use crate::live::{Sandbox, Target};
+use crate::report::Case;
+use crate::{Progress, Random};
+
+/// Options for [`check`](super::check()) and for a [`Suite`](super::Suite).
+#[derive(Clone, Debug, Default)]
+pub struct CheckOptions {
+    /// The options of each search.
+    pub explore: ExploreOptions,
+    /// The real server to explore on, in place of the simulator. Only a case with external programs
+    /// can be explored there.
+    pub real: Option<Target>,
+    /// Whether to rerun the simulator's counterexamples on a real server: the built-in SQLite, a
+    /// temporary server of the case's database, or `ROWLOCK_POSTGRES_URL` if that is set.
+    pub confirm: bool,
+    /// Whether the SQL runs without the rights of a superuser on a temporary server.
+    pub sandbox: Sandbox,
+    /// The number of random searches, with different seeds and strategies, that make up the swarm of
+    /// each case. Requires [`SearchMode::Random`].
+    pub swarm: Option<u16>,
+    /// The number of searches that run at the same time. If `None`, it is the number of cores, or 1
+    /// if there are external programs, which may share files or ports.
+    pub jobs: Option<usize>,
+    /// The directory to which each counterexample is written as a schedule file.
+    pub write_schedules: Option<PathBuf>,
+    /// The report that the results are added to.
+    pub html: HtmlReport,
+    /// The counterexamples whose report says how to replay them.
+    pub replay_hints: ReplayHints,
+    /// Where the scenarios come from, which determines the wording of hints.
+    pub origin: Origin,
+    /// Whether reports include wall-clock times, which differ between runs.
+    pub timings: bool,
+    /// The cases that a suite selects.
+    pub filter: CaseFilter,
+    /// The number of consecutive seeds that a suite runs each case with. If set, each result is
+    /// labeled with its seed. Requires [`SearchMode::Random`].
+    pub seeds: Option<u16>,
+}
+
+impl CheckOptions {
+    /// Returns the options of the random search, if that is the mode.
+    pub(crate) fn random(&self) -> Option<Random> {
+        match self.explore.search {
+            SearchMode::Random(random) => Some(random),
+            _ => None,
+        }
+    }
+
+    /// Returns the first seed of the random search.
+    pub(crate) fn seed(&self) -> u64 {
+        self.random().map_or(0, |random| random.seed)
+    }
+}
+
+/// The counterexamples that get a [`replay_hint`](super::CaseReport::replay_hint). Without
+/// [`CheckOptions::write_schedules`], their schedules are saved in the temporary directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ReplayHints {
+    /// None of them.
+    #[default]
+    Never,
+    /// Those of cases that did not succeed, and all if only one file is checked.
+    Relevant,
+    /// All of them.
+    Always,
+}
+
+/// Receives the progress of a check, from any of its threads. `()` ignores it.
+pub trait Observer: Sync {
+    /// Is called periodically during the search of `case`, which has run for `elapsed`.
+    fn update(&self, _case: &Case, _progress: &Progress, _elapsed: Duration) {}
+
+    /// Is called before an operation that can be slow and reports no progress.
+    fn announce(&self, _activity: &str) {}
+
+    /// Is called after each case, or in a shard after each task.
+    fn advance(&self) {}
+}
+
+impl Observer for () {}

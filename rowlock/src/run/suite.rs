@@ -1,0 +1,382 @@
+//! Checks the cases of several scenarios, as `rowlock check` does.
+//!
+//! This module selects the cases and runs their searches, and a [`Checker`] completes the report of
+//! each case. A swarm and a shard divide the searches into [`tasks`].
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::check::Checker;
+use super::{
+    Case, CaseOutcome, CheckOptions, ExploreOptions, Failure, Observer, Scenario, SearchMode,
+    check_case, origin, tasks,
+};
+use crate::input::{self, LoadedScenario};
+use crate::replay::scripts::report_case;
+use crate::report::{Case as ReportCase, CaseReport, Diagnostic, FileReport, RunReport};
+use crate::{Threads, supervise};
+
+/// The selected cases of some scenario files.
+#[derive(Debug)]
+pub struct Suite<'a> {
+    files: Vec<SelectedFile<'a>>,
+    pub(crate) config: &'a CheckOptions,
+    /// The search of each case, if shards have run them.
+    pub(crate) merged: Option<Vec<Search>>,
+}
+
+/// A result of [`Suite::run`]. The results arrive in the order of the files and their cases.
+#[derive(Clone, Copy, Debug)]
+pub enum SuiteEvent<'a> {
+    /// A case has been checked.
+    Case {
+        /// The file of the case.
+        file: &'a SelectedFile<'a>,
+        /// The reports of the file's previous cases.
+        earlier: &'a [CaseReport],
+        /// The report of the case.
+        report: &'a CaseReport,
+    },
+    /// The last case of a file has been checked, or the file could not be loaded.
+    File(&'a FileReport),
+}
+
+impl<'a> Suite<'a> {
+    /// Selects the cases of `files` that match [`CheckOptions::filter`].
+    pub fn select(files: &'a [LoadedScenario], options: &'a CheckOptions) -> Suite<'a> {
+        Suite {
+            files: select_files(files, options),
+            config: options,
+            merged: None,
+        }
+    }
+
+    /// Returns the files that have selected cases or could not be loaded.
+    pub fn files(&self) -> &[SelectedFile<'a>] {
+        &self.files
+    }
+
+    pub(crate) fn cases(&self) -> Vec<&SelectedCase<'a>> {
+        self.files.iter().flat_map(|file| &file.cases).collect()
+    }
+
+    /// Returns the number of selected cases.
+    pub fn case_count(&self) -> usize {
+        self.cases().len()
+    }
+
+    /// Returns whether a selected case runs external programs.
+    pub fn has_programs(&self) -> bool {
+        (self.cases().iter()).any(|selected| selected.case.has_programs())
+    }
+
+    /// Checks that the suite can run, without running anything.
+    ///
+    /// # Errors
+    /// Fails if the filter selects nothing, or if an option does not apply to the selected cases.
+    pub fn validate(&self) -> Result<(), Failure> {
+        if self.files.is_empty() {
+            return Err(Failure::Usage(origin::no_case(self.config.origin)));
+        }
+        validate(&self.cases(), self.config)
+    }
+
+    /// Like [`validate`](Self::validate), and also requires a case.
+    ///
+    /// # Errors
+    /// Also fails with the errors of the files if none of them could be loaded.
+    pub fn require_cases(&self) -> Result<(), Failure> {
+        self.validate()?;
+        let errors = self.files.iter().flat_map(|file| file.errors);
+        match self.case_count() {
+            0 => Err(Failure::Files(errors.cloned().collect())),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the cases, and passes each result to `on_event` as soon as it is known. A file that
+    /// could not be loaded is reported in its place and does not stop the others.
+    ///
+    /// # Errors
+    /// Fails as [`validate`](Self::validate) does, and if `on_event` fails.
+    pub fn run(
+        mut self,
+        progress: &dyn Observer,
+        on_event: &mut dyn FnMut(SuiteEvent<'_>) -> Result<(), Failure>,
+    ) -> Result<RunReport, Failure> {
+        self.validate()?;
+        let merged = self.merged.take();
+        let (files, cases, config) = (&self.files, self.cases(), self.config);
+        let mut run = Run {
+            checker: Checker::new(config, progress, files.len()),
+            on_event,
+            progress,
+            report: RunReport::default(),
+        };
+        let start = Instant::now();
+        if let Some(mut searches) = merged.map(Vec::into_iter) {
+            run.check_files(files, |_| {
+                searches.next().filter(|_| !supervise::is_interrupted())
+            })?;
+        } else if config.swarm.is_none() && jobs(&cases, config).min(cases.len()) > 1 {
+            run.check_in_parallel(files, &cases, config)?;
+        } else {
+            run.check_files(files, |selected| {
+                (!supervise::is_interrupted()).then(|| search_alone(config, selected, progress))
+            })?;
+        }
+        run.report.elapsed = config.timings.then(|| start.elapsed());
+        Ok(run.report)
+    }
+}
+
+/// A file that has selected cases, or that could not be loaded.
+#[derive(Debug)]
+pub struct SelectedFile<'a> {
+    /// The path, as it was given.
+    pub path: &'a str,
+    /// The title of the scenario, which is empty if the file could not be loaded.
+    pub title: &'a str,
+    errors: &'a [Diagnostic],
+    cases: Vec<SelectedCase<'a>>,
+}
+
+impl SelectedFile<'_> {
+    /// Returns the selected cases.
+    pub fn cases(&self) -> impl Iterator<Item = &ReportCase> {
+        self.cases.iter().map(|selected| &selected.named)
+    }
+}
+
+/// A selected case and its scenario.
+#[derive(Clone, Debug)]
+pub(crate) struct SelectedCase<'a> {
+    pub(crate) scenario: &'a Scenario,
+    pub(crate) case: &'a Case,
+    pub(crate) named: ReportCase,
+}
+
+impl<'a> SelectedCase<'a> {
+    pub(super) fn new(scenario: &'a Scenario, case: &'a Case) -> SelectedCase<'a> {
+        SelectedCase {
+            scenario,
+            case,
+            named: report_case(scenario, case),
+        }
+    }
+}
+
+fn select_files<'a>(files: &'a [LoadedScenario], config: &CheckOptions) -> Vec<SelectedFile<'a>> {
+    let files = files.iter().map(|file| match file {
+        Ok(scenario) => SelectedFile {
+            path: &scenario.source.path,
+            title: &scenario.title,
+            errors: &[],
+            cases: with_seeds(select_cases(scenario, &config.filter), config),
+        },
+        Err(broken) => SelectedFile {
+            path: &broken.path,
+            title: "",
+            errors: &broken.errors,
+            cases: Vec::new(),
+        },
+    });
+    files
+        .filter(|file| !file.cases.is_empty() || !file.errors.is_empty())
+        .collect()
+}
+
+fn select_cases<'a>(scenario: &'a Scenario, filter: &input::CaseFilter) -> Vec<SelectedCase<'a>> {
+    (scenario.cases.iter())
+        .filter(|case| filter.includes(&case.variant, case.version, case.isolation))
+        .map(|case| SelectedCase::new(scenario, case))
+        .collect()
+}
+
+/// Duplicates each explorable case once per seed, if `--seeds` is given.
+fn with_seeds<'a>(cases: Vec<SelectedCase<'a>>, config: &CheckOptions) -> Vec<SelectedCase<'a>> {
+    let Some(seeds) = config.seeds else {
+        return cases;
+    };
+    let mut all = Vec::new();
+    for mut selected in cases {
+        if selected.case.processes.is_empty() {
+            all.push(selected);
+            continue;
+        }
+        for nth in 0..seeds {
+            selected.named.seed = Some(config.seed().wrapping_add(nth.into()));
+            all.push(selected.clone());
+        }
+    }
+    all
+}
+
+/// Rejects the options that do not apply to the selected cases.
+pub(super) fn validate(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> Result<(), Failure> {
+    let cases = || cases.iter().map(|selected| selected.case);
+    let message = if config.write_schedules.is_some() && cases().any(Case::has_programs) {
+        "--write-schedules does not apply to external programs; use --confirm to replay a \
+         counterexample"
+    } else if config.real.is_some() && !cases().all(Case::has_programs) {
+        "--on: only scenarios with external programs can be explored on a real server; use \
+         sim:postgres with --confirm, `rowlock replay` or `rowlock mirror`"
+    } else if config.random().is_none() && (config.swarm.is_some() || config.seeds.is_some()) {
+        "a swarm and several seeds require a random search"
+    } else {
+        return Ok(());
+    };
+    Err(Failure::Usage(message.to_owned()))
+}
+
+/// Returns the number of searches of `cases` that may run at the same time.
+pub(super) fn jobs(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> usize {
+    let has_programs = cases.iter().any(|selected| selected.case.has_programs());
+    match config.jobs {
+        _ if config.real.is_some() => 1,
+        Some(jobs) => jobs.max(1),
+        None if has_programs => 1,
+        None => Threads::all_cores().count(),
+    }
+}
+
+/// Returns the exploration options for a case.
+pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> ExploreOptions {
+    let mut options = config.explore.clone();
+    options.record_traces |= config.html.is_requested();
+    if let (SearchMode::Random(random), Some(seed)) = (&mut options.search, selected.named.seed) {
+        random.seed = seed;
+    }
+    options
+}
+
+/// The outcome of a search on the simulator and its duration, or `None` if the case has no processes
+/// or is explored on a real server.
+pub(crate) type Search = Option<(CaseOutcome, Duration)>;
+
+/// Runs the search or the swarm of one case, while no other case is being searched.
+pub(super) fn search_alone(
+    config: &CheckOptions,
+    selected: &SelectedCase<'_>,
+    bar: &dyn Observer,
+) -> Search {
+    if config.swarm.is_some() && config.real.is_none() {
+        return tasks::run_swarm(config, selected, bar);
+    }
+    let _core = config.explore.threads.occupy();
+    search(config, selected, bar)
+}
+
+/// Explores one case on the simulator until it finishes or is interrupted.
+fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer) -> Search {
+    if selected.case.processes.is_empty() || config.real.is_some() {
+        return None;
+    }
+    let start = Instant::now();
+    let _ctrl_c = supervise::watch_ctrl_c();
+    let outcome = check_case(
+        selected.scenario,
+        selected.case,
+        &mode(config, selected),
+        &mut |progress| {
+            bar.update(&selected.named, progress, start.elapsed());
+            ControlFlow::Continue(())
+        },
+    );
+    Some((outcome, start.elapsed()))
+}
+
+/// The state of a running suite.
+struct Run<'a, 'e> {
+    checker: Checker<'a>,
+    on_event: &'e mut dyn FnMut(SuiteEvent<'_>) -> Result<(), Failure>,
+    progress: &'a dyn Observer,
+    report: RunReport,
+}
+
+impl Run<'_, '_> {
+    /// Checks and reports the files in order. `next_search` is called once per case, and returns
+    /// `None` for every case after an interrupt.
+    fn check_files(
+        &mut self,
+        files: &[SelectedFile<'_>],
+        mut next_search: impl FnMut(&SelectedCase<'_>) -> Option<Search>,
+    ) -> Result<(), Failure> {
+        for file in files {
+            let mut report = FileReport {
+                path: file.path.to_owned(),
+                errors: file.errors.to_vec(),
+                ..FileReport::default()
+            };
+            if !report.errors.is_empty() {
+                let failure = Failure::Files(report.errors.clone());
+                self.checker.config.html.add_failure(&failure);
+            }
+            for selected in &file.cases {
+                let Some(search) = next_search(selected) else {
+                    break;
+                };
+                let case = self.checker.complete(selected, search);
+                (self.on_event)(SuiteEvent::Case {
+                    file,
+                    earlier: &report.cases,
+                    report: &case,
+                })?;
+                self.progress.advance();
+                report.cases.push(case);
+            }
+            report.unchecked = file.cases.len() - report.cases.len();
+            self.report.unchecked += report.unchecked;
+            if !report.cases.is_empty() || !report.errors.is_empty() {
+                (self.on_event)(SuiteEvent::File(&report))?;
+                self.report.files.push(report);
+            }
+        }
+        Ok(())
+    }
+
+    /// Like [`check_files`](Self::check_files), with the searches running ahead on other threads.
+    fn check_in_parallel(
+        &mut self,
+        files: &[SelectedFile<'_>],
+        cases: &[&SelectedCase<'_>],
+        config: &CheckOptions,
+    ) -> Result<(), Failure> {
+        let (next, progress) = (AtomicUsize::new(0), self.progress);
+        let (sender, done) = mpsc::channel();
+        thread::scope(|scope| {
+            for _ in 0..jobs(cases, config).min(cases.len()) {
+                let (sender, next) = (sender.clone(), &next);
+                let core = config.explore.threads.occupy();
+                scope.spawn(move || {
+                    let _core = core;
+                    while !supervise::is_interrupted() {
+                        let at = next.fetch_add(1, Ordering::Relaxed);
+                        let Some(selected) = cases.get(at) else { break };
+                        if sender
+                            .send((at, search(config, selected, progress)))
+                            .is_err()
+                        {
+                            break;
+                        }
+                    }
+                });
+            }
+            drop(sender);
+            let (mut early, mut wanted) = (BTreeMap::new(), 0);
+            // The closure owns the receiver, so that an error in reporting stops the threads.
+            self.check_files(files, move |_| {
+                while !early.contains_key(&wanted) {
+                    let (at, search) = done.recv().ok()?;
+                    early.insert(at, search);
+                }
+                wanted += 1;
+                early.remove(&(wanted - 1))
+            })
+        })
+    }
+}
