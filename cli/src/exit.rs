@@ -54,7 +54,7 @@ impl From<&Failure> for Exit {
         match failure {
             Failure::Usage(_) | Failure::Files(_) => Exit::Usage,
             Failure::Environment(_) | Failure::Io(_) => Exit::Environment,
-            Failure::Incomplete(_) => Exit::Inconclusive,
+            Failure::Incomplete(_) | Failure::Unsupported(_) => Exit::Inconclusive,
             Failure::Internal(_) => Exit::Internal,
             Failure::BrokenPipe => Exit::Passed,
         }

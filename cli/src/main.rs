@@ -52,7 +52,7 @@ fn main() -> ExitCode {
 /// Runs one subcommand.
 fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, Failure> {
     match args.command {
-        args::Command::Init(args) => command::init::run(&args, output),
+        args::Command::Init(args) => command::init::run(args, output),
         args::Command::Schema(_) => command::schema::run(output),
         args::Command::Run(args) => command::run::run(args, output),
         args::Command::Check(args) => command::check::run(args, output),

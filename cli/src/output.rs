@@ -81,6 +81,9 @@ impl Output {
     pub(crate) fn report_failure(&self, failure: &Failure) {
         match failure {
             Failure::BrokenPipe => {}
+            Failure::Unsupported(problem) => {
+                self.error_line(&problem.render(self.color_errors, self.render_options.width));
+            }
             Failure::Files(problems) => {
                 for problem in problems {
                     self.error_line(&problem.render(self.color_errors, self.render_options.width));

@@ -138,3 +138,9 @@ pub(crate) fn is_enabled(database: rowlock_model::Dialect) -> bool {
     let mut versions = ServerVersion::all_of(database);
     versions.any(|version| simulator(version, None).is_some())
 }
+
+/// Returns an empty simulated server without a pooler.
+#[cfg(feature = "tools")]
+pub(crate) fn direct(version: ServerVersion) -> BoxedEngine {
+    simulator(version, None).expect("the feature `tools` enables every simulator")
+}

@@ -243,6 +243,8 @@ mod database;
 mod effects;
 #[cfg(feature = "live")]
 mod html;
+#[cfg(feature = "tools")]
+pub mod init;
 #[cfg(feature = "live")]
 pub mod input;
 mod output;

@@ -12,6 +12,8 @@ pub enum Failure {
     Usage(String),
     /// Input files are invalid. Holds every diagnostic found in them.
     Files(Vec<Diagnostic>),
+    /// The input uses a feature that the simulator does not support.
+    Unsupported(Box<Diagnostic>),
     /// A server cannot be used.
     Environment(String),
     /// Writing a file failed.
@@ -25,6 +27,17 @@ pub enum Failure {
     BrokenPipe,
 }
 
+#[cfg(feature = "tools")]
+impl Failure {
+    /// Returns the failure for SQL that the simulator rejected with `error`.
+    pub(crate) fn from_sql(problem: Diagnostic, error: &crate::DbError) -> Failure {
+        match error.class {
+            crate::ErrorClass::Unsupported => Failure::Unsupported(Box::new(problem)),
+            _ => Failure::Files(vec![problem]),
+        }
+    }
+}
+
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -34,6 +47,7 @@ impl fmt::Display for Failure {
             | Failure::Internal(message) => f.write_str(message),
             Failure::Incomplete(limit) => write!(f, "incomplete: {limit}"),
             Failure::Files(problems) => write!(f, "{} errors in input files", problems.len()),
+            Failure::Unsupported(problem) => f.write_str(&problem.title),
             Failure::BrokenPipe => f.write_str("standard output was closed"),
         }
     }

@@ -8,11 +8,12 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use percent_encoding::percent_decode_str;
-use rowlock::internals::model::sql_text;
-use rowlock::live::{Connector, SqliteTarget};
-use rowlock::run::Failure;
-use rowlock::{DatabaseName, DbError, Dialect, Session as _};
+use rowlock_model::sql_text;
 use url::Url;
+
+use crate::live::{Connector, SqliteTarget};
+use crate::run::Failure;
+use crate::{DatabaseName, DbError, Dialect, Session as _};
 
 /// The parameters that Prisma adds to a URL and that libpq rejects.
 const CLIENT_PARAMETERS: [&str; 4] = ["schema", "connection_limit", "pool_timeout", "pgbouncer"];

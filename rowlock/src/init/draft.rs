@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 
-use rowlock::internals::engine::database::{Progress, Request};
-use rowlock::run::Failure;
-use rowlock::{BoxedEngine, DatabaseName};
+use rowlock_engine::database::{Progress, Request};
 
 use super::catalog::{self, Column, Table};
 use super::rows::{self, Rows, SUPPLIES, Values};
-use super::{Args, JSON_SCHEMA_FILE};
+use super::{InitOptions, JSON_SCHEMA_FILE};
+use crate::run::Failure;
+use crate::{BoxedEngine, DatabaseName};
 
 /// Parts of the names of the tables that frameworks and migration tools keep for themselves.
 const BOOKKEEPING: [&str; 8] = [
@@ -72,7 +72,11 @@ impl Draft {
     }
 
     /// Builds the scenario that the options describe. `db` has the schema.
-    pub(super) fn from_steps(args: &Args, database: DatabaseName, mut db: BoxedEngine) -> Draft {
+    pub(super) fn from_steps(
+        args: &InitOptions,
+        database: DatabaseName,
+        mut db: BoxedEngine,
+    ) -> Draft {
         let tokens = |sql: &str| rows::tokens(sql, database.dialect());
         let mut steps: Vec<Step> = Vec::new();
         for text in &args.step {
@@ -143,7 +147,7 @@ impl Draft {
 
     /// Builds a demonstration of a lost update on the most suitable table of `db`.
     pub(super) fn lost_update(
-        args: &Args,
+        args: &InitOptions,
         database: DatabaseName,
         mut db: BoxedEngine,
     ) -> Result<Draft, Failure> {
@@ -179,7 +183,7 @@ impl Draft {
 
     /// Returns `None` if the simulator cannot run the statements on this column.
     fn read_then_write(
-        args: &Args,
+        args: &InitOptions,
         database: DatabaseName,
         mut rows: Rows,
         table: &Table,
@@ -247,7 +251,7 @@ impl Draft {
     }
 
     /// Formats the scenario file.
-    pub(super) fn render(&self, args: &Args, setup_file: Option<&str>) -> String {
+    pub(super) fn render(&self, args: &InitOptions, setup_file: Option<&str>) -> String {
         let mut out = String::new();
         let mut line = |text: &str| writeln!(out, "{text}").unwrap_or_default();
         line(&format!("#:schema ./{JSON_SCHEMA_FILE}\n"));

@@ -1,10 +1,9 @@
 //! Generates the initial rows of a scenario, and verifies them on the simulator.
 
-use rowlock::internals::engine;
-use rowlock::internals::model::sql_text::skip_quoted_or_comment;
-use rowlock::{BoxedEngine, Dialect};
+use rowlock_model::sql_text::skip_quoted_or_comment;
 
 use super::catalog::{self, Column, Table};
+use crate::{BoxedEngine, Dialect};
 
 /// The longest chain of foreign keys that is followed. A longer one is probably a cycle.
 const MAX_DEPTH: usize = 8;
@@ -100,7 +99,7 @@ impl Rows {
             let Some(sql) = copy.statement(table, values, is_positive, depth) else {
                 return false;
             };
-            if engine::setup::run(&mut copy.db, &sql, &[]).is_ok() {
+            if rowlock_engine::setup::run(&mut copy.db, &sql, &[]).is_ok() {
                 copy.inserts.push(sql);
                 *self = copy;
                 return true;
@@ -181,7 +180,7 @@ impl Rows {
         );
         let rows = catalog::query(&mut self.db, &sql);
         match &rows.first()?[0] {
-            rowlock::Value::Null | rowlock::Value::Bytes(_) => None,
+            crate::Value::Null | crate::Value::Bytes(_) => None,
             value if column.is_exact_number() => Some(value.to_string()),
             value => Some(catalog::literal(&value.to_string())),
         }

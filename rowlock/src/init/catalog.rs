@@ -3,7 +3,7 @@
 //! The catalogs have no answer for an object that is not modeled, so a query that fails counts as
 //! returning no rows.
 
-use rowlock::{BoxedEngine, Dialect, Value};
+use crate::{BoxedEngine, Dialect, Value};
 
 /// A user table.
 #[derive(Clone)]
@@ -213,7 +213,7 @@ pub(super) fn literal(text: &str) -> String {
 }
 
 /// Runs a query on the committed state.
-pub(super) fn query(db: &mut BoxedEngine, sql: &str) -> Vec<rowlock::Row> {
+pub(super) fn query(db: &mut BoxedEngine, sql: &str) -> Vec<crate::Row> {
     let statement = db.prepare(sql);
     db.query(statement, &[]).unwrap_or_default()
 }

@@ -2,10 +2,11 @@
 
 use std::path::Path;
 
-use rowlock::internals::model::sql_text::{follows_word, skip_quoted_or_comment};
-use rowlock::internals::scenarios::files::Project;
-use rowlock::run::Source;
-use rowlock::{DatabaseName, Dialect, ServerVersion};
+use rowlock_model::sql_text::{follows_word, skip_quoted_or_comment};
+use rowlock_scenarios::files::Project;
+
+use crate::run::Source;
+use crate::{DatabaseName, Dialect, ServerVersion};
 
 /// Constructs that indicate a dialect, the most certain first. `DATETIME` comes last because it also
 /// occurs as the name of a column.
