@@ -247,6 +247,8 @@ mod html;
 pub mod init;
 #[cfg(feature = "live")]
 pub mod input;
+#[cfg(feature = "tools")]
+pub mod locks;
 mod output;
 mod plans;
 #[cfg(feature = "live")]

@@ -1,23 +1,16 @@
 //! `rowlock locks`: lists the locks that statements take on a simulated server.
 
-mod blocks;
-mod probe;
 mod render;
 
 use std::path::PathBuf;
 
 use clap::ValueEnum;
 use rowlock::input::default_versions;
-use rowlock::internals::engine::setup;
-use rowlock::internals::scenarios::scenario::default_isolation;
-use rowlock::report::Diagnostic;
+use rowlock::locks::{self, LockOptions};
 use rowlock::run::Failure;
-use rowlock::{
-    DatabaseName, DbError, Dialect, ErrorClass, Isolation, ServerVersion, input, supervise,
-};
+use rowlock::{DatabaseName, Dialect, Isolation, ServerVersion};
 
 use crate::exit::Exit;
-use crate::harnesses::simulator;
 use crate::output::Output;
 
 /// Show which locks a statement takes, and what they block
@@ -65,36 +58,15 @@ enum Format {
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let limits = crate::config::parse_resources(&args.resources)?;
     crate::interrupt::install_handler();
-    supervise::run(&limits, || print_locks(args, output)).flatten()
-}
-
-fn print_locks(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let version = parse_target(&args.on)?;
-    let isolation = parse_isolation(args.isolation.as_deref(), version.dialect())?;
-    let mut db = simulator(version);
-    db.enable_system_views();
-    if let Some(script) = input::read_setup(&args.setup, version.dialect())?
-        && let Err(error) = setup::run(&mut db, &script.text, &[script.text.to_string()])
-    {
-        supervise::check()?;
-        let problem = input::setup_diagnostic(&script, error.position, &error);
-        return Ok(report(problem, &error, output));
-    }
-    let found = probe::run(&db, &args.sql, isolation);
-    supervise::check()?;
-    let found = match found {
-        Ok(found) => found,
-        Err(error) => {
-            let problem = Diagnostic {
-                source: args.sql.clone(),
-                span: error.position.map(|at| at..at + 1),
-                help: (error.message.contains("cannot run inside a transaction"))
-                    .then(|| "pass this statement alone to run it without one".to_owned()),
-                ..Diagnostic::file("statement", error.full_message())
-            };
-            return Ok(report(problem, &error, output));
-        }
+    let options = LockOptions {
+        version,
+        setup: args.setup.clone(),
+        isolation: parse_isolation(args.isolation.as_deref(), version.dialect())?,
+        limits,
     };
+    let found = locks::find(&args.sql, &options)?;
+    let isolation = found.isolation;
     match args.format {
         Format::Human => output.write(&render::human(
             &found,
@@ -105,15 +77,6 @@ fn print_locks(args: &Args, output: &Output) -> Result<Exit, Failure> {
         Format::Json => output.json(&render::json(&found, version, isolation))?,
     }
     Ok(Exit::Passed)
-}
-
-/// Prints an error of the simulator and returns the exit status for it.
-fn report(problem: Diagnostic, error: &DbError, output: &Output) -> Exit {
-    output.report_failure(&Failure::Files(vec![problem]));
-    match error.class {
-        ErrorClass::Unsupported => Exit::Inconclusive,
-        _ => Exit::Usage,
-    }
 }
 
 fn parse_target(on: &str) -> Result<ServerVersion, Failure> {
@@ -132,15 +95,15 @@ fn parse_target(on: &str) -> Result<ServerVersion, Failure> {
     Ok(default_versions()?.resolve(name.map_err(|error| usage(error.to_string()))?))
 }
 
-fn parse_isolation(level: Option<&str>, dialect: Dialect) -> Result<Isolation, Failure> {
+fn parse_isolation(level: Option<&str>, dialect: Dialect) -> Result<Option<Isolation>, Failure> {
     let usage = |message: String| Failure::Usage(format!("--isolation: {message}"));
     let Some(level) = level else {
-        return Ok(default_isolation(dialect));
+        return Ok(None);
     };
     match level.to_lowercase().parse::<Isolation>() {
         Ok(level) if dialect == Dialect::Sqlite && level != Isolation::Serializable => {
             Err(usage("SQLite's only level is serializable".to_owned()))
         }
-        level => level.map_err(|error| usage(error.to_string())),
+        level => level.map(Some).map_err(|error| usage(error.to_string())),
     }
 }

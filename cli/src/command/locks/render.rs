@@ -1,13 +1,10 @@
 //! Formats the locks as a table or as JSON.
 
-use rowlock::internals::reports::layout::{padding, truncate, width};
-use rowlock::internals::reports::style::paint;
+use rowlock::locks::{Findings, Lock};
 use rowlock::report::RenderOptions;
+use rowlock::report::text::{padding, paint, truncate, width};
 use rowlock::{Isolation, ServerVersion};
 use serde_json::json;
-
-use super::blocks;
-use super::probe::{Findings, Lock};
 
 /// The number of locks with the same type, table and mode that are shown without `--verbose`.
 const MAX_SIMILAR: usize = 10;
@@ -23,7 +20,7 @@ pub(super) fn json(found: &Findings, version: ServerVersion, isolation: Isolatio
             "mode": lock.entry.mode,
             "covers": lock.covers,
             "released": lock.is_released,
-            "blocks": blocks::describe(version.dialect(), &lock.entry),
+            "blocks": lock.blocks(version.dialect()),
         })
     });
     let report = json!({
@@ -61,7 +58,7 @@ pub(super) fn human(
     let mut legend: Vec<Vec<String>> = Vec::new();
     for lock in &found.locks {
         let entry = &lock.entry;
-        let blocked = blocks::describe(version.dialect(), entry);
+        let blocked = lock.blocks(version.dialect());
         // The supremum has no record, so its lock is a gap lock whatever its mode says.
         let is_supremum = entry.object.ends_with(" supremum pseudo-record");
         let place = if is_supremum { " at +∞" } else { "" };

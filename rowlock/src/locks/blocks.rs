@@ -1,7 +1,8 @@
 //! Describes what each lock mode blocks in other sessions.
 
-use rowlock::Dialect;
-use rowlock::internals::model::inspection::LockEntry;
+use rowlock_model::inspection::LockEntry;
+
+use crate::Dialect;
 
 /// Returns the operations of other sessions that wait for a lock.
 pub(super) fn describe(dialect: Dialect, lock: &LockEntry) -> &'static str {

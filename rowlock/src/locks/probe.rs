@@ -2,29 +2,42 @@
 
 use std::collections::BTreeMap;
 
-use rowlock::internals::engine::database::{Progress, Request};
-use rowlock::internals::engine::interrupt;
-use rowlock::internals::engine::trace::Tracer;
-use rowlock::internals::model::inspection::{IndexRange, LockEntry, ServerState, TableState};
-use rowlock::internals::model::sql_text;
-use rowlock::{BoxedEngine, DbError, Dialect, ErrorClass, Isolation, SessionId};
+use rowlock_engine::database::{Progress, Request};
+use rowlock_engine::interrupt;
+use rowlock_engine::trace::Tracer;
+use rowlock_model::inspection::{IndexRange, LockEntry, ServerState, TableState};
+use rowlock_model::sql_text;
+
+use super::blocks;
+use crate::{BoxedEngine, DbError, Dialect, ErrorClass, Isolation, SessionId};
 
 /// The locks of some statements.
 #[derive(Debug)]
-pub(super) struct Findings {
-    pub(super) locks: Vec<Lock>,
+pub struct Findings {
+    /// The isolation level that the statements ran at.
+    pub isolation: Isolation,
+    /// The locks, in the order in which they were first taken.
+    pub locks: Vec<Lock>,
     /// Sentences that qualify the list.
-    pub(super) notes: Vec<String>,
+    pub notes: Vec<String>,
 }
 
 /// A lock that the statements took.
 #[derive(Debug)]
-pub(super) struct Lock {
-    pub(super) entry: LockEntry,
+pub struct Lock {
+    /// The lock as the server lists it.
+    pub entry: LockEntry,
     /// The interval that an InnoDB record lock covers, or the first column of a PostgreSQL row.
-    pub(super) covers: Option<String>,
+    pub covers: Option<String>,
     /// Whether the lock was released before the last statement returned.
-    pub(super) is_released: bool,
+    pub is_released: bool,
+}
+
+impl Lock {
+    /// Describes the operations of other sessions that wait for this lock on a server of `dialect`.
+    pub fn blocks(&self, dialect: Dialect) -> &'static str {
+        blocks::describe(dialect, &self.entry)
+    }
 }
 
 /// Runs `sql` in a transaction on a copy of `db`. A single statement that the server rejects in a
@@ -99,7 +112,11 @@ fn collect(
         });
     }
     notes.extend(caveats(db.dialect(), &locks, &empty));
-    Ok(Findings { locks, notes })
+    Ok(Findings {
+        isolation,
+        locks,
+        notes,
+    })
 }
 
 fn execute(db: &mut BoxedEngine, session: SessionId, sql: &str) -> Result<(), DbError> {

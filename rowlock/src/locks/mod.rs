@@ -1,0 +1,59 @@
+//! Lists the locks that statements take on a simulated server, as `rowlock locks` does.
+
+mod blocks;
+mod probe;
+
+use std::path::PathBuf;
+
+use rowlock_engine::setup;
+use rowlock_scenarios::scenario::default_isolation;
+
+use crate::report::Diagnostic;
+use crate::run::Failure;
+use crate::{Isolation, Limits, ServerVersion, database, input, supervise};
+
+pub use probe::{Findings, Lock};
+pub use rowlock_model::inspection::{IndexRange, LockEntry};
+
+/// The server that [`find`] runs statements on.
+#[derive(Clone, Debug)]
+pub struct LockOptions {
+    /// The simulated server.
+    pub version: ServerVersion,
+    /// The SQL files or migrations directories that create the tables and rows.
+    pub setup: Vec<PathBuf>,
+    /// The isolation level, or `None` for that of the database.
+    pub isolation: Option<Isolation>,
+    /// The limits for the setup and the statements together.
+    pub limits: Limits,
+}
+
+/// Runs the statements of `sql` in one transaction, and returns the locks that they take. A single
+/// statement that the server rejects in a transaction runs without one.
+///
+/// # Errors
+/// Fails if the setup or a statement fails, or if a limit is reached.
+pub fn find(sql: &str, options: &LockOptions) -> Result<Findings, Failure> {
+    let dialect = options.version.dialect();
+    supervise::run(&options.limits, || {
+        let mut db = database::direct(options.version);
+        db.enable_system_views();
+        if let Some(script) = input::read_setup(&options.setup, dialect)?
+            && let Err(error) = setup::run(&mut db, &script.text, &[script.text.to_string()])
+        {
+            let problem = input::setup_diagnostic(&script, error.position, &error);
+            return Err(Failure::from_sql(problem, &error));
+        }
+        let isolation = options.isolation.unwrap_or(default_isolation(dialect));
+        probe::run(&db, sql, isolation).map_err(|error| {
+            let problem = Diagnostic {
+                source: sql.to_owned(),
+                span: error.position.map(|at| at..at + 1),
+                help: (error.message.contains("cannot run inside a transaction"))
+                    .then(|| "pass this statement alone to run it without one".to_owned()),
+                ..Diagnostic::file("statement", error.full_message())
+            };
+            Failure::from_sql(problem, &error)
+        })
+    })?
+}
