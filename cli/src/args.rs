@@ -89,14 +89,15 @@ pub(crate) enum Command {
     Replay(crate::command::replay::Args),
     Mirror(crate::command::mirror::Args),
     Spec(Spec),
-    Show(Show),
-    List(List),
-    Serve(Serve),
-    Servers(Servers),
+    Mysqltest(Mysqltest),
+    Show(crate::command::show::Args),
+    List(crate::command::list::Args),
+    Serve(crate::command::serve::Args),
+    Servers(crate::command::servers::Args),
     Schema(crate::command::schema::Args),
     Completions(crate::command::completions::Args),
     #[command(subcommand)]
-    Bench(Bench),
+    Bench(crate::command::bench::Args),
 }
 
 impl Command {
@@ -116,54 +117,6 @@ impl Command {
             Command::Locks(_) => false,
         }
     }
-}
-
-/// Run benchmarks on real servers
-#[derive(Debug, Subcommand)]
-pub(crate) enum Bench {
-    Claims(BenchClaims),
-}
-
-/// Measure the claim and settle throughput of each claim strategy against a baseline
-///
-/// Starts a temporary server with durability enabled and drains the same number of rows in each
-/// configuration. The baselines perform the same round trips and commits without claim logic, on
-/// rows that are assigned to workers in advance.
-#[derive(Debug, clap::Args)]
-pub(crate) struct BenchClaims {
-    /// Database to benchmark: postgres, mysql, mariadb, sqlite or all
-    #[arg(long, value_name = "DATABASE", default_value = "postgres")]
-    pub(crate) on: String,
-    /// Number of rows to process in each configuration
-    #[arg(long, value_name = "N", default_value_t = 2000)]
-    pub(crate) rows: u32,
-    /// Number of concurrent workers (repeatable)
-    #[arg(long, value_name = "N", default_values_t = [1, 4])]
-    pub(crate) workers: Vec<u32>,
-    /// Number of rows per claim (repeatable)
-    #[arg(long, value_name = "N", default_values_t = [1, 10])]
-    pub(crate) batch: Vec<u32>,
-    /// Simulated processing time per row, such as 5ms (repeatable)
-    #[arg(long, value_name = "DURATION", default_values_t = ["0ms".to_owned()])]
-    pub(crate) handler: Vec<String>,
-    /// Number of runs per configuration; strategies take turns, and the median is reported
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    pub(crate) repeat: u32,
-    /// Output format
-    #[arg(long, value_name = "FORMAT", default_value = "table")]
-    pub(crate) format: BenchFormat,
-    /// Also write a plot of the results to this SVG file
-    #[arg(long, value_name = "FILE")]
-    pub(crate) svg: Option<PathBuf>,
-}
-
-/// The values of `--format` for `bench`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum BenchFormat {
-    /// Human-readable table
-    Table,
-    /// One JSON object per line
-    Json,
 }
 
 /// Find race conditions in an unmodified program
@@ -516,63 +469,4 @@ impl std::fmt::Debug for Target {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Target").finish_non_exhaustive()
     }
-}
-
-/// Print a scenario or draw a schedule, without running it
-#[derive(Debug, clap::Args)]
-pub(crate) struct Show {
-    /// Schedule or scenario files
-    #[arg(required = true, value_name = "FILE")]
-    pub(crate) paths: Vec<PathBuf>,
-    #[command(flatten)]
-    pub(crate) filter: CaseFilter,
-    /// Show only pinned schedules with this name (repeatable)
-    #[arg(long, value_name = "NAME", help_heading = "Selection")]
-    pub(crate) pinned: Vec<String>,
-}
-
-/// Run a simulated PostgreSQL, MySQL or MariaDB that any client can connect to
-///
-/// The server runs on the real clock and keeps its data in memory. It accepts any user and database
-/// name without a password, and only from this machine. Without a command, it prints its URL and
-/// runs until Ctrl-C. With a command, it sets DATABASE_URL and the PG* or MYSQL_* variables, runs
-/// the command, and exits with the command's status.
-#[derive(Debug, clap::Args)]
-pub(crate) struct Serve {
-    /// TCP port on 127.0.0.1 [default: a free port]
-    #[arg(long, value_name = "N")]
-    pub(crate) port: Option<u16>,
-    /// Listen on a Unix socket in this directory instead
-    #[arg(long, value_name = "DIR", conflicts_with = "port")]
-    pub(crate) socket: Option<PathBuf>,
-    /// SQL file or migrations directory to execute before clients connect (repeatable)
-    #[arg(long, value_name = "PATH")]
-    pub(crate) setup: Vec<PathBuf>,
-    /// Database to simulate: sim:postgres, sim:mysql or sim:mariadb, optionally with a version
-    #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
-    pub(crate) on: String,
-    /// Let the command connect to addresses other than Rowlock's
-    #[arg(long, requires = "command")]
-    pub(crate) allow_network: bool,
-    /// Command to run, with its arguments
-    #[arg(last = true, value_name = "COMMAND")]
-    pub(crate) command: Vec<std::ffi::OsString>,
-    #[command(flatten, next_help_heading = "Limits per statement")]
-    pub(crate) resources: Resources,
-}
-
-/// List the database servers available for replays on this machine
-#[derive(Debug, clap::Args)]
-pub(crate) struct Servers {
-    /// Also start each server and print its version
-    #[arg(long)]
-    pub(crate) start: bool,
-}
-
-/// List the cases of scenarios and their expected verdicts
-#[derive(Debug, clap::Args)]
-pub(crate) struct List {
-    /// Scenario files or directories
-    #[arg(required = true, value_name = "PATH")]
-    pub(crate) paths: Vec<PathBuf>,
 }

@@ -59,14 +59,16 @@ fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, Failure>
         args::Command::Merge(args) => command::merge::run(args, output),
         args::Command::Completions(args) => command::completions::run(&args, output),
         args::Command::Locks(args) => command::locks::run(&args, output),
-        args::Command::Serve(args) => command::serve::run(&args, output),
-        args::Command::Servers(args) => command::servers::run(args.start, output),
+        args::Command::Serve(args) => command::serve::run(args, output),
+        args::Command::Servers(args) => command::servers::run(&args, output),
         args::Command::Show(args) => command::show::run(&args, output),
         args::Command::Replay(args) => command::replay::run(&args, output),
         args::Command::Mirror(args) => command::mirror::run(&args, output),
         args::Command::Mysqltest(args) => command::mysqltest::run(args, output),
         args::Command::Spec(args) => command::spec::run(&config::Spec::from_args(args)?, output),
-        args::Command::Bench(args::Bench::Claims(args)) => command::bench::run(&args, output),
-        args::Command::List(args) => command::list::run(&args.paths, output),
+        args::Command::Bench(command::bench::Args::Claims(args)) => {
+            command::bench::run(&args, output)
+        }
+        args::Command::List(args) => command::list::run(&args, output),
     }
 }

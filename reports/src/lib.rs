@@ -10,6 +10,7 @@
 //! * [`html`]: the same results as a web page with a step player.
 //! * [`explain`]: why a run violates its property, in a few sentences.
 //! * [`plans`]: the findings under alternative query plans.
+//! * [`show`]: scenarios and schedule files, without running them.
 //! * [`diagnose`]: rustc-style errors that point into a file.
 //! * [`sanitize`]: any of these without passwords and control characters.
 
@@ -26,6 +27,7 @@ pub mod real;
 pub mod replay;
 pub mod sanitize;
 pub mod shorten;
+pub mod show;
 pub mod status;
 pub mod style;
 pub mod terminal;

@@ -237,7 +237,9 @@
 //! - The number of states grows exponentially. Start with two processes and two rows.
 //!   [`Explorer::random`] samples interleavings when an exhaustive search is too large.
 
-#[cfg(feature = "_programs")]
+#[cfg(feature = "tools")]
+pub mod bench;
+#[cfg(feature = "postgres")]
 mod client;
 mod database;
 mod effects;
@@ -255,6 +257,8 @@ mod plans;
 pub mod replay;
 pub mod run;
 pub mod sanitize;
+#[cfg(feature = "tools")]
+pub mod serve;
 mod setup;
 #[cfg(feature = "tools")]
 pub mod shard;
@@ -351,7 +355,8 @@ pub mod claims {
 /// Sessions on real servers, for production code and for replaying counterexamples.
 #[cfg(feature = "live")]
 pub mod live {
-    pub use crate::replay::target::{parse_target, resolve_target};
+    pub use crate::replay::target::{parse_target, resolve_target, server_version};
+    pub use rowlock_real::server::{Installed, installed};
     pub use rowlock_real::{
         Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
         PostgresTarget, Sandbox, SqliteTarget, Target, TargetError, UrlError, sandbox_has_denied,
@@ -367,13 +372,14 @@ pub mod report {
 
     #[cfg(feature = "live")]
     pub use crate::html::HtmlReport;
+    pub use crate::output::write_markup;
     pub use rowlock_reports::check::{
         CaseReport, FileReport, Finding, Problem, ProblemKind, RunReport, detail, github, junit,
         overview,
     };
     pub use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
     pub use rowlock_reports::status::Status;
-    pub use rowlock_reports::{replay, unforced};
+    pub use rowlock_reports::{replay, show, unforced};
     pub use rowlock_scenarios::replay::Confirmation;
     pub use rowlock_scenarios::replay::free::Evidence;
 

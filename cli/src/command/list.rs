@@ -2,18 +2,25 @@
 
 use std::path::PathBuf;
 
-use rowlock::input;
-use rowlock::input::CaseFilter;
-use rowlock::internals::reports::style::paint;
+use rowlock::input::{self, CaseFilter};
+use rowlock::report::text::paint;
 use rowlock::run::{Failure, Scenario};
 
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// Lists every case of the scenarios in `paths`.
-pub(crate) fn run(paths: &[PathBuf], output: &Output) -> Result<Exit, Failure> {
+/// List the cases of scenarios and their expected verdicts
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Scenario files or directories
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+}
+
+/// Lists every case of the scenarios.
+pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let mut exit = Exit::Passed;
-    for file in input::load_each_scenario(paths, &CaseFilter::default())? {
+    for file in input::load_each_scenario(&args.paths, &CaseFilter::default())? {
         match file {
             Ok(scenario) => list(&scenario, output)?,
             Err(broken) => {

@@ -1,18 +1,24 @@
 //! `rowlock servers`: lists the database servers available for replay on this machine.
 
 use rowlock::input::default_versions;
-use rowlock::internals::real::server::{self, Installed};
-use rowlock::internals::scenarios::harness::Harness;
-use rowlock::live::{LiveHarness, Target};
+use rowlock::live::{self, Installed, Target};
 use rowlock::run::Failure;
 use rowlock::{DatabaseName, Dialect, ServerVersion};
 
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// Lists the simulated versions and the installed servers. If `start` is set, also starts one
+/// List the database servers available for replays on this machine
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Also start each server and print its version
+    #[arg(long)]
+    start: bool,
+}
+
+/// Lists the simulated versions and the installed servers. With `--start`, also starts one
 /// server per database.
-pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
+pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let defaults = default_versions()?;
     for dialect in Dialect::ALL {
         let default = defaults.resolve(DatabaseName::Product(dialect));
@@ -23,7 +29,7 @@ pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
             _ => format!("sim       {default} (default), {}", others.join(", ")),
         })?;
     }
-    let found = server::installed();
+    let found = live::installed();
     for server in &found {
         output.line(&describe(server))?;
     }
@@ -39,7 +45,7 @@ pub(crate) fn run(start: bool, output: &Output) -> Result<Exit, Failure> {
             ))?;
         }
     }
-    if !start {
+    if !args.start {
         return Ok(Exit::Passed);
     }
     let mut exit = Exit::Passed;
@@ -66,6 +72,5 @@ fn describe(server: &Installed) -> String {
 /// Starts a server and returns its version.
 fn version(name: &str) -> Result<String, String> {
     let target: Target = name.parse().map_err(|e| format!("{e}"))?;
-    let mut harness = LiveHarness::open(&target).map_err(|e| e.to_string())?;
-    harness.version().map_err(|e| e.to_string())
+    live::server_version(&target).map_err(|e| e.to_string())
 }

@@ -1,7 +1,9 @@
 //! Selects the server that schedules run on.
 
+use rowlock_scenarios::harness::Harness;
+
 use crate::input::default_versions;
-use crate::live::Target as LiveTarget;
+use crate::live::{LiveHarness, Target as LiveTarget};
 use crate::run::Failure;
 use crate::{DatabaseName, DefaultVersions, Dialect, ServerVersion};
 
@@ -71,4 +73,13 @@ pub fn parse_target(name: &str, postgres_url: Option<&str>) -> Result<LiveTarget
 pub fn resolve_target(name: &str) -> Result<LiveTarget, Failure> {
     let url = std::env::var("ROWLOCK_POSTGRES_URL").ok();
     parse_target(name, url.as_deref().filter(|url| !url.is_empty()))
+}
+
+/// Starts or connects to a server, and returns its name and version, such as `PostgreSQL 18.1`.
+///
+/// # Errors
+/// Fails if the server does not start, is unreachable or is not marked as disposable.
+pub fn server_version(target: &LiveTarget) -> Result<String, Failure> {
+    let version = LiveHarness::open(target).and_then(|mut harness| harness.version());
+    version.map_err(|error| Failure::Environment(error.to_string()))
 }

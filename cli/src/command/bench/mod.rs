@@ -1,21 +1,67 @@
 //! `rowlock bench claims`: measures how many rows per second each claim strategy claims and
 //! settles.
 
-mod database;
 mod plot;
-mod work;
 
 use std::fmt::Write as _;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::{Subcommand, ValueEnum};
 use rowlock::Dialect;
+use rowlock::bench::{self, BenchDatabase, Load, Measurement, Workload};
 use rowlock::run::Failure;
 
-use crate::args::{BenchClaims, BenchFormat};
 use crate::exit::Exit;
 use crate::output::Output;
-use database::BenchDatabase;
-use work::{Load, Measurement, Workload};
+
+/// Run benchmarks on real servers
+#[derive(Debug, Subcommand)]
+pub(crate) enum Args {
+    Claims(BenchClaims),
+}
+
+/// Measure the claim and settle throughput of each claim strategy against a baseline
+///
+/// Starts a temporary server with durability enabled and drains the same number of rows in each
+/// configuration. The baselines perform the same round trips and commits without claim logic, on
+/// rows that are assigned to workers in advance.
+#[derive(Debug, clap::Args)]
+pub(crate) struct BenchClaims {
+    /// Database to benchmark: postgres, mysql, mariadb, sqlite or all
+    #[arg(long, value_name = "DATABASE", default_value = "postgres")]
+    on: String,
+    /// Number of rows to process in each configuration
+    #[arg(long, value_name = "N", default_value_t = 2000)]
+    rows: u32,
+    /// Number of concurrent workers (repeatable)
+    #[arg(long, value_name = "N", default_values_t = [1, 4])]
+    workers: Vec<u32>,
+    /// Number of rows per claim (repeatable)
+    #[arg(long, value_name = "N", default_values_t = [1, 10])]
+    batch: Vec<u32>,
+    /// Simulated processing time per row, such as 5ms (repeatable)
+    #[arg(long, value_name = "DURATION", default_values_t = ["0ms".to_owned()])]
+    handler: Vec<String>,
+    /// Number of runs per configuration; strategies take turns, and the median is reported
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    repeat: u32,
+    /// Output format
+    #[arg(long, value_name = "FORMAT", default_value = "table")]
+    format: BenchFormat,
+    /// Also write a plot of the results to this SVG file
+    #[arg(long, value_name = "FILE")]
+    svg: Option<PathBuf>,
+}
+
+/// The values of `--format` for `bench`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum BenchFormat {
+    /// Human-readable table
+    Table,
+    /// One JSON object per line
+    Json,
+}
 
 /// The measurements of one configuration on one server, for each strategy and baseline.
 struct BenchResult {
@@ -65,7 +111,7 @@ fn median(values: impl Iterator<Item = f64>) -> f64 {
 pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> {
     let mut handlers = Vec::new();
     for text in &args.handler {
-        let pause = rowlock::internals::scenarios::scenario::parse_duration(text);
+        let pause = rowlock::run::parse_duration(text);
         handlers
             .push(pause.map_err(|reason| Failure::Usage(format!("--handler {text}: {reason}")))?);
     }
@@ -114,7 +160,7 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
         }
     }
     if let Some(path) = &args.svg {
-        rowlock::internals::output::write_markup(path, &plot::svg(&results))
+        rowlock::report::write_markup(path, &plot::svg(&results))
             .map_err(|error| Failure::Environment(format!("{}: {error}", path.display())))?;
     }
     Ok(Exit::Passed)
@@ -129,7 +175,7 @@ async fn measure(server: &BenchDatabase, load: Load, repeat: u32) -> Result<Benc
         .collect();
     for _ in 0..repeat {
         for (strategy, runs) in &mut strategies {
-            runs.push(work::measure(server, *strategy, load).await?);
+            runs.push(bench::measure(server, *strategy, load).await?);
         }
     }
     Ok(BenchResult {

@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 
+use rowlock::bench::Workload;
+
 use super::BenchResult;
-use super::work::Workload;
 
 /// Chart dimensions, in pixels.
 const WIDTH: f64 = 900.0;

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use rowlock::internals::real::private_directory;
-use rowlock::internals::real::server::{Flavor, MySqlServer, PostgresServer};
-use rowlock::live::{LiveHost, LiveSession, SqliteTarget};
-use rowlock::{Dialect, Host, QueryResult, Session, Value};
+use rowlock_real::private_directory;
+use rowlock_real::server::{Flavor, MySqlServer, PostgresServer};
 use tempfile::TempDir;
+
+use crate::live::{LiveHost, LiveSession, SqliteTarget};
+use crate::{Dialect, Host, QueryResult, Session, Value};
 
 /// The number of rows inserted per `INSERT` statement.
 const ROWS_PER_INSERT: u32 = 500;
@@ -19,15 +20,25 @@ enum Server {
 }
 
 /// The database that a benchmark runs against.
-pub(super) struct BenchDatabase {
-    pub(super) dialect: Dialect,
+pub struct BenchDatabase {
+    /// The product.
+    pub dialect: Dialect,
     server: Server,
     version: String,
 }
 
+impl std::fmt::Debug for BenchDatabase {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("BenchDatabase").field(&self.version).finish()
+    }
+}
+
 impl BenchDatabase {
     /// Starts a temporary server for `dialect` and verifies that its commits are durable.
-    pub(super) async fn open(dialect: Dialect) -> Result<BenchDatabase, String> {
+    ///
+    /// # Errors
+    /// Fails if the server does not start or its commits are not durable.
+    pub async fn open(dialect: Dialect) -> Result<BenchDatabase, String> {
         let server = match dialect {
             Dialect::Postgres => PostgresServer::start_durable()
                 .map(Server::Postgres)
@@ -90,7 +101,7 @@ impl BenchDatabase {
     }
 
     /// Returns the product name and version.
-    pub(super) fn version(&self) -> &str {
+    pub fn version(&self) -> &str {
         &self.version
     }
 

@@ -3,18 +3,17 @@
 
 use std::time::{Duration, Instant};
 
-use rowlock::claims::{
+use super::database::{BenchDatabase, connect, run};
+use crate::claims::{
     Advisory, AdvisoryOptions, ClaimError, KeyTable, Lease, LeaseDelivery, LeaseOptions, Pool,
     Recovery, RowLock, RowLockOptions, Settlement, Table,
 };
-use rowlock::live::{LiveHost, LiveSession};
-use rowlock::{Dialect, Session, Value};
-
-use super::database::{BenchDatabase, connect, run};
+use crate::live::{LiveHost, LiveSession};
+use crate::{Dialect, Session, Value};
 
 /// A method of claiming and acknowledging rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Workload {
+pub enum Workload {
     /// The row-lock strategy.
     RowLock,
     /// The lease strategy.
@@ -37,7 +36,7 @@ pub(super) enum Workload {
 
 impl Workload {
     /// Returns the workloads that `dialect` supports.
-    pub(super) fn supported_by(dialect: Dialect) -> &'static [Workload] {
+    pub fn supported_by(dialect: Dialect) -> &'static [Workload] {
         match dialect {
             Dialect::Postgres => &[
                 Workload::RowLock,
@@ -71,7 +70,7 @@ impl Workload {
     }
 
     /// Returns the display name.
-    pub(super) fn name(self) -> &'static str {
+    pub fn name(self) -> &'static str {
         match self {
             Workload::RowLock => "row lock",
             Workload::Lease => "lease",
@@ -85,7 +84,7 @@ impl Workload {
     }
 
     /// Returns the workload that does the same work without claim logic, if there is one.
-    pub(super) fn baseline(self) -> Option<Workload> {
+    pub fn baseline(self) -> Option<Workload> {
         match self {
             Workload::RowLock => Some(Workload::RawTransaction),
             Workload::Lease => Some(Workload::RawStatements),
@@ -100,7 +99,7 @@ impl Workload {
 
     /// Returns whether this is one of the library's claim strategies rather than a reference
     /// workload.
-    pub(super) fn is_strategy(self) -> bool {
+    pub fn is_strategy(self) -> bool {
         matches!(
             self,
             Workload::RowLock | Workload::Lease | Workload::LeaseBatch | Workload::Advisory
@@ -110,36 +109,43 @@ impl Workload {
 
 /// The parameters of one benchmark configuration.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Load {
-    pub(super) rows: u32,
-    pub(super) workers: u32,
-    pub(super) batch: u32,
-    pub(super) handler: Duration,
+pub struct Load {
+    /// The number of rows to process.
+    pub rows: u32,
+    /// The number of concurrent workers.
+    pub workers: u32,
+    /// The number of rows per claim.
+    pub batch: u32,
+    /// The simulated processing time per row.
+    pub handler: Duration,
 }
 
 /// The result of one benchmark run.
-pub(super) struct Measurement {
+#[derive(Debug)]
+pub struct Measurement {
     rows: u32,
     elapsed: Duration,
     /// The latency of each nonempty claim, in ascending order.
     claim_latencies: Vec<Duration>,
-    pub(super) connections: usize,
+    /// The number of connections that the workers opened.
+    pub connections: usize,
 }
 
 impl Measurement {
-    pub(super) fn rows_per_second(&self) -> f64 {
+    /// Returns the throughput.
+    pub fn rows_per_second(&self) -> f64 {
         f64::from(self.rows) / self.elapsed.as_secs_f64()
     }
 
     /// Returns the fraction of total worker time spent claiming.
-    pub(super) fn claim_time_fraction(&self, workers: u32) -> f64 {
+    pub fn claim_time_fraction(&self, workers: u32) -> f64 {
         let claims: Duration = self.claim_latencies.iter().sum();
         claims.as_secs_f64()
             / (self.elapsed.as_secs_f64() * f64::from(workers)).max(f64::MIN_POSITIVE)
     }
 
     /// Returns the given percentile of claim latency.
-    pub(super) fn percentile(&self, percent: usize) -> Duration {
+    pub fn percentile(&self, percent: usize) -> Duration {
         let index = (self.claim_latencies.len() * percent).div_ceil(100).max(1) - 1;
         self.claim_latencies.get(index).copied().unwrap_or_default()
     }
@@ -155,7 +161,10 @@ struct WorkerStats {
 }
 
 /// Fills the table and measures how long the workload takes to drain it.
-pub(super) async fn measure(
+///
+/// # Errors
+/// Fails if a statement fails or rows remain.
+pub async fn measure(
     database: &BenchDatabase,
     workload: Workload,
     load: Load,
