@@ -1,25 +1,9 @@
-//! The command-line syntax and `--help` texts. [`crate::config`] validates and interprets the
-//! arguments.
+//! The options that several commands share, with their `--help` texts. [`crate::config`] validates
+//! and interprets them.
 
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand, ValueEnum};
-
-const EXIT_CODES: &str = "Exit codes:\n  0  All verdicts and replays were as expected\n  1  An unexpected violation, \
- another unmet expectation, or a replay mismatch\n  2  Invalid command line, scenario file \
- or schedule file\n  3  Inconclusive: a limit was reached, no two processes conflicted, or \
- the simulator does not\n     support a feature that was used\n  4  Environment error: a \
- server could not be started, reached or used, or a file could not be\n     written\n  5  Internal error: a bug in Rowlock";
-
-/// A model checker for database code: finds race conditions and replays them on a real server
-#[derive(Debug, Parser)]
-#[command(name = "rowlock", version, after_help = EXIT_CODES)]
-pub(crate) struct Args {
-    #[command(flatten)]
-    pub(crate) global: Global,
-    #[command(subcommand)]
-    pub(crate) command: Command,
-}
+use clap::ValueEnum;
 
 /// Options shared by all commands.
 #[derive(Clone, Debug, clap::Args)]
@@ -75,135 +59,6 @@ impl CheckFormat {
     pub(crate) fn is_for_ci(self) -> bool {
         matches!(self, CheckFormat::Junit | CheckFormat::Github)
     }
-}
-
-/// The commands. [`crate::help`] assigns them to the sections of `--help`.
-#[derive(Debug, Subcommand)]
-#[expect(clippy::large_enum_variant, reason = "there is only one")]
-pub(crate) enum Command {
-    Init(crate::command::init::Args),
-    Run(Run),
-    Check(crate::command::check::Args),
-    Merge(crate::command::merge::Args),
-    Locks(crate::command::locks::Args),
-    Replay(crate::command::replay::Args),
-    Mirror(crate::command::mirror::Args),
-    Spec(Spec),
-    Mysqltest(Mysqltest),
-    Show(crate::command::show::Args),
-    List(crate::command::list::Args),
-    Serve(crate::command::serve::Args),
-    Servers(crate::command::servers::Args),
-    Schema(crate::command::schema::Args),
-    Completions(crate::command::completions::Args),
-    #[command(subcommand)]
-    Bench(crate::command::bench::Args),
-}
-
-impl Command {
-    /// Returns whether the command's exit code is a pass or fail result for all its inputs.
-    pub(crate) fn is_pass_fail(&self) -> bool {
-        match self {
-            Command::Run(_)
-            | Command::Check(_)
-            | Command::Merge(_)
-            | Command::Replay(_)
-            | Command::Mirror(_)
-            | Command::Spec(_) => true,
-            Command::Show(_) | Command::List(_) | Command::Servers(_) | Command::Bench(_) => false,
-            Command::Serve(_) | Command::Init(_) | Command::Schema(_) | Command::Completions(_) => {
-                false
-            }
-            Command::Locks(_) => false,
-        }
-    }
-}
-
-/// Find race conditions in an unmodified program
-///
-/// Several instances of the program connect to a simulated PostgreSQL, or to the database that
-/// --on names, through DATABASE_URL or the PG* or MYSQL_* variables. The program must exit when its
-/// work is done. It is run many times, and so are its effects outside the database.
-///
-/// Without --never or --at-end, it is checked for deadlocks, serializability and leaked locks.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  rowlock run --setup schema.sql --never 'SELECT id FROM job WHERE runs > 1' -- python worker.py
-  rowlock run --setup-command 'python manage.py migrate' --setup jobs.sql --count 3 -- ./worker
-  rowlock run --setup schema.sql --confirm -- node transfer.js
-  rowlock run --setup schema.sql --request 'POST /orders' -- node server.js
-  rowlock run --on sim:mysql --setup schema.sql -- python worker.py")]
-pub(crate) struct Run {
-    /// SQL file or migrations directory that creates the initial state (repeatable)
-    #[arg(long, value_name = "PATH")]
-    pub(crate) setup: Vec<PathBuf>,
-    /// Shell command that runs once before --setup, such as the application's migrations
-    #[arg(long, value_name = "COMMAND")]
-    pub(crate) setup_command: Option<String>,
-    /// Query that must never return a row (repeatable)
-    #[arg(long, value_name = "SQL", alias = "always")]
-    pub(crate) never: Vec<String>,
-    /// Query that must return no row once all instances have ended (repeatable)
-    #[arg(long, value_name = "SQL")]
-    pub(crate) at_end: Vec<String>,
-    /// Event that must never be reported, with * for any word (repeatable)
-    #[arg(long, value_name = "PATTERN")]
-    pub(crate) never_reports: Vec<String>,
-    /// Events of which none may be reported twice, such as 'job * handled' (repeatable)
-    #[arg(long, value_name = "PATTERN")]
-    pub(crate) at_most_once: Vec<String>,
-    /// Event that must have been reported once all instances have ended (repeatable)
-    #[arg(long, value_name = "PATTERN")]
-    pub(crate) at_least_once: Vec<String>,
-    /// Number of concurrent instances of the program, or of copies of each --request [default: 2,
-    /// or 1 for several requests]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
-    pub(crate) count: Option<u8>,
-    /// Maximum number of instances that crash in one run
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(crate) crashes: u8,
-    /// Maximum number of connections that are dropped in one run
-    #[arg(long, value_name = "N", default_value_t = 0, alias = "losses")]
-    pub(crate) drops: u8,
-    /// Maximum number of times that the server's clock jumps to a stored deadline in one run
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    pub(crate) clock: u8,
-    /// Maximum number of sleeps of each instance that end while something else could happen first
-    #[arg(long, value_name = "N", default_value_t = 2)]
-    pub(crate) sleeps: u8,
-    /// How closely the program's clocks follow the simulated server's
-    #[arg(long, value_name = "LEVEL", default_value = "wall-clock", value_parser = ["off", "timers", "wall-clock", "full"])]
-    pub(crate) virtual_time: String,
-    /// Simulated time after which a worker that only repeats itself counts as finished
-    #[arg(long, value_name = "DURATION", default_value = "60s")]
-    pub(crate) idle_after: String,
-    /// Let the program connect to addresses other than Rowlock's
-    #[arg(long)]
-    pub(crate) allow_network: bool,
-    /// Do not report an unsuccessful exit of the program as a violation
-    #[arg(long)]
-    pub(crate) may_fail: bool,
-    /// HTTP request to send to the program, as 'METHOD PATH' or 'METHOD PATH BODY' (repeatable).
-    /// The program must listen on the port in PORT, which also replaces {port} in its arguments
-    #[arg(long, value_name = "REQUEST", help_heading = "Web applications")]
-    pub(crate) request: Vec<String>,
-    /// Header of every request, as 'NAME: VALUE' (repeatable)
-    #[arg(
-        long,
-        value_name = "HEADER",
-        requires = "request",
-        help_heading = "Web applications"
-    )]
-    pub(crate) header: Vec<String>,
-    /// Send all requests to one server, instead of each to a replica of its own
-    #[arg(long, requires = "request", help_heading = "Web applications")]
-    pub(crate) single_server: bool,
-    /// The program and its arguments
-    #[arg(last = true, required = true, value_name = "COMMAND")]
-    pub(crate) command: Vec<String>,
-    #[command(flatten)]
-    pub(crate) options: CheckOptions,
 }
 
 // The shards of a check must agree in the serialized fields. Skip those that no search depends on.
@@ -377,49 +232,6 @@ pub(crate) struct Report<F: ValueEnum + Clone + Send + Sync + 'static = Format> 
     /// Also write an HTML report that steps through each counterexample and pinned schedule
     #[arg(long, value_name = "FILE")]
     pub(crate) html: Option<PathBuf>,
-}
-
-/// Run PostgreSQL isolation specs, as isolationtester does
-///
-/// With `--expected`, compares the output with the files in a directory (`NAME.out`, and
-/// `NAME_0.out` to `NAME_9.out`) instead of printing it. The exit code is 0 only if every
-/// permutation matches.
-///
-/// With `--against`, compares the output with that of another server. Where that server is
-/// nondeterministic, a permutation matches if any of several runs produces the same output.
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  rowlock spec deadlock-hard.spec --on sim
-  rowlock spec specs --on sim --expected expected
-  rowlock spec specs --on sim --against postgres --isolation 'repeatable read'
-  rowlock spec specs/nowait.spec --on postgres --isolation serializable --permutations 1-3")]
-pub(crate) struct Spec {
-    /// Spec files, or directories that contain them
-    #[arg(required = true, value_name = "PATH")]
-    pub(crate) paths: Vec<PathBuf>,
-    #[command(flatten)]
-    pub(crate) target: Target,
-    /// Default isolation level of the sessions, such as 'repeatable read'
-    #[arg(long, value_name = "LEVEL")]
-    pub(crate) isolation: Option<String>,
-    /// Compare with the expected output files in this directory
-    #[arg(long, value_name = "DIR", conflicts_with = "against")]
-    pub(crate) expected: Option<PathBuf>,
-    /// Compare with the output of this server (same values as `--on`)
-    #[arg(long, value_name = "SERVER")]
-    pub(crate) against: Option<String>,
-    /// Maximum number of times to run a spec on the `--against` server while outputs differ
-    #[arg(long, value_name = "N", default_value_t = 3, requires = "against")]
-    pub(crate) tries: u32,
-    /// Run only these permutations, by number or range, such as 7 or 3-5 (repeatable)
-    #[arg(long, value_name = "A-B")]
-    pub(crate) permutations: Vec<String>,
-    /// Output format; JSON has one object per permutation
-    #[arg(long, value_name = "FORMAT", default_value = "human")]
-    pub(crate) format: Format,
-    #[command(flatten, next_help_heading = "Limits per spec file")]
-    pub(crate) resources: Resources,
 }
 
 /// Options that select the server to run on.

@@ -1,18 +1,16 @@
 //! Validated command configuration. Converts parsed arguments by resolving names, converting units
 //! and applying defaults.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use rowlock::input::CaseFilter;
-use rowlock::live::{Sandbox, Target as LiveTarget, parse_target, resolve_target};
+use rowlock::live::{Target as LiveTarget, parse_target, resolve_target};
 use rowlock::replay::Target;
 use rowlock::report::HtmlReport;
 use rowlock::run::{CheckOptions, ExploreOptions, Failure, ProgramLimits, ReplayHints, SearchMode};
 use rowlock::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads};
 
 use crate::args;
-use crate::exit::Failure;
 
 /// The number of schedules of each member of a swarm, unless `--random` gives one.
 const SWARM_SCHEDULES: u64 = 1000;
@@ -149,63 +147,6 @@ impl args::Target {
             return Ok(Target::Simulator(Some(parse_simulated(&self.on)?)));
         }
         parse_target(&self.on, self.postgres_url.as_deref()).map(Target::Live)
-    }
-}
-
-/// The configuration of `rowlock spec`.
-#[derive(Clone, Debug)]
-pub(crate) struct Spec {
-    pub(crate) paths: Vec<PathBuf>,
-    pub(crate) target: Target,
-    pub(crate) sandbox: Sandbox,
-    pub(crate) isolation: Option<Isolation>,
-    pub(crate) expected: Option<PathBuf>,
-    /// The server to compare with.
-    pub(crate) against: Option<Target>,
-    /// The maximum number of times to run a file on that server.
-    pub(crate) tries: u32,
-    /// The permutations to run, numbered from 1. An empty list selects all of them.
-    pub(crate) permutations: Vec<std::ops::RangeInclusive<usize>>,
-    pub(crate) format: args::Format,
-    pub(crate) limits: Limits,
-}
-
-impl Spec {
-    /// Validates and converts the parsed arguments.
-    pub(crate) fn from_args(args: args::Spec) -> Result<Spec, Failure> {
-        let level = |level: &String| level.to_lowercase().parse();
-        let isolation = args.isolation.as_ref().map(level).transpose();
-        let against = args.against.map(|on| args::Target {
-            on,
-            ..args.target.clone()
-        });
-        Ok(Spec {
-            paths: args.paths,
-            target: args.target.parse()?,
-            sandbox: args.target.sandbox.into(),
-            isolation: isolation.map_err(|e| Failure::Usage(format!("--isolation: {e}")))?,
-            expected: args.expected,
-            against: against.map(|args| args.parse()).transpose()?,
-            tries: args.tries.max(1),
-            permutations: args
-                .permutations
-                .iter()
-                .map(|text| parse_range(text))
-                .collect::<Result<_, _>>()?,
-            format: args.format,
-            limits: parse_resources(&args.resources)?,
-        })
-    }
-}
-
-/// Parses a number such as `7` or a range such as `3-5`.
-fn parse_range(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
-    let (first, last) = text.split_once('-').unwrap_or((text, text));
-    match (first.trim().parse(), last.trim().parse()) {
-        (Ok(first), Ok(last)) if 1 <= first && first <= last => Ok(first..=last),
-        _ => Err(Failure::Usage(format!(
-            "--permutations {text}: expected a positive number or a range, such as 7 or 3-5"
-        ))),
     }
 }
 

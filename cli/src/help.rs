@@ -4,7 +4,7 @@ use clap::{Command, CommandFactory, FromArgMatches};
 use rowlock::report::text::wrap;
 use rowlock::sanitize;
 
-use crate::args::Args;
+use crate::command::Args;
 use crate::output;
 
 /// The heading of each section and its commands. A command that is not named here is listed in the

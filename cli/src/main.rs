@@ -7,6 +7,8 @@ use std::process::ExitCode;
 use rowlock::run::Failure;
 use rowlock::supervise;
 
+use command::{Args, Command};
+
 mod args;
 mod command;
 mod config;
@@ -37,7 +39,7 @@ fn main() -> ExitCode {
         Err(Failure::BrokenPipe) if has_verdict => exit::Exit::Inconclusive.code(),
         Err(failure) => {
             output.report_failure(&failure);
-            Exit::from(&failure).code()
+            exit::Exit::from(&failure).code()
         }
     };
     if code != ExitCode::SUCCESS && rowlock::live::sandbox_has_denied() {
@@ -50,25 +52,22 @@ fn main() -> ExitCode {
 }
 
 /// Runs one subcommand.
-fn run(args: args::Args, output: &output::Output) -> Result<exit::Exit, Failure> {
+fn run(args: Args, output: &output::Output) -> Result<exit::Exit, Failure> {
     match args.command {
-        args::Command::Init(args) => command::init::run(args, output),
-        args::Command::Schema(_) => command::schema::run(output),
-        args::Command::Run(args) => command::run::run(args, output),
-        args::Command::Check(args) => command::check::run(args, output),
-        args::Command::Merge(args) => command::merge::run(args, output),
-        args::Command::Completions(args) => command::completions::run(&args, output),
-        args::Command::Locks(args) => command::locks::run(&args, output),
-        args::Command::Serve(args) => command::serve::run(args, output),
-        args::Command::Servers(args) => command::servers::run(&args, output),
-        args::Command::Show(args) => command::show::run(&args, output),
-        args::Command::Replay(args) => command::replay::run(&args, output),
-        args::Command::Mirror(args) => command::mirror::run(&args, output),
-        args::Command::Mysqltest(args) => command::mysqltest::run(args, output),
-        args::Command::Spec(args) => command::spec::run(&config::Spec::from_args(args)?, output),
-        args::Command::Bench(command::bench::Args::Claims(args)) => {
-            command::bench::run(&args, output)
-        }
-        args::Command::List(args) => command::list::run(&args, output),
+        Command::Init(args) => command::init::run(args, output),
+        Command::Schema(_) => command::schema::run(output),
+        Command::Run(args) => command::run::run(args, output),
+        Command::Check(args) => command::check::run(args, output),
+        Command::Merge(args) => command::merge::run(args, output),
+        Command::Completions(args) => command::completions::run(&args, output),
+        Command::Locks(args) => command::locks::run(&args, output),
+        Command::Serve(args) => command::serve::run(args, output),
+        Command::Servers(args) => command::servers::run(&args, output),
+        Command::Show(args) => command::show::run(&args, output),
+        Command::Replay(args) => command::replay::run(&args, output),
+        Command::Mirror(args) => command::mirror::run(&args, output),
+        Command::Spec(args) => command::spec::run(args, output),
+        Command::Bench(command::bench::Args::Claims(args)) => command::bench::run(&args, output),
+        Command::List(args) => command::list::run(&args, output),
     }
 }

@@ -4,7 +4,6 @@ use clap::CommandFactory;
 use clap_complete::Shell;
 use rowlock::run::Failure;
 
-use crate::args;
 use crate::exit::Exit;
 use crate::output::Output;
 
@@ -24,7 +23,7 @@ pub(crate) struct Args {
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     // The generator panics if it cannot write, as happens when standard output is closed.
     let mut script = Vec::new();
-    let mut command = args::Args::command();
+    let mut command = super::Args::command();
     clap_complete::generate(args.shell, &mut command, "rowlock", &mut script);
     output.write(&String::from_utf8_lossy(&script))?;
     Ok(Exit::Passed)

@@ -1,4 +1,4 @@
-//! The subcommands, one per module.
+//! The subcommands, one per module, each with its arguments.
 
 pub(crate) mod bench;
 pub(crate) mod check;
@@ -15,3 +15,64 @@ pub(crate) mod serve;
 pub(crate) mod servers;
 pub(crate) mod show;
 pub(crate) mod spec;
+
+use clap::{Parser, Subcommand};
+
+use crate::args::Global;
+
+const EXIT_CODES: &str = "Exit codes:\n  0  All verdicts and replays were as expected\n  1  An unexpected violation, \
+ another unmet expectation, or a replay mismatch\n  2  Invalid command line, scenario file \
+ or schedule file\n  3  Inconclusive: a limit was reached, no two processes conflicted, or \
+ the simulator does not\n     support a feature that was used\n  4  Environment error: a \
+ server could not be started, reached or used, or a file could not be\n     written\n  5  Internal error: a bug in Rowlock";
+
+/// A model checker for database code: finds race conditions and replays them on a real server
+#[derive(Debug, Parser)]
+#[command(name = "rowlock", version, after_help = EXIT_CODES)]
+pub(crate) struct Args {
+    #[command(flatten)]
+    pub(crate) global: Global,
+    #[command(subcommand)]
+    pub(crate) command: Command,
+}
+
+/// The commands. [`crate::help`] assigns them to the sections of `--help`.
+#[derive(Debug, Subcommand)]
+#[expect(clippy::large_enum_variant, reason = "there is only one")]
+pub(crate) enum Command {
+    Init(init::Args),
+    Run(run::Args),
+    Check(check::Args),
+    Merge(merge::Args),
+    Locks(locks::Args),
+    Replay(replay::Args),
+    Mirror(mirror::Args),
+    Spec(spec::Args),
+    Show(show::Args),
+    List(list::Args),
+    Serve(serve::Args),
+    Servers(servers::Args),
+    Schema(schema::Args),
+    Completions(completions::Args),
+    #[command(subcommand)]
+    Bench(bench::Args),
+}
+
+impl Command {
+    /// Returns whether the command's exit code is a pass or fail result for all its inputs.
+    pub(crate) fn is_pass_fail(&self) -> bool {
+        match self {
+            Command::Run(_)
+            | Command::Check(_)
+            | Command::Merge(_)
+            | Command::Replay(_)
+            | Command::Mirror(_)
+            | Command::Spec(_) => true,
+            Command::Show(_) | Command::List(_) | Command::Servers(_) | Command::Bench(_) => false,
+            Command::Serve(_) | Command::Init(_) | Command::Schema(_) | Command::Completions(_) => {
+                false
+            }
+            Command::Locks(_) => false,
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! `rowlock run`: checks an unmodified program, as a scenario that is built from the command line.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rowlock::internals::output::secrets;
 use rowlock::internals::scenarios::scenario::Test;
@@ -18,8 +18,95 @@ use crate::{args, config};
 /// The checks that apply if the command line states no property.
 const BUILT_IN_CHECKS: [&str; 3] = ["no deadlock", "serializable", "no leak"];
 
+/// Find race conditions in an unmodified program
+///
+/// Several instances of the program connect to a simulated PostgreSQL, or to the database that
+/// --on names, through DATABASE_URL or the PG* or MYSQL_* variables. The program must exit when its
+/// work is done. It is run many times, and so are its effects outside the database.
+///
+/// Without --never or --at-end, it is checked for deadlocks, serializability and leaked locks.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  rowlock run --setup schema.sql --never 'SELECT id FROM job WHERE runs > 1' -- python worker.py
+  rowlock run --setup-command 'python manage.py migrate' --setup jobs.sql --count 3 -- ./worker
+  rowlock run --setup schema.sql --confirm -- node transfer.js
+  rowlock run --setup schema.sql --request 'POST /orders' -- node server.js
+  rowlock run --on sim:mysql --setup schema.sql -- python worker.py")]
+pub(crate) struct Args {
+    /// SQL file or migrations directory that creates the initial state (repeatable)
+    #[arg(long, value_name = "PATH")]
+    setup: Vec<PathBuf>,
+    /// Shell command that runs once before --setup, such as the application's migrations
+    #[arg(long, value_name = "COMMAND")]
+    setup_command: Option<String>,
+    /// Query that must never return a row (repeatable)
+    #[arg(long, value_name = "SQL", alias = "always")]
+    never: Vec<String>,
+    /// Query that must return no row once all instances have ended (repeatable)
+    #[arg(long, value_name = "SQL")]
+    at_end: Vec<String>,
+    /// Event that must never be reported, with * for any word (repeatable)
+    #[arg(long, value_name = "PATTERN")]
+    never_reports: Vec<String>,
+    /// Events of which none may be reported twice, such as 'job * handled' (repeatable)
+    #[arg(long, value_name = "PATTERN")]
+    at_most_once: Vec<String>,
+    /// Event that must have been reported once all instances have ended (repeatable)
+    #[arg(long, value_name = "PATTERN")]
+    at_least_once: Vec<String>,
+    /// Number of concurrent instances of the program, or of copies of each --request [default: 2,
+    /// or 1 for several requests]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
+    count: Option<u8>,
+    /// Maximum number of instances that crash in one run
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    crashes: u8,
+    /// Maximum number of connections that are dropped in one run
+    #[arg(long, value_name = "N", default_value_t = 0, alias = "losses")]
+    drops: u8,
+    /// Maximum number of times that the server's clock jumps to a stored deadline in one run
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    clock: u8,
+    /// Maximum number of sleeps of each instance that end while something else could happen first
+    #[arg(long, value_name = "N", default_value_t = 2)]
+    sleeps: u8,
+    /// How closely the program's clocks follow the simulated server's
+    #[arg(long, value_name = "LEVEL", default_value = "wall-clock", value_parser = ["off", "timers", "wall-clock", "full"])]
+    virtual_time: String,
+    /// Simulated time after which a worker that only repeats itself counts as finished
+    #[arg(long, value_name = "DURATION", default_value = "60s")]
+    idle_after: String,
+    /// Let the program connect to addresses other than Rowlock's
+    #[arg(long)]
+    allow_network: bool,
+    /// Do not report an unsuccessful exit of the program as a violation
+    #[arg(long)]
+    may_fail: bool,
+    /// HTTP request to send to the program, as 'METHOD PATH' or 'METHOD PATH BODY' (repeatable).
+    /// The program must listen on the port in PORT, which also replaces {port} in its arguments
+    #[arg(long, value_name = "REQUEST", help_heading = "Web applications")]
+    request: Vec<String>,
+    /// Header of every request, as 'NAME: VALUE' (repeatable)
+    #[arg(
+        long,
+        value_name = "HEADER",
+        requires = "request",
+        help_heading = "Web applications"
+    )]
+    header: Vec<String>,
+    /// Send all requests to one server, instead of each to a replica of its own
+    #[arg(long, requires = "request", help_heading = "Web applications")]
+    single_server: bool,
+    /// The program and its arguments
+    #[arg(last = true, required = true, value_name = "COMMAND")]
+    command: Vec<String>,
+    #[command(flatten)]
+    options: args::CheckOptions,
+}
+
 /// Checks the program.
-pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
+pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let databases = databases(&args);
     let source = Source::new(
         "the command line",
@@ -47,7 +134,7 @@ pub(crate) fn run(args: args::Run, output: &Output) -> Result<Exit, Failure> {
 }
 
 /// Returns the databases that `--on` names, or else PostgreSQL.
-fn databases(args: &args::Run) -> Vec<Dialect> {
+fn databases(args: &Args) -> Vec<Dialect> {
     let is_named = |database: &Dialect| {
         let names = args.options.on.iter();
         let mut names = names.map(|on| on.strip_prefix("sim:").unwrap_or(on));
@@ -67,7 +154,7 @@ fn databases(args: &args::Run) -> Vec<Dialect> {
 }
 
 /// Returns the scenario file that is equivalent to the command line, apart from `--setup`.
-fn scenario_table(args: &args::Run, databases: &[Dialect]) -> Result<Table, Failure> {
+fn scenario_table(args: &Args, databases: &[Dialect]) -> Result<Table, Failure> {
     let (title, command) = (
         secrets().mask(&args.command.join(" ")),
         args.command.clone(),
@@ -129,7 +216,7 @@ fn scenario_table(args: &args::Run, databases: &[Dialect]) -> Result<Table, Fail
 }
 
 /// Returns the tables that are equivalent to `--request` and `--header`.
-fn request_tables(args: &args::Run) -> Result<Vec<Table>, Failure> {
+fn request_tables(args: &Args) -> Result<Vec<Table>, Failure> {
     // The messages do not quote the arguments, which may hold credentials.
     let mut headers = Table::new();
     for header in &args.header {
@@ -160,7 +247,7 @@ fn request_tables(args: &args::Run) -> Result<Vec<Table>, Failure> {
 }
 
 /// Returns the `never` and the `at_end` properties about reported events.
-fn report_properties(args: &args::Run) -> (Vec<Value>, Vec<Value>) {
+fn report_properties(args: &Args) -> (Vec<Value>, Vec<Value>) {
     let properties = |patterns: &[String], kind: &str, keys: Table| -> Vec<Value> {
         let property = |pattern: &String| {
             let mut table = keys.clone();
@@ -191,7 +278,7 @@ fn process_name(command: &[String]) -> String {
 }
 
 /// Returns the name under which the check is reported: that of its setup, or else of the process.
-fn report_name(args: &args::Run) -> String {
+fn report_name(args: &Args) -> String {
     let paths = args.setup.iter().map(|path| path.display().to_string());
     match args.setup.is_empty() {
         true => process_name(&args.command),

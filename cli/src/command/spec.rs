@@ -9,18 +9,121 @@ use rowlock::internals::scenarios::spec::{
     run as run_spec,
 };
 use rowlock::internals::sim::spec_harness::SimSpecHarness;
+use rowlock::live::Sandbox;
 use rowlock::replay::Target;
 use rowlock::report::json;
 use rowlock::run::{Failure, Source};
-use rowlock::{input, supervise};
+use rowlock::{Isolation, Limits, input, supervise};
 
-use crate::args::Format;
+use crate::args::{self, Format};
+use crate::config::parse_resources;
 use crate::exit::Exit;
+use crate::interrupt;
 use crate::output::Output;
-use crate::{config, interrupt};
+
+/// Run PostgreSQL isolation specs, as isolationtester does
+///
+/// With `--expected`, compares the output with the files in a directory (`NAME.out`, and
+/// `NAME_0.out` to `NAME_9.out`) instead of printing it. The exit code is 0 only if every
+/// permutation matches.
+///
+/// With `--against`, compares the output with that of another server. Where that server is
+/// nondeterministic, a permutation matches if any of several runs produces the same output.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  rowlock spec deadlock-hard.spec --on sim
+  rowlock spec specs --on sim --expected expected
+  rowlock spec specs --on sim --against postgres --isolation 'repeatable read'
+  rowlock spec specs/nowait.spec --on postgres --isolation serializable --permutations 1-3")]
+pub(crate) struct Args {
+    /// Spec files, or directories that contain them
+    #[arg(required = true, value_name = "PATH")]
+    paths: Vec<PathBuf>,
+    #[command(flatten)]
+    target: args::Target,
+    /// Default isolation level of the sessions, such as 'repeatable read'
+    #[arg(long, value_name = "LEVEL")]
+    isolation: Option<String>,
+    /// Compare with the expected output files in this directory
+    #[arg(long, value_name = "DIR", conflicts_with = "against")]
+    expected: Option<PathBuf>,
+    /// Compare with the output of this server (same values as `--on`)
+    #[arg(long, value_name = "SERVER")]
+    against: Option<String>,
+    /// Maximum number of times to run a spec on the `--against` server while outputs differ
+    #[arg(long, value_name = "N", default_value_t = 3, requires = "against")]
+    tries: u32,
+    /// Run only these permutations, by number or range, such as 7 or 3-5 (repeatable)
+    #[arg(long, value_name = "A-B")]
+    permutations: Vec<String>,
+    /// Output format; JSON has one object per permutation
+    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    format: Format,
+    #[command(flatten, next_help_heading = "Limits per spec file")]
+    resources: args::Resources,
+}
+
+/// The configuration of `rowlock spec`.
+#[derive(Clone, Debug)]
+struct Config {
+    paths: Vec<PathBuf>,
+    target: Target,
+    sandbox: Sandbox,
+    isolation: Option<Isolation>,
+    expected: Option<PathBuf>,
+    /// The server to compare with.
+    against: Option<Target>,
+    /// The maximum number of times to run a file on that server.
+    tries: u32,
+    /// The permutations to run, numbered from 1. An empty list selects all of them.
+    permutations: Vec<std::ops::RangeInclusive<usize>>,
+    format: Format,
+    limits: Limits,
+}
+
+impl Config {
+    /// Validates and converts the parsed arguments.
+    fn from_args(args: Args) -> Result<Config, Failure> {
+        let level = |level: &String| level.to_lowercase().parse();
+        let isolation = args.isolation.as_ref().map(level).transpose();
+        let against = args.against.map(|on| args::Target {
+            on,
+            ..args.target.clone()
+        });
+        Ok(Config {
+            paths: args.paths,
+            target: args.target.parse()?,
+            sandbox: args.target.sandbox.into(),
+            isolation: isolation.map_err(|e| Failure::Usage(format!("--isolation: {e}")))?,
+            expected: args.expected,
+            against: against.map(|args| args.parse()).transpose()?,
+            tries: args.tries.max(1),
+            permutations: args
+                .permutations
+                .iter()
+                .map(|text| parse_range(text))
+                .collect::<Result<_, _>>()?,
+            format: args.format,
+            limits: parse_resources(&args.resources)?,
+        })
+    }
+}
+
+/// Parses a number such as `7` or a range such as `3-5`.
+fn parse_range(text: &str) -> Result<std::ops::RangeInclusive<usize>, Failure> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    match (first.trim().parse(), last.trim().parse()) {
+        (Ok(first), Ok(last)) if 1 <= first && first <= last => Ok(first..=last),
+        _ => Err(Failure::Usage(format!(
+            "--permutations {text}: expected a positive number or a range, such as 7 or 3-5"
+        ))),
+    }
+}
 
 /// Runs every spec file.
-pub(crate) fn run(config: &config::Spec, output: &Output) -> Result<Exit, Failure> {
+pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    let config = &Config::from_args(args)?;
     let mut exit = Exit::Passed;
     let mut total = Count::default();
     let specs = load_specs(&config.paths)?;
@@ -67,7 +170,7 @@ struct Harnesses {
     reference: Option<Box<dyn SpecHarness>>,
 }
 
-fn open_harness(target: &Target, config: &config::Spec) -> Result<Box<dyn SpecHarness>, Failure> {
+fn open_harness(target: &Target, config: &Config) -> Result<Box<dyn SpecHarness>, Failure> {
     match target {
         Target::Simulator(_) => {
             let version = target.default_versions()?.postgres;
@@ -100,7 +203,7 @@ impl Count {
 
 /// Runs one spec file and reports the results.
 fn run_file(
-    config: &config::Spec,
+    config: &Config,
     source: &Source,
     spec: &Spec,
     harnesses: &mut Harnesses,
@@ -199,7 +302,7 @@ fn run_file(
     Ok((exit, count))
 }
 
-fn has_reference(config: &config::Spec) -> bool {
+fn has_reference(config: &Config) -> bool {
     config.expected.is_some() || config.against.is_some()
 }
 
@@ -279,7 +382,7 @@ fn read_expected(directory: &Path, name: &str) -> Result<Expected, Failure> {
 }
 
 fn json_line(
-    config: &config::Spec,
+    config: &Config,
     name: &str,
     run: &PermutationResult,
     difference: Option<&Difference>,
