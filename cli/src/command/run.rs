@@ -1,22 +1,18 @@
 //! `rowlock run`: checks an unmodified program, as a scenario that is built from the command line.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use rowlock::internals::output::secrets;
-use rowlock::internals::scenarios::scenario::Test;
-use rowlock::internals::scenarios::setup::Setup;
-use rowlock::internals::scenarios::source::Text;
-use rowlock::run::{Failure, Origin, Scenario, Source, Suite};
-use rowlock::{Dialect, input};
-use toml::{Table, Value, toml};
+use rowlock::run::{
+    Failure, HttpRequest, Origin, ProgramProperty, ProgramScenario, Suite, Supervision,
+    parse_duration,
+};
+use rowlock::{Bounds, Dialect, Guarantee, input, sanitize};
 
 use super::check;
 use crate::exit::Exit;
 use crate::output::Output;
 use crate::{args, config};
-
-/// The checks that apply if the command line states no property.
-const BUILT_IN_CHECKS: [&str; 3] = ["no deadlock", "serializable", "no leak"];
 
 /// Find race conditions in an unmodified program
 ///
@@ -107,29 +103,25 @@ pub(crate) struct Args {
 
 /// Checks the program.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    let mut program = program_scenario(&args)?;
     let databases = databases(&args);
-    let source = Source::new(
-        "the command line",
-        scenario_table(&args, &databases)?.to_string(),
-    );
-    let setups = databases
-        .iter()
-        .map(|database| Ok((*database, input::read_setup(&args.setup, *database)?)));
-    let setups: Result<Vec<_>, Failure> = setups.collect();
-    let name = report_name(&args);
     let mut config = config::Check::from_args(args.options, true)?;
     config.options.origin = Origin::CommandLine;
-    output.with_html(&config.options.html, config.is_human(), || {
-        let parse = |defaults| Scenario::parse_with(source.clone(), defaults);
-        let mut scenario = input::on_versions(
-            &config.options.filter.databases,
-            rowlock::input::default_versions()?,
-            parse,
-        )
-        .map_err(|error| Failure::Files(input::diagnostics(&error)))?;
-        attach_setup(&mut scenario, name, &setups?);
-        let files = [Ok(scenario)];
-        check::report(Suite::select(&files, &config.options), &config, output)
+    let options = &config.options;
+    program.isolation.clone_from(&options.filter.isolations);
+    output.with_html(&options.html, config.is_human(), || {
+        for database in databases {
+            let setup = input::read_setup(&args.setup, database)?;
+            program.databases.push((database, setup));
+        }
+        let defaults = input::default_versions()?;
+        let scenario =
+            input::on_versions(&options.filter.databases, defaults, |v| program.build(v));
+        let files =
+            [Ok(scenario.map_err(|error| {
+                Failure::Files(input::diagnostics(&error))
+            })?)];
+        check::report(Suite::select(&files, options), &config, output)
     })
 }
 
@@ -153,115 +145,91 @@ fn databases(args: &Args) -> Vec<Dialect> {
     }
 }
 
-/// Returns the scenario file that is equivalent to the command line, apart from `--setup`.
-fn scenario_table(args: &Args, databases: &[Dialect]) -> Result<Table, Failure> {
-    let (title, command) = (
-        secrets().mask(&args.command.join(" ")),
-        args.command.clone(),
-    );
-    let name = process_name(&args.command);
-    let count = (args.count).unwrap_or(if args.request.len() > 1 { 1 } else { 2 });
-    let may_fail = args.may_fail;
-    let mut process = toml! { name = name command = command count = count may_fail = may_fail };
-    process.insert("virtual_time".to_owned(), args.virtual_time.as_str().into());
-    process.insert("idle_after".to_owned(), args.idle_after.as_str().into());
-    process.insert("allow_network".to_owned(), args.allow_network.into());
-    if !args.request.is_empty() {
-        process.insert("request".to_owned(), request_tables(args)?.into());
-        process.insert("single_server".to_owned(), args.single_server.into());
-    }
-    let (crashes, losses, clock) = (args.crashes, args.drops, args.clock);
-    let sleeps = args.sleeps;
-    let databases: Vec<&str> = databases.iter().map(|database| database.name()).collect();
-    let mut table = toml! {
-        title = title
-        databases = databases
-        bounds = { crashes = crashes, losses = losses, clock = clock, sleeps = sleeps }
-        process = [process]
-    };
-    let mut set = |key: &str, value: Value| table.insert(key.to_owned(), value);
-    let (never_reports, end_reports) = report_properties(args);
-    let has_reports = !never_reports.is_empty() || !end_reports.is_empty();
-    for (key, queries, reports) in [
-        ("never", &args.never, never_reports),
-        ("at_end", &args.at_end, end_reports),
-    ] {
-        let properties = queries.iter().map(|query| {
-            let words: Vec<&str> = query.split_whitespace().collect();
-            let name = format!("{} {}", key.replace('_', " "), words.join(" "));
-            let sql = query.as_str();
-            Value::Table(toml! { name = name sql = sql })
-        });
-        set(key, Value::Array(properties.chain(reports).collect()));
-    }
-    if args.never.is_empty() && args.at_end.is_empty() && !has_reports {
-        let is_real = args.options.on.iter().any(|on| config::is_real_server(on));
-        let mut checks = BUILT_IN_CHECKS.to_vec();
+/// Returns the scenario that the command line describes, without its databases and isolation levels.
+fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
+    let properties = properties(args);
+    let mut guarantees = Vec::new();
+    if properties.is_empty() {
+        guarantees.extend([Guarantee::NoDeadlock, Guarantee::NoLeak]);
         // Only the simulator can check serializability.
-        checks.retain(|check| !is_real || *check != "serializable");
-        set("guarantees", checks.into());
-    }
-    if let Some(command) = &args.setup_command {
-        set("setup_command", vec!["sh", "-c", command].into());
-    }
-    if !args.options.filter.isolation.is_empty() {
-        let levels = args.options.filter.isolation.iter();
-        let levels: Vec<String> = levels.map(|level| level.to_lowercase()).collect();
-        set("isolation", levels.into());
-    }
-    if count == 1 && args.request.len() <= 1 {
-        set("contention", "none".into());
-    }
-    Ok(table)
-}
-
-/// Returns the tables that are equivalent to `--request` and `--header`.
-fn request_tables(args: &Args) -> Result<Vec<Table>, Failure> {
-    // The messages do not quote the arguments, which may hold credentials.
-    let mut headers = Table::new();
-    for header in &args.header {
-        let Some((name, value)) = header.split_once(':') else {
-            return Err(Failure::Usage(
-                "--header must have the form 'NAME: VALUE'".to_owned(),
-            ));
-        };
-        if headers
-            .insert(name.to_owned(), value.trim().into())
-            .is_some()
-        {
-            return Err(Failure::Usage(
-                "--header names the same header twice".to_owned(),
-            ));
+        if !args.options.on.iter().any(|on| config::is_real_server(on)) {
+            guarantees.push(Guarantee::Serializable);
         }
     }
-    let table = |request: &String| {
-        let Some((method, rest)) = request.trim_start().split_once(' ') else {
-            let message = "--request must have the form 'METHOD PATH' or 'METHOD PATH BODY'";
-            return Err(Failure::Usage(message.to_owned()));
-        };
-        let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
-        let headers = headers.clone();
-        Ok(toml! { method = method path = path headers = headers body = body })
+    let supervision = Supervision {
+        virtual_time: (args.virtual_time.parse())
+            .map_err(|error| Failure::Usage(format!("--virtual-time: {error}")))?,
+        allows_network: args.allow_network,
+        idle_after: parse_duration(&args.idle_after)
+            .map_err(|error| Failure::Usage(format!("--idle-after: {error}")))?,
     };
-    args.request.iter().map(table).collect()
+    let shell = |command: &String| ["sh", "-c", command].map(str::to_owned);
+    Ok(ProgramScenario {
+        name: report_name(args),
+        title: sanitize::mask(&args.command.join(" ")),
+        setup_command: args.setup_command.iter().flat_map(shell).collect(),
+        process: process_name(&args.command),
+        command: args.command.clone(),
+        count: (args.count).unwrap_or(if args.request.len() > 1 { 1 } else { 2 }),
+        may_fail: args.may_fail,
+        supervision,
+        requests: requests(args)?,
+        single_server: args.single_server,
+        bounds: Bounds {
+            crashes: args.crashes.into(),
+            losses: args.drops.into(),
+            clock: args.clock.into(),
+            sleeps: args.sleeps.into(),
+            ..Bounds::default()
+        },
+        guarantees,
+        properties,
+        ..ProgramScenario::default()
+    })
 }
 
-/// Returns the `never` and the `at_end` properties about reported events.
-fn report_properties(args: &Args) -> (Vec<Value>, Vec<Value>) {
-    let properties = |patterns: &[String], kind: &str, keys: Table| -> Vec<Value> {
-        let property = |pattern: &String| {
-            let mut table = keys.clone();
-            table.insert("name".to_owned(), format!("{pattern} {kind}").into());
-            table.insert("report".to_owned(), pattern.as_str().into());
-            Value::Table(table)
-        };
-        patterns.iter().map(property).collect()
+fn properties(args: &Args) -> Vec<ProgramProperty> {
+    let each = |values: &[String], kind: fn(String) -> ProgramProperty| {
+        values.iter().cloned().map(kind).collect::<Vec<_>>()
     };
-    let mut never = properties(&args.never_reports, "is never reported", Table::new());
-    let once = toml! { at_most = 1 per = "report.line" };
-    never.extend(properties(&args.at_most_once, "at most once", once));
-    let at_end = properties(&args.at_least_once, "at least once", toml! { at_least = 1 });
-    (never, at_end)
+    [
+        each(&args.never, ProgramProperty::Never),
+        each(&args.never_reports, ProgramProperty::NeverReported),
+        each(&args.at_most_once, ProgramProperty::AtMostOnce),
+        each(&args.at_end, ProgramProperty::AtEnd),
+        each(&args.at_least_once, ProgramProperty::AtLeastOnce),
+    ]
+    .concat()
+}
+
+/// Parses `--request` and `--header`.
+fn requests(args: &Args) -> Result<Vec<HttpRequest>, Failure> {
+    // The messages do not quote the arguments, which may hold credentials.
+    let usage = |message: &str| Failure::Usage(message.to_owned());
+    let mut headers = BTreeMap::new();
+    for header in &args.header {
+        let Some((name, value)) = header.split_once(':') else {
+            return Err(usage("--header must have the form 'NAME: VALUE'"));
+        };
+        if (headers.insert(name.to_owned(), value.trim().to_owned())).is_some() {
+            return Err(usage("--header names the same header twice"));
+        }
+    }
+    let parse = |request: &String| {
+        let Some((method, rest)) = request.trim_start().split_once(' ') else {
+            return Err(usage(
+                "--request must have the form 'METHOD PATH' or 'METHOD PATH BODY'",
+            ));
+        };
+        let (path, body) = rest.split_once(' ').unwrap_or((rest, ""));
+        Ok(HttpRequest {
+            method: method.to_owned(),
+            path: path.to_owned(),
+            headers: headers.clone().into_iter().collect(),
+            body: body.to_owned(),
+        })
+    };
+    args.request.iter().map(parse).collect()
 }
 
 /// Names the process after its script or executable, such as `worker` for `python worker.py`.
@@ -284,33 +252,4 @@ fn report_name(args: &Args) -> String {
         true => process_name(&args.command),
         false => paths.collect::<Vec<_>>().join(" + "),
     }
-}
-
-/// Adds the setup to every case. The queries of the properties become the source that diagnostics
-/// point into, so that errors in them can be shown.
-fn attach_setup(scenario: &mut Scenario, name: String, setups: &[(Dialect, Option<Setup>)]) {
-    let mut source = String::new();
-    let mut append = |heading: &str, sql: &str| {
-        source.push_str(heading);
-        let start = source.len();
-        source.push_str(sql);
-        Text {
-            text: sql.into(),
-            span: start..source.len(),
-            verbatim: Some(start),
-        }
-    };
-    for case in &mut scenario.cases {
-        let own = setups
-            .iter()
-            .find(|(database, _)| *database == case.database);
-        case.setup = own.and_then(|(_, setup)| setup.clone());
-        for property in &mut case.properties {
-            if let Test::Sql(query) = &mut property.test {
-                *query = append("\n-- from the command line:\n", &query.text);
-                property.span = query.span.clone();
-            }
-        }
-    }
-    scenario.source = Source::new(name, source);
 }

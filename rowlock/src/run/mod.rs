@@ -81,9 +81,13 @@ use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions,
 };
+pub use rowlock_model::program::{Supervision, VirtualTime};
 pub use rowlock_reports::check::CaseReport;
-pub use rowlock_scenarios::scenario::{json_schema, parse_duration};
+pub use rowlock_scenarios::scenario::{
+    HttpRequest, ProgramProperty, ProgramScenario, json_schema, parse_duration,
+};
 pub use rowlock_scenarios::schedule::ScheduleFile;
+pub use rowlock_scenarios::setup::Setup;
 pub use rowlock_scenarios::{Case, FileError, Scenario, Source};
 use rowlock_sim::scenario::Actors;
 #[cfg(feature = "_programs")]

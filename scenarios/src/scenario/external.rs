@@ -142,11 +142,18 @@ fn fork(
 /// the equivalent `event`.
 pub(super) fn report_pattern(table: &mut Table<'_>, reader: &mut Reader) -> Option<Text> {
     let pattern = table.text(reader, "report")?;
-    let words: Vec<&str> = pattern.text.split_whitespace().collect();
     if table.has("event") {
         let message = "a property cannot have both `report` and `event`";
-        reader.problem(pattern.span.clone(), message);
-    } else if !(1..=REPORT_WORDS_MAX).contains(&words.len()) {
+        reader.problem(pattern.span, message);
+        return None;
+    }
+    Some(report_event(&pattern, reader))
+}
+
+/// Returns the `event` that is equivalent to the pattern of a `report`.
+pub(super) fn report_event(pattern: &Text, reader: &mut Reader) -> Text {
+    let words: Vec<&str> = pattern.text.split_whitespace().collect();
+    if !(1..=REPORT_WORDS_MAX).contains(&words.len()) {
         let message = format!("a `report` must have 1 to {REPORT_WORDS_MAX} words");
         reader.problem(pattern.span.clone(), message);
     }
@@ -155,11 +162,11 @@ pub(super) fn report_pattern(table: &mut Table<'_>, reader: &mut Reader) -> Opti
         let word = word.replace('\'', "''");
         text += &format!(" and {REPORT_STEP}.word{number} == '{word}'");
     }
-    Some(Text {
+    Text {
         text: text.into(),
-        span: pattern.span,
+        span: pattern.span.clone(),
         verbatim: None,
-    })
+    }
 }
 
 /// Parses a key whose value is a program with its arguments.
@@ -186,7 +193,7 @@ fn command_line(
     })
 }
 
-fn check_database(database: Dialect, span: Range<usize>, reader: &mut Reader) {
+pub(super) fn check_database(database: Dialect, span: Range<usize>, reader: &mut Reader) {
     if database == Dialect::Sqlite {
         let message = format!(
             "external programs can connect to postgres, mysql and mariadb, but not to {database}"

@@ -1,14 +1,16 @@
 //! Parses the keys that make a program an HTTP server: `request` and `single_server`.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use rowlock_model::http::{Request, Response};
 use rowlock_model::{Column, QueryResult, Value};
 
 use super::reader::{Reader, Table};
-use super::{Body, Case, Event, Process};
+use super::{Body, Case, Event, External, Process};
 use crate::expr::EvalError;
 use crate::script::{ActionResult, PropertyEvent};
+use crate::source::Text;
 
 /// The maximum number of requests of a `[[process]]` table, including the copies for `count`.
 const REQUESTS_MAX: usize = 16;
@@ -18,6 +20,16 @@ pub(super) struct Group {
     pub(super) name: Arc<str>,
     pub(super) count: i64,
     pub(super) body: Body,
+}
+
+impl Group {
+    /// Returns the label of each process.
+    pub(super) fn labels(&self) -> impl Iterator<Item = Arc<str>> {
+        (1..=self.count).map(|number| match self.count {
+            1 => Arc::clone(&self.name),
+            _ => format!("{}-{number}", self.name).into(),
+        })
+    }
 }
 
 impl Process {
@@ -97,22 +109,46 @@ pub(super) fn deploy(table: &mut Table<'_>, process: Group, reader: &mut Reader)
         reader.problem(span, "`request` requires a `command` that starts a server");
         return Vec::new();
     };
-    if !(1..=REQUESTS_MAX).contains(&(tables.len() * process.count as usize)) {
+    if !check_count(tables.len(), &process, span, reader) {
+        return Vec::new();
+    }
+    let parsed = tables.into_iter().filter_map(|t| request(t, reader));
+    let requests: Vec<Request> = parsed.collect();
+    servers(&process, external, &requests, is_single == Some(true))
+}
+
+/// Returns whether a process can have this number of requests, and reports it otherwise.
+pub(super) fn check_count(
+    requests: usize,
+    process: &Group,
+    span: Range<usize>,
+    reader: &mut Reader,
+) -> bool {
+    let is_valid = (1..=REQUESTS_MAX).contains(&(requests * process.count as usize));
+    if !is_valid {
         let message = format!(
             "a process must have from 1 to {REQUESTS_MAX} requests, including the copies for `count`"
         );
         reader.problem(span, message);
-        return Vec::new();
     }
-    let parsed = tables.into_iter().filter_map(|t| request(t, reader));
-    let requests = with_distinct_titles(&parsed.collect::<Vec<_>>());
+    is_valid
+}
+
+/// Returns the groups that serve the requests of a process: one server, or a replica for each.
+pub(super) fn servers(
+    process: &Group,
+    external: &External,
+    requests: &[Request],
+    is_single: bool,
+) -> Vec<Group> {
+    let requests = with_distinct_titles(requests);
     let server = |name, count, requests| {
         let mut external = external.clone();
         external.requests = requests;
         let body = Body::External(external);
         Group { name, count, body }
     };
-    if is_single == Some(true) {
+    if is_single {
         let copies = (0..process.count).flat_map(|_| requests.clone());
         return vec![server(Arc::clone(&process.name), 1, copies.collect())];
     }
@@ -147,22 +183,33 @@ fn request(mut table: Table<'_>, reader: &mut Reader) -> Option<Request> {
     let headers = headers(&mut table, reader);
     let body = table.text(reader, "body");
     table.finish(reader);
-    let (method, path) = (method?, path?);
+    let body = body.as_ref().map_or("", |body| &*body.text);
+    Some(new_request(&method?, &path?, headers, body, reader))
+}
+
+/// Creates a request, and reports an invalid method or path.
+pub(super) fn new_request(
+    method: &Text,
+    path: &Text,
+    headers: Vec<(String, String)>,
+    body: &str,
+    reader: &mut Reader,
+) -> Request {
     if !is_token(&method.text) || method.text.contains(char::is_lowercase) {
         let message = "expected an HTTP method in capital letters, such as `POST`";
-        reader.problem(method.span, message);
+        reader.problem(method.span.clone(), message);
     }
     if !path.text.starts_with('/') || !path.text.chars().all(|c| c.is_ascii_graphic()) {
         let message = "a path must start with `/`, with spaces and non-ASCII text percent-encoded";
-        reader.problem(path.span, message);
+        reader.problem(path.span.clone(), message);
     }
-    Some(Request {
+    Request {
         title: format!("{} {}", method.text, path.text).into(),
         method: method.text.to_string(),
         path: path.text.to_string(),
         headers,
-        body: body.map_or(String::new(), |body| body.text.to_string()),
-    })
+        body: body.to_owned(),
+    }
 }
 
 fn headers(table: &mut Table<'_>, reader: &mut Reader) -> Vec<(String, String)> {
@@ -173,16 +220,25 @@ fn headers(table: &mut Table<'_>, reader: &mut Reader) -> Vec<(String, String)> 
             continue;
         };
         let name = item.key;
-        if !is_token(name) {
-            reader.problem(item.key_span, "this is not a valid header name");
-        } else if (Request::RESERVED_HEADERS.iter()).any(|r| r.eq_ignore_ascii_case(name)) {
-            reader.problem(item.key_span, format!("Rowlock sets `{name}` itself"));
-        } else if value.text.contains(['\r', '\n', '\0']) {
-            reader.problem(value.span, "the value of a header must be a single line");
-        }
+        check_header((name, item.key_span), (&value.text, value.span), reader);
         headers.push((name.to_owned(), value.text.to_string()));
     }
     headers
+}
+
+/// Reports an invalid header. The name and the value each come with their location.
+pub(super) fn check_header(
+    (name, name_span): (&str, Range<usize>),
+    (value, value_span): (&str, Range<usize>),
+    reader: &mut Reader,
+) {
+    if !is_token(name) {
+        reader.problem(name_span, "this is not a valid header name");
+    } else if (Request::RESERVED_HEADERS.iter()).any(|r| r.eq_ignore_ascii_case(name)) {
+        reader.problem(name_span, format!("Rowlock sets `{name}` itself"));
+    } else if value.contains(['\r', '\n', '\0']) {
+        reader.problem(value_span, "the value of a header must be a single line");
+    }
 }
 
 /// Returns whether `text` is a token as RFC 9110, section 5.6.2, defines it.

@@ -1,5 +1,6 @@
 //! The validated, resolved form of a scenario file. The format is described in `docs/scenario.md`.
 
+mod command_line;
 mod coordination;
 mod external;
 mod http;
@@ -34,6 +35,7 @@ use crate::setup::Setup;
 use crate::source::{FileError, Problem, Source, Text};
 use crate::versions::default_versions;
 
+pub use command_line::{HttpRequest, ProgramProperty, ProgramScenario};
 pub use external::{CommandLine, External, Launch};
 pub use json_schema::json_schema;
 pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
@@ -145,6 +147,32 @@ pub struct Case {
 }
 
 impl Case {
+    /// Creates a case without processes or properties, in which every option has its default.
+    pub fn new(version: ServerVersion, isolation: Isolation) -> Case {
+        Case {
+            variant: "".into(),
+            description: "".into(),
+            database: version.dialect(),
+            version,
+            names_version: false,
+            isolation,
+            setup: None,
+            setup_command: None,
+            bounds: Bounds::default(),
+            crash_only: Vec::new(),
+            granularity: Granularity::default(),
+            pooler: 0,
+            found_rows: false,
+            needs_contention: true,
+            guarantees: Vec::new(),
+            plans: None,
+            processes: Vec::new(),
+            properties: Vec::new(),
+            pinned: Vec::new(),
+            expect: Expectation::Holds,
+        }
+    }
+
     /// Returns whether the case runs external programs.
     pub fn has_programs(&self) -> bool {
         let is_external = |process: &Process| matches!(process.body, Body::External(_));

@@ -16,7 +16,7 @@ use super::coordination;
 use super::external::setup_command;
 use super::levels::{databases, overlap};
 use super::process::{Context, check_results, processes};
-use super::property::{Groups, property};
+use super::property::{Groups, add_property, property};
 use super::reader::{Reader, Table, nearest};
 use super::{Body, Case, Expectation, Process, Program, Property, Scenario, When, pinned};
 use crate::SESSIONS_MAX;
@@ -452,17 +452,8 @@ fn properties(
     for (key, description, when) in kinds {
         for table in table.tables(reader, key, description) {
             let index = found.len();
-            let Some(property) = property(table, when, index, database, &mut groups, reader) else {
-                continue;
-            };
-            if found
-                .iter()
-                .any(|candidate| candidate.name == property.name)
-            {
-                let message = format!("duplicate property name `{}`", property.name);
-                reader.problem(property.span.clone(), message);
-            }
-            found.push(property);
+            let property = property(table, when, index, database, &mut groups, reader);
+            add_property(&mut found, property, reader);
         }
     }
     groups.apply_to(processes);

@@ -64,20 +64,14 @@ pub(super) fn processes(
         table.finish(reader);
         return Vec::new();
     };
-    if !is_label(&name.text) {
-        let message = format!("`{}` is not a valid process name", name.text);
-        reader.problem(name.span.clone(), message);
-    }
+    check_label(&name.text, name.span, reader);
     let name = name.text;
     let groups = deploy(&mut table, Group { name, count, body }, reader);
     table.finish(reader);
     (groups.iter())
-        .flat_map(|group| (1..=group.count).map(move |i| (group, i)))
-        .map(|(group, i)| Process {
-            label: match group.count {
-                1 => group.name.clone(),
-                _ => format!("{}-{i}", group.name).into(),
-            },
+        .flat_map(|group| group.labels().map(move |label| (group, label)))
+        .map(|(group, label)| Process {
+            label,
             group: group.name.clone(),
             sessions,
             isolation,
@@ -87,6 +81,13 @@ pub(super) fn processes(
             events: Arc::from([]),
         })
         .collect()
+}
+
+/// Reports an invalid process name.
+pub(super) fn check_label(name: &str, span: Range<usize>, reader: &mut Reader) {
+    if !is_label(name) {
+        reader.problem(span, format!("`{name}` is not a valid process name"));
+    }
 }
 
 /// The advice for a name that [`is_label`] rejects.

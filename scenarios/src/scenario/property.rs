@@ -110,18 +110,12 @@ pub(super) fn property(
     let sql = table.text_for_database(reader, "sql", database);
     let report = report_pattern(&mut table, reader);
     let event = table.text(reader, "event").or(report);
-    if let Some(sql) = &sql {
-        check_statement(sql, database, reader);
-    }
     let test = match (sql, event) {
-        (Some(sql), None) => {
-            for binding in find_bindings(&sql.text, database) {
-                let message = "a property query can only use bindings together with an `event`";
-                reader.problem(sql.locate(binding), message);
-            }
-            Some(Test::Sql(sql))
-        }
+        (Some(sql), None) => Some(query_test(sql, database, reader)),
         (query, Some(event)) => {
+            if let Some(query) = &query {
+                check_statement(query, database, reader);
+            }
             let test = event_test(
                 &mut table, event, query, when, index, database, groups, reader,
             );
@@ -140,6 +134,54 @@ pub(super) fn property(
         when,
         test: test?,
         span: name.span,
+    })
+}
+
+/// Appends a property, unless it was invalid, and reports a duplicate name.
+pub(super) fn add_property(
+    all: &mut Vec<Property>,
+    property: Option<Property>,
+    reader: &mut Reader,
+) {
+    let Some(property) = property else { return };
+    if all.iter().any(|other| other.name == property.name) {
+        let message = format!("duplicate property name `{}`", property.name);
+        reader.problem(property.span.clone(), message);
+    }
+    all.push(property);
+}
+
+/// Validates the query of a property that has no event.
+pub(super) fn query_test(sql: Text, database: Dialect, reader: &mut Reader) -> Test {
+    check_statement(&sql, database, reader);
+    for binding in find_bindings(&sql.text, database) {
+        let message = "a property query can only use bindings together with an `event`";
+        reader.problem(sql.locate(binding), message);
+    }
+    Test::Sql(sql)
+}
+
+/// Compiles a test that only bounds how often an event occurs.
+pub(super) fn count_events(
+    event: Text,
+    per: Option<Text>,
+    (at_least, at_most): (Option<u32>, Option<u32>),
+    index: usize,
+    database: Dialect,
+    groups: &mut Groups,
+    reader: &mut Reader,
+) -> Option<EventTest> {
+    let texts = EventSource {
+        event,
+        until: None,
+        per,
+        query: None,
+    };
+    Some(EventTest {
+        query: compile(&texts, index, database, groups, &mut reader.problems)?,
+        has_end: false,
+        at_least,
+        at_most,
     })
 }
 
