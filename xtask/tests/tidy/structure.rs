@@ -114,6 +114,21 @@ fn the_claim_library_does_not_pull_in_the_checker() {
     assert_eq!(reached, BTreeSet::from(["claims", "codec", "model"]));
 }
 
+/// The command translates between the library's public API and the terminal. Only `rowlock spec`,
+/// which tests the simulators themselves, may reach behind that API.
+#[test]
+fn the_command_uses_only_the_public_api() {
+    let is_tool = |file: &Path| file == Path::new("cli/src/command/spec.rs");
+    let mut problems = Vec::new();
+    for file in with_extension("rs") {
+        // The bare name also finds a grouped or renamed import.
+        if file.starts_with("cli/src") && !is_tool(&file) && read(&file).contains("internals") {
+            problems.push(format!("{}: uses `rowlock::internals`", file.display()));
+        }
+    }
+    report(&problems);
+}
+
 /// A package contains only its `src` directory, its README and the licenses.
 #[test]
 fn packaged_sources_include_only_packaged_files() {
