@@ -1,10 +1,12 @@
 //! Checks ordinary asynchronous code that connects with a PostgreSQL or MySQL driver.
 
 use std::future::Future;
+use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_explorer::{Explorer, ProcessResult};
 use rowlock_model::program::Supervision;
-use rowlock_program::Program;
+use rowlock_scenarios::scenario::{CommandLine, Function, Launch};
 use rowlock_wire::explore::{Client, ProgramLimits, StartTime};
 
 /// Adds processes that reach the database through their own driver, such as sqlx or tokio-postgres.
@@ -47,32 +49,37 @@ impl Clients for Explorer {
         Fut: Future + 'static,
         Fut::Output: ProcessResult,
     {
-        let program = Program::task(move |url| {
+        let function = Function(Arc::new(move |url| {
             let main = main(url);
-            async move { main.await.failure().map_or(Ok(()), Err) }
-        });
-        add_client(self, name.into(), program)
+            Box::pin(async move { main.await.failure().map_or(Ok(()), Err) })
+        }));
+        add_client(self, name.into(), Launch::Function(function))
     }
 
     fn command(self, name: impl Into<String>, argv: &[&str]) -> Explorer {
-        let argv = argv.iter().map(|word| (*word).to_owned()).collect();
-        add_client(self, name.into(), Program::command(argv, None))
+        let line = CommandLine {
+            argv: argv.iter().map(|word| (*word).to_owned()).collect(),
+            directory: None,
+            span: 0..0,
+        };
+        add_client(self, name.into(), Launch::Command(line))
     }
 }
 
 #[track_caller]
-fn add_client(mut explorer: Explorer, name: String, program: Program) -> Explorer {
+fn add_client(mut explorer: Explorer, name: String, launch: Launch) -> Explorer {
     let Some(server) = explorer.database_mut().protocol() else {
         panic!("`client` needs PostgreSQL without a pooler, MySQL or MariaDB");
     };
     server.start_clock(StartTime::now().micros());
     let client = Client {
         name,
-        program,
+        program: crate::run::programs::program(&launch),
         may_fail: false,
         limits: ProgramLimits::default(),
         supervision: Supervision::default(),
     };
-    let process = client.into_process(server);
+    let mut process = client.into_process(server);
+    process.launch = Some(Rc::new(launch));
     explorer.add(process)
 }

@@ -23,8 +23,9 @@
 //! | `postgres` | yes | The simulated PostgreSQL, and `Clients` |
 //! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
 //! | `sqlite` | yes | The simulated SQLite |
-//! | `live` | no | Sessions on real servers, on Tokio |
+//! | `live` | no | `Confirm`, `run::check`, replays, and sessions on real servers, through Tokio |
 //! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
+//! | `tools` | no | All of the above, and the rest of the `rowlock` command: `shard`, `init`, `locks`, `serve` and `bench` |
 //!
 //! # A first test
 //!
@@ -126,6 +127,33 @@
 //! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
 //! alone, for example in a debugger. The other, `rowlock replay`, runs the same statements on a
 //! real server. The message also names an HTML report that shows the rows and locks at each step.
+//!
+//! # Confirming on a real server
+//!
+//! With the feature `live`, `Confirm::assert_confirmed` takes the place of `assert_violated`. It
+//! also runs the counterexample on a temporary server, and fails unless that server shows the
+//! violation. SQLite is built in; the other servers must be installed.
+//!
+//! ```
+//! # #[cfg(all(feature = "live", feature = "sqlite"))] {
+//! use rowlock::{Confirm, DbError, Explorer, Session, Worker};
+//!
+//! async fn increment(mut worker: Worker) -> Result<(), DbError> {
+//!     let mut session = worker.session();
+//!     let read = session.execute("SELECT n + 1 FROM counter", &[]).await?;
+//!     session.execute("UPDATE counter SET n = ?", &read.rows[0]).await.map(drop)
+//! }
+//!
+//! Explorer::new(rowlock::sqlite())
+//!     .setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
+//!     .process("worker", increment)
+//!     .count(2)
+//!     .at_end("no increment is lost", "SELECT n FROM counter WHERE n <> 2")
+//!     .assert_confirmed("no increment is lost");
+//! # }
+//! ```
+//!
+//! This works for a `client` too, whose code then runs against the real server.
 //!
 //! # Side effects
 //!
@@ -239,9 +267,12 @@
 
 #[cfg(feature = "tools")]
 pub mod bench;
-#[cfg(feature = "postgres")]
+#[cfg(feature = "_programs")]
 mod client;
+#[cfg(feature = "live")]
+mod confirm;
 mod database;
+mod describe;
 mod effects;
 #[cfg(feature = "live")]
 mod html;
@@ -269,6 +300,8 @@ mod verify;
 
 #[cfg(feature = "_programs")]
 pub use client::Clients;
+#[cfg(feature = "live")]
+pub use confirm::Confirm;
 #[cfg(feature = "sqlite")]
 pub use database::sqlite;
 #[cfg(feature = "mysql")]

@@ -1,11 +1,8 @@
 //! Loads the setup of an exploration from files.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use rowlock_explorer::Explorer;
-use rowlock_model::Dialect;
-use rowlock_scenarios::Source;
 use rowlock_scenarios::setup::{self, Setup};
 
 /// Adds the schema of an application to an exploration.
@@ -42,14 +39,4 @@ impl SetupFile for Explorer {
             None => self,
         }
     }
-}
-
-/// Combines the scripts of an explorer into the one that a schedule file stores.
-pub(crate) fn concatenate(scripts: &[String], dialect: Dialect) -> Option<Arc<str>> {
-    if let [only] = scripts {
-        return Some(only.as_str().into());
-    }
-    let source = |script: &String| Source::new("the setup", script.as_str());
-    let sources: Vec<Source> = scripts.iter().map(source).collect();
-    Setup::from_files(&sources, dialect).map(|setup| setup.text)
 }

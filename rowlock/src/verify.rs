@@ -5,19 +5,18 @@ use std::fs;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use rowlock_engine::server_ids::server_ids_in;
 use rowlock_explorer::Explorer;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::plan::PlanCoverage;
-use rowlock_model::schedule::Schedule;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 use rowlock_reports::html::{self, Report, Run};
 use rowlock_reports::status::Status;
 use rowlock_reports::{Palette, RenderOptions, plans, terminal};
-use rowlock_scenarios::Source;
-use rowlock_scenarios::schedule::{ScheduleFile, ScheduleProcess, with_valid_labels};
+use rowlock_scenarios::schedule::{ScheduleFile, with_valid_labels};
+use rowlock_scenarios::{Scenario, Source};
 
 use crate::output::{file, write_html_report, write_schedule};
+use crate::run::schedule_file;
 
 /// The environment variable that names a schedule file. The test that wrote the file replays it
 /// instead of exploring.
@@ -79,7 +78,12 @@ impl Verify for Explorer {
                 let notes: String = notes
                     .map(|note| ["note: ", &note.to_string(), "\n"].concat())
                     .collect();
-                let report = html_report(&metadata.file, violation, Some(&exploration), &test);
+                let report = html_report(
+                    &metadata.file(violation),
+                    violation,
+                    Some(&exploration),
+                    &test,
+                );
                 let message = metadata.failure_message(violation, &test);
                 fail(&format!("{message}{notes}{report}"))
             }
@@ -132,59 +136,24 @@ impl TestName {
     }
 }
 
-/// The metadata of a schedule file, captured before the exploration consumes the explorer.
-struct ScheduleMetadata {
-    file: ScheduleFile,
-}
+/// The scenario of a test, captured before the exploration consumes the explorer.
+struct ScheduleMetadata(Scenario);
 
 impl ScheduleMetadata {
     fn new(explorer: &Explorer, test: &TestName) -> ScheduleMetadata {
-        let processes = explorer.specs().iter().flat_map(|spec| {
-            let label = |i: usize| match spec.count {
-                1 => spec.name.clone(),
-                _ => format!("{}-{}", spec.name, i + 1),
-            };
-            (0..spec.count).map(move |i| ScheduleProcess {
-                label: label(i).into(),
-                sessions: u8::try_from(spec.sessions).unwrap_or(u8::MAX),
-                isolation: spec.isolation,
-                skew_micros: spec.skew_micros,
-                connect: spec.connect.as_deref().map(Into::into),
-            })
-        });
-        let setup = explorer.setup_scripts();
-        let database = explorer.database().dialect();
-        ScheduleMetadata {
-            file: ScheduleFile {
-                title: test.0.as_str().into(),
-                scenario: "".into(),
-                variant: "".into(),
-                property: "".into(),
-                detail: "".into(),
-                check: None,
-                database,
-                version: Some(explorer.database().server_version()),
-                isolation: rowlock_scenarios::scenario::default_isolation(database),
-                bounds: explorer.fault_bounds().clone(),
-                granularity: Schedule::default().granularity(),
-                pooler: explorer.database().pool_size(),
-                found_rows: explorer.database().counts_found_rows(),
-                processes: processes.collect(),
-                setup: crate::setup::concatenate(setup, database),
-                schedule: Schedule::default(),
-                relevant_events: Vec::new(),
-                server_ids: Vec::new(),
-            },
-        }
+        ScheduleMetadata(crate::describe::scenario(explorer, &test.0))
+    }
+
+    fn file(&self, violation: &Violation) -> ScheduleFile {
+        schedule_file(&self.0, &self.0.cases[0], violation)
     }
 
     /// Saves the schedules of the plan-dependent warnings, and prints the warnings.
-    fn print_plan_findings(mut self, coverage: &PlanCoverage, test: &TestName) {
+    fn print_plan_findings(&self, coverage: &PlanCoverage, test: &TestName) {
         let warnings = coverage.warnings.iter().zip(1..);
         let files = warnings.map_while(|(warning, number)| {
-            self.set_violation(warning);
             let name = TestName(format!("{}-plan-{number}", test.0));
-            let path = save(&self.file, &name).ok()?;
+            let path = save(&self.file(warning), &name).ok()?;
             Some(path.display().to_string())
         });
         let lines = plans::findings(coverage, &files.collect::<Vec<_>>(), &Palette::plain());
@@ -194,31 +163,20 @@ impl ScheduleMetadata {
         }
     }
 
-    fn set_violation(&mut self, violation: &Violation) {
-        self.file.property = violation.property.as_str().into();
-        self.file.detail = violation.detail.as_str().into();
-        self.file.granularity = violation.schedule.granularity();
-        self.file.schedule = violation.schedule.clone();
-        self.file
-            .relevant_events
-            .clone_from(&violation.relevant_events);
-        self.file.server_ids = server_ids_in(self.file.database, &self.file.schedule);
-    }
-
     /// Saves the schedule file and returns the panic message, which refers to it.
-    fn failure_message(mut self, violation: &Violation, test: &TestName) -> String {
-        self.set_violation(violation);
-        let replay = match save(&self.file, test) {
+    fn failure_message(&self, violation: &Violation, test: &TestName) -> String {
+        let file = self.file(violation);
+        let replay = match save(&file, test) {
             Ok(path) => format!(
                 "{REPLAY_VARIABLE}={path} cargo test {test}\non a server: rowlock replay \
                  {path} --on {database}",
                 path = path.display(),
                 test = test.0,
-                database = self.file.database,
+                database = file.database,
             ),
             Err(error) => format!("could not save the schedule: {error}"),
         };
-        let target = self.file.database.to_string();
+        let target = file.database.to_string();
         let text = terminal::violation(&test.0, &target, violation, &replay, &render_options());
         format!("\n{text}")
     }
@@ -274,11 +232,11 @@ fn render_options() -> RenderOptions {
 
 /// Fails the test with a message that is safe to show.
 #[track_caller]
-fn fail(message: &str) -> ! {
+pub(crate) fn fail(message: &str) -> ! {
     panic!("{}", sanitized(message))
 }
 
-fn sanitized(text: &str) -> String {
+pub(crate) fn sanitized(text: &str) -> String {
     crate::sanitize::text(text, false)
 }
 

@@ -115,6 +115,10 @@ fn program(launch: &Launch) -> Program {
         Launch::Fork {
             socket, function, ..
         } => Program::forked(socket.clone(), function.clone()),
+        Launch::Function(function) => {
+            let function = Arc::clone(&function.0);
+            Program::task(move |url| function(url))
+        }
     }
 }
 

@@ -43,7 +43,7 @@ mod options;
 mod origin;
 pub(crate) mod permission;
 #[cfg(feature = "_programs")]
-mod programs;
+pub(crate) mod programs;
 #[cfg(feature = "live")]
 pub(crate) mod real;
 mod schedule;
@@ -83,6 +83,7 @@ use rowlock_explorer::{
 };
 pub use rowlock_model::program::{Supervision, VirtualTime};
 pub use rowlock_reports::check::CaseReport;
+pub use rowlock_scenarios::files::allow_outside_files;
 pub use rowlock_scenarios::scenario::{
     HttpRequest, ProgramProperty, ProgramScenario, json_schema, parse_duration,
 };

@@ -102,12 +102,16 @@ fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client
     })
 }
 
-fn program(launch: &Launch) -> Program {
+pub(crate) fn program(launch: &Launch) -> Program {
     match launch {
         Launch::Command(line) => Program::command(line.argv.clone(), line.directory.clone()),
         Launch::Fork {
             socket, function, ..
         } => Program::forked(socket.clone(), function.clone()),
+        Launch::Function(function) => {
+            let function = function.0.clone();
+            Program::task(move |url| function(url))
+        }
     }
 }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
-use rowlock_real::proxy::{Proxy, ProxyError, Search, SearchLimits};
+use rowlock_engine::server_ids::server_ids_in;
+use rowlock_real::proxy::{ConfirmationRun, Proxy, ProxyError, Search, SearchLimits};
 use rowlock_real::server;
 use rowlock_reports::check::{CaseReport, Finding};
 use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
@@ -18,12 +19,12 @@ use rowlock_scenarios::scenario::Expectation;
 
 use super::check::Checker;
 use super::suite::SelectedCase;
-use crate::live::{LiveHarness, Target as LiveTarget, resolve_target};
+use crate::live::{LiveHarness, Sandbox, Target as LiveTarget, resolve_target};
 use crate::replay::replay_with_retries;
 use crate::report::Diagnostic;
 use crate::run::permission::refuse_programs;
 use crate::run::{Case, CaseOutcome, Failure, schedule_file};
-use crate::{Counts, Progress, Violation, config, database, harnesses, supervise};
+use crate::{Counts, Note, Progress, Violation, database, supervise};
 
 /// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
 const MAX_TRIES: u32 = 200;
@@ -78,11 +79,11 @@ fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
 }
 
 /// Returns how long a program may sleep.
-#[cfg_attr(not(feature = "postgres"), expect(unused_variables))]
+#[cfg_attr(not(feature = "_programs"), expect(unused_variables))]
 fn program_timeout(options: &super::ExploreOptions) -> Duration {
-    #[cfg(feature = "postgres")]
+    #[cfg(feature = "_programs")]
     return options.programs.timeout;
-    #[cfg(not(feature = "postgres"))]
+    #[cfg(not(feature = "_programs"))]
     Duration::from_secs(10)
 }
 
@@ -144,7 +145,7 @@ impl Checker<'_> {
             }
             Ok(Search::Other(exploration)) => {
                 let mut notes = exploration.notes.clone();
-                notes.push(format!("the programs ran on {server}"));
+                notes.push(Note::hint(format!("the programs ran on {server}")));
                 CaseOutcome::Done(*exploration, notes)
             }
             Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
@@ -161,21 +162,39 @@ impl Checker<'_> {
         selected: &SelectedCase<'_>,
         violation: &Violation,
     ) -> Result<ConfirmationReport, Failure> {
-        let (case, sandbox) = (selected.case, self.config.sandbox);
-        (self.progress).announce(&format!("confirming on {}", case.database));
+        (self.progress).announce(&format!("confirming on {}", selected.case.database));
+        let (report, outcomes) = self
+            .servers
+            .confirm(selected, violation, self.config.sandbox)?;
+        self.config.html.add_confirmation(&report, &outcomes);
+        Ok(report)
+    }
+}
+
+impl Servers {
+    /// Reruns a counterexample of the simulator. Also returns the outcome of each event that ran.
+    pub(crate) fn confirm(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        violation: &Violation,
+        sandbox: Sandbox,
+    ) -> Result<(ConfirmationReport, Vec<Option<ObservedOutcome>>), Failure> {
+        let case = selected.case;
         let target = target_for(case, None)?;
-        let (server, (confirmation, outcomes)) = if case.has_programs() {
-            let proxy = get_or_open(&mut self.servers.proxies, &target, |target| {
+        let (server, run) = if case.has_programs() {
+            let proxy = get_or_open(&mut self.proxies, &target, |target| {
                 Proxy::open(target, sandbox)
             })?;
-            let confirmation = match proxy.confirm(case, violation, &interruption(Duration::ZERO)) {
+            let server_ids = server_ids_in(case.database, &violation.schedule);
+            let stop = interruption(Duration::ZERO);
+            let confirmation = match proxy.confirm(case, violation, &server_ids, &stop) {
                 Ok(confirmation) => confirmation,
                 Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
-                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
+                Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
             };
             (proxy.version(), confirmation)
         } else {
-            let harness = get_or_open(&mut self.servers.harnesses, &target, |target| {
+            let harness = get_or_open(&mut self.harnesses, &target, |target| {
                 LiveHarness::open_with(target, sandbox)
             })?;
             let confirmation = match replay_violation(harness, selected, violation) {
@@ -183,7 +202,7 @@ impl Checker<'_> {
                 Err(ReplayError::Harness(error)) => {
                     return Err(Failure::Environment(error.message));
                 }
-                Err(error) => (Confirmation::Inconclusive(error.to_string()), Vec::new()),
+                Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
             };
             let server = harness.version();
             let server = server.map_err(|error| Failure::Environment(error.message))?;
@@ -193,10 +212,10 @@ impl Checker<'_> {
             case: selected.named.clone(),
             server,
             has_programs: case.has_programs(),
-            confirmation,
+            confirmation: run.confirmation,
+            ignored: run.ignored,
         };
-        self.config.html.add_confirmation(&report, &outcomes);
-        Ok(report)
+        Ok((report, run.outcomes))
     }
 }
 
@@ -206,7 +225,7 @@ fn replay_violation(
     harness: &mut LiveHarness,
     selected: &SelectedCase<'_>,
     violation: &Violation,
-) -> Result<(Confirmation, Vec<Option<ObservedOutcome>>), ReplayError> {
+) -> Result<ConfirmationRun, ReplayError> {
     let file = schedule_file(selected.scenario, selected.case, violation);
     let script = ReplaySource::File(&file);
     let simulated = Some(database::harness(selected.case.version));
@@ -214,7 +233,7 @@ fn replay_violation(
         Err(ReplayError::CannotForce(_)) => {
             let result = reproduce(harness, script, Some(selected.case), MAX_TRIES)?;
             let (reproduced, rounds) = (result.reproduced, result.rounds);
-            return Ok((Confirmation::Unforced { reproduced, rounds }, Vec::new()));
+            return Ok(Confirmation::Unforced { reproduced, rounds }.into());
         }
         result => result?,
     };
@@ -242,5 +261,8 @@ fn replay_violation(
             Confirmation::Inconclusive(format!("{}: {description}", summary.name()))
         }
     };
-    Ok((confirmation, outcomes.collect()))
+    Ok(ConfirmationRun {
+        outcomes: outcomes.collect(),
+        ..confirmation.into()
+    })
 }

@@ -161,7 +161,7 @@ pub(crate) struct SelectedCase<'a> {
 }
 
 impl<'a> SelectedCase<'a> {
-    pub(super) fn new(scenario: &'a Scenario, case: &'a Case) -> SelectedCase<'a> {
+    pub(crate) fn new(scenario: &'a Scenario, case: &'a Case) -> SelectedCase<'a> {
         SelectedCase {
             scenario,
             case,
@@ -247,7 +247,7 @@ pub(super) fn jobs(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> usize 
 /// Returns the exploration options for a case.
 pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> ExploreOptions {
     let mut options = config.explore.clone();
-    options.record_traces |= config.html.is_requested();
+    options.record_traces |= config.html.is_requested() || config.confirm;
     if let (SearchMode::Random(random), Some(seed)) = (&mut options.search, selected.named.seed) {
         random.seed = seed;
     }

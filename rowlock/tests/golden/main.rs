@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `simulated::SERVER/SCRIPT` | the simulator prints the script's expected output |
 //! | `live::SERVER/SCRIPT` | so does the real server, except for `pinned/SERVER.txt` |
+//! | `confirm::NAME` | the library confirms or refutes a counterexample on a real server |
 //! | `versions::postgres-N` | a newer PostgreSQL agrees with its simulator (ignored) |
 //! | `omissions::SERVER` | `pinned/SERVER-omitted.txt` lists all that `live` leaves out |
 //!
@@ -11,6 +12,7 @@
 //! `ROWLOCK_REQUIRE_LIVE=1` they fail instead. With `UPDATE_GOLDENFILES=1`, each test rewrites the
 //! file that it compares with. The script language is described in [`script`].
 
+mod confirm;
 mod live;
 mod omissions;
 mod output;
@@ -40,7 +42,7 @@ const DIALECTS: [Dialect; 4] = [
 fn main() -> Result<()> {
     let arguments = Arguments::from_args();
     let found = installed();
-    let mut trials = Vec::new();
+    let mut trials = confirm::trials(&found);
     let mut suites = Vec::new();
     for dialect in DIALECTS {
         let scripts = Script::load_all(dialect)?;

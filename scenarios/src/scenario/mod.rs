@@ -36,7 +36,7 @@ use crate::source::{FileError, Problem, Source, Text};
 use crate::versions::default_versions;
 
 pub use command_line::{HttpRequest, ProgramProperty, ProgramScenario};
-pub use external::{CommandLine, External, Launch};
+pub use external::{CommandLine, External, Function, Launch};
 pub use json_schema::json_schema;
 pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
 pub use reader::parse_duration;

@@ -557,6 +557,21 @@ impl Explorer {
         &self.specs
     }
 
+    /// Returns the name and the query of each [`never`](Self::never) property.
+    pub fn invariants(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.queries(PropertyKind::Never)
+    }
+
+    /// Returns the name and the query of each [`at_end`](Self::at_end) property.
+    pub fn end_conditions(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.queries(PropertyKind::AtEnd)
+    }
+
+    fn queries(&self, kind: PropertyKind) -> impl Iterator<Item = (&str, &str)> {
+        let properties = self.properties.iter().filter(move |p| p.kind == kind);
+        properties.map(|property| (&*property.name, &*property.sql))
+    }
+
     /// Returns the fault budgets.
     pub fn fault_bounds(&self) -> &Bounds {
         &self.bounds
