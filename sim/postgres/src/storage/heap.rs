@@ -544,8 +544,11 @@ impl Version {
             return;
         }
         for holder in &mut self.holders {
-            if let Hold::Update(held, _) = &mut holder.hold {
-                *held = (*held).max(strength);
+            if let Hold::Update(held, command) = holder.hold {
+                holder.hold = match end.moved {
+                    true => Hold::Move(command),
+                    false => Hold::Update(held.max(strength), command),
+                };
             }
         }
     }
