@@ -74,6 +74,19 @@ def test_an_inherited_connection_is_unusable_and_unharmed(rowlock, own_server):
         assert connection.execute("SELECT n FROM counter").fetchone() == (100,)
 
 
+@pytest.mark.parametrize(("method", "verdict"), [("execute", "incomplete"), ("close", "holds")])
+def test_a_lost_request_on_an_inherited_connection_is_reported(own_server, method, verdict):
+    with psycopg.connect(own_server(), autocommit=True) as connection:
+
+        def worker(url):
+            with contextlib.suppress(psycopg.OperationalError):
+                connection.execute(INCREMENT) if method == "execute" else connection.close()
+            increment(url)
+
+        assert two(Explorer(), worker).check().verdict == verdict
+        assert connection.execute("SELECT n FROM counter").fetchone() == (100,)
+
+
 @pytest.mark.filterwarnings("error")
 def test_a_warning_precedes_the_first_unrestricted_run(rowlock, monkeypatch, tmp_path):
     monkeypatch.setenv("ROWLOCK_SUPERVISOR", "off")

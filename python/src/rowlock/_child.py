@@ -57,16 +57,19 @@ def main(
         _inherited_streams = _redirect_output(output)
         if "supervisor" in request:
             _network.restrict(request["supervisor"], output)
-        _network.disconnect_inherited_sockets()
+        inherited = _network.InheritedSockets()
         for name in request["unset"]:
             os.environ.pop(name, None)
         os.environ.update(request["environment"])
         _django.redirect()
         for hook in hooks:
             hook()
+        # A hook may use a connection in order to discard it.
+        inherited.take_used()
         status = _call(function, request["url"])
         # Wait for threads that are not daemons, as the interpreter and multiprocessing do.
         threading._shutdown()  # type: ignore[attr-defined]
+        inherited.report("supervisor" in request)
     except BaseException:
         status = 1
         traceback.print_exc()
@@ -92,8 +95,7 @@ def _call(function: Function, url: str) -> int:
             if frames.tb_frame.f_globals is globals():
                 start = frames.tb_next
             frames = frames.tb_next
-        text = "".join(traceback.format_exception(type(error), error, start))
-        print(text, _network.explain(text), sep="", end="", file=sys.stderr)
+        traceback.print_exception(type(error), error, start)
         return 1
     return 0
 

@@ -2,18 +2,27 @@
 
 import contextlib
 import ctypes
-import errno
 import functools
 import os
+import socket
 import stat
 import struct
 import subprocess
+import sys
 import warnings
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 _STANDARD_DESCRIPTORS = 3
+
+# The size of PostgreSQL's Terminate and of MySQL's COM_QUIT. Closing a connection is harmless.
+_GOODBYE_BYTES = 5
+
+_ADVICE = (
+    "[Rowlock disabled the connections that were open before the fork; connect inside the "
+    "function, or replace them in `after_fork`]"
+)
 
 # From the headers of Linux on x86-64, the only system on which Rowlock sends a filter.
 _SYS_PRCTL, _SYS_SECCOMP = 157, 317
@@ -58,25 +67,51 @@ def _system_call(*arguments: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def disconnect_inherited_sockets() -> None:
+class InheritedSockets:
     """Keeps the child from using or ending the parent's sessions, which may be on a real server.
 
-    The descriptors stay allocated, so that their owners cannot close an unrelated file later.
+    Each descriptor stays allocated, so that its owner cannot close an unrelated file later. It now
+    leads to a socket that never replies, and that shows whether the child tried to use it.
     """
-    null = os.open(os.devnull, os.O_RDWR)
-    for descriptor in map(int, os.listdir("/dev/fd")):
-        with contextlib.suppress(OSError):
-            if descriptor >= _STANDARD_DESCRIPTORS and stat.S_ISSOCK(os.fstat(descriptor).st_mode):
-                os.dup2(null, descriptor, inheritable=False)
-    os.close(null)
+
+    def __init__(self) -> None:
+        self._replaced: list[tuple[socket.socket, socket.AddressFamily, Any]] = []
+        for descriptor in list(filter(_is_socket, map(int, os.listdir("/dev/fd")))):
+            with socket.socket(fileno=os.dup(descriptor)) as original:
+                family, address = original.family, None
+                if original.type == socket.SOCK_STREAM:
+                    with contextlib.suppress(OSError):
+                        address = original.getpeername()
+            replacement, receiver = socket.socketpair()
+            with replacement:
+                replacement.setblocking(False)
+                os.dup2(replacement.fileno(), descriptor, inheritable=False)
+            receiver.shutdown(socket.SHUT_WR)
+            receiver.setblocking(False)
+            self._replaced.append((receiver, family, address))
+
+    def take_used(self) -> list[tuple[socket.AddressFamily, Any]]:
+        """Returns the servers to which a request was sent since the last call."""
+        used = []
+        for receiver, family, address in self._replaced:
+            with contextlib.suppress(OSError):
+                if len(receiver.recv(1 << 20)) > _GOODBYE_BYTES and address:
+                    used.append((family, address))
+        return used
+
+    def report(self, is_supervised: bool) -> None:
+        """Reports the requests that were lost, since the function may have ignored the errors."""
+        for family, address in self.take_used():
+            print(_ADVICE, file=sys.stderr)
+            if is_supervised:
+                # The supervisor treats this like any other attempt to reach that server.
+                with contextlib.suppress(OSError), socket.socket(family) as attempt:
+                    attempt.setblocking(False)
+                    attempt.connect(address)
 
 
-def explain(traceback: str) -> str:
-    """Returns a line of advice if the traceback shows the use of an inherited socket."""
-    # Drivers written in C keep only the text of the system's error.
-    if os.strerror(errno.ENOTSOCK) not in traceback:
-        return ""
-    return (
-        "[Rowlock disabled the connections that were open before the fork; connect inside the "
-        "function, or replace them in `after_fork`]\n"
-    )
+def _is_socket(descriptor: int) -> bool:
+    try:
+        return descriptor >= _STANDARD_DESCRIPTORS and stat.S_ISSOCK(os.fstat(descriptor).st_mode)
+    except OSError:
+        return False
