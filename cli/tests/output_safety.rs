@@ -401,16 +401,16 @@ fn junit_has_only_characters_that_xml_allows() {
     let text = format!("key{}", &forbidden[1..]);
     let workspace = Workspace::with_race(&text);
     workspace.input(&format!("{text}.toml"), &format!("title = {forbidden}"));
-    let sql = "SELECT 'key' || char(0, 1, 65534, 65535)";
+    let sql = r"SELECT E'key\u0001\uFFFE\uFFFF'";
     workspace.input(
         "row.toml",
         &format!(
-            "title = 't'\ndatabases = ['sqlite']\nnever = [{{ name = 'n', sql = {sql:?} }}]\n\
+            "title = 't'\ndatabases = ['postgres']\nnever = [{{ name = 'n', sql = {sql:?} }}]\n\
              process = [{{ name = 'p', step = [{{ sql = 'SELECT 1' }}] }}]"
         ),
     );
     let (_, document, _) = workspace.words("check in --format junit");
-    assert_eq!(document.matches("<failure").count(), 2, "{document}");
+    assert_eq!(document.matches("<failure").count(), 3, "{document}");
     assert_eq!(document.matches("<error").count(), 1, "{document}");
     assert_eq!(document.chars().find(|c| !is_allowed(*c)), None);
     assert!(document.contains("\u{fffd}\u{fffd}"), "{document}");

@@ -80,9 +80,9 @@ fn violation_disables_a_timer() {
                 "CREATE TABLE b (id INT PRIMARY KEY, v INT NOT NULL UNIQUE);
                  INSERT INTO b VALUES (1, 0), (2, 10);
                  CREATE TABLE c (id INT AUTO_INCREMENT PRIMARY KEY, v INT NOT NULL, KEY v (v));
-                 INSERT INTO c (v) VALUES (0), (10);
-                 SELECT ROW_COUNT()",
+                 INSERT INTO c (v) VALUES (0), (10)",
             )
+            .never("a valid count", "SELECT 1 FROM DUAL WHERE ROW_COUNT() < -1")
             .add(
                 process_running("client", statements)
                     .isolation(Isolation::ReadCommitted)

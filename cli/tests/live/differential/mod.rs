@@ -173,7 +173,7 @@ const GENERATED: [Generated; 6] = [
         name: "expressions",
         compare: expressions::compare,
         servers: &[
-            (Server::Postgres, 500, at_most(2.0, 5.0)),
+            (Server::Postgres, 500, at_most(0.5, 8.0)),
             (Server::MySql, 300, at_most(5.0, 3.0)),
             (Server::MariaDb, 300, at_most(4.0, 2.5)),
             (Server::MariaDb11, 300, at_most(4.0, 2.5)),
@@ -185,7 +185,7 @@ const GENERATED: [Generated; 6] = [
         name: "statements",
         compare: statements::compare,
         servers: &[
-            (Server::Postgres, 300, at_most(1.0, 2.0)),
+            (Server::Postgres, 300, at_most(0.5, 0.5)),
             (Server::MySql, 150, at_most(1.5, 0.5)),
             (Server::MariaDb, 150, at_most(1.5, 0.5)),
             (Server::MariaDb11, 150, at_most(1.5, 0.5)),
