@@ -70,8 +70,9 @@ def _system_call(*arguments: int) -> None:
 class InheritedSockets:
     """Keeps the child from using or ending the parent's sessions, which may be on a real server.
 
-    Each descriptor stays allocated, so that its owner cannot close an unrelated file later. It now
-    leads to a socket that never replies, and that shows whether the child tried to use it.
+    Each descriptor stays allocated, so that its owner cannot close an unrelated file later. A
+    connection to a server now leads to a socket that never replies, and that shows whether the
+    child tried to use it. Any other socket fails at once.
     """
 
     def __init__(self) -> None:
@@ -82,6 +83,10 @@ class InheritedSockets:
                 if original.type == socket.SOCK_STREAM:
                     with contextlib.suppress(OSError):
                         address = original.getpeername()
+            if not address:
+                with open(os.devnull, "r+b") as null:
+                    os.dup2(null.fileno(), descriptor, inheritable=False)
+                continue
             replacement, receiver = socket.socketpair()
             with replacement:
                 replacement.setblocking(False)
@@ -95,7 +100,7 @@ class InheritedSockets:
         used = []
         for receiver, family, address in self._replaced:
             with contextlib.suppress(OSError):
-                if len(receiver.recv(1 << 20)) > _GOODBYE_BYTES and address:
+                if len(receiver.recv(1 << 20)) > _GOODBYE_BYTES:
                     used.append((family, address))
         return used
 
