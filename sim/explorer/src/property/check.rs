@@ -89,6 +89,7 @@ impl PropertyChecker {
     }
 
     /// Returns whether a per-state query was observed to depend on more than committed data.
+    #[cfg(feature = "selfcheck")]
     pub(crate) fn reads_uncommitted(&self) -> bool {
         self.properties
             .iter()

@@ -14,7 +14,7 @@ use crate::state::hash::mix;
 
 /// The terminal states and violations of all interleavings.
 #[derive(Clone, Debug, Default)]
-#[cfg_attr(not(feature = "selfcheck"), expect(unreachable_pub))]
+#[cfg_attr(not(feature = "selfcheck"), expect(unreachable_pub, dead_code))]
 pub struct OutcomeSet {
     /// The number of distinct states, or of executions for a stateless search.
     pub states: u64,
