@@ -398,14 +398,26 @@ impl Binder<'_> {
             return error("42601", "syntax error at or near \")\"", call.at);
         };
         let (left, right) = (self.expr(a)?, self.expr(b)?);
-        let ty = if left.is_untyped() { right.ty } else { left.ty };
+        let (left_type, right_type) = (left.ty, right.ty);
+        self.call_arg_types.clear();
         let (by, left, right) = self.compare(Compare::Eq, left, right, call.at)?;
-        let ty = if ty == Type::Unknown { Type::Text } else { ty };
+        // The result is the first argument as the operator receives it, which may be converted.
+        let ty = self.call_arg_types.first().copied().unwrap_or(left_type);
         let expr = Expr::NullIf {
             by,
             sides: Box::new((left, right)),
         };
-        Ok(Typed::new(expr, ty, call.at))
+        let typed = Typed::new(expr, ty, call.at);
+        // The server compares dates and timestamps with each other without converting them.
+        let is_datetime = |ty: Type| matches!(ty, Type::Date | Type::Timestamp | Type::TimestampTz);
+        if ty != left_type
+            && is_datetime(left_type)
+            && is_datetime(right_type)
+            && let Some(original) = self.coerce(typed.clone(), left_type, Context::Explicit)?
+        {
+            return Ok(original);
+        }
+        Ok(typed)
     }
 
     /// Binds the fields of a row constructor. Untyped literals become text.

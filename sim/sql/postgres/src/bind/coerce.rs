@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Value};
+use rowlock_model::{DbError, ErrorClass, Value};
 
 use super::{Binder, Typed, error};
 use crate::plan::catalog::EnumType;
@@ -132,13 +132,9 @@ impl Binder<'_> {
                 explicit: context == Context::Explicit,
                 labels: labels.as_deref(),
             };
-            // The server reports a position only for errors in parsing a literal. It also folds
-            // other constant casts early, but reports their errors without a position.
-            let converted = convert(value, conversion).map_err(|e| match typed.ty {
-                Type::Unknown => e.at(at),
-                _ => e,
-            })?;
-            return Ok(result(Expr::Const(converted)));
+            if let Some(converted) = self.fold_cast(value, conversion, at)? {
+                return Ok(result(Expr::Const(converted)));
+            }
         }
         Ok(result(Expr::Cast {
             from: typed.ty,
@@ -148,6 +144,35 @@ impl Binder<'_> {
             labels,
             expr: Box::new(typed.expr),
         }))
+    }
+
+    /// Converts a constant. Returns `None` if that fails and the error is deferred.
+    ///
+    /// The server reads a literal during parse analysis. It applies the type modifier, and any
+    /// other cast of a constant, only during planning, so errors of parse analysis come first.
+    fn fold_cast(
+        &mut self,
+        value: &Value,
+        conversion: Conversion<'_>,
+        at: usize,
+    ) -> Result<Option<Value>, DbError> {
+        let mut failure = match convert(value, conversion) {
+            Ok(converted) => return Ok(Some(converted)),
+            Err(failure) => failure,
+        };
+        if conversion.from == Type::Unknown {
+            let input = Conversion {
+                modifier: None,
+                ..conversion
+            };
+            convert(value, input).map_err(|e| e.at(at))?;
+            failure = failure.at(at);
+        }
+        if !self.defers_planning_errors || failure.class == ErrorClass::Unsupported {
+            return Err(failure);
+        }
+        self.planning_error.get_or_insert(failure);
+        Ok(None)
     }
 
     /// Builds a cast to or from `regclass`, which needs the catalog.

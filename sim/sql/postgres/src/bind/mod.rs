@@ -205,7 +205,10 @@ fn bind_statement(
 fn bind_once(statement: &Statement, binder: &mut Binder<'_>) -> Result<Plan, PlanError> {
     let result = match &statement.kind {
         StatementKind::Data(tree) if binder.is_query_or_write(tree) => {
+            binder.defers_planning_errors = true;
             let result = binder.statement(tree);
+            let result =
+                result.and_then(|bound| binder.planning_error.take().map_or(Ok(bound), Err));
             binder.depend_on_tables();
             binder.settle(0, result)
         }
@@ -333,6 +336,10 @@ struct Binder<'c> {
     defaults: Vec<Arc<str>>,
     /// The argument types of the function or operator that was resolved last.
     call_arg_types: Vec<Type>,
+    /// Whether an error that the server raises during planning waits for the end of the statement.
+    defers_planning_errors: bool,
+    /// The first such error.
+    planning_error: Option<DbError>,
     /// The byte offset after the end of the statement.
     end: usize,
     /// The descriptions of the unmodeled objects that the statement depends on.
@@ -442,6 +449,8 @@ impl<'c> Binder<'c> {
             correlated_cte_reads: 0,
             defaults: Vec::new(),
             call_arg_types: Vec::new(),
+            defers_planning_errors: false,
+            planning_error: None,
             end: text.len(),
             dependencies: RefCell::default(),
             needs_rows: true,
