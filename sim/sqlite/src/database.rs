@@ -237,6 +237,8 @@ impl Database for Sqlite {
             Some(Key::Session(session)),
             Object(Inner::Session(session, Box::new(state))),
         );
+        // The connection caches the schema.
+        self.record_schema_read(session);
         session
     }
 

@@ -142,6 +142,9 @@ pub(super) struct SessionState {
     /// Whether the file was in WAL mode when the connection last read it. If so, the connection
     /// keeps the WAL open.
     pub(super) seen_wal: Option<bool>,
+    /// The image whose schema the connection has cached, if another connection has changed the
+    /// schema since. Its rows are irrelevant.
+    pub(super) stale_schema: Option<Rc<Image>>,
 }
 
 impl SessionState {
@@ -226,6 +229,9 @@ impl SessionState {
         self.retained_lock.hash(digest);
         self.settings.hash(digest);
         self.seen_wal.hash(digest);
+        if let Some(stale) = &self.stale_schema {
+            stale.schema.entries.hash(digest);
+        }
         self.drawn.hash(digest);
         if exact {
             self.counts.hash(digest);

@@ -20,7 +20,7 @@ use rowlock_sql_mysql_sqlite::types::DeclaredType;
 use crate::ddl::precheck;
 use crate::exec::Exec;
 use crate::foreign_key::{self, CheckTiming};
-use crate::image::{Schema, is_temporary};
+use crate::image::{Image, Schema, is_temporary};
 use crate::session::{Lock, LockRequest};
 use crate::tracing::StatementTrace;
 use crate::{CachedPlan, Sqlite};
@@ -63,22 +63,36 @@ impl Sqlite {
             return self.run_control(session, control, parsed);
         }
         self.record_schema_read(session);
-        let plan = self.plan(session, parsed).map_err(Interrupt::error)?;
+        let plan = self.plan(session, parsed).map_err(|error| {
+            // SQLite checks whether its schema is stale before it reports an unknown name.
+            self.reload_schema(session);
+            Interrupt::error(error)
+        })?;
         let (writes, reads) = self.required_access(session, &plan);
-        if writes && self.session(session).settings.query_only {
+        let starts_as_write = writes || self.writes_by_stale_schema(session, parsed, &plan);
+        if starts_as_write && self.session(session).settings.query_only {
             let error = errors::sqlite(8, "attempt to write a readonly database");
             return Err(Interrupt::error(error));
         }
         let held = self.session(session).lock;
         let uses_busy_handler = held == Lock::None;
-        if writes {
+        if starts_as_write {
             self.lock_reserved(session).map_err(|rejected| {
                 self.handle_lock_error(session, rejected, uses_busy_handler, LockRequest::Write)
             })?;
-        } else if reads {
+            if !writes && !self.session(session).in_transaction {
+                // The statement starts again with the current schema. Only a transaction block
+                // keeps the write lock.
+                self.rollback(session);
+            }
+        }
+        if reads && !writes {
             self.lock_shared(session).map_err(|rejected| {
                 self.handle_lock_error(session, rejected, uses_busy_handler, LockRequest::Read)
             })?;
+        }
+        if starts_as_write || reads {
+            self.reload_schema(session);
         }
         let exec_result = self.execute_plan(session, &plan, args);
         let autocommit = !self.session(session).in_transaction;
@@ -151,6 +165,41 @@ impl Sqlite {
                 let mut tables = plan.tables.iter();
                 let writes = tables.any(|(table, use_)| is_write(*use_) && !table.temporary);
                 (writes, writes || reads_rows)
+            }
+        }
+    }
+
+    /// Returns whether a DDL statement writes the file according to a stale cached schema. SQLite
+    /// notices that the schema has changed only after it has acquired the write lock.
+    fn writes_by_stale_schema(&self, session: SessionId, parsed: &Parsed, plan: &Plan) -> bool {
+        let state = self.session(session);
+        let (PlanKind::Ddl(ddl), Some(stale)) = (&plan.kind, &state.stale_schema) else {
+            return false;
+        };
+        let visible = Image::clone(stale).with_temp_tables(&state.temporary);
+        precheck(&visible.schema, ddl).is_none()
+            && !is_temporary_change(&visible.schema, ddl)
+            && rowlock_sql_mysql_sqlite::bind(parsed, &visible, &[]).is_ok()
+    }
+
+    /// Makes a connection cache the schema that it reads, which is stale only in an old snapshot.
+    fn reload_schema(&mut self, session: SessionId) {
+        let state = self.session(session);
+        if state.stale_schema.is_none() {
+            return;
+        }
+        let snapshot = state.snapshot.as_ref().map(|(image, _)| Rc::clone(image));
+        let stale = snapshot.filter(|image| !Rc::ptr_eq(&image.schema, &self.file().image.schema));
+        self.session_mut(session).stale_schema = stale;
+    }
+
+    /// Leaves the other connections with the committed schema, which `session` is about to replace.
+    pub(super) fn outdate_cached_schemas(&mut self, session: SessionId) {
+        let committed = Rc::clone(&self.file().image);
+        let others: Vec<SessionId> = self.sessions().filter(|other| *other != session).collect();
+        for other in others {
+            if self.session(other).stale_schema.is_none() {
+                self.session_mut(other).stale_schema = Some(Rc::clone(&committed));
             }
         }
     }

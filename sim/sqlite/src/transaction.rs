@@ -116,6 +116,7 @@ impl Sqlite {
         if let Some(private_image) = &private_image {
             if !Rc::ptr_eq(&private_image.schema, &self.file().image.schema) {
                 self.record_schema_write();
+                self.outdate_cached_schemas(session);
             }
             for table in private_image.changed_tables(&self.file().image) {
                 self.record_table(table, true);

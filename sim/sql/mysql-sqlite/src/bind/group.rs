@@ -199,11 +199,9 @@ impl Binder<'_> {
             return Representative::First;
         }
         let extreme = |a: &Aggregate| matches!(a.kind, AggregateKind::Min | AggregateKind::Max);
-        let mut extremes = aggregates.iter().enumerate().filter(|(_, a)| extreme(a));
-        match (extremes.next(), extremes.next()) {
-            (Some((i, _)), None) => Representative::MinMax(i),
-            _ => Representative::Last,
-        }
+        // Each `min` or `max` overrides the choice of those before it.
+        let last = aggregates.iter().rposition(extreme);
+        last.map_or(Representative::First, Representative::MinMax)
     }
 }
 

@@ -40,6 +40,8 @@ struct Group {
     inputs: Vec<Vec<AggregateInput>>,
     /// The values of the nonaggregated columns, for each row of the group.
     bare_values: Vec<Vec<Value>>,
+    /// For [`Representative::MinMax`], the position in `bare_values` of each of its inputs.
+    input_rows: Vec<usize>,
 }
 
 impl<'e, S: Storage> Executor<'e, S> {
@@ -57,6 +59,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             level: grouping.keys.len(),
             inputs: vec![Vec::new(); grouping.aggregates.len()],
             bare_values: Vec::new(),
+            input_rows: Vec::new(),
         };
         let mut groups: Vec<Group> = Vec::new();
         if !grouping.has_group_by {
@@ -91,7 +94,11 @@ impl<'e, S: Storage> Executor<'e, S> {
                 }
                 bare_values.push(Value::Null);
                 if let Some(sample) = executor.aggregate_input(aggregate, &frame)? {
-                    groups[index].inputs[i].push(sample);
+                    let group = &mut groups[index];
+                    group.inputs[i].push(sample);
+                    if grouping.representative == Representative::MinMax(i) {
+                        group.input_rows.push(group.bare_values.len());
+                    }
                 }
             }
             groups[index].bare_values.push(bare_values);
@@ -154,7 +161,6 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
         let row = match grouping.representative {
             Representative::First => group.bare_values.first(),
-            Representative::Last => group.bare_values.last(),
             Representative::MinMax(i) => {
                 let aggregate = &grouping.aggregates[i];
                 let at = group.inputs[i]
@@ -163,7 +169,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                 // Rows with a NULL value have no aggregate input; they matter only if all values
                 // are NULL.
                 match at {
-                    Some(at) => self.row_for_input(&group.bare_values, &group.inputs[i], at),
+                    Some(at) => group.input_rows.get(at).map(|row| &group.bare_values[*row]),
+                    None if aggregate.filter.is_some() => group.bare_values.first(),
                     None => group.bare_values.last(),
                 }
             }
@@ -182,20 +189,6 @@ impl<'e, S: Storage> Executor<'e, S> {
         }
         values.extend(results);
         Ok(values)
-    }
-
-    /// Returns the row that produced the input at `at`. Rows and inputs correspond one to one
-    /// unless NULLs were skipped.
-    fn row_for_input<'g>(
-        &self,
-        bare_values: &'g [Vec<Value>],
-        inputs: &[AggregateInput],
-        at: usize,
-    ) -> Option<&'g Vec<Value>> {
-        match bare_values.len() == inputs.len() {
-            true => bare_values.get(at),
-            false => bare_values.get(bare_values.len() - inputs.len() + at),
-        }
     }
 
     /// Computes an aggregate over its inputs.
@@ -370,6 +363,7 @@ fn add_rollup_groups(
             level: 0,
             inputs: vec![Vec::new(); grouping.aggregates.len()],
             bare_values: Vec::new(),
+            input_rows: Vec::new(),
         });
     }
     Ok(all)

@@ -441,10 +441,8 @@ pub struct Grouping {
 /// The row that represents a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Representative {
-    /// The first (MySQL, MariaDB).
+    /// The first.
     First,
-    /// The last (SQLite).
-    Last,
     /// The one that holds the value of this aggregate, a `MIN` or `MAX` (SQLite).
     MinMax(usize),
 }
