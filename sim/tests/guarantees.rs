@@ -461,7 +461,17 @@ fn compare(filter: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
         // is not repeatable.
         let by_order = cell.level.starts_with("READ UNCOMMITTED") && cell.anomaly == "PMP-write";
         let allowed = cell.outcome == "allowed" || (by_value || by_order) && found.is_some();
-        if allowed != found.is_some() {
+        let reads = &cell.observed.shows;
+        let is_expected = match &*cell.anomaly {
+            // OTV is only one kind of G-single, and READ COMMITTED allows another. If the reads of
+            // T3 differ on the real server, it has read a version that T2 replaces (an
+            // anti-dependency) and then T2's version (a read dependency).
+            "OTV" if !allowed && reads.windows(2).any(|pair| pair[0] != pair[1]) => {
+                found.as_deref() == Some("no G-single")
+            }
+            _ => allowed == found.is_some(),
+        };
+        if !is_expected {
             different.push(format!(
                 "{} {} {}: {} and {found:?}",
                 cell.engine, cell.level, cell.anomaly, cell.outcome
@@ -522,6 +532,15 @@ fn every_cell_of_the_matrix_shows_its_anomaly_or_none() {
         different.len(),
         different.join("\n")
     );
+}
+
+#[test]
+fn the_otv_script_shows_g_single_at_read_committed() {
+    let (count, different) = compare(|cell| {
+        cell.engine == "MySQL" && cell.level == "READ COMMITTED" && cell.anomaly == "OTV"
+    });
+    assert_eq!(count, 1);
+    assert!(different.is_empty(), "{different:?}");
 }
 
 #[test]
