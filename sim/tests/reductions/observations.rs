@@ -233,6 +233,10 @@ const POSTGRES: &[(&str, &str)] = &[
     ("CREATE TEMP TABLE u (id int)", "symmetry"),
     ("SELECT ctid FROM t", "dead-columns"),
     ("SELECT pg_blocking_pids(0)", "invisible-steps"),
+    (
+        "CREATE INDEX CONCURRENTLY IF NOT EXISTS i ON t (v)",
+        "symmetry",
+    ),
 ];
 
 const MYSQL_OBJECTS: &str = "

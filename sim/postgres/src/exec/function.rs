@@ -182,7 +182,7 @@ impl Exec<'_> {
         use HostFunction as F;
         match function {
             F::BackendPid | F::TerminateBackend | F::CancelBackend => self.store.observe_sessions(),
-            F::BlockingPids | F::SessionIsBlocked => self.store.observe_system_view()?,
+            F::BlockingPids | F::SessionIsBlocked => self.store.observe_activity()?,
             F::CurrentXactId
             | F::CurrentXactIdIfAssigned
             | F::SnapshotXmin

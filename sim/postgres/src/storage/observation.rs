@@ -44,22 +44,16 @@ impl Store {
         }
     }
 
-    /// Records that the running statement depends on what other sessions are doing.
+    /// Records that the running statement depends on what other sessions are doing. Such a
+    /// statement also tells them apart: it lists them by number, in its result or in its journal,
+    /// and renaming the sessions changes neither.
     ///
     /// # Errors
     /// Fails if the server has not tracked that so far, because the result could be wrong. The
     /// search then starts again.
     pub(crate) fn observe_activity(&mut self) -> Result<(), DbError> {
-        self.observe(Observed::Activity, Store::track_views)
-    }
-
-    /// Records that the running statement lists sessions with their transactions or locks.
-    ///
-    /// # Errors
-    /// See [`observe_activity`](Self::observe_activity).
-    pub(crate) fn observe_system_view(&mut self) -> Result<(), DbError> {
         self.observe_sessions();
-        self.observe_activity()
+        self.observe(Observed::Activity, Store::track_views)
     }
 
     fn observe(&mut self, observed: Observed, track: fn(&mut Store)) -> Result<(), DbError> {

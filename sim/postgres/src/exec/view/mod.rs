@@ -133,7 +133,7 @@ impl Exec<'_> {
         if let Some(rows) = self.catalog_rows(view, outer)? {
             return Ok(decode_rows(rows));
         }
-        self.store.observe_system_view()?;
+        self.store.observe_activity()?;
         self.store.record_view_read();
         let Exec {
             run,

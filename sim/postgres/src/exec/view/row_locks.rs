@@ -19,7 +19,7 @@ impl Exec<'_> {
             return Err(errors::undefined_table(name).into());
         };
         self.lock_relation(table.id, LockMode::AccessShare)?;
-        self.store.observe_system_view()?;
+        self.store.observe_activity()?;
         self.store.record_view_read();
         let Exec {
             run,
