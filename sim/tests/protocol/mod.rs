@@ -188,6 +188,21 @@ fn a_pipeline_is_one_transaction() {
 }
 
 #[test]
+fn only_a_concurrent_index_build_commits_before_sync() {
+    let (mut server, [a, b]) = Server::with_sessions();
+    let count = "SELECT count(*) FROM pg_indexes WHERE indexname IN ('early', 'late')";
+    let concurrent = "CREATE /* in the background */ INDEX CONCURRENTLY early ON job (runs)";
+    server.ok(a, &execute(concurrent, &[], false));
+    assert_eq!(server.value(b, count), "1");
+    server.ok(a, &sync());
+    let plain = "CREATE /* not concurrently */ INDEX late ON job (priority)";
+    server.ok(a, &execute(plain, &[], false));
+    assert_eq!(server.value(b, count), "1");
+    server.ok(a, &sync());
+    assert_eq!(server.value(b, count), "2");
+}
+
+#[test]
 fn describe_takes_the_snapshot_and_table_locks() {
     let (mut server, [a, b]) = Server::with_sessions();
     server.ok(a, &query("BEGIN ISOLATION LEVEL REPEATABLE READ"));

@@ -41,12 +41,7 @@ fn commits_immediately(statement: &Statement) -> bool {
                 | Control::CommitPrepared(_)
                 | Control::RollbackPrepared(_)
         ),
-        StatementKind::Data(_) if !statement.is_optimizable() => {
-            // The keyword is at most the fourth word, as in `CREATE UNIQUE INDEX CONCURRENTLY`.
-            let words = statement.text[statement.offset..].split_whitespace();
-            (words.take(4)).any(|word| word.eq_ignore_ascii_case("concurrently"))
-        }
-        _ => false,
+        _ => statement.is_concurrent_index_build(),
     }
 }
 

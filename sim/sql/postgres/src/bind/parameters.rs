@@ -246,6 +246,12 @@ impl Statement {
             if matches!(**tree, Query(_) | Insert(_) | Update(_) | Delete(_) | Merge(_)))
     }
 
+    /// Returns whether this is `CREATE INDEX CONCURRENTLY`.
+    pub fn is_concurrent_index_build(&self) -> bool {
+        matches!(&self.kind, StatementKind::Data(tree)
+            if matches!(&**tree, ast::Statement::CreateIndex(create) if create.concurrently))
+    }
+
     /// Returns whether this is `CREATE TABLE AS`.
     pub fn is_create_table_as(&self) -> bool {
         matches!(&self.kind, StatementKind::Data(tree)
