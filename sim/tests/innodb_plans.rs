@@ -113,6 +113,20 @@ fn plans_and_their_locks_match_the_servers() {
 }
 
 #[test]
+fn a_comment_does_not_change_which_plans_can_be_forced() {
+    let count_forced = |case: &Case| {
+        let (_, alternatives) = run(case, &[]);
+        let plans = alternatives.iter().filter_map(|plan| plan.statement_plan());
+        plans.filter(|plan| plan.forcing.is_some()).count()
+    };
+    for mut case in parse(include_str!("innodb/plans.txt")) {
+        let expected = count_forced(&case);
+        case.sql = case.sql.replacen(" from ", " /* ;* /*+ */ from ", 1);
+        assert_eq!(count_forced(&case), expected, "{}", case.sql);
+    }
+}
+
+#[test]
 fn unmodeled_hints_and_switches_are_unsupported() {
     let mut server = Server::new(&Target::parse("mysql-9.7@rr"));
     server.setup(&["create table t (id int primary key, n int, key n (n))".to_owned()]);

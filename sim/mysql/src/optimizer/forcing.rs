@@ -1,6 +1,8 @@
 //! Builds the SQL that makes a real server use an alternative plan.
 
+use rowlock_model::Dialect;
 use rowlock_sql_mysql_sqlite::exec::storage::{Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::parse::lex::{Token, TokenKind, tokenize};
 use rowlock_sql_mysql_sqlite::plan::query::{HintKind, RangeEntry};
 
 use super::alternatives::{Execution, Hint, Variation};
@@ -23,7 +25,11 @@ pub(super) fn forcing(
     // A second `USE INDEX` or `FORCE INDEX` would add to the first instead of replacing it.
     let is_hinted = entry.hints.iter().any(|hint| hint.kind != HintKind::Ignore);
     let (_, sql) = store.plans.current()?;
-    if execution.is_indirect || is_hinted || (!entry.hints.is_empty() && sql.contains("/*+")) {
+    let dialect = store.flavor.dialect();
+    if execution.is_indirect
+        || is_hinted
+        || (!entry.hints.is_empty() && has_hint_comment(sql, &tokenize(sql, dialect).0))
+    {
         return None;
     }
     let index = match variation.hint {
@@ -39,7 +45,7 @@ pub(super) fn forcing(
         (None, _) => String::new(),
     };
     if let Some(first) = variation.constraints.first {
-        return straight_join(sql, &plan.source.range, first, &table_hint);
+        return straight_join(sql, dialect, &plan.source.range, first, &table_hint);
     }
     let alias = quoted(&entry.alias);
     let index_hint = match &index {
@@ -71,11 +77,14 @@ fn hint_comment(sql: &str, plan: &SourcePlan<'_>, hints: &str) -> Option<Forcing
     };
     let start = sql.len() - sql.trim_start().len();
     let end = start + keyword.len();
+    let (tokens, _) = tokenize(sql, Dialect::MySql);
     let is_outermost = plan.read_context.depth == 0
         && sql.get(start..end)?.eq_ignore_ascii_case(keyword)
-        && !sql.get(..plan.source.range[0].position)?.contains(';');
+        && within(&tokens, 0, plan.source.range[0].position)
+            .iter()
+            .all(|token| token.kind != TokenKind::Symbol(";"));
     // The server reads only the first hint comment of a query block.
-    (is_outermost && !sql.contains("/*+"))
+    (is_outermost && !has_hint_comment(sql, &tokens))
         .then(|| Forcing::Edit(end, end, format!(" /*+ {hints} */")))
 }
 
@@ -83,6 +92,7 @@ fn hint_comment(sql: &str, plan: &SourcePlan<'_>, hints: &str) -> Option<Forcing
 /// gets `inner_hint`. An index hint alone does not fix the order on small tables.
 fn straight_join(
     sql: &str,
+    dialect: Dialect,
     range: &[RangeEntry],
     first: usize,
     inner_hint: &str,
@@ -94,25 +104,55 @@ fn straight_join(
     let texts = [sql.get(start..left.end?)?, sql.get(right.position..end)?];
     let operator = sql.get(left.end?..right.position)?.to_ascii_uppercase();
     let words: Vec<&str> = operator.split_whitespace().collect();
+    let (tokens, _) = tokenize(sql, dialect);
+    let before = within(&tokens, 0, start);
     let is_plain = matches!(words[..], [","] | ["JOIN"] | ["INNER" | "CROSS", "JOIN"])
-        && !sql[..start].ends_with('.')
-        && !sql[end..]
-            .trim_start()
-            .to_ascii_uppercase()
-            .starts_with("USING");
+        && before.last()?.kind != TokenKind::Symbol(".")
+        && !is_keyword(tokens.iter().find(|token| token.at >= end)?, &["USING"]);
+    let has_parameter = |from: usize, to: usize| {
+        within(&tokens, from, to)
+            .iter()
+            .any(|token| token.kind == TokenKind::Param)
+    };
     // Exchanging the operands would reorder the columns of `*`, and parameters on both sides.
     let keeps_meaning = first == 0
-        || !(sql[..start]
-            .replace("(*)", "")
-            .replace(".*", "")
-            .contains('*')
-            || texts.iter().all(|text| text.contains('?')));
+        || !(selects_all_columns(before)
+            || (has_parameter(start, right.position) && has_parameter(right.position, end)));
     let join = format!(
         "{} STRAIGHT_JOIN {}{inner_hint}",
         texts[first],
         texts[1 - first]
     );
     (is_plain && keeps_meaning).then_some(Forcing::Edit(start, end, join))
+}
+
+/// Returns the tokens that start in the given range of byte offsets.
+fn within(tokens: &[Token], start: usize, end: usize) -> &[Token] {
+    let rest = &tokens[tokens.partition_point(|token| token.at < start)..];
+    &rest[..rest.partition_point(|token| token.at < end)]
+}
+
+fn is_keyword(token: &Token, keywords: &[&str]) -> bool {
+    matches!(&token.kind, TokenKind::Word { text, quote: None }
+        if keywords.iter().any(|keyword| keyword.eq_ignore_ascii_case(text)))
+}
+
+/// Returns whether a query block has a hint comment, which must directly follow its first keyword.
+fn has_hint_comment(sql: &str, tokens: &[Token]) -> bool {
+    tokens.iter().any(|token| {
+        is_keyword(token, &["SELECT", "INSERT", "REPLACE", "UPDATE", "DELETE"])
+            && sql[token.end..].trim_start().starts_with("/*+")
+    })
+}
+
+/// Returns whether a select list has an unqualified `*`. Unlike a multiplication or `COUNT(*)`, it
+/// ends an item of the list.
+fn selects_all_columns(tokens: &[Token]) -> bool {
+    tokens.windows(3).any(|three| {
+        three[0].kind != TokenKind::Symbol(".")
+            && three[1].kind == TokenKind::Symbol("*")
+            && (three[2].kind == TokenKind::Symbol(",") || is_keyword(&three[2], &["FROM", "INTO"]))
+    })
 }
 
 /// Quotes an identifier. `PRIMARY` is a keyword in hints.

@@ -8,18 +8,18 @@ use crate::limits;
 
 /// A token with its source position.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Token {
+pub struct Token {
     /// The kind of token.
-    pub(crate) kind: TokenKind,
+    pub kind: TokenKind,
     /// The byte offset of its start.
-    pub(crate) at: usize,
+    pub at: usize,
     /// The byte offset just past its end.
-    pub(crate) end: usize,
+    pub end: usize,
 }
 
 /// The kind and content of a token.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) enum TokenKind {
+pub enum TokenKind {
     /// A keyword or identifier. A quoted word is always an identifier.
     Word {
         /// The text without quotes.
@@ -55,7 +55,7 @@ const SYMBOLS: [&str; 32] = [
 ///
 /// # Errors
 /// For an invalid or unterminated token, returns a syntax error along with the preceding tokens.
-pub(crate) fn tokenize(text: &str, dialect: Dialect) -> (Vec<Token>, Option<DbError>) {
+pub fn tokenize(text: &str, dialect: Dialect) -> (Vec<Token>, Option<DbError>) {
     tokenize_in(text, dialect, false, |_| Ok(()))
 }
 

@@ -11,7 +11,7 @@ mod ddl;
 mod declare;
 mod depth;
 mod expr;
-pub(crate) mod lex;
+pub mod lex;
 mod optimizer_hint;
 mod primary;
 mod program;
