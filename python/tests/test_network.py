@@ -1,6 +1,8 @@
 """Checks that functions cannot reach the user's own database."""
 
 import contextlib
+import os
+import socket
 import subprocess
 import sys
 import tempfile
@@ -10,7 +12,7 @@ import psycopg
 import pytest
 from test_explorer import INCREMENT, increment, two
 
-from rowlock import Explorer, RowlockError
+from rowlock import Explorer, RowlockError, _network
 
 
 def value(url):
@@ -72,6 +74,35 @@ def test_an_inherited_connection_is_unusable_and_unharmed(rowlock, own_server):
 
         assert "`after_fork`" in two(rowlock, worker).assert_violated().report
         assert connection.execute("SELECT n FROM counter").fetchone() == (100,)
+
+
+def test_an_inherited_socket_still_blocks_in_the_parent(rowlock, request):
+    left, right = socket.socketpair()
+    request.addfinalizer(lambda: socket.setdefaulttimeout(None))
+    socket.setdefaulttimeout(30)
+    with left, right:
+        two(rowlock, increment).check()
+        assert os.get_blocking(left.fileno())
+
+
+def test_nothing_reaches_a_worker_through_an_inherited_pipe(rowlock):
+    reader, writer = os.pipe()
+
+    def enqueue(url):
+        increment(url)
+        os.write(writer, b"job")
+
+    report = two(rowlock, enqueue).check().report
+    os.close(writer)
+    with open(reader, "rb") as jobs:
+        assert jobs.read() == b""
+    assert "wrote to a pipe" in report
+
+
+@pytest.mark.parametrize(("lengths", "is_goodbye"), [([22, 19], True), ([29], False)])
+def test_closing_an_encrypted_connection_is_no_request(lengths, is_goodbye):
+    records = (b"\x17\x03\x03\0" + bytes([length]) + bytes(length) for length in lengths)
+    assert _network._is_goodbye(b"".join(records)) == is_goodbye
 
 
 @pytest.mark.parametrize(("method", "verdict"), [("execute", "incomplete"), ("close", "holds")])

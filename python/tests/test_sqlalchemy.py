@@ -71,3 +71,8 @@ def test_a_creator_and_another_database_are_replaced(rowlock, tmp_path):
     rowlock.process(lambda: increment(custom)).process(lambda: increment(sqlite))
     rowlock.setup(SCHEMA).at_end(*LOST_UPDATE).assert_holds()
     assert not (tmp_path / "own.db").exists()
+
+
+def test_a_new_engine_for_another_database_is_replaced(rowlock, tmp_path):
+    two(rowlock, lambda: increment(create_engine(f"sqlite:///{tmp_path}/own.db"))).assert_holds()
+    assert not (tmp_path / "own.db").exists()

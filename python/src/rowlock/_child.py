@@ -57,7 +57,7 @@ def main(
         _inherited_streams = _redirect_output(output)
         if "supervisor" in request:
             _network.restrict(request["supervisor"], output)
-        inherited = _network.InheritedSockets()
+        inherited = _network.InheritedChannels()
         for name in request["unset"]:
             os.environ.pop(name, None)
         os.environ.update(request["environment"])
@@ -65,7 +65,7 @@ def main(
         for hook in hooks:
             hook()
         # A hook may use a connection in order to discard it.
-        inherited.take_used()
+        inherited.forget_use()
         status = _call(function, request["url"])
         # Wait for threads that are not daemons, as the interpreter and multiprocessing do.
         threading._shutdown()  # type: ignore[attr-defined]

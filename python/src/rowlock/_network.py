@@ -10,7 +10,7 @@ import struct
 import subprocess
 import sys
 import warnings
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -19,9 +19,18 @@ _STANDARD_DESCRIPTORS = 3
 # The size of PostgreSQL's Terminate and of MySQL's COM_QUIT. Closing a connection is harmless.
 _GOODBYE_BYTES = 5
 
+# A record of TLS 1.3 has this header, and adds a type and a tag to its content (RFC 8446, 5.2).
+_TLS_HEADER = struct.Struct("!3sH")
+_TLS_DATA, _TLS_OVERHEAD_BYTES = b"\x17\x03\x03", 17
+
 _ADVICE = (
     "[Rowlock disabled the connections that were open before the fork; connect inside the "
     "function, or replace them in `after_fork`]"
+)
+
+_PIPE_ADVICE = (
+    "[Rowlock discarded what the function wrote to a pipe that was open before the fork, because "
+    "the process at its other end is not checked; do that work inside the function]"
 )
 
 # From the headers of Linux on x86-64, the only system on which Rowlock sends a filter.
@@ -67,18 +76,20 @@ def _system_call(*arguments: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-class InheritedSockets:
-    """Keeps the child from using or ending the parent's sessions, which may be on a real server.
+class InheritedChannels:
+    """Keeps the child from using the parent's sessions and workers, which may reach a real server.
 
-    Each descriptor stays allocated, so that its owner cannot close an unrelated file later. A
-    connection to a server now leads to a socket that never replies, and that shows whether the
+    Each descriptor stays allocated, so that its owner cannot close an unrelated file later. A pipe
+    or a connection to a server now leads to a socket that never replies, and that shows whether the
     child tried to use it. Any other socket fails at once.
     """
 
     def __init__(self) -> None:
         self._replaced: list[tuple[socket.socket, socket.AddressFamily, Any]] = []
-        for descriptor in list(filter(_is_socket, map(int, os.listdir("/dev/fd")))):
-            with socket.socket(fileno=os.dup(descriptor)) as original:
+        sockets, pipes = _descriptors(stat.S_ISSOCK), _descriptors(stat.S_ISFIFO)
+        self._pipes = [_replace(descriptor) for descriptor in pipes]
+        for descriptor in sockets:
+            with _borrow(descriptor) as original:
                 family, address = original.family, None
                 if original.type == socket.SOCK_STREAM:
                     with contextlib.suppress(OSError):
@@ -87,36 +98,71 @@ class InheritedSockets:
                 with open(os.devnull, "r+b") as null:
                     os.dup2(null.fileno(), descriptor, inheritable=False)
                 continue
-            replacement, receiver = socket.socketpair()
-            with replacement:
-                replacement.setblocking(False)
-                os.dup2(replacement.fileno(), descriptor, inheritable=False)
-            receiver.shutdown(socket.SHUT_WR)
-            receiver.setblocking(False)
-            self._replaced.append((receiver, family, address))
+            self._replaced.append((_replace(descriptor), family, address))
 
-    def take_used(self) -> list[tuple[socket.AddressFamily, Any]]:
-        """Returns the servers to which a request was sent since the last call."""
-        used = []
-        for receiver, family, address in self._replaced:
-            with contextlib.suppress(OSError):
-                if len(receiver.recv(1 << 20)) > _GOODBYE_BYTES:
-                    used.append((family, address))
-        return used
+    def forget_use(self) -> None:
+        """Discards what has been written so far."""
+        for receiver in [*self._pipes, *(receiver for receiver, _, _ in self._replaced)]:
+            _take(receiver)
 
     def report(self, is_supervised: bool) -> None:
         """Reports the requests that were lost, since the function may have ignored the errors."""
-        for family, address in self.take_used():
+        for receiver, family, address in self._replaced:
+            if _is_goodbye(_take(receiver)):
+                continue
             print(_ADVICE, file=sys.stderr)
             if is_supervised:
                 # The supervisor treats this like any other attempt to reach that server.
                 with contextlib.suppress(OSError), socket.socket(family) as attempt:
                     attempt.setblocking(False)
                     attempt.connect(address)
+        if any(map(_take, self._pipes)):
+            print(_PIPE_ADVICE, file=sys.stderr)
+            os._exit(1)
 
 
-def _is_socket(descriptor: int) -> bool:
+def _replace(descriptor: int) -> socket.socket:
+    """Returns a socket that receives whatever is written to `descriptor` from now on."""
+    replacement, receiver = socket.socketpair()
+    with replacement:
+        replacement.setblocking(False)
+        os.dup2(replacement.fileno(), descriptor, inheritable=False)
+    receiver.shutdown(socket.SHUT_WR)
+    receiver.setblocking(False)
+    return receiver
+
+
+def _take(receiver: socket.socket) -> bytes:
     try:
-        return descriptor >= _STANDARD_DESCRIPTORS and stat.S_ISSOCK(os.fstat(descriptor).st_mode)
+        return receiver.recv(1 << 20)
     except OSError:
-        return False
+        return b""
+
+
+def _is_goodbye(data: bytes) -> bool:
+    """Returns whether `data` is too short for a request, with or without encryption."""
+    while data.startswith(_TLS_DATA) and len(data) >= _TLS_HEADER.size:
+        _, length = _TLS_HEADER.unpack_from(data)
+        if length > _GOODBYE_BYTES + _TLS_OVERHEAD_BYTES:
+            return False
+        data = data[_TLS_HEADER.size + length :]
+    return len(data) <= _GOODBYE_BYTES
+
+
+def _borrow(descriptor: int) -> socket.socket:
+    # With a default timeout, Python would make the socket non-blocking, for the parent as well.
+    timeout = socket.getdefaulttimeout()
+    socket.setdefaulttimeout(None)
+    try:
+        return socket.socket(fileno=os.dup(descriptor))
+    finally:
+        socket.setdefaulttimeout(timeout)
+
+
+def _descriptors(has_type: Callable[[int], bool]) -> list[int]:
+    found = []
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with contextlib.suppress(OSError):
+            if descriptor >= _STANDARD_DESCRIPTORS and has_type(os.fstat(descriptor).st_mode):
+                found.append(descriptor)
+    return found

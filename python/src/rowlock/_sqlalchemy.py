@@ -45,6 +45,7 @@ def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
     url = sqlalchemy.make_url(os.environ["DATABASE_URL"])
     # This also covers the engines that the function creates from a URL that was read earlier.
     sqlalchemy.event.listen(sqlalchemy.Engine, "do_connect", functools.partial(_connect, url))
+    _rebind_new_engines(sqlalchemy.Engine, vendor, url)
     # An engine from `execution_options` shares the pool of its origin.
     for engine in engines:
         if not hasattr(engine, "_proxied"):
@@ -60,6 +61,20 @@ def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
             if registry.has() and registry().in_transaction():
                 _inherited.append(registry())
                 registry.clear()
+
+
+def _rebind_new_engines(engine_class: Any, vendor: str, url: Any) -> None:
+    """Covers a factory that creates an engine for another database, such as an SQLite file."""
+    initialize = engine_class.__init__
+
+    @functools.wraps(initialize)
+    def initialize_and_rebind(engine: Any, *args: Any, **kwargs: Any) -> None:
+        initialize(engine, *args, **kwargs)
+        is_in_memory = engine.url.database in (None, "", ":memory:")
+        if not is_in_memory and not _is_for(engine.dialect, vendor):
+            _rebind(engine, vendor, url)
+
+    engine_class.__init__ = initialize_and_rebind
 
 
 def _connect(url: Any, dialect: Any, _record: Any, args: list[Any], params: dict[str, Any]) -> None:
