@@ -74,7 +74,7 @@ fn add_client(mut explorer: Explorer, name: String, launch: Launch) -> Explorer 
     server.start_clock(StartTime::now().micros());
     let client = Client {
         name,
-        program: crate::run::programs::program(&launch),
+        program: (&launch).into(),
         may_fail: false,
         limits: ProgramLimits::default(),
         supervision: Supervision::default(),

@@ -109,19 +109,6 @@ impl Member {
     }
 }
 
-fn program(launch: &Launch) -> Program {
-    match launch {
-        Launch::Command(line) => Program::command(line.argv.clone(), line.directory.clone()),
-        Launch::Fork {
-            socket, function, ..
-        } => Program::forked(socket.clone(), function.clone()),
-        Launch::Function(function) => {
-            let function = Arc::clone(&function.0);
-            Program::task(move |url| function(url))
-        }
-    }
-}
-
 fn clock(skew_micros: i64) -> impl Fn() -> i64 {
     move || {
         let now = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -145,7 +132,7 @@ impl Execution<'_> {
             }
             let client = match (&process.body, Script::for_process(process, case.database)) {
                 (Body::External(external), _) => {
-                    let program = program(&external.launch)
+                    let program = Program::from(&external.launch)
                         .serving(&external.requests)
                         .speaking(self.database.protocol());
                     let group = self.policy.reuses_histories.then_some(&process.group);
@@ -205,7 +192,7 @@ impl Execution<'_> {
         let mut histories = Histories::default();
         let mut run = Execution::new(database, Policy::default(), &mut histories, interrupt)?;
         let label: Arc<str> = "the setup command".into();
-        let program = program(command).speaking(database.protocol());
+        let program = Program::from(command).speaking(database.protocol());
         let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
         (runner.allows_network, runner.is_setup) = (allows_network, true);
         run.members.push(Member {

@@ -93,26 +93,13 @@ fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client
     groups.filter_map(move |group| match &group[0].body {
         Body::External(external) => Some(Client {
             name: group[0].group.to_string(),
-            program: program(&external.launch).serving(&external.requests),
+            program: Program::from(&external.launch).serving(&external.requests),
             may_fail: external.may_fail,
             limits: limits.clone(),
             supervision: external.supervision,
         }),
         Body::Steps(_) | Body::Actor { .. } => None,
     })
-}
-
-pub(crate) fn program(launch: &Launch) -> Program {
-    match launch {
-        Launch::Command(line) => Program::command(line.argv.clone(), line.directory.clone()),
-        Launch::Fork {
-            socket, function, ..
-        } => Program::forked(socket.clone(), function.clone()),
-        Launch::Function(function) => {
-            let function = function.0.clone();
-            Program::task(move |url| function(url))
-        }
-    }
 }
 
 fn run_setup_command(
@@ -127,7 +114,7 @@ fn run_setup_command(
         Box::new(CaseOutcome::Invalid(Diagnostic::file(path, message)))
     };
     db.set_loading(true);
-    let served = serve_command(db, &program(line), allows_network, || {
+    let served = serve_command(db, &Program::from(line), allows_network, || {
         limits.must_stop() || interrupt::is_pending()
     });
     let stopped = || {

@@ -36,6 +36,7 @@ use std::io;
 use std::path::PathBuf;
 
 use rowlock_model::http::{Request, Response};
+use rowlock_scenarios::scenario::Launch;
 
 pub use endpoint::{Endpoint, WireProtocol};
 pub use http::ServerState;
@@ -62,6 +63,21 @@ enum Kind {
     },
     Task(task::Function),
     Server(Box<Kind>, Vec<Request>),
+}
+
+impl From<&Launch> for Program {
+    fn from(launch: &Launch) -> Program {
+        match launch {
+            Launch::Command(line) => Program::command(line.argv.clone(), line.directory.clone()),
+            Launch::Fork {
+                socket, function, ..
+            } => Program::forked(socket.clone(), function.clone()),
+            Launch::Function(function) => {
+                let function = function.0.clone();
+                Program::task(move |url| function(url))
+            }
+        }
+    }
 }
 
 impl Program {

@@ -26,7 +26,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "model claims lnd scenarios engine explorer postgres mysql sqlite",
     ),
     ("supervisor", ""),
-    ("program", "model supervisor"),
+    ("program", "model scenarios supervisor"),
     ("mysql-packets", "model"),
     (
         "wire",
