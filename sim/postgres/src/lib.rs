@@ -29,9 +29,6 @@ mod storage;
 mod txn;
 mod utility;
 
-#[cfg(test)]
-mod tests;
-
 pub use self::database::{DeadlockTimer, Postgres};
 pub use self::lock::row::{Follow, LockOutcome, RowLock};
 pub use self::lock::{

@@ -9,19 +9,18 @@ use std::rc::Rc;
 
 use rowlock_model::Value;
 use rowlock_model::schedule::SessionId;
+use rowlock_postgres::*;
 
-use crate::*;
-
-pub(super) const TABLE: RelId = RelId(100);
-pub(super) const PKEY: RelId = RelId(101);
+const TABLE: RelId = RelId(100);
+const PKEY: RelId = RelId(101);
 
 /// A store with sessions 0 to n-1 and a table with the rows (1, 10), (2, 20) and so on.
-pub(super) struct Fixture {
-    pub(super) store: Store,
+struct Fixture {
+    store: Store,
 }
 
 impl Fixture {
-    pub(super) fn new(sessions: u8, rows: i64) -> Fixture {
+    fn new(sessions: u8, rows: i64) -> Fixture {
         let mut fixture = Fixture {
             store: Store::new(0),
         };
@@ -51,7 +50,7 @@ impl Fixture {
     }
 
     /// Inserts a row and its index entry as one statement of the journal's session.
-    pub(super) fn insert(
+    fn insert(
         &mut self,
         run: &mut StatementJournal,
         key: i64,
@@ -70,7 +69,7 @@ impl Fixture {
     }
 
     /// Returns the version with this key that a new snapshot of the session sees.
-    pub(super) fn find(&mut self, session: SessionId, key: i64) -> Option<VersionId> {
+    fn find(&mut self, session: SessionId, key: i64) -> Option<VersionId> {
         let snapshot = self.store.take_snapshot(session);
         let found = self.find_visible(session, &snapshot, key);
         self.store.drop_snapshot(session, snapshot);
@@ -78,7 +77,7 @@ impl Fixture {
     }
 
     /// Returns the version with this key that `snapshot` sees.
-    pub(super) fn find_visible(
+    fn find_visible(
         &mut self,
         session: SessionId,
         snapshot: &Snapshot,
@@ -98,13 +97,13 @@ impl Fixture {
     }
 
     /// Returns the value that a new statement of the session reads.
-    pub(super) fn read(&mut self, session: SessionId, key: i64) -> Option<i64> {
+    fn read(&mut self, session: SessionId, key: i64) -> Option<i64> {
         let found = self.find(session, key)?;
         self.store.row(found)[1].as_int()
     }
 
     /// Updates a row that a new snapshot sees. This is a key update if `new.0` differs from `key`.
-    pub(super) fn update(
+    fn update(
         &mut self,
         statement: &mut Statement,
         key: i64,
@@ -145,11 +144,7 @@ impl Fixture {
     }
 
     /// Deletes a row that a new snapshot sees.
-    pub(super) fn delete(
-        &mut self,
-        statement: &mut Statement,
-        key: i64,
-    ) -> Result<WriteOutcome, Stop> {
+    fn delete(&mut self, statement: &mut Statement, key: i64) -> Result<WriteOutcome, Stop> {
         let session = statement.run.session;
         let snapshot = *statement
             .snapshot
@@ -169,7 +164,7 @@ impl Fixture {
     }
 
     /// Locks a row that a new snapshot sees.
-    pub(super) fn lock(
+    fn lock(
         &mut self,
         statement: &mut Statement,
         key: i64,
@@ -210,18 +205,18 @@ impl Fixture {
 
 /// A statement in flight.
 #[derive(Clone, Debug)]
-pub(super) struct Statement {
-    pub(super) run: StatementJournal,
-    pub(super) snapshot: Option<Snapshot>,
+struct Statement {
+    run: StatementJournal,
+    snapshot: Option<Snapshot>,
 }
 
-pub(super) fn statement(session: SessionId) -> Statement {
+fn statement(session: SessionId) -> Statement {
     Statement {
         run: StatementJournal::new(session),
         snapshot: None,
     }
 }
 
-pub(super) fn row(key: i64, value: i64) -> rowlock_model::Row {
+fn row(key: i64, value: i64) -> rowlock_model::Row {
     [Value::Int(key), Value::Int(value)].into()
 }
