@@ -69,7 +69,8 @@ type SearchPathCache = FxHashMap<(u64, Arc<[Arc<str>]>), (Rc<Schema>, u64)>;
 /// The storage layer of a server. All state lives in its world and can be undone.
 #[derive(Clone, Debug)]
 pub struct Store {
-    pub(crate) world: World<Object>,
+    /// The objects of the state.
+    pub world: World<Object>,
     /// The version of PostgreSQL. It never changes, so it is not part of the state.
     pub(crate) server_version: PostgresVersion,
     /// The slots of the state and the transaction of each session ever opened. Undoing the opening

@@ -111,7 +111,7 @@ impl Store {
     /// Returns 22023 if the identifier is too long, 42710 if it is in use, and 53200 if too many
     /// transactions are prepared. Returns 0A000 if the transaction has used temporary objects, has
     /// pending notifications, or holds an advisory lock at both session and transaction level.
-    pub(crate) fn check_prepare(
+    pub fn check_prepare(
         &mut self,
         session: SessionId,
         identifier: &str,
@@ -149,7 +149,7 @@ impl Store {
     ///
     /// # Panics
     /// Panics if no transaction is open or no dummy session is free.
-    pub(crate) fn prepare(&mut self, session: SessionId, identifier: &Arc<str>) {
+    pub fn prepare(&mut self, session: SessionId, identifier: &Arc<str>) {
         while self.xact(session).levels.len() > 1 {
             let level = (self.xact(session).levels.len() - 1) as u8;
             self.release_level(session);
@@ -210,7 +210,7 @@ impl Store {
     ///
     /// # Errors
     /// Returns 42704 if no prepared transaction has this identifier.
-    pub(crate) fn finish_prepared(
+    pub fn finish_prepared(
         &mut self,
         identifier: &str,
         commits: bool,
