@@ -111,11 +111,7 @@ impl Store {
     /// Returns 22023 if the identifier is too long, 42710 if it is in use, and 53200 if too many
     /// transactions are prepared. Returns 0A000 if the transaction has used temporary objects, has
     /// pending notifications, or holds an advisory lock at both session and transaction level.
-    pub fn check_prepare(
-        &mut self,
-        session: SessionId,
-        identifier: &str,
-    ) -> Result<(), DbError> {
+    pub fn check_prepare(&mut self, session: SessionId, identifier: &str) -> Result<(), DbError> {
         if self.has_used_temporary(session) {
             let message = "cannot PREPARE a transaction that has operated on temporary objects";
             return Err(DbError::postgres("0A000", message));
@@ -210,11 +206,7 @@ impl Store {
     ///
     /// # Errors
     /// Returns 42704 if no prepared transaction has this identifier.
-    pub fn finish_prepared(
-        &mut self,
-        identifier: &str,
-        commits: bool,
-    ) -> Result<(), DbError> {
+    pub fn finish_prepared(&mut self, identifier: &str, commits: bool) -> Result<(), DbError> {
         let mut prepared = self.prepared().iter();
         let Some(at) = prepared.position(|p| &*p.identifier == identifier) else {
             return Err(errors::not_prepared(identifier));
