@@ -189,7 +189,7 @@ const GENERATED: [Generated; 6] = [
             (Server::MySql, 150, at_most(1.5, 0.5)),
             (Server::MariaDb, 150, at_most(1.5, 0.5)),
             (Server::MariaDb11, 150, at_most(1.5, 0.5)),
-            (Server::Sqlite, 201, at_most(6.0, 0.5)),
+            (Server::Sqlite, 201, at_most(3.0, 0.5)),
         ],
         deep_factor: 100,
     },
