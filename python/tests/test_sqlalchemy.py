@@ -74,5 +74,6 @@ def test_a_creator_and_another_database_are_replaced(rowlock, tmp_path):
 
 
 def test_a_new_engine_for_another_database_is_replaced(rowlock, tmp_path):
-    two(rowlock, lambda: increment(create_engine(f"sqlite:///{tmp_path}/own.db"))).assert_holds()
+    url = f"sqlite:///{tmp_path}/own.db"
+    two(rowlock, lambda: increment(create_engine(url, echo=False))).assert_holds()
     assert not (tmp_path / "own.db").exists()

@@ -65,16 +65,21 @@ def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:
 
 def _rebind_new_engines(engine_class: Any, vendor: str, url: Any) -> None:
     """Covers a factory that creates an engine for another database, such as an SQLite file."""
-    initialize = engine_class.__init__
 
-    @functools.wraps(initialize)
-    def initialize_and_rebind(engine: Any, *args: Any, **kwargs: Any) -> None:
-        initialize(engine, *args, **kwargs)
-        is_in_memory = engine.url.database in (None, "", ":memory:")
-        if not is_in_memory and not _is_for(engine.dialect, vendor):
-            _rebind(engine, vendor, url)
+    def rebinding(connect: Any) -> Any:
+        @functools.wraps(connect)
+        def rebind_and_connect(engine: Any, *args: Any, **kwargs: Any) -> Any:
+            is_in_memory = engine.url.database in (None, "", ":memory:")
+            if not is_in_memory and not _is_for(engine.dialect, vendor):
+                _rebind(engine, vendor, url)
+            return connect(engine, *args, **kwargs)
 
-    engine_class.__init__ = initialize_and_rebind
+        return rebind_and_connect
+
+    # `create_engine` accepts only the options that it finds in the code of the constructor, so
+    # that cannot be wrapped.
+    engine_class.connect = rebinding(engine_class.connect)
+    engine_class.raw_connection = rebinding(engine_class.raw_connection)
 
 
 def _connect(url: Any, dialect: Any, _record: Any, args: list[Any], params: dict[str, Any]) -> None:
