@@ -1,12 +1,13 @@
 """Validates the scenario files with a standard JSON Schema validator."""
 
 import json
-import os
 import subprocess
 from pathlib import Path
 
 import jsonschema
 import pytest
+
+from rowlock import find_binary
 
 tomllib = pytest.importorskip("tomllib", reason="needs Python 3.11")
 
@@ -16,7 +17,7 @@ MINIMAL = 'title = "t"\ndatabases = ["postgres"]\n'
 
 @pytest.fixture(scope="module")
 def validator():
-    schema = json.loads(subprocess.check_output([os.environ["ROWLOCK_BIN"], "schema"]))
+    schema = json.loads(subprocess.check_output([find_binary(), "schema"]))
     jsonschema.Draft7Validator.check_schema(schema)
     return jsonschema.Draft7Validator(schema)
 
