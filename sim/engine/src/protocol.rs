@@ -150,6 +150,10 @@ pub trait Protocol {
     /// Equal steps get the same identifier.
     fn prepare_extended(&mut self, statement: &ExtendedStatement) -> StatementId;
 
+    /// Returns the step that a statement from [`prepare_extended`](Self::prepare_extended) performs,
+    /// or `None` if its text alone prepares the same statement.
+    fn extended_statement(&self, statement: StatementId) -> Option<ExtendedStatement>;
+
     /// Declares that a session's client speaks the wire protocol, so that the server collects its
     /// [`SessionReport`]. Calling it again has no effect.
     fn attach(&mut self, session: SessionId);

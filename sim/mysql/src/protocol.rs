@@ -201,6 +201,10 @@ impl Protocol for MySql {
         id
     }
 
+    fn extended_statement(&self, statement: StatementId) -> Option<ExtendedStatement> {
+        self.steps.get(&statement).cloned()
+    }
+
     fn attach(&mut self, session: SessionId) {
         let state = self.store.session_mut(session);
         state.attachment.get_or_insert_with(|| {

@@ -69,8 +69,8 @@ pub(crate) struct SerialOrderSearch<'a> {
     pub(crate) logs: &'a [Vec<LoggedTransaction>],
     pub(crate) requests: &'a [Request],
     pub(crate) responses: &'a [Response],
-    /// The original database, used to look up statement texts.
-    pub(crate) original_db: &'a BoxedEngine,
+    /// The original database, used to look up statements.
+    pub(crate) original_db: &'a mut BoxedEngine,
     pub(crate) db: &'a mut BoxedEngine,
     pub(crate) rows: &'a [(String, Vec<String>)],
     /// The prefixes already tried, as the progress of each process and the database fingerprint.
@@ -167,7 +167,12 @@ impl SerialOrderSearch<'_> {
             let (request, text) = match &self.requests[step.request as usize] {
                 Request::Exec(statement, args) => {
                     let text = self.original_db.text(*statement);
-                    let statement = self.db.prepare(&text);
+                    let step = (self.original_db.protocol())
+                        .and_then(|server| server.extended_statement(*statement));
+                    let statement = match step.zip(self.db.protocol()) {
+                        Some((step, server)) => server.prepare_extended(&step),
+                        None => self.db.prepare(&text),
+                    };
                     (Request::Exec(statement, args.clone()), text)
                 }
                 Request::Batch(text) => (Request::Batch(text.clone()), text.clone()),

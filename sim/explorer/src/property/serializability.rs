@@ -531,7 +531,7 @@ impl GlobalState {
             logs: &logs,
             requests: &serial.requests.list,
             responses: &serial.responses.list,
-            original_db: &self.db,
+            original_db: &mut self.db,
             db: &mut serial.initial_db,
             rows: &rows,
             visited: BTreeSet::new(),

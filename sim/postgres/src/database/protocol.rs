@@ -84,6 +84,11 @@ impl Protocol for Postgres {
         id
     }
 
+    fn extended_statement(&self, statement: StatementId) -> Option<ExtendedStatement> {
+        let step = self.extended.get(statement.0 as usize)?;
+        step.as_deref().cloned()
+    }
+
     fn attach(&mut self, session: SessionId) {
         self.start_reporting(session);
     }
