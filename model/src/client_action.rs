@@ -30,6 +30,8 @@ pub enum ClientAction {
     Choose(Arc<str>),
     /// Receives the HTTP request with this title, as a server.
     Receive(Arc<str>),
+    /// Sends the HTTP request with this description to a service, as an external program.
+    Call(Arc<str>),
 }
 
 impl ClientAction {
@@ -47,7 +49,8 @@ impl ClientAction {
                 .or_else(|| after("report ").map(ClientAction::Report))
                 .or_else(|| after("wait for signal ").map(ClientAction::WaitForSignal))
                 .or_else(|| after("choose ").map(ClientAction::Choose))
-                .or_else(|| after("receive ").map(ClientAction::Receive)),
+                .or_else(|| after("receive ").map(ClientAction::Receive))
+                .or_else(|| after("call ").map(ClientAction::Call)),
         }
     }
 
@@ -96,6 +99,7 @@ impl fmt::Display for ClientAction {
             ClientAction::WaitForSignal(name) => write!(f, "(wait for signal {name})"),
             ClientAction::Choose(option) => write!(f, "(choose {option})"),
             ClientAction::Receive(request) => write!(f, "(receive {request})"),
+            ClientAction::Call(request) => write!(f, "(call {request})"),
         }
     }
 }

@@ -36,11 +36,14 @@ pub enum Guarantee {
     CanFinish,
     /// No process is prevented from committing forever while others keep committing.
     NoStarvation,
+    /// Every run ends with rows and events that the processes also produce when they run one after
+    /// another.
+    NoRace,
 }
 
 impl Guarantee {
     /// All guarantees.
-    pub const ALL: [Guarantee; 12] = [
+    pub const ALL: [Guarantee; 13] = [
         Guarantee::Serializable,
         Guarantee::NoG0,
         Guarantee::NoG1a,
@@ -53,7 +56,12 @@ impl Guarantee {
         Guarantee::NoDeadlock,
         Guarantee::CanFinish,
         Guarantee::NoStarvation,
+        Guarantee::NoRace,
     ];
+
+    /// The guarantees that apply if the user states no property.
+    pub const DEFAULT: [Guarantee; 3] =
+        [Guarantee::NoLeak, Guarantee::NoDeadlock, Guarantee::NoRace];
 
     /// The guarantees that rule out Adya's anomalies.
     pub const ANOMALIES: [Guarantee; 7] = [
@@ -81,6 +89,7 @@ impl Guarantee {
             Guarantee::NoDeadlock => "no deadlock",
             Guarantee::CanFinish => "can finish",
             Guarantee::NoStarvation => "no starvation",
+            Guarantee::NoRace => "no race",
         }
     }
 
@@ -144,7 +153,7 @@ mod tests {
             Guarantee::parse_list("no leak, serializable"),
             Ok(vec![Guarantee::Serializable, Guarantee::NoLeak])
         );
-        assert_eq!(Guarantee::parse_list("all").map(|all| all.len()), Ok(12));
+        assert_eq!(Guarantee::parse_list("all").map(|all| all.len()), Ok(13));
         assert!(Guarantee::parse_list("no g3").is_err());
     }
 }

@@ -57,6 +57,8 @@ pub struct Response {
     pub request: Arc<str>,
     /// The status code, or the reason why there is none.
     pub status: Result<u16, String>,
+    /// The path in the `Location` header of a redirect, without its query.
+    pub location: Option<String>,
     /// The start of the body, on one line.
     pub body: String,
 }

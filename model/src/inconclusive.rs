@@ -155,6 +155,11 @@ pub enum VacuousReason {
     NotExercised(String),
     /// Some runs wait for a timer of the server, and the bounds allow no clock advance.
     FrozenClock,
+    /// The processes do not end when they run one after another, so `no race` has nothing to compare
+    /// with. Holds the name of one that does not.
+    NoSerialEnd(String),
+    /// The processes sent writes, and none of them ever matched a row.
+    NoRowWritten,
 }
 
 impl fmt::Display for VacuousReason {
@@ -165,6 +170,13 @@ impl fmt::Display for VacuousReason {
             VacuousReason::NoEnd => "no execution finished within the bounds",
             VacuousReason::NeverHappened(name) => return write!(f, "`{name}` never happened"),
             VacuousReason::NotExercised(text) => text,
+            VacuousReason::NoSerialEnd(name) => {
+                return write!(
+                    f,
+                    "`{name}` does not exit, so there is no outcome to compare"
+                );
+            }
+            VacuousReason::NoRowWritten => "no write ever matched a row",
             VacuousReason::FrozenClock => {
                 "some runs end with a statement that waits for a sleep in SQL or for a server \
                  timeout, but the clock never advances; set `bounds.clock`"

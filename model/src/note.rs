@@ -48,6 +48,14 @@ pub enum Setting {
     SleepBound,
     /// Names the bound on clock advances.
     ClockBound,
+    /// Recommends allowing a service by its address.
+    AllowService,
+    /// Recommends declaring that a service does not affect the result.
+    IgnoreService,
+    /// Recommends leaving a table or a column out of the check `no race`.
+    IgnoreColumn,
+    /// Gives an example of a property for workers that never exit.
+    WorkerProperty,
 }
 
 impl Setting {
@@ -61,6 +69,12 @@ impl Setting {
             Setting::NoContention => "if this is intended, set `contention = \"none\"`",
             Setting::SleepBound => "`bounds.sleeps`",
             Setting::ClockBound => "`bounds.clock`",
+            Setting::AllowService => "add its address to `allow_services`",
+            Setting::IgnoreService => "add its address to `ignore_services`",
+            Setting::IgnoreColumn => "add `TABLE` or `TABLE.COLUMN` to `ignore`",
+            Setting::WorkerProperty => {
+                "add a `[[never]]` table with `sql = \"SELECT id FROM job WHERE runs > 1\"`"
+            }
         }
     }
 }

@@ -8,6 +8,11 @@ use crate::{Column, QueryResult, Row, Value};
 /// The name of the step in which a program reports an event, and of the event that monitors get.
 pub const REPORT_STEP: &str = "report";
 
+/// The name of the step in which a program calls an HTTP service, and of the event that monitors get
+/// unless the method is `GET`. Its values are a line that describes the call, such as `POST /charges
+/// {"amount": 5}`, and the `Idempotency-Key` header or `NULL`.
+pub const CALL_STEP: &str = "call";
+
 /// The name of the step in which a program's sleep ends.
 pub const WAKE_STEP: &str = "wake up";
 

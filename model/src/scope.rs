@@ -45,6 +45,16 @@ pub struct Scope {
     /// in milliseconds, if one was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle_after_ms: Option<u64>,
+    /// The largest number of seeds that an instance of a program was run with, if the requests of
+    /// some program depend on its seed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub seeds: Option<u32>,
+    /// The addresses of the services that the user has declared irrelevant to the result.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_services: Vec<String>,
+    /// Whether outcomes were compared with those of serial runs, which excludes runs with a fault.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compares_outcomes: bool,
     /// The number of random schedules that were run, or `None` if the search was systematic.
     pub random_runs: Option<u64>,
 }
@@ -94,6 +104,16 @@ impl Scope {
         if bounds.clock > 0 {
             clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
         }
+        let has_faults = bounds.crashes + bounds.kills + bounds.losses + bounds.cancels > 0;
+        let uncompared = match (has_faults, bounds.clock > 0) {
+            (true, true) => Some("a fault or a clock advance"),
+            (true, false) => Some("a fault"),
+            (false, true) => Some("a clock advance"),
+            (false, false) => None,
+        };
+        if let Some(cause) = uncompared.filter(|_| self.compares_outcomes) {
+            clauses.push(format!("outcomes after {cause} not compared"));
+        }
         match bounds.sleeps {
             _ if self.has_programs && !self.has_virtual_time => {
                 clauses.push("timers and threads of programs not explored".to_owned());
@@ -108,6 +128,12 @@ impl Scope {
         }
         if let Some(ms) = self.idle_after_ms {
             clauses.push(format!("polling ends after {} s idle", ms as f64 / 1_000.0));
+        }
+        if let Some(count) = self.seeds {
+            clauses.push(counted(count, "seed", "seeds") + each);
+        }
+        if !self.ignored_services.is_empty() {
+            clauses.push(format!("{} not explored", self.ignored_services.join(", ")));
         }
         if bounds.rounds > 0 {
             clauses.push(counted(bounds.rounds, "round", "rounds") + each);

@@ -305,6 +305,12 @@ pub trait Database {
     fn protocol(&mut self) -> Option<&mut dyn Protocol>;
 }
 
+/// Returns the gap of the key generator with this ID. See [`Configure::set_key_gaps`]. The keys of
+/// different generators then rarely coincide, and a few dozen of them still fit into 16 bits.
+pub fn key_gap(generator: u32) -> i64 {
+    1_000 + i64::from(generator % 101) * 7
+}
+
 /// Server and connection options that a scenario sets before the search starts.
 pub trait Configure {
     /// Routes clients through a pooler with `size` server connections, or connects them directly if
@@ -339,6 +345,11 @@ pub trait Configure {
     /// their rows satisfy the types and constraints that it does not model, where it would report a
     /// checked statement as unsupported.
     fn set_loading(&mut self, is_loading: bool);
+
+    /// Sets whether sequences, `AUTO_INCREMENT` columns and rowids skip [`key_gap`] values before
+    /// each key. Comparing runs with and without gaps shows where such keys are stored. Not affected
+    /// by undo.
+    fn set_key_gaps(&mut self, has_gaps: bool);
 
     /// Returns whether statements have preemption points.
     fn is_preemptible(&self) -> bool;

@@ -564,6 +564,10 @@ impl<D: Poolable> Configure for Pooler<D> {
         false
     }
 
+    fn set_key_gaps(&mut self, has_gaps: bool) {
+        self.db.set_key_gaps(has_gaps);
+    }
+
     fn set_loading(&mut self, is_loading: bool) {
         self.db.set_loading(is_loading);
     }

@@ -185,6 +185,7 @@ pub struct Tracer {
     /// The locks that existed when transactions ended, if they are being recorded.
     locks: Option<Vec<LockEntry>>,
     has_shared_access: bool,
+    writes: u64,
 }
 
 impl Tracer {
@@ -215,9 +216,23 @@ impl Tracer {
     /// Records an event if tracing is on.
     #[inline]
     pub fn push(&mut self, session: SessionId, event: TraceEvent) {
+        self.writes += u64::from(matches!(event, TraceEvent::Committed(Some(_))));
         if self.level != TraceLevel::Off {
             self.events.push((session, event));
         }
+    }
+
+    /// Records a statement that matched a row but left it unchanged, on a server for which that
+    /// is no write.
+    pub fn record_equal_write(&mut self) {
+        self.writes += 1;
+    }
+
+    /// Returns the number of commits that wrote something, plus the number of calls to
+    /// [`record_equal_write`](Self::record_equal_write). It grows also while tracing is off, and is
+    /// not affected by undo.
+    pub fn write_count(&self) -> u64 {
+        self.writes
     }
 
     /// Records that a session requested, released or examined a lock, or used a sequence or a

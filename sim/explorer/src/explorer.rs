@@ -614,6 +614,9 @@ impl Explorer {
             has_programs: self.specs.iter().any(|spec| spec.external.is_some()),
             has_virtual_time: programs.peek().is_some() && programs.all(|p| p.has_virtual_time()),
             idle_after_ms: None,
+            seeds: None,
+            ignored_services: Vec::new(),
+            compares_outcomes: self.guarantees.contains(&Guarantee::NoRace),
             random_runs: None,
         }
     }

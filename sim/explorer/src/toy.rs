@@ -584,6 +584,8 @@ impl Configure for Toy {
 
     fn track_only_observed(&mut self) {}
 
+    fn set_key_gaps(&mut self, _has_gaps: bool) {}
+
     fn set_loading(&mut self, _is_loading: bool) {}
 
     fn is_preemptible(&self) -> bool {

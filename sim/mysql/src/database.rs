@@ -825,6 +825,10 @@ impl Configure for MySql {
 
     fn track_only_observed(&mut self) {}
 
+    fn set_key_gaps(&mut self, has_gaps: bool) {
+        self.store.has_key_gaps = has_gaps;
+    }
+
     fn set_loading(&mut self, is_loading: bool) {
         self.is_loading = is_loading;
         self.store.observations.set_loading(is_loading);

@@ -425,6 +425,10 @@ impl Configure for Sqlite {
 
     fn track_only_observed(&mut self) {}
 
+    fn set_key_gaps(&mut self, has_gaps: bool) {
+        self.has_key_gaps = has_gaps;
+    }
+
     fn set_loading(&mut self, is_loading: bool) {
         self.observations.set_loading(is_loading);
     }

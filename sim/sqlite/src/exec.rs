@@ -6,6 +6,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rowlock_engine::database::key_gap;
 use rowlock_engine::interrupt;
 use rowlock_engine::server_ids::random;
 use rowlock_engine::trace::ScanPredicate;
@@ -64,6 +65,8 @@ pub(super) struct Exec<'a> {
     pub(super) tracing: Option<StatementTrace>,
     /// The number of rows that the statement has written so far.
     pub(super) rows_written: i64,
+    /// Whether new rowids skip values.
+    pub(super) has_key_gaps: bool,
     /// The running triggers, outermost first.
     pub(super) firing: Vec<Arc<str>>,
     /// Whether a trigger ended with `RAISE(IGNORE)`.
@@ -105,6 +108,7 @@ impl<'a> Exec<'a> {
             depth: 0,
             tracing: None,
             rows_written: 0,
+            has_key_gaps: false,
             firing: Vec::new(),
             ignored: false,
         }
@@ -260,6 +264,7 @@ impl<'a> Exec<'a> {
             true => largest.max(self.max_used_rowid(table)),
             false => largest,
         };
+        let largest = largest.saturating_add(i64::from(self.has_key_gaps) * key_gap(table.id.0));
         match largest.max(0).checked_add(1) {
             Some(next) if data.rows.is_empty() || largest >= 0 => Ok(next),
             Some(_) => Ok(largest + 1),

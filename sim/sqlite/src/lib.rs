@@ -77,6 +77,8 @@ pub struct Sqlite {
     plans: FxHashMap<usize, CachedPlan>,
     /// Whether a statement has read the clock since the setup. Not affected by undo.
     has_read_clock: bool,
+    /// Whether new rowids skip values. Not part of the state.
+    has_key_gaps: bool,
     observations: Observations,
 }
 
@@ -111,6 +113,7 @@ impl Sqlite {
             scripts: FxHashMap::default(),
             plans: FxHashMap::default(),
             has_read_clock: false,
+            has_key_gaps: false,
             observations: Observations::default(),
         }
     }

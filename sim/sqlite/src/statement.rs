@@ -249,6 +249,7 @@ impl Sqlite {
         let drawn = (session, state.drawn);
         let now = self.now();
         let mut exec = Exec::new(image.clone(), args, now, settings, counts, drawn);
+        exec.has_key_gaps = self.has_key_gaps;
         if self.world.trace.traces_rows() {
             exec.tracing = Some(StatementTrace {
                 snapshot: self.snapshot_number(session),

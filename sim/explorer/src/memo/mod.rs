@@ -218,6 +218,10 @@ impl Configure for Memoized {
         self.0.borrow().db.counts_found_rows()
     }
 
+    fn set_key_gaps(&mut self, has_gaps: bool) {
+        self.0.get_mut().change(|db| db.set_key_gaps(has_gaps));
+    }
+
     fn set_loading(&mut self, is_loading: bool) {
         self.0.get_mut().change(|db| db.set_loading(is_loading));
     }

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::key_gap;
 use rowlock_model::preemption::PointKind;
 use rowlock_model::{Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
@@ -108,7 +109,8 @@ impl Handler<'_> {
         }
         // Another session can draw a later value and still insert its row first.
         self.store.preemptor.record_progress();
-        let first = self.store.next_auto_increment(layout.table.id);
+        let gap = i64::from(self.store.has_key_gaps) * key_gap(layout.table.id.0);
+        let first = (self.store.next_auto_increment(layout.table.id)).saturating_add(gap);
         self.store
             .set_next_auto_increment(layout.table.id, first + count);
         Ok(first)

@@ -578,6 +578,9 @@ impl MySql {
         journal: &mut StatementJournal,
     ) -> QueryResult {
         self.describe_result(session, planned);
+        if matches!(planned.plan.kind, PlanKind::Update(_)) && outcome.matched > outcome.changed {
+            self.store.world.trace.record_equal_write();
+        }
         let state = self.store.session_mut(session);
         if let Some(id) = journal.insert_id {
             state.last_insert_id = id;

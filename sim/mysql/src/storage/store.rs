@@ -49,6 +49,8 @@ pub struct Store {
     /// which may have closed a cycle. Not part of the state.
     pub(crate) new_blockers: Vec<SessionId>,
     pub(crate) observations: Observations,
+    /// Whether `AUTO_INCREMENT` columns skip values. Not part of the state.
+    pub(crate) has_key_gaps: bool,
     pub(crate) draws: RandomUsage,
     /// What statements do with each column, once the explorer has asked for it.
     pub(crate) usage: Option<Box<ColumnUsage>>,
@@ -95,6 +97,7 @@ impl Store {
             purge_timing: PurgeTiming::default(),
             new_blockers: Vec::new(),
             observations: Observations::default(),
+            has_key_gaps: false,
             draws: RandomUsage::default(),
             usage: None,
             result_use: ResultUse::Sent,

@@ -632,6 +632,10 @@ impl Configure for Postgres {
         false
     }
 
+    fn set_key_gaps(&mut self, has_gaps: bool) {
+        self.store.has_key_gaps = has_gaps;
+    }
+
     fn set_loading(&mut self, is_loading: bool) {
         let edit = crate::storage::catalog::Edit::Loading(is_loading);
         self.store.catalog_mut().publish(&edit);

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_engine::database::key_gap;
 use rowlock_engine::server_ids::{random, random_uuid};
 use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::preemption::PointKind;
@@ -310,6 +311,10 @@ impl Exec<'_> {
             } else {
                 last
             };
+            let gap = i64::from(self.store.has_key_gaps) * key_gap(sequence.id.0);
+            let next = (next.checked_add(gap * sequence.increment.signum()))
+                .filter(|later| (sequence.min..=sequence.max).contains(later))
+                .unwrap_or(next);
             self.store
                 .set_sequence(self.session, sequence.id, next, true);
             let drawn = &mut self.store.session_mut(self.session).generated;

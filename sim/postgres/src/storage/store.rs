@@ -93,6 +93,8 @@ pub struct Store {
     pub(crate) is_clock_unbounded: bool,
     /// Whether the clock has ever failed to advance because its budget was used up.
     pub(crate) has_clock_stopped: bool,
+    /// Whether sequences skip values. Not part of the state.
+    pub(crate) has_key_gaps: bool,
     /// Decides where the current step pauses.
     pub(crate) preemptor: Preemptor,
     /// How the fingerprint treats physical row order.
@@ -191,6 +193,7 @@ impl Store {
             has_timers: false,
             is_clock_unbounded: false,
             has_clock_stopped: false,
+            has_key_gaps: false,
             preemptor: Preemptor::default(),
             row_order: Abstraction::Exact,
             is_order_independent: false,

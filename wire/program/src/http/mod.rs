@@ -140,6 +140,7 @@ impl Client {
             Err(error) => Some(self.complete(Response {
                 request: request.title,
                 status: Err(format!("cannot connect to the server: {}", error.kind())),
+                location: None,
                 body: String::new(),
             })),
         }

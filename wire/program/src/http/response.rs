@@ -21,26 +21,30 @@ enum Problem {
 
 /// Returns the response in `bytes`, or `None` if more bytes are needed and can still arrive.
 pub(super) fn parse(request: &Request, bytes: &[u8], is_closed: bool) -> Option<Response> {
-    let (status, body) = match message(bytes, request.method == "HEAD", is_closed) {
-        Ok((status, body)) => (Ok(status), excerpt(&body)),
+    let (status, location, body) = match message(bytes, request.method == "HEAD", is_closed) {
+        Ok((status, location, body)) => (Ok(status), location, excerpt(&body)),
         Err(problem) => {
             let reason = match problem {
                 Problem::Invalid(error) => format!("the response is not valid HTTP/1 ({error})"),
                 Problem::Incomplete if !is_closed => return None,
                 Problem::Incomplete => "the connection closed without a complete response".into(),
             };
-            (Err(reason), String::new())
+            (Err(reason), None, String::new())
         }
     };
     Some(Response {
         request: Arc::clone(&request.title),
         status,
+        location,
         body,
     })
 }
 
-/// Returns the status and the body of the first response that is not an interim one.
-fn message(mut bytes: &[u8], is_head: bool, is_closed: bool) -> Result<(u16, Vec<u8>), Problem> {
+/// The status, the path of a redirect, and the body.
+type Message = (u16, Option<String>, Vec<u8>);
+
+/// Returns the first response that is not an interim one.
+fn message(mut bytes: &[u8], is_head: bool, is_closed: bool) -> Result<Message, Problem> {
     if bytes.len() > BODY_MAX_BYTES {
         return Err(Problem::Invalid(format!(
             "more than {BODY_MAX_BYTES} bytes"
@@ -67,7 +71,17 @@ fn message(mut bytes: &[u8], is_head: bool, is_closed: bool) -> Result<(u16, Vec
             _ if is_closed => bytes.to_vec(),
             _ => return Err(Problem::Incomplete),
         };
-        return Ok((status, body));
+        let location = header("Location").filter(|_| (300..400).contains(&status));
+        return Ok((status, location.as_deref().map(path_of), body));
+    }
+}
+
+/// Returns the path of a URL. Its host may contain the port, which differs between runs.
+fn path_of(url: &str) -> String {
+    let url = url.trim().split(['?', '#']).next().unwrap_or_default();
+    match url.split_once("://") {
+        Some((_, rest)) => rest.find('/').map_or("/", |at| &rest[at..]).to_owned(),
+        None => url.to_owned(),
     }
 }
 
@@ -150,6 +164,13 @@ mod tests {
         let bytes = "HTTP/1.0 200 OK\r\n\r\nab";
         assert_eq!(parsed("GET", bytes, false), None);
         assert_eq!(parsed("GET", bytes, true).as_deref(), Some("r: 200 ab"));
+    }
+
+    #[test]
+    fn a_redirect_has_only_the_path_of_its_target() {
+        assert_eq!(path_of("http://localhost:8123/done?n=1"), "/done");
+        assert_eq!(path_of("http://localhost:8123"), "/");
+        assert_eq!(path_of("/login?next=http://a/b"), "/login");
     }
 
     #[test]
