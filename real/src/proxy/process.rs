@@ -7,7 +7,7 @@ use rowlock_model::program::VirtualTime;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_mysql_packets::Login;
-use rowlock_program::{ConnectionId, Environment, Exit, Program};
+use rowlock_program::{ConnectionId, Environment, Program};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
@@ -304,8 +304,8 @@ impl Execution<'_> {
             Some(exit) => {
                 // Ctrl-C may have been what ended the program.
                 check_interrupt(self.interrupt)?;
-                if let (Exit::Failure(reason), false) = (exit, may_fail) {
-                    (self.observations).push(Observation::Failed(process, reason.clone()));
+                if let (Some(reason), false) = (exit.failure(), may_fail) {
+                    (self.observations).push(Observation::Failed(process, reason));
                 }
                 self.observations.push(Observation::Ended(process));
                 Phase::Ended

@@ -214,8 +214,30 @@ pub enum Activity {
 pub enum Exit {
     /// With exit status 0, or with `Ok`.
     Success,
-    /// With this reason: "exit status 1", "killed by signal 9", or an error or panic message.
+    /// With this other exit status.
+    Status(i32),
+    /// With this reason: "killed by signal 9", or an error or panic message.
     Failure(String),
+}
+
+impl Exit {
+    /// Returns the exit status, or the reason why there is none.
+    ///
+    /// # Errors
+    /// Returns the reason of a [`Failure`](Exit::Failure).
+    pub fn status(&self) -> Result<i32, &str> {
+        match self {
+            Exit::Success => Ok(0),
+            Exit::Status(code) => Ok(*code),
+            Exit::Failure(reason) => Err(reason),
+        }
+    }
+
+    /// Describes the end, such as "exit status 1", unless it is a success.
+    pub fn failure(&self) -> Option<String> {
+        let describe = |code| format!("exit status {code}");
+        (*self != Exit::Success).then(|| self.status().map_or_else(str::to_owned, describe))
+    }
 }
 
 /// A failure to start or observe a program, as opposed to a failure of the program.

@@ -258,7 +258,7 @@ impl Process {
             match exit {
                 // A launcher may leave the real work to a background process.
                 Some(Exit::Success) if self.tree.has_ended() => {}
-                Some(Exit::Failure(_)) => self.tree.kill(),
+                Some(Exit::Status(_) | Exit::Failure(_)) => self.tree.kill(),
                 _ => return Ok(None),
             }
             self.has_ended = true;
@@ -301,7 +301,7 @@ impl Drop for Process {
 fn exit_of(status: ExitStatus) -> Exit {
     match (status.code(), status.signal()) {
         (Some(0), _) => Exit::Success,
-        (Some(code), _) => Exit::Failure(format!("exit status {code}")),
+        (Some(code), _) => Exit::Status(code),
         (None, Some(signal)) => Exit::Failure(format!("killed by signal {signal}")),
         (None, None) => Exit::Failure("unknown exit status".to_owned()),
     }

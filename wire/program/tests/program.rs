@@ -218,7 +218,7 @@ fn exits_are_reported_with_the_output() {
     for (script, exit, output) in [
         ("echo a; echo b >&2; cat", Exit::Success, "a\nb\n"),
         ("(sleep 0.1; echo late) &", Exit::Success, "late\n"),
-        ("sleep 600 & exit 3", failure("exit status 3"), ""),
+        ("sleep 600 & exit 3", Exit::Status(3), ""),
         ("kill -9 $$", failure("killed by signal 9"), ""),
     ] {
         let mut instance = shell(script).start().unwrap();

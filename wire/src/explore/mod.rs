@@ -243,7 +243,7 @@ impl ExternalProgram for SharedRecording {
                     is_time_ordered: false,
                 }
         };
-        let has_failed = |step: &Step| matches!(step.behavior.exit, Some(Exit::Failure(_)));
+        let has_failed = |step: &Step| step.behavior.exit.iter().any(|e| *e != Exit::Success);
         let has_real_time = !recording.has_virtual_time();
         let assumptions = [
             (

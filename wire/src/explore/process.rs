@@ -18,7 +18,6 @@ use rowlock_explorer::{ProcessResult, Worker};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
 use rowlock_model::{ErrorClass, Host, Session, Value};
-use rowlock_program::Exit;
 
 use super::clock::start_of_second;
 use super::recording::{Input, ROOT, Recording, Step};
@@ -82,10 +81,7 @@ pub(super) async fn act(
         if let Some(exit) = &step.behavior.exit {
             // The explorer looks for leaked locks before it closes these.
             idle.into_values().for_each(SimSession::leave_open);
-            return Ended(match exit {
-                Exit::Failure(reason) if !may_fail => Some(reason.clone()),
-                _ => None,
-            });
+            return Ended(exit.failure().filter(|_| !may_fail));
         }
         for (at, request) in &step.behavior.requests {
             let request = request.map_tokens(&mut |token| bindings.value_of(token));

@@ -586,9 +586,9 @@ fn describe(behavior: &Behavior) -> String {
         });
     let closed =
         (behavior.closed.iter()).map(|session| format!("closed connection {}", session + 1));
-    let exit = behavior.exit.iter().map(|exit| match exit {
-        Exit::Success => "exited".to_owned(),
-        Exit::Failure(reason) => format!("failed ({reason})"),
+    let exit = behavior.exit.iter().map(|exit| match exit.failure() {
+        None => "exited".to_owned(),
+        Some(reason) => format!("failed ({reason})"),
     });
     let responses = (behavior.responses.iter()).map(|response| format!("responded to {response}"));
     let slept = matches!(behavior.waking, Waking::After(_))

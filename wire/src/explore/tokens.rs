@@ -3,118 +3,13 @@
 //! They are recognized by their form, whether they are typed values or part of a text such as SQL
 //! or JSON. A replacement keeps the notation of the original.
 
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 
-use regex::{Captures, Regex};
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedStatement};
-use rowlock_model::value::civil;
 use rowlock_model::{DbError, QueryResult, Value};
-
-/// The number of microseconds in a second.
-pub(super) const SECOND: i64 = 1_000_000;
-
-/// A value that a program may have generated.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Token {
-    Uuid(u128),
-    /// Microseconds since 1970-01-01. A timestamp without a time zone is taken as UTC.
-    Timestamp(i64),
-}
-
-/// A function that gives the replacement of each token, in the order of their occurrence.
-pub(super) type Replace<'a> = &'a mut dyn FnMut(Token) -> Token;
-
-/// Without hyphens, only the version and variant digits distinguish a UUID from a hash or a random
-/// token. The last alternative consumes longer hexadecimal strings, so that no part of them matches.
-static PATTERN: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = r"(?x-u)
-        (?<date>\d{4}-\d\d-\d\d)(?<separator>[T\x20])(?<time>\d\d:\d\d:\d\d)(?:\.(?<fraction>\d+))?
-            (?<zone>Z|[+-]\d\d(?::?\d\d)?)?
-        | (?<uuid>[[:xdigit:]]{8}(?:-[[:xdigit:]]{4}){3}-[[:xdigit:]]{12})
-        | (?<hex>[[:xdigit:]]{32,})";
-    Regex::new(pattern).expect("the pattern is valid")
-});
-
-fn parse_token(found: &Captures<'_>) -> Option<Token> {
-    if let Some(uuid) = found.name("uuid") {
-        let digits = uuid.as_str().replace('-', "");
-        return u128::from_str_radix(&digits, 16).ok().map(Token::Uuid);
-    }
-    if let Some(hex) = found.name("hex").map(|hex| hex.as_str()) {
-        let uuid = u128::from_str_radix(hex, 16).ok()?;
-        let is_uuid = hex.len() == 32 && matches!(uuid_version(uuid), Some(4 | 7));
-        return is_uuid.then_some(Token::Uuid(uuid));
-    }
-    let numbers = found["date"].split('-').chain(found["time"].split(':'));
-    let numbers: Vec<u32> = numbers.filter_map(|part| part.parse().ok()).collect();
-    let [year, month @ 1..=12, day @ 1..=31, hour, minute, second] = numbers[..] else {
-        return None;
-    };
-    let fraction = found.name("fraction").map_or("", |digits| digits.as_str());
-    let micros: i64 = format!("{fraction:0<6.6}").parse().ok()?;
-    let seconds = i64::from((hour * 60 + minute) * 60 + second);
-    let local = civil::days(year.into(), month, day) * civil::DAY_MICROS + seconds * SECOND;
-    Some(Token::Timestamp(local + micros - zone_offset(found)))
-}
-
-/// Returns the version of a UUID of the variant that RFC 9562 defines.
-pub(super) fn uuid_version(uuid: u128) -> Option<u8> {
-    ((uuid >> 62) & 0b11 == 0b10).then_some((uuid >> 76) as u8 & 0xf)
-}
-
-/// Returns the offset of a timestamp's time zone from UTC, in microseconds.
-fn zone_offset(found: &Captures<'_>) -> i64 {
-    let zone = found.name("zone").map_or("", |zone| zone.as_str());
-    let digits: String = zone.chars().filter(char::is_ascii_digit).collect();
-    let number: i64 = format!("{digits:0<4}").parse().unwrap_or(0);
-    let offset = (number / 100 * 60 + number % 100) * 60 * SECOND;
-    if zone.starts_with('-') {
-        -offset
-    } else {
-        offset
-    }
-}
-
-/// Writes `token` in the notation of the text that it replaces.
-fn format_token(token: Token, original: &Captures<'_>) -> String {
-    match token {
-        Token::Uuid(uuid) => {
-            let mut text = format!("{uuid:032x}");
-            if original.name("uuid").is_some() {
-                for at in [20, 16, 12, 8] {
-                    text.insert(at, '-');
-                }
-            }
-            match original[0].contains(|c: char| c.is_ascii_uppercase()) {
-                true => text.to_ascii_uppercase(),
-                false => text,
-            }
-        }
-        Token::Timestamp(utc) => {
-            let local = utc + zone_offset(original);
-            let (micros, of_day) = (
-                local.rem_euclid(SECOND),
-                local.rem_euclid(civil::DAY_MICROS),
-            );
-            format!(
-                "{}{}{}.{micros:06}{}",
-                civil::date(local.div_euclid(civil::DAY_MICROS)),
-                &original["separator"],
-                civil::time(of_day - micros),
-                original.name("zone").map_or("", |zone| zone.as_str()),
-            )
-        }
-    }
-}
-
-/// Replaces the tokens of a text for which `rewrite` returns another text.
-pub(super) fn rewrite_text(text: &str, rewrite: &dyn Fn(Token) -> Option<String>) -> String {
-    let replace = |found: &Captures<'_>| {
-        (parse_token(found).and_then(rewrite)).unwrap_or_else(|| found[0].to_owned())
-    };
-    PATTERN.replace_all(text, replace).into_owned()
-}
+use rowlock_oracle::tokens::{Replace, replace_in_text};
+pub(super) use rowlock_oracle::tokens::{SECOND, Token, rewrite_text, uuid_version};
 
 /// Data that may contain tokens.
 pub(super) trait Tokens: Sized {
@@ -142,20 +37,7 @@ pub(super) trait Tokens: Sized {
 
 impl Tokens for Arc<str> {
     fn map_tokens(&self, replace: Replace<'_>) -> Arc<str> {
-        // Every token has four hexadecimal digits in a row, and most SQL does not.
-        let mut runs = self.split(|c: char| !c.is_ascii_hexdigit());
-        if runs.all(|run| run.len() < 4) {
-            return Arc::clone(self);
-        }
-        let replaced = PATTERN.replace_all(self, |found: &Captures<'_>| {
-            let changed =
-                parse_token(found).and_then(|old| Some(replace(old)).filter(|new| *new != old));
-            changed.map_or_else(|| found[0].to_owned(), |new| format_token(new, found))
-        });
-        match *replaced == **self {
-            true => Arc::clone(self),
-            false => replaced.into(),
-        }
+        replace_in_text(self, replace)
     }
 }
 

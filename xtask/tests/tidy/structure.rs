@@ -12,6 +12,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("codec", "model"),
     ("claims", "model codec"),
     ("lnd", "model claims"),
+    ("oracle", "model"),
     ("scenarios", "model"),
     ("testing", "model claims scenarios"),
     ("engine", "model"),
@@ -20,7 +21,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("postgres", "model engine sql-postgres"),
     ("mysql", "model engine sql-mysql-sqlite"),
     ("sqlite", "model engine sql-mysql-sqlite"),
-    ("explorer", "model engine"),
+    ("explorer", "model oracle engine"),
     (
         "sim",
         "model claims lnd scenarios engine explorer postgres mysql sqlite",
@@ -30,9 +31,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("mysql-packets", "model"),
     (
         "wire",
-        "model codec engine sql-postgres sql-mysql-sqlite explorer program mysql-packets",
+        "model codec oracle engine sql-postgres sql-mysql-sqlite explorer program mysql-packets",
     ),
-    ("real", "model codec scenarios program mysql-packets"),
+    ("real", "model codec oracle scenarios program mysql-packets"),
     ("reports", "model scenarios"),
     (
         "rowlock",

@@ -172,10 +172,7 @@ impl Client {
 
     /// Returns how the server has ended, given how its process has.
     pub(crate) fn end(&mut self, process: Exit) -> Exit {
-        let cause = match &process {
-            Exit::Success => "exit status 0",
-            Exit::Failure(reason) => reason,
-        };
+        let cause = process.failure().unwrap_or("exit status 0".to_owned());
         let exit = match self.failures.iter().min() {
             _ if !self.is_listening => {
                 Exit::Failure(format!("the server exited before it listened ({cause})"))

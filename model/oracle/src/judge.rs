@@ -1,0 +1,256 @@
+//! Compares a concurrent run with the serial ones.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::form::{Anchors, Canonicalizer, Form, count};
+use crate::ignore::Ignored;
+use crate::lines::{Line, Splitter};
+use crate::volatility::{Sample, Volatility};
+use crate::{Answer, AnswerKind, Participant, Run, SerialRun, describe};
+
+/// The distance up to which two times are equal even if the runs took no time, in microseconds. A
+/// program or a column may round to seconds.
+const TIME_TOLERANCE_MICROS: f64 = 2e6;
+
+/// The result of comparing a concurrent run with the serial ones.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Judgment {
+    /// It has the outcome of a serial run, possibly after some processes have dropped out.
+    Serial,
+    /// It has the outcome of a serial run, but more processes report success. Holds a sentence that
+    /// says so.
+    AcceptedTwice(String),
+    /// It has another outcome. Holds a description of the difference.
+    Race(String),
+}
+
+/// The acceptable outcomes of some processes.
+#[derive(Clone, Debug)]
+pub struct Oracle {
+    ignored: Ignored,
+    samples: Vec<Sample>,
+    /// The processes and the form of each sample.
+    processes: Vec<Vec<Participant>>,
+    forms: Vec<Form>,
+    volatility: Volatility,
+    anchors: Anchors,
+    /// The first start and the last end of the serial runs.
+    period: (i64, i64),
+    is_stable: bool,
+}
+
+/// The group of a process, and the title of a request.
+type Class<'a> = (&'a str, Option<&'a str>);
+
+fn answers(processes: &[Participant]) -> impl Iterator<Item = (Class<'_>, &Participant, &Answer)> {
+    processes.iter().flat_map(|process| {
+        (process.answers.iter()).map(move |a| ((&*process.group, a.request.as_deref()), process, a))
+    })
+}
+
+fn time_tolerance((start, end): (i64, i64)) -> f64 {
+    TIME_TOLERANCE_MICROS + (end - start) as f64
+}
+
+impl Oracle {
+    /// Learns the acceptable outcomes.
+    ///
+    /// `serial` holds the outcome after every prefix of every order, including the empty one. Runs
+    /// of the same order by different instances reveal tokens and identities, so it should hold
+    /// several if there are any. Its first complete run is the one that `probe` repeats, with the
+    /// same instances and seeds, but with keys that are about 1,000 higher, by another amount for
+    /// each table. Without a probe, generated keys are compared exactly.
+    ///
+    /// # Errors
+    /// Returns a message if an entry of `ignore` names no table and no column.
+    pub fn new(
+        serial: &[SerialRun],
+        probe: Option<&Run>,
+        ignore: &[String],
+    ) -> Result<Oracle, String> {
+        let ignored = Ignored(ignore.to_vec());
+        let runs = || serial.iter().map(|serial| &serial.run).chain(probe);
+        if let Some(entry) = ignored.unknown(runs().flat_map(|run| &run.tables)) {
+            return Err(format!(
+                "cannot ignore `{entry}`: there is no such table or column"
+            ));
+        }
+        let splitter = |run: &Run| Splitter {
+            ignored: &ignored,
+            start_micros: run.start_micros,
+        };
+        let sample = |serial: &SerialRun| Sample {
+            order: serial.order.clone(),
+            is_complete: serial.is_complete,
+            lines: splitter(&serial.run).changes(&serial.run),
+        };
+        let samples: Vec<Sample> = serial.iter().map(sample).collect();
+        // A setup that runs again for each run may generate values too.
+        let mut starts: Vec<&Run> = runs().collect();
+        starts.dedup_by(|a, b| Arc::ptr_eq(&a.initial, &b.initial) || a.initial == b.initial);
+        let atoms = |run: &Run| -> BTreeSet<_> {
+            let lines = (run.initial.iter()).flat_map(|t| splitter(run).lines(t, t.rows.iter(), 1));
+            lines.flat_map(|l| l.cells).flat_map(|c| c.atoms).collect()
+        };
+        let initial = starts.into_iter().map(atoms).reduce(|a, b| &a & &b);
+        let repeated = probe.map(|run| splitter(run).changes(run));
+        let base = samples.iter().find(|sample| sample.is_complete);
+        let pair = (base.zip(repeated.as_deref())).map(|(base, lines)| [&base.lines[..], lines]);
+        let volatility = Volatility::learn(initial.unwrap_or_default(), &samples, pair);
+        let period = (
+            runs().map(|run| run.start_micros).min().unwrap_or(0),
+            runs().map(|run| run.end_micros).max().unwrap_or(0),
+        );
+        let mut anchors = Anchors::default();
+        for sample in &samples {
+            anchors.add(&sample.lines, &volatility, time_tolerance(period));
+        }
+        let mut oracle = Oracle {
+            processes: serial.iter().map(|s| s.run.processes.clone()).collect(),
+            ignored: ignored.clone(),
+            samples: samples.clone(),
+            forms: Vec::new(),
+            volatility,
+            anchors,
+            period,
+            is_stable: true,
+        };
+        let agrees = |oracle: &Oracle| {
+            let forms = oracle.canonicalizer(period);
+            pair.is_none_or(|[base, repeated]| forms.form(base) == forms.form(repeated))
+        };
+        // A column that refers to several tables makes their keys coincide by chance.
+        if !agrees(&oracle) {
+            oracle.volatility.rename_nothing();
+            oracle.is_stable = agrees(&oracle);
+        }
+        let forms = oracle.canonicalizer(period);
+        oracle.forms = samples.iter().map(|s| forms.form(&s.lines)).collect();
+        Ok(oracle)
+    }
+
+    /// Returns whether the probe has the outcome of the run that it repeats. If not, a race may be
+    /// no more than a difference between any two runs.
+    pub fn is_stable(&self) -> bool {
+        self.is_stable
+    }
+
+    fn canonicalizer(&self, (start, end): (i64, i64)) -> Canonicalizer<'_> {
+        Canonicalizer {
+            volatility: &self.volatility,
+            anchors: &self.anchors,
+            time_tolerance: time_tolerance((start.min(self.period.0), end.max(self.period.1))),
+        }
+    }
+
+    fn changes(&self, run: &Run) -> (Vec<Line>, Canonicalizer<'_>) {
+        let splitter = Splitter {
+            ignored: &self.ignored,
+            start_micros: run.start_micros,
+        };
+        let forms = self.canonicalizer((run.start_micros, run.end_micros));
+        (splitter.changes(run), forms)
+    }
+
+    fn complete(&self) -> impl Iterator<Item = &[Line]> {
+        let complete = self.samples.iter().filter(|sample| sample.is_complete);
+        complete.map(|sample| &sample.lines[..])
+    }
+
+    /// Compares a run in which all processes have ended without a fault.
+    pub fn judge(&self, run: &Run) -> Judgment {
+        let (lines, forms) = self.changes(run);
+        let form = forms.form(&lines);
+        let equal = (0..self.samples.len()).filter(|at| self.forms[*at] == form);
+        let (complete, partial): (Vec<_>, Vec<_>) =
+            equal.partition(|at| self.samples[*at].is_complete);
+        if !complete.is_empty() {
+            return self.compare_answers(run, &complete);
+        }
+        match partial.iter().any(|at| self.others_drop_out(run, *at)) {
+            true => Judgment::Serial,
+            false => Judgment::Race(describe::race(&forms, &lines, self.complete())),
+        }
+    }
+
+    /// Returns whether every table of a run has as many rows as after some serial run, and likewise
+    /// for its events. If not, the run shows a race whatever a probe would reveal.
+    pub fn has_serial_counts(&self, run: &Run) -> bool {
+        let counts = |lines: &[Line]| count(lines.iter().map(|l| (l.table.clone(), l.sign)));
+        let own = counts(&self.changes(run).0);
+        self.samples
+            .iter()
+            .any(|sample| counts(&sample.lines) == own)
+    }
+
+    /// Describes a call to a service that a run with a fault has made more often than any serial run.
+    pub fn repeated_call(&self, run: &Run) -> Option<String> {
+        let (lines, forms) = self.changes(run);
+        lines.iter().filter(|line| line.is_call).find_map(|call| {
+            let is_same = |line: &&Line| forms.erased_line(line) == forms.erased_line(call);
+            let times = |lines: &&[Line]| lines.iter().filter(is_same).count();
+            let most = self.complete().max_by_key(times)?;
+            (times(&&lines[..]) > times(&most).max(1))
+                .then(|| describe::event(&forms, call, [&lines, most]))
+        })
+    }
+
+    /// Returns whether a process of this group also ends with an unhandled error in a serial run.
+    /// Such an error is then its answer.
+    pub fn fails_serially(&self, group: &str) -> bool {
+        let mut all = self
+            .processes
+            .iter()
+            .flat_map(|processes| answers(processes));
+        all.any(|(class, _, answer)| class.0 == group && answer.kind == AnswerKind::Unhandled)
+    }
+
+    /// Returns whether the processes that a partial serial run lacks can drop out of `run`.
+    fn others_drop_out(&self, run: &Run, partial: usize) -> bool {
+        let serial = &self.processes[partial];
+        let mut missing: BTreeMap<Class<'_>, i32> = BTreeMap::new();
+        for (class, process, answer) in answers(&run.processes) {
+            // The commits of a server belong to no particular request.
+            let own = serial.iter().filter(|other| other.group == process.group);
+            let explained = match process.answers.len() {
+                1 => 0,
+                _ => own.map(|other| other.writes).sum(),
+            };
+            let drops_out = process.writes <= explained || !self.answers_alone(class, answer);
+            *missing.entry(class).or_default() += i32::from(!drops_out);
+        }
+        for (class, ..) in answers(serial) {
+            *missing.entry(class).or_default() -= 1;
+        }
+        missing.values().all(|count| *count <= 0)
+    }
+
+    /// Returns whether a process of this class can give `answer` when it runs alone.
+    fn answers_alone(&self, class: Class<'_>, answer: &Answer) -> bool {
+        let alone = (self.samples.iter().zip(&self.processes)).filter(|(s, _)| s.order.len() == 1);
+        let mut all = alone.flat_map(|(_, processes)| answers(processes));
+        all.any(|(other, _, own)| other == class && own == answer)
+    }
+
+    /// Compares the answers of a run with those of the complete serial runs that have its outcome.
+    fn compare_answers(&self, run: &Run, equal: &[usize]) -> Judgment {
+        let succeeds = |(class, _, answer): &(Class<'_>, &Participant, &Answer)| {
+            answer.kind == AnswerKind::Accepted && self.answers_alone(*class, answer)
+        };
+        let successes = |processes: &[Participant]| answers(processes).filter(succeeds).count();
+        let most = equal.iter().map(|at| successes(&self.processes[*at])).max();
+        let (own, most) = (successes(&run.processes), most.unwrap_or(0));
+        let Some(((group, request), ..)) = answers(&run.processes).filter(succeeds).last() else {
+            return Judgment::Serial;
+        };
+        match own > most {
+            true => Judgment::AcceptedTwice(format!(
+                "`{}` can be accepted twice: the rows are right, but {own} report success, and \
+                 only {most} when they run one after another",
+                request.unwrap_or(group)
+            )),
+            false => Judgment::Serial,
+        }
+    }
+}

@@ -1,0 +1,109 @@
+//! Decides whether a concurrent run shows a race: whether its *outcome* differs from that of every
+//! *serial run*, in which the processes run one after another.
+//!
+//! The outcome is the final rows and the multiset of events. The explorer and the proxy for real
+//! servers both collect [`Run`]s and pass them to an [`Oracle`], which needs no knowledge of the
+//! schema. It learns which values are generated from runs of the same order that disagree on them.
+//! `docs/guarantees.md` states the rules for users.
+
+mod answer;
+mod describe;
+mod form;
+mod ignore;
+mod judge;
+mod lines;
+pub mod tokens;
+mod volatility;
+
+use std::sync::Arc;
+
+use rowlock_model::program::{CALL_STEP, REPORT_STEP};
+use rowlock_model::{Row, Value};
+
+pub use answer::{Answer, AnswerKind};
+pub use judge::{Judgment, Oracle};
+
+/// The committed rows of a table, in any order.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Table {
+    /// Its name, without quotes. A schema other than the default one precedes it, with a dot.
+    pub name: Arc<str>,
+    /// The names of its columns.
+    pub columns: Arc<[Arc<str>]>,
+    /// Its rows.
+    pub rows: Vec<Row>,
+}
+
+/// An effect of a process outside the database.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Event {
+    /// A description on one line.
+    pub text: Arc<str>,
+    /// Whether it is a call to a service.
+    pub is_call: bool,
+    /// The `Idempotency-Key` of a call. Calls with an equal key count once.
+    pub idempotency_key: Option<Arc<str>>,
+}
+
+impl Event {
+    /// Converts an event that a process has emitted with this name and these values.
+    pub fn new(name: &str, values: &[Value]) -> Event {
+        let (text, key) = match (name, values) {
+            (REPORT_STEP, [Value::Text(line)]) => (Arc::clone(line), None),
+            (CALL_STEP, [Value::Text(line), key]) => (Arc::clone(line), key.as_str()),
+            _ => {
+                let words = values.iter().map(|value| format!(" {value}"));
+                ((name.to_owned() + &words.collect::<String>()).into(), None)
+            }
+        };
+        Event {
+            text,
+            is_call: name == CALL_STEP,
+            idempotency_key: key.map(Arc::from),
+        }
+    }
+}
+
+/// What one process did in a run.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Participant {
+    /// The name that it shares with the processes that are identical to it.
+    pub group: Arc<str>,
+    /// Its answer, or one for each request if it is an HTTP server.
+    pub answers: Vec<Answer>,
+    /// The number of its commits that wrote a row, even with an equal value. Unless the process has
+    /// several requests, it matters only whether this is 0.
+    pub writes: u32,
+}
+
+/// A run that has ended.
+#[derive(Clone, Debug)]
+pub struct Run {
+    /// The tables before the run.
+    pub initial: Arc<[Table]>,
+    /// The tables after the run.
+    pub tables: Vec<Table>,
+    /// The events of all processes, in any order.
+    pub events: Vec<Event>,
+    /// The processes that have given an answer, in any order.
+    pub processes: Vec<Participant>,
+    /// The server's time at the start, in microseconds since 1970-01-01 UTC.
+    pub start_micros: i64,
+    /// The server's time at the end, in the same unit.
+    pub end_micros: i64,
+}
+
+/// A run in which some or all of the processes have run one after another. The requests of an HTTP
+/// server count as processes.
+#[derive(Clone, Debug)]
+pub struct SerialRun {
+    /// The group of each process, or the title of each request, in the order in which they ran.
+    pub order: Vec<Arc<str>>,
+    /// Whether all of them ran.
+    pub is_complete: bool,
+    /// The outcome.
+    pub run: Run,
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,232 @@
+use super::*;
+
+const START: i64 = 1_800_000_000_000_000;
+const DAY: i64 = 86_400_000_000;
+
+/// Parses tables such as `seat(id,sold): 1,0 | 2,0; log(text):`.
+fn tables(text: &str) -> Vec<Table> {
+    let value = |text: &str| match (text.parse(), text.strip_prefix("now+")) {
+        (Ok(number), _) => Value::Int(number),
+        (_, Some(offset)) => Value::TimestampTz(START + offset.parse::<i64>().unwrap()),
+        _ => Value::text(text),
+    };
+    let table = |text: &str| {
+        let (head, rows) = text.split_once("):").unwrap();
+        let (name, columns) = head.trim().split_once('(').unwrap();
+        let rows = rows.split('|').map(str::trim).filter(|row| !row.is_empty());
+        Table {
+            name: name.into(),
+            columns: columns.split(',').map(Arc::from).collect(),
+            rows: rows
+                .map(|row| row.split(',').map(value).collect())
+                .collect(),
+        }
+    };
+    text.split(';').map(table).collect()
+}
+
+/// Two identical processes, with their serial runs.
+struct Pair {
+    initial: Arc<[Table]>,
+    serial: Vec<SerialRun>,
+}
+
+impl Pair {
+    fn new(initial: &str) -> Pair {
+        let pair = Pair {
+            initial: tables(initial).into(),
+            serial: Vec::new(),
+        };
+        pair.serial(initial, &[])
+    }
+
+    /// Creates a run from its final tables, and the exit status and the writes of each process.
+    fn run(&self, text: &str, processes: &[(i32, u32)]) -> Run {
+        let participant = |&(status, writes)| Participant {
+            group: "app".into(),
+            answers: vec![Answer::of_exit(Ok(status), "", &[])],
+            writes,
+        };
+        Run {
+            initial: Arc::clone(&self.initial),
+            tables: tables(text),
+            events: Vec::new(),
+            processes: processes.iter().map(participant).collect(),
+            start_micros: START,
+            end_micros: START + 10,
+        }
+    }
+
+    fn serial(mut self, text: &str, processes: &[(i32, u32)]) -> Pair {
+        self.serial.push(SerialRun {
+            order: vec!["app".into(); processes.len()],
+            is_complete: processes.len() == 2,
+            run: self.run(text, processes),
+        });
+        self
+    }
+
+    fn judge(&self, probe: Option<&str>, text: &str, processes: &[(i32, u32)]) -> Judgment {
+        let probe = probe.map(|text| self.run(text, BOTH));
+        let oracle = Oracle::new(&self.serial, probe.as_ref(), &[]).unwrap();
+        assert!(oracle.is_stable());
+        oracle.judge(&self.run(text, processes))
+    }
+}
+
+const ONE: &[(i32, u32)] = &[(0, 1)];
+const BOTH: &[(i32, u32)] = &[(0, 1), (0, 1)];
+
+fn race(difference: &str) -> Judgment {
+    Judgment::Race(format!(
+        "unlike when they run one after another, {difference}"
+    ))
+}
+
+#[test]
+fn a_process_drops_out_only_with_another_answer_or_without_a_write() {
+    let pair = (Pair::new("t(n): 0").serial("t(n): 1", ONE)).serial("t(n): 2", BOTH);
+    let judge = |processes| pair.judge(None, "t(n): 1", processes);
+    assert_eq!(judge(BOTH), race("t.n is 1 instead of 2"));
+    assert_eq!(judge(&[(0, 1), (0, 0)]), Judgment::Serial);
+    assert_eq!(judge(&[(0, 1), (3, 1)]), Judgment::Serial);
+    assert_eq!(
+        pair.judge(None, "t(n): 0", &[(3, 0), (3, 0)]),
+        Judgment::Serial
+    );
+}
+
+#[test]
+fn two_successful_deletions_are_a_warning() {
+    let pair = (Pair::new("t(n): 0").serial("t(n):", ONE)).serial("t(n):", &[(0, 1), (4, 0)]);
+    let judgment = pair.judge(None, "t(n):", &[(0, 1), (0, 0)]);
+    assert!(
+        matches!(judgment, Judgment::AcceptedTwice(_)),
+        "{judgment:?}"
+    );
+}
+
+#[test]
+fn keys_are_renamed_together_with_their_references() {
+    let state = |orders, lines| format!("orders(id): {orders}; line(id,text): {lines}");
+    let pair = Pair::new(&state("", ""))
+        .serial(&state("1", r#"1,{"order":1}"#), ONE)
+        .serial(&state("1|2", r#"1,{"order":1}|2,{"order":2}"#), BOTH);
+    let probe = state("1001|2002", r#"1008,{"order":1001}|2016,{"order":2002}"#);
+    let judge = |orders, lines| pair.judge(Some(&probe), &state(orders, lines), BOTH);
+    assert_eq!(
+        judge("1|3", r#"1,{"order":3}|2,{"order":1}"#),
+        Judgment::Serial
+    );
+    assert_eq!(
+        judge("1|2", r#"1,{"order":2}|2,{"order":2}"#),
+        race("new rows refer to the wrong keys, or share a generated value")
+    );
+}
+
+#[test]
+fn the_identity_of_a_worker_is_erased() {
+    for [a, b] in [["host-4711", "host-4712"], ["4711", "4712"], ["w1", "w2"]] {
+        let state = |first: &str, second: &str| format!("job(id,owner): 1,{first}|2,{second}");
+        let pair = Pair::new(&state("-", "-"))
+            .serial(&state(a, a), &[(0, 1), (0, 0)])
+            .serial(&state(b, b), &[(0, 1), (0, 0)]);
+        assert_eq!(pair.judge(None, &state(a, b), BOTH), Judgment::Serial);
+        assert_ne!(pair.judge(None, &state(a, "-"), BOTH), Judgment::Serial);
+    }
+}
+
+#[test]
+fn random_amounts_and_existing_keys_stay_exact() {
+    let pair = Pair::new("t(n): 0")
+        .serial("t(n): 120", ONE)
+        .serial("t(n): 250", ONE)
+        .serial("t(n): 370", BOTH);
+    assert_eq!(
+        pair.judge(None, "t(n): 250", BOTH),
+        race("t.n is 250 instead of 370")
+    );
+    let state = |gifts| format!("voucher(code): AX1B2|BX3C4; gift(code): {gifts}");
+    let pair = Pair::new(&state(""))
+        .serial(&state("AX1B2"), ONE)
+        .serial(&state("BX3C4"), ONE)
+        .serial(&state("AX1B2|BX3C4"), BOTH);
+    assert_ne!(
+        pair.judge(None, &state("AX1B2|AX1B2"), BOTH),
+        Judgment::Serial
+    );
+}
+
+#[test]
+fn close_times_are_equal_and_distant_ones_are_not() {
+    let state = |offset: i64| format!("plan(until): now+{offset}");
+    let pair = (Pair::new(&state(0)).serial(&state(30 * DAY), ONE)).serial(&state(60 * DAY), BOTH);
+    assert_eq!(
+        pair.judge(None, &state(60 * DAY + 999), BOTH),
+        Judgment::Serial
+    );
+    assert_ne!(
+        pair.judge(None, &state(30 * DAY + 5), BOTH),
+        Judgment::Serial
+    );
+}
+
+#[test]
+fn a_number_that_depends_on_the_clock_does_not_hide_a_lost_update() {
+    let pair = Pair::new("bucket(n): 5")
+        .serial("bucket(n): 4.0001", ONE)
+        .serial("bucket(n): 3.0002", BOTH);
+    let judge = |text| pair.judge(Some("bucket(n): 3.0102"), text, BOTH);
+    assert_eq!(judge("bucket(n): 3.0004"), Judgment::Serial);
+    assert_ne!(judge("bucket(n): 4.0002"), Judgment::Serial);
+}
+
+#[test]
+fn only_named_tables_and_those_of_frameworks_are_ignored() {
+    let judge = |head: &str, ignore: &[&str]| {
+        let pair = Pair::new(&format!("{head}: 0")).serial(&format!("{head}: 2"), BOTH);
+        let ignore: Vec<String> = ignore.iter().map(ToString::to_string).collect();
+        let oracle = Oracle::new(&pair.serial, None, &ignore)?;
+        Ok::<_, String>(oracle.judge(&pair.run(&format!("{head}: 1"), BOTH)) == Judgment::Serial)
+    };
+    assert_eq!(judge("sessions(payload)", &[]), Ok(true));
+    assert_eq!(judge("sessions(seats)", &[]), Ok(false));
+    assert_eq!(judge("app.page(views)", &["page.views"]), Ok(true));
+    assert!(judge("page(views)", &["page.veiws"]).is_err());
+}
+
+#[test]
+fn calls_with_an_equal_idempotency_key_count_once() {
+    let call = |key: Option<&str>| Event::new(CALL_STEP, &["POST /charges".into(), key.into()]);
+    let mut pair = Pair::new("t(n): 0").serial("t(n): 1", BOTH);
+    pair.serial[1].run.events = vec![call(None)];
+    let oracle = Oracle::new(&pair.serial, None, &[]).unwrap();
+    let repeated = |key| {
+        oracle.repeated_call(&Run {
+            events: vec![call(key), call(key)],
+            ..pair.run("t(n): 1", BOTH)
+        })
+    };
+    assert_eq!(repeated(Some("a")), None);
+    assert_eq!(
+        repeated(None).unwrap(),
+        "`POST /charges` happens twice instead of once"
+    );
+}
+
+#[test]
+fn an_exit_is_unhandled_if_it_shows_a_stack_trace_or_a_database_error() {
+    let kind = |status, output| Answer::of_exit(Ok(status), output, &["no such row".into()]).kind;
+    for output in [
+        "Traceback (most recent call last):\n  File \"app.py\", line 1",
+        "Error: sold out\n    at buy (/srv/app.js:12:11)\n",
+        "app.rb:3:in `<main>': sold out (RuntimeError)",
+        "PHP Fatal error:  Uncaught Exception: sold out",
+        "ERROR: no such row",
+    ] {
+        assert_eq!(kind(1, output), AnswerKind::Unhandled, "{output}");
+        assert_eq!(kind(0, output), AnswerKind::Accepted, "{output}");
+    }
+    assert_eq!(kind(1, "sold out at 10:30"), AnswerKind::Refused);
+    assert_eq!(kind(139, ""), AnswerKind::Unhandled);
+}

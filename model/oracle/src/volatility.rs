@@ -1,0 +1,262 @@
+//! Learns which values are generated, from serial runs.
+//!
+//! Three kinds of evidence make a place *volatile*:
+//!
+//! * The *probe* disagrees with the run that it repeats. That finds generated keys, wherever they are
+//!   copied to, and numbers that depend on the clock.
+//! * Runs of the same order by other instances or with other seeds disagree on a value that is not
+//!   in the initial state. That finds tokens and the identities of processes.
+//! * A run stores a new UUID.
+//!
+//! Volatile places that share a value form a *domain*. Its values are renamed, which keeps track of
+//! the rows that refer to each other, or erased if they may identify a process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use crate::lines::{Atom, Line, Place, looks_generated};
+
+/// The tolerance for a number that depends on the clock, as a multiple of its change in the probe.
+const TOLERANCE_FACTOR: f64 = 4.0;
+
+/// The tolerance for floating-point numbers, whose sum depends on the order of its terms.
+const FLOAT_TOLERANCE: f64 = 1e-9;
+
+/// The changes of a serial run.
+#[derive(Clone, Debug)]
+pub(crate) struct Sample {
+    pub(crate) order: Vec<Arc<str>>,
+    pub(crate) is_complete: bool,
+    pub(crate) lines: Vec<Line>,
+}
+
+/// How a value is compared.
+pub(crate) enum Treatment {
+    Exact,
+    /// It equals a number that is at most this far away.
+    Approximate(f64),
+    /// It is renamed among the values of the domain with this number.
+    Renamed(usize),
+    Erased,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Volatility {
+    /// The atoms of the initial state, by place and as a whole.
+    initial: BTreeSet<(Place, Atom)>,
+    existing: BTreeSet<Atom>,
+    /// The atoms that the probe has confirmed, although they are at a volatile place.
+    stable: BTreeSet<(Place, Atom)>,
+    /// The domain of each volatile place.
+    domains: BTreeMap<Place, usize>,
+    /// The volatile places at which only words that look generated are.
+    tokens: BTreeSet<Place>,
+    renamed: BTreeSet<usize>,
+    tolerances: BTreeMap<Place, f64>,
+}
+
+/// The sorted atoms at each place.
+type Contents<'a> = BTreeMap<&'a Place, Vec<&'a Atom>>;
+
+fn contents(lines: &[Line]) -> Contents<'_> {
+    let mut contents = Contents::new();
+    for (place, atom) in lines.iter().flat_map(Line::atoms) {
+        contents.entry(place).or_default().push(atom);
+    }
+    contents.values_mut().for_each(|atoms| atoms.sort());
+    contents
+}
+
+/// Returns the places at which two runs have equally many atoms, but not the same ones.
+fn disagreements<'a>(
+    first: &'a Contents<'a>,
+    second: &'a Contents<'a>,
+) -> impl Iterator<Item = (&'a Place, [&'a [&'a Atom]; 2])> {
+    first.iter().filter_map(|(place, ours)| {
+        let theirs = second.get(place)?;
+        let is_comparable = |atom: &&&Atom| !matches!(atom, Atom::Time(_));
+        let [a, b] = [ours, theirs].map(|atoms| atoms.iter().filter(is_comparable));
+        (ours.len() == theirs.len() && !a.eq(b)).then_some((*place, [&ours[..], &theirs[..]]))
+    })
+}
+
+impl Volatility {
+    /// `initial` holds the atoms that every run started with. `probe` holds the changes of a run and
+    /// of its repetition.
+    pub(crate) fn learn(
+        initial: BTreeSet<(Place, Atom)>,
+        samples: &[Sample],
+        probe: Option<[&[Line]; 2]>,
+    ) -> Volatility {
+        let mut learned = Volatility {
+            existing: initial.iter().map(|(_, atom)| atom.clone()).collect(),
+            initial,
+            ..Volatility::default()
+        };
+        if let Some([base, repeated]) = probe {
+            learned.compare_probe(&contents(base), &contents(repeated));
+        }
+        let mut first_of_order: BTreeMap<_, (&Sample, Contents<'_>)> = BTreeMap::new();
+        for sample in samples {
+            let own = contents(&sample.lines);
+            for (place, atoms) in &own {
+                let is_new =
+                    |a: &&Atom| matches!(a, Atom::Uuid(_)) && !learned.existing.contains(a);
+                if atoms.iter().any(is_new) {
+                    learned.add(place, true);
+                }
+            }
+            match first_of_order.get(&sample.order) {
+                Some((first, contents)) => learned.compare_instances(first, contents, &own),
+                None => drop(first_of_order.insert(&sample.order, (sample, own))),
+            }
+        }
+        for sample in samples {
+            learned.join_domains(&sample.lines, false);
+        }
+        if let Some([_, repeated]) = probe {
+            learned.join_domains(repeated, true);
+        }
+        learned.choose_renamed(samples);
+        learned
+    }
+
+    fn add(&mut self, place: &Place, is_token: bool) {
+        let next = self.domains.len();
+        let is_new = *self.domains.entry(place.clone()).or_insert(next) == next;
+        if !is_token {
+            self.tokens.remove(place);
+        } else if is_new {
+            self.tokens.insert(place.clone());
+        }
+    }
+
+    fn compare_probe(&mut self, base: &Contents<'_>, repeated: &Contents<'_>) {
+        for (place, [ours, theirs]) in disagreements(base, repeated) {
+            let numbers = |atoms: &[&Atom]| {
+                let mut numbers: Vec<f64> = atoms.iter().filter_map(|a| a.number()).collect();
+                numbers.sort_by(f64::total_cmp);
+                numbers
+            };
+            let (a, b) = (numbers(ours), numbers(theirs));
+            if a.iter().chain(&b).any(|number| number.fract() != 0.0) {
+                let changes = a.iter().zip(&b).map(|(a, b)| (a - b).abs());
+                let tolerance = changes.fold(0.0, f64::max) * TOLERANCE_FACTOR;
+                self.tolerances.insert(place.clone(), tolerance);
+                continue;
+            }
+            self.add(place, false);
+            let common = ours.iter().filter(|atom| theirs.contains(atom));
+            (self.stable).extend(common.map(|atom| (place.clone(), (*atom).clone())));
+        }
+    }
+
+    /// Compares two runs of the same order. A small random choice, such as an amount or a status,
+    /// stays exact, because the serial runs have every seed that a concurrent one has.
+    fn compare_instances(&mut self, sample: &Sample, first: &Contents<'_>, second: &Contents<'_>) {
+        for (place, [ours, theirs]) in disagreements(first, second) {
+            let is_new = |atom: &&&Atom| !theirs.contains(atom) && !self.existing.contains(atom);
+            let Some(atom) = ours.iter().find(is_new) else {
+                continue;
+            };
+            let is_stored_twice = ours.iter().filter(|other| *other == atom).count() > 1;
+            let is_updated = (sample.lines.iter()).any(|l| l.sign < 0 && l.table == place.table);
+            match atom {
+                Atom::Word(word) if looks_generated(word) => self.add(place, true),
+                // Whichever instance comes first puts its name or process ID on all the work.
+                Atom::Word(word) if is_stored_twice && word.contains(|c: char| c.is_numeric()) => {
+                    self.add(place, false);
+                }
+                Atom::Number(digits, false) if digits.len() >= 3 && !digits.contains('.') => {
+                    if is_stored_twice || !is_updated {
+                        self.add(place, false);
+                    }
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the domain of an atom that is generated.
+    fn domain(&self, (place, atom): &(Place, Atom)) -> Option<usize> {
+        let domain = *self.domains.get(place)?;
+        let is_generated = match atom {
+            Atom::Null | Atom::Time(_) => false,
+            Atom::Uuid(_) => !self.existing.contains(atom),
+            Atom::Word(word) => {
+                !self.existing.contains(atom)
+                    && (looks_generated(word) || !self.tokens.contains(place))
+            }
+            Atom::Number(..) => !self.tokens.contains(place),
+        };
+        let placed = (place.clone(), atom.clone());
+        (is_generated && !self.initial.contains(&placed) && !self.stable.contains(&placed))
+            .then_some(domain)
+    }
+
+    /// Joins the domains that share a value. Small numbers coincide by chance, except in the probe.
+    fn join_domains(&mut self, lines: &[Line], compares_numbers: bool) {
+        let mut first_places: BTreeMap<&Atom, &Place> = BTreeMap::new();
+        for placed @ (place, atom) in lines.iter().flat_map(Line::atoms) {
+            let Some(domain) = self.domain(placed) else {
+                continue;
+            };
+            if compares_numbers || atom.number().is_none() {
+                let other = self.domains[*first_places.entry(atom).or_insert(place)];
+                (self.domains.values_mut().filter(|d| **d == domain)).for_each(|d| *d = other);
+            }
+        }
+    }
+
+    /// Chooses the domains whose values cannot be identities of processes: in every complete run
+    /// there are several, all at the same places, and none is put on several existing rows.
+    fn choose_renamed(&mut self, samples: &[Sample]) {
+        let mut renamed: BTreeSet<usize> = self.domains.values().copied().collect();
+        for sample in samples.iter().filter(|sample| sample.is_complete) {
+            let mut uses: BTreeMap<usize, BTreeMap<&Atom, Vec<&Place>>> = BTreeMap::new();
+            for placed in sample.lines.iter().flat_map(Line::atoms) {
+                if let Some(domain) = self.domain(placed) {
+                    let values = uses.entry(domain).or_default();
+                    values.entry(&placed.1).or_default().push(&placed.0);
+                }
+            }
+            let is_updated =
+                |p: &Place| (sample.lines.iter()).any(|l| l.sign < 0 && l.table == p.table);
+            let marks_rows = |places: &Vec<&Place>| {
+                (places.iter())
+                    .any(|p| is_updated(p) && places.iter().filter(|q| *q == p).count() > 1)
+            };
+            renamed.retain(|domain| {
+                uses.get(domain).is_some_and(|values| {
+                    let sets: BTreeSet<BTreeSet<_>> = values
+                        .values()
+                        .map(|places| places.iter().collect())
+                        .collect();
+                    values.len() > 1 && sets.len() == 1 && !values.values().any(marks_rows)
+                })
+            });
+        }
+        self.renamed = renamed;
+    }
+
+    /// Erases all generated values instead of renaming them.
+    pub(crate) fn rename_nothing(&mut self) {
+        self.renamed.clear();
+    }
+
+    pub(crate) fn treatment(&self, placed: &(Place, Atom)) -> Treatment {
+        match (self.domain(placed), &placed.1) {
+            (Some(domain), _) if self.renamed.contains(&domain) => Treatment::Renamed(domain),
+            (Some(_), _) => Treatment::Erased,
+            (None, atom @ Atom::Uuid(_)) if !self.existing.contains(atom) => Treatment::Erased,
+            (None, atom @ Atom::Number(_, is_float)) => match self.tolerances.get(&placed.0) {
+                Some(tolerance) => Treatment::Approximate(*tolerance),
+                None if *is_float => {
+                    Treatment::Approximate(FLOAT_TOLERANCE * atom.number().map_or(0.0, f64::abs))
+                }
+                None => Treatment::Exact,
+            },
+            (None, _) => Treatment::Exact,
+        }
+    }
+}
