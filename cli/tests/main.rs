@@ -16,6 +16,8 @@ mod output_safety;
 mod plans;
 mod programs;
 mod search_modes;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod services;
 mod setup;
 mod shards;
 mod versions;

@@ -36,18 +36,18 @@ fn the_network_is_denied_unless_allowed() {
         shell_command(&format!("SELECT 1; connect {address}")),
     );
     let denied = run(directory.path(), &["--count", "1"], &worker);
-    assert_reports(&denied, 1, &[&format!("denied access to {address}")]);
+    assert_reports(&denied, 3, &[&format!("denied access to {address}")]);
     let at_start = format!("bash -c ': >/dev/tcp/127.0.0.1/{}'", address.port());
-    for (command, code) in [(at_start.clone(), 1), (format!("{at_start}; true"), 3)] {
+    for command in [at_start.clone(), format!("{at_start}; true")] {
         let denied = run(directory.path(), &["--count", "1"], &command);
-        assert_reports(&denied, code, &[&format!("denied access to {address}")]);
+        assert_reports(&denied, 3, &[&format!("denied access to {address}")]);
     }
     let allowed = run(
         directory.path(),
         &["--count", "1", "--allow-network"],
         &worker,
     );
-    assert_reports(&allowed, 0, &[" holds "]);
+    assert_reports(&allowed, 3, &[&format!("does not schedule: {address}")]);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_check_does_not_hold_if_a_program_ignores_a_denied_connection() {
             &options,
             &format!("{connect}; {worker}"),
         );
-        assert_reports(&checked, 3, &[&denied(&listener), "--allow-network"]);
+        assert_reports(&checked, 3, &[&denied(&listener), "--allow-service"]);
     }
     assert!(listener.accept().is_err());
     let metric = format!("bash -c 'echo 1 >/dev/udp/127.0.0.1/8125'; {worker}");
@@ -93,6 +93,8 @@ fn setup_commands_and_served_commands_are_restricted() {
     assert!(listener.accept().is_err());
     assert_reports(&set_up(&connect, "--allow-network"), 0, &[" holds "]);
     assert_reports(&serve("--allow-network"), 0, &[]);
+    let service = format!("--allow-service={}", listener.local_addr().unwrap());
+    assert_reports(&set_up(&connect, &service), 0, &[" holds "]);
     assert!(listener.accept().is_ok() && listener.accept().is_ok());
 }
 

@@ -24,6 +24,8 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 /// the start on either clock. These are not sent:
 ///
 /// * `sleep SECONDS`, `report LINE` and `connect ADDRESS`;
+/// * `call ADDRESS METHOD PATH [KEY]`, which receives the body of an HTTP response;
+/// * `exit-unless-row`, which exits unless the last statement returned a row;
 /// * `await`, which waits for a notification;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
 ///   statement returned a row.
@@ -81,6 +83,9 @@ async fn program() {
             "again" => remaining = statements.split("; "),
             "await" => drop(notified.recv().await),
             "connect" => drop(std::net::TcpStream::connect(rest).unwrap()),
+            "call" => last = call(rest),
+            "exit-unless-row" if has_row => {}
+            "exit-unless-row" => break,
             "report" => {
                 let mut echo = Command::new("sh");
                 echo.args(["-c", "echo \"$0\" >&$ROWLOCK_EVENT_FD", rest]);
@@ -99,6 +104,17 @@ async fn program() {
     }
     // The test harness would print the elapsed time.
     process::exit(0);
+}
+
+/// Sends the HTTP request `ADDRESS METHOD PATH [KEY]`, and returns the body of the response.
+fn call(request: &str) -> String {
+    let words: Vec<&str> = request.split_whitespace().collect();
+    let key = (words.get(3)).map_or(String::new(), |key| format!("Idempotency-Key: {key}\r\n"));
+    let head = format!("{} {} HTTP/1.1\r\n{key}\r\n", words[1], words[2]);
+    let mut stream = std::net::TcpStream::connect(words[0]).unwrap();
+    std::io::Write::write_all(&mut stream, head.as_bytes()).unwrap();
+    let response = std::io::read_to_string(stream).unwrap();
+    response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
 /// Returns the shell command that runs [`program`] with these statements.

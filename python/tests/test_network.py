@@ -1,11 +1,14 @@
 """Checks that functions cannot reach the user's own database."""
 
 import contextlib
+import http.server
 import os
 import socket
 import subprocess
 import sys
 import tempfile
+import threading
+import urllib.request
 from urllib.parse import urlsplit
 
 import psycopg
@@ -31,7 +34,7 @@ def test_a_url_that_was_read_earlier_is_denied(own_server):
 
     failed = two(Explorer(), lambda: increment(own)).check()
     ignored = two(Explorer(), ignores_the_error).check()
-    assert (failed.verdict, ignored.verdict) == ("violated", "incomplete")
+    assert (failed.verdict, ignored.verdict) == ("incomplete", "incomplete")
     with pytest.raises(RowlockError) as setup:
         two(Explorer(), increment).setup_command(lambda: increment(own)).check()
     for report in [failed.report, ignored.report, str(setup.value)]:
@@ -39,6 +42,27 @@ def test_a_url_that_was_read_earlier_is_denied(own_server):
     assert value(own) == 100
     Explorer().process(lambda: increment(own), allow_network=True).check()
     assert value(own) > 100
+
+
+def test_a_call_of_a_function_is_an_event():
+    class Stub(http.server.BaseHTTPRequestHandler):
+        def do_POST(self):
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self.send_response(204)
+            self.end_headers()
+
+    with http.server.HTTPServer(("127.0.0.1", 0), Stub) as stub:
+        threading.Thread(target=stub.serve_forever, daemon=True).start()
+        address = f"http://localhost:{stub.server_port}"
+
+        def notify(url):
+            increment(url)
+            urllib.request.urlopen(f"{address}/mail", b'{"to": "a", "token": "s3cret"}').close()
+
+        explorer = two(Explorer(), notify, allow_services=[address])
+        report = explorer.at_most_once("one mail", "POST /mail *").assert_violated().report
+        stub.shutdown()
+    assert '`POST /mail {"to": "a"' in report and "s3cret" not in report
 
 
 def test_a_child_of_a_function_is_denied_a_unix_socket(rowlock, own_server):
@@ -72,7 +96,8 @@ def test_an_inherited_connection_is_unusable_and_unharmed(rowlock, own_server):
             with connection:
                 connection.execute(INCREMENT)
 
-        assert "`after_fork`" in two(rowlock, worker).assert_violated().report
+        result = two(rowlock, worker).check()
+        assert result.verdict == "incomplete" and "`after_fork`" in result.report
         assert connection.execute("SELECT n FROM counter").fetchone() == (100,)
 
 

@@ -55,6 +55,7 @@ fn processes(spec: &ProcessSpec, default: Isolation) -> impl Iterator<Item = Pro
             launch: launch.clone(),
             may_fail: false,
             supervision: Supervision::default(),
+            services: Default::default(),
             requests: Vec::new(),
         }),
         None => Body::Actor {

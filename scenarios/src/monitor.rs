@@ -28,6 +28,8 @@ pub struct EventState {
     /// The processes in the critical section, in ascending order. Used only by properties with an
     /// `until` event.
     inside: Vec<usize>,
+    /// The idempotency keys of the calls that have been counted, in ascending order.
+    keys: Vec<Arc<str>>,
 }
 
 /// The result of passing an event to a monitor.
@@ -197,6 +199,12 @@ impl EventMonitor {
 }
 
 impl EventState {
+    /// Records the idempotency key of a call. Returns whether it is new, so that the call counts.
+    pub fn insert_key(&mut self, key: &Arc<str>) -> bool {
+        let missing = self.keys.binary_search(key).err();
+        (missing.map(|at| self.keys.insert(at, Arc::clone(key)))).is_some()
+    }
+
     /// Returns the counter for `value`, inserting it if needed. Entries are sorted by their `Debug`
     /// form, since any fixed order is canonical.
     fn count(&mut self, value: &Value) -> &mut u32 {

@@ -8,13 +8,12 @@ use rowlock_explorer::{
     CommittedState, Control, DeclaredStep, Explorer, Failure, Monitor, MonitorResult, Observation,
     ObservationKind, ProcessSpec, StepResult, Worker,
 };
-use rowlock_model::program::REPORT_STEP;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{ErrorClass, Host as _, Row, Value, http};
 use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};
 use rowlock_scenarios::expr::EvalError;
 use rowlock_scenarios::monitor::{self, EventMonitor, EventState};
-use rowlock_scenarios::report::events_of_report;
+use rowlock_scenarios::report::{Report, events_of_report};
 use rowlock_scenarios::scenario::{Body, Case, Event, Process, Step, StepAction, Test, When};
 use rowlock_scenarios::script::{self, PropertyEvent, Script, ScriptState};
 
@@ -286,12 +285,33 @@ struct MonitorAdapter {
 }
 
 impl MonitorAdapter {
-    /// Returns this property's events for a line that a program reports.
-    fn reported(&self, process: usize, line: &str) -> Result<Vec<PropertyEvent>, String> {
+    /// Returns this property's events for a report of a program.
+    fn reported(&self, process: usize, report: &Report) -> Result<Vec<PropertyEvent>, String> {
         let Process { label, events, .. } = &self.processes[process];
-        let mut all = events_of_report(events, label, line).map_err(|error| error.to_string())?;
+        let mut all = events_of_report(events, label, report).map_err(|error| error.to_string())?;
         all.retain(|event| event.property == self.monitor.property());
         Ok(all)
+    }
+
+    /// Passes the events that a report causes to the monitor, unless it repeats an idempotency key.
+    fn observe_report(
+        &self,
+        state: &mut EventState,
+        process: usize,
+        report: &Report,
+        db: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let all = match self.reported(process, report) {
+            Ok(all) => all,
+            Err(error) => return MonitorResult::Violated(error),
+        };
+        if all.is_empty() || report.key().is_some_and(|key| !state.insert_key(key)) {
+            return MonitorResult::Ok;
+        }
+        (all.iter())
+            .map(|emitted| self.observe_event(state, process, emitted, db))
+            .find(|result| *result != MonitorResult::Ok)
+            .unwrap_or(MonitorResult::Ok)
     }
 
     fn observe_event(
@@ -412,23 +432,15 @@ impl Monitor for MonitorAdapter {
                         .unwrap_or(MonitorResult::Ok),
                 }
             }
-            ObservationKind::Emitted {
-                name: REPORT_STEP,
-                values: [Value::Text(line)],
-            } => match self.reported(process, line) {
-                Err(error) => MonitorResult::Violated(error),
-                Ok(all) => (all.iter())
-                    .map(|emitted| self.observe_event(state, process, emitted, db))
-                    .find(|result| *result != MonitorResult::Ok)
-                    .unwrap_or(MonitorResult::Ok),
+            ObservationKind::Emitted { name, values } => match Report::from_emitted(name, values) {
+                Some(report) => self.observe_report(state, process, &report, db),
+                None => MonitorResult::Ok,
             },
             ObservationKind::Finished => convert_result(self.monitor.leave(state, process)),
             ObservationKind::Other if matches!(observation.choice, Choice::Crash(_)) => {
                 convert_result(self.monitor.leave(state, process))
             }
-            ObservationKind::Emitted { .. }
-            | ObservationKind::Statement { .. }
-            | ObservationKind::Other => MonitorResult::Ok,
+            ObservationKind::Statement { .. } | ObservationKind::Other => MonitorResult::Ok,
         }
     }
 
@@ -451,13 +463,14 @@ impl Monitor for MonitorAdapter {
                 response: Some(_),
                 ..
             } => self.events[process].events.is_none(),
-            ObservationKind::Emitted {
-                name: REPORT_STEP,
-                values: [Value::Text(line)],
-            } => (self.reported(process, line)).is_ok_and(|all| all.is_empty()),
+            ObservationKind::Emitted { name, values } => Report::from_emitted(name, values)
+                .is_none_or(|report| {
+                    self.reported(process, &report)
+                        .is_ok_and(|all| all.is_empty())
+                }),
             ObservationKind::Finished => false,
             ObservationKind::Other => !matches!(observation.choice, Choice::Crash(_)),
-            ObservationKind::Emitted { .. } | ObservationKind::Statement { .. } => true,
+            ObservationKind::Statement { .. } => true,
         }
     }
 

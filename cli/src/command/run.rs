@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use rowlock::run::{
-    Failure, HttpRequest, Origin, ProgramProperty, ProgramScenario, Suite, Supervision,
-    parse_duration,
+    Failure, HttpRequest, Origin, ProgramProperty, ProgramScenario, ServiceAddress, Services,
+    Suite, Supervision, parse_duration,
 };
 use rowlock::{Bounds, Dialect, Guarantee, input, sanitize};
 
@@ -73,6 +73,13 @@ pub(crate) struct Args {
     /// Simulated time after which a worker that only repeats itself counts as finished
     #[arg(long, value_name = "DURATION", default_value = "60s")]
     idle_after: String,
+    /// Service that the program may use, as HOST:PORT or a URL (repeatable). Plain HTTP calls to a
+    /// loopback address are explored
+    #[arg(long, value_name = "ADDRESS")]
+    allow_service: Vec<String>,
+    /// Service that the program may use, and that does not affect the result (repeatable)
+    #[arg(long, value_name = "ADDRESS")]
+    ignore_service: Vec<String>,
     /// Let the program connect to addresses other than Rowlock's
     #[arg(long)]
     allow_network: bool,
@@ -173,6 +180,10 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         count: (args.count).unwrap_or(if args.request.len() > 1 { 1 } else { 2 }),
         may_fail: args.may_fail,
         supervision,
+        services: Services {
+            allowed: addresses("--allow-service", &args.allow_service)?,
+            ignored: addresses("--ignore-service", &args.ignore_service)?,
+        },
         requests: requests(args)?,
         single_server: args.single_server,
         bounds: Bounds {
@@ -200,6 +211,12 @@ fn properties(args: &Args) -> Vec<ProgramProperty> {
         each(&args.at_least_once, ProgramProperty::AtLeastOnce),
     ]
     .concat()
+}
+
+/// Parses the values of an option that names services. An error of clap would quote a password.
+fn addresses(option: &str, values: &[String]) -> Result<Vec<ServiceAddress>, Failure> {
+    let parsed: Result<_, String> = values.iter().map(|value| value.parse()).collect();
+    parsed.map_err(|error| Failure::Usage(format!("{option}: {error}")))
 }
 
 /// Parses `--request` and `--header`.

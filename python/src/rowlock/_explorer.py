@@ -7,7 +7,7 @@ import os
 import re
 import tempfile
 import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 from rowlock import _child, _django, _files, _network, _sqlalchemy, _toml
@@ -68,6 +68,8 @@ class Explorer:
         may_fail: bool = False,
         virtual_time: str | None = None,
         idle_after: float | None = None,
+        allow_services: Iterable[str] = (),
+        ignore_services: Iterable[str] = (),
         allow_network: bool = False,
     ) -> Explorer:
         """Adds `count` identical processes.
@@ -82,11 +84,14 @@ class Explorer:
                 The timers of a function are not explored.
             idle_after: For a command, the simulated seconds after which a worker that only
                 repeats itself counts as finished. The default is 60.
+            allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
+                HTTP calls to a loopback address are explored.
+            ignore_services: Further services that it may use, and that do not affect the result.
             allow_network: Whether it may connect to addresses other than Rowlock's, which
                 include your own databases. The setup command then may too.
         """
         keys: dict[str, object] = {"count": count, "may_fail": may_fail}
-        keys["allow_network"] = allow_network
+        keys |= _network.keys(allow_services, ignore_services, allow_network)
         if virtual_time is not None:
             keys["virtual_time"] = virtual_time
         if idle_after is not None:
@@ -99,6 +104,8 @@ class Explorer:
         *requests: Request,
         count: int = 1,
         single_server: bool = False,
+        allow_services: Iterable[str] = (),
+        ignore_services: Iterable[str] = (),
         allow_network: bool = False,
         name: str = "server",
         may_fail: bool = False,
@@ -113,6 +120,9 @@ class Explorer:
             count: How often each request is sent.
             single_server: Whether one server gets all requests. By default, each request goes to
                 a replica of its own.
+            allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
+                HTTP calls to a loopback address are explored.
+            ignore_services: Further services that it may use, and that do not affect the result.
             allow_network: Whether it may connect to addresses other than Rowlock's, which
                 include your own databases. The setup command then may too.
             name: The name of the server in reports.
@@ -120,9 +130,10 @@ class Explorer:
         """
         if not requests:
             raise ValueError("a server needs at least one request")
-        keys = {"count": count, "may_fail": may_fail, "single_server": single_server}
+        keys: dict[str, object] = {"count": count, "may_fail": may_fail}
+        keys["single_server"] = single_server
         tables = [request._table() for request in requests]
-        keys["allow_network"] = allow_network
+        keys |= _network.keys(allow_services, ignore_services, allow_network)
         return self._add_process(program, name, {**keys, "request": tables})
 
     def never(self, name: str, sql: str) -> Explorer:

@@ -10,7 +10,7 @@ import struct
 import subprocess
 import sys
 import warnings
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -166,3 +166,12 @@ def _descriptors(has_type: Callable[[int], bool]) -> list[int]:
             if descriptor >= _STANDARD_DESCRIPTORS and has_type(os.fstat(descriptor).st_mode):
                 found.append(descriptor)
     return found
+
+
+def keys(allowed: Iterable[str], ignored: Iterable[str], allows_all: bool) -> dict[str, object]:
+    """Returns the keys of a process that say where it may connect to."""
+    table: dict[str, object] = {"allow_network": allows_all}
+    for key, addresses in [("allow_services", allowed), ("ignore_services", ignored)]:
+        if values := [addresses] if isinstance(addresses, str) else list(addresses):
+            table[key] = values
+    return table

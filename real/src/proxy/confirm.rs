@@ -403,7 +403,9 @@ impl Follower<'_, '_> {
     fn follow_program(&mut self, event: &Event, process: usize) -> Result<bool, Halt> {
         match event.action() {
             _ if !self.run.members[process].is_program() => return Ok(false),
-            Some(ClientAction::Report(_)) => self.run.release_reports(process, 1)?,
+            Some(ClientAction::Report(_) | ClientAction::Call(_)) => {
+                self.run.release_reports(process, 1)?
+            }
             // The server sends notifications as soon as it can.
             Some(ClientAction::WaitForNotification) => {
                 self.run.await_activity(NOTIFICATION_DELAY)?;

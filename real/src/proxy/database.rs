@@ -152,12 +152,7 @@ impl Database {
         if let Some(harness) = self.mysql() {
             self.runtime.block_on(harness.borrow_mut().reset(&[]))?;
             if let Some(command) = &case.setup_command {
-                Execution::run_setup_command(
-                    self,
-                    command,
-                    case.setup_allows_network(),
-                    interrupt,
-                )?;
+                Execution::run_setup_command(self, command, case, interrupt)?;
             }
             let setup: Vec<String> = case
                 .setup
@@ -179,7 +174,7 @@ impl Database {
             self.runtime.block_on(harness.reset(&[]))?;
         }
         if let Some(command) = &case.setup_command {
-            Execution::run_setup_command(self, command, case.setup_allows_network(), interrupt)?;
+            Execution::run_setup_command(self, command, case, interrupt)?;
         }
         if let Some(setup) = &case.setup {
             let target = self.postgres().target();

@@ -134,6 +134,7 @@ impl Execution<'_> {
                 (Body::External(external), _) => {
                     let program = Program::from(&external.launch)
                         .serving(&external.requests)
+                        .using(&external.services)
                         .speaking(self.database.protocol());
                     let group = self.policy.reuses_histories.then_some(&process.group);
                     let is_virtual = self.policy.controls_timers
@@ -186,15 +187,17 @@ impl Execution<'_> {
     pub(super) fn run_setup_command(
         database: &Database,
         command: &Launch,
-        allows_network: bool,
+        case: &Case,
         interrupt: Interrupt<'_>,
     ) -> Result<(), Halt> {
         let mut histories = Histories::default();
         let mut run = Execution::new(database, Policy::default(), &mut histories, interrupt)?;
         let label: Arc<str> = "the setup command".into();
-        let program = Program::from(command).speaking(database.protocol());
+        let program = Program::from(command)
+            .using(&case.setup_services())
+            .speaking(database.protocol());
         let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
-        (runner.allows_network, runner.is_setup) = (allows_network, true);
+        (runner.allows_network, runner.is_setup) = (case.setup_allows_network(), true);
         run.members.push(Member {
             label,
             phase: Phase::Running,
@@ -279,7 +282,7 @@ impl Execution<'_> {
         if member.phase == Phase::Ended {
             return Ok(false);
         }
-        let is_self_contained = runner.environment.is_some() && !runner.allows_network;
+        let is_self_contained = runner.environment.is_some() && !runner.may_use_network();
         let patience = if is_self_contained {
             Duration::ZERO
         } else {

@@ -1,10 +1,11 @@
-//! The events that programs report.
+//! The events that programs report, and their calls to HTTP services.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use rowlock_scenarios::report::events_of_report;
+use rowlock_scenarios::report::{Report, events_of_report};
 use rowlock_scenarios::scenario::{Event, Process};
+use rowlock_scenarios::script::PropertyEvent;
 
 use super::Halt;
 use super::execution::{Execution, Observation};
@@ -13,16 +14,19 @@ use super::execution::{Execution, Observation};
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     events: Arc<[Event]>,
-    /// The lines that the properties have not seen yet. A schedule can delay a process before an
-    /// event, or crash it there, which is the same to them.
-    pub(super) held: VecDeque<String>,
+    /// The reports that the properties have not seen yet. A schedule can delay a process before an
+    /// event, or crash it there, which is the same to them. `None` stands for a `GET` call, which
+    /// is a step without an event.
+    pub(super) held: VecDeque<Option<Report>>,
+    /// The idempotency keys that the process was the first to use, each with a property that saw it.
+    keys: BTreeSet<(usize, Arc<str>)>,
 }
 
 impl Reports {
     pub(super) fn new(process: &Process) -> Reports {
         Reports {
             events: Arc::clone(&process.events),
-            held: VecDeque::new(),
+            ..Reports::default()
         }
     }
 }
@@ -30,10 +34,18 @@ impl Reports {
 impl Execution<'_> {
     /// Passes up to `count` held reports of a process to the properties.
     pub(super) fn release_reports(&mut self, process: usize, count: usize) -> Result<(), Halt> {
-        let member = &mut self.members[process];
-        let Reports { events, held } = &mut member.reports;
-        for line in held.drain(..count.min(held.len())) {
-            let events = events_of_report(events, &member.label, &line).map_err(Halt::invalid)?;
+        let held = &mut self.members[process].reports.held;
+        let released: Vec<Report> = held.drain(..count.min(held.len())).flatten().collect();
+        for report in released {
+            let member = &self.members[process];
+            let events = events_of_report(&member.reports.events, &member.label, &report);
+            let mut events = events.map_err(Halt::invalid)?;
+            if let Some(key) = report.key() {
+                let entry = |event: &PropertyEvent| (event.property, Arc::clone(key));
+                let members = || self.members.iter();
+                events.retain(|event| !members().any(|m| m.reports.keys.contains(&entry(event))));
+                (self.members[process].reports.keys).extend(events.iter().map(entry));
+            }
             let emitted = events.into_iter().map(|e| Observation::Emitted(process, e));
             self.observations.extend(emitted);
         }

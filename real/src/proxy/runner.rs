@@ -14,6 +14,7 @@ use rowlock_program::{
     Activity, ConnectionId, Environment, Exit, Instance, Program, ProgramError, ServerState,
     WireProtocol,
 };
+use rowlock_scenarios::report::Report;
 
 use super::{Halt, Interrupt, check_interrupt};
 
@@ -52,8 +53,8 @@ pub(super) struct Reaction {
     pub(super) data: BTreeMap<ConnectionId, Vec<u8>>,
     pub(super) closed: BTreeSet<ConnectionId>,
     pub(super) exit: Option<Exit>,
-    /// The lines that it reported.
-    pub(super) events: Vec<String>,
+    /// The lines that it reported and the calls that it made, with `None` for a `GET`.
+    pub(super) events: Vec<Option<Report>>,
     /// The HTTP responses that it completed, in sorted order.
     pub(super) responses: Vec<Response>,
     /// Its state afterward, if it is an HTTP server.
@@ -111,6 +112,8 @@ pub(super) struct Histories {
     /// The root for each group of identical processes.
     roots: BTreeMap<Arc<str>, usize>,
     bytes: usize,
+    /// Why a search without a violation is incomplete, if a program used an unscheduled service.
+    pub(super) doubt: Option<String>,
 }
 
 impl Histories {
@@ -188,7 +191,33 @@ fn program_error(error: ProgramError) -> Halt {
     }
 }
 
+/// Adds the reports and the calls of a program to its reaction. A call goes to its service at once,
+/// and only its event is held back. Returns whether there was one.
+fn collect_events(
+    label: &str,
+    instance: &mut Instance,
+    reaction: &mut Reaction,
+) -> Result<bool, Halt> {
+    let lines = instance.take_events().into_iter();
+    (reaction.events).extend(lines.map(|line| Some(Report::Line(line.into()))));
+    let mut calls = instance.take_calls();
+    calls.sort_by_cached_key(|(_, call)| call.line());
+    for (connection, call) in &calls {
+        let response = call.send(BUSY_TIMEOUT);
+        let response = response.map_err(|error| Halt::Limit(format!("{label} {error}")))?;
+        instance.respond(*connection, &response);
+        let report = || Report::Call(call.line().into(), call.idempotency_key().map(Arc::from));
+        reaction.events.push(call.is_event().then(report));
+    }
+    Ok(!calls.is_empty())
+}
+
 impl Runner {
+    /// Returns whether the program may wait for something other than the proxy.
+    pub(super) fn may_use_network(&self) -> bool {
+        self.allows_network || self.program.has_services()
+    }
+
     /// Creates a runner that shares its trie with the other processes of `group`, if there is one.
     pub(super) fn new(
         label: Arc<str>,
@@ -233,6 +262,17 @@ impl Runner {
         let expected = expected.filter(|node| node.agreement != Agreement::Varies);
         let reaction = self.react(&edge, expected.map(|node| &node.reaction), interrupt);
         self.check_denials()?;
+        let mut services = self
+            .instance
+            .iter()
+            .flat_map(Instance::unscheduled_services);
+        if let Some(address) = services.next() {
+            histories.doubt = Some(format!(
+                "{} used a service that Rowlock does not schedule: {address}; if it cannot affect \
+                 the result, name it in `--ignore-service` or `ignore_services`",
+                self.label
+            ));
+        }
         let reaction = reaction?;
         self.node = match (self.node, known) {
             (_, Some(at)) => histories.compare(at, &reaction)?.then_some(at),
@@ -329,7 +369,7 @@ impl Runner {
             reaction.responses.sort();
             reaction.server = instance.server_state();
             if reaction.exit.is_some() {
-                reaction.events.extend(instance.take_events());
+                collect_events(&self.label, instance, &mut reaction)?;
                 return Ok(reaction);
             }
             // Some drivers wait until the server has closed the connection.
@@ -340,7 +380,10 @@ impl Runner {
                 }
             }
             if instance.is_idle().map_err(program_error)? {
-                reaction.events.extend(instance.take_events());
+                if collect_events(&self.label, instance, &mut reaction)? {
+                    (first_idle, timeout) = (None, Duration::from_micros(100));
+                    continue;
+                }
                 if timers > 0 && reaction == no_reaction && instance.expire_timer() {
                     (timers, timeout) = (timers - 1, Duration::from_micros(100));
                     continue;

@@ -160,7 +160,10 @@ pub(super) fn explore(
         match result {
             Ok(Some(violation)) => break Verdict::Violated(Box::new(violation)),
             Ok(None) if explorer.root.current == 0 => {}
-            Ok(None) => match explorer.shortfall() {
+            Ok(None) => match (histories.doubt.take())
+                .map(|doubt| Verdict::Incomplete(IncompleteReason::Program(doubt)))
+                .or_else(|| explorer.shortfall())
+            {
                 Some(verdict) => break verdict,
                 None => {
                     let (orders, counts) = (explorer.root.orders, explorer.progress.counts);
@@ -185,6 +188,7 @@ pub(super) fn explore(
         crash_only: case.crash_only.iter().map(ToString::to_string).collect(),
         deployment: case.deployment(),
         has_programs: true,
+        ignored_services: case.ignored_services(),
         ..Scope::default()
     };
     let deployment = (case.deployment()).filter(|_| matches!(verdict, Verdict::Violated(_)));

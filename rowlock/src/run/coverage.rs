@@ -7,15 +7,13 @@ use std::rc::Rc;
 
 use rowlock_explorer::{CommittedState, Monitor, MonitorResult, Observation, ObservationKind};
 use rowlock_model::Guarantee;
-use rowlock_model::Value;
 use rowlock_model::http::Response;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
-use rowlock_model::program::REPORT_STEP;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::actor::{EVENT_NOTE, FIRST_ROW_NOTE};
-use rowlock_scenarios::report::events_of_report;
+use rowlock_scenarios::report::{Report, events_of_report};
 use rowlock_scenarios::scenario::{Body, Process, Test, When};
 use rowlock_scenarios::script::PropertyEvent;
 
@@ -47,11 +45,11 @@ impl Coverage {
 
     fn record(&mut self, observation: &Observation<'_>) {
         if let ObservationKind::Emitted { name, values } = observation.kind
-            && let (REPORT_STEP, [Value::Text(line)], Some(id)) =
-                (name, values, observation.process)
+            && let (Some(report), Some(id)) =
+                (Report::from_emitted(name, values), observation.process)
         {
             let Process { label, events, .. } = &self.processes[usize::from(id.0)];
-            for event in events_of_report(events, label, line).unwrap_or_default() {
+            for event in events_of_report(events, label, &report).unwrap_or_default() {
                 self.event_occurred[event.property] |= !event.ends;
             }
         }

@@ -85,7 +85,8 @@ pub use rowlock_model::program::{Supervision, VirtualTime};
 pub use rowlock_reports::check::CaseReport;
 pub use rowlock_scenarios::files::allow_outside_files;
 pub use rowlock_scenarios::scenario::{
-    HttpRequest, ProgramProperty, ProgramScenario, json_schema, parse_duration,
+    HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, json_schema,
+    parse_duration,
 };
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::setup::Setup;

@@ -42,8 +42,8 @@ pub(super) fn check_case(
     let mut start = StartTime::now();
     if let Some(command) = &case.setup_command {
         let _limits = limits::enforce(&options.limits);
-        let (limits, allows_network) = (limits_from_now(options), case.setup_allows_network());
-        if let Err(outcome) = run_setup_command(path, command, allows_network, &limits, &mut db) {
+        let limits = limits_from_now(options);
+        if let Err(outcome) = run_setup_command(path, command, case, &limits, &mut db) {
             return *outcome;
         }
         start = start.after_setup();
@@ -62,6 +62,7 @@ pub(super) fn check_case(
     let mut outcome = check_on(scenario, case, options, db, &actors, on_progress);
     if let CaseOutcome::Done(exploration, notes) = &mut outcome {
         exploration.scope.deployment = case.deployment();
+        exploration.scope.ignored_services = case.ignored_services();
         if let Verdict::Violated(violation) = &mut exploration.verdict {
             start.make_relative(violation);
             // A violation is reported without its scope.
@@ -93,7 +94,9 @@ fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client
     groups.filter_map(move |group| match &group[0].body {
         Body::External(external) => Some(Client {
             name: group[0].group.to_string(),
-            program: Program::from(&external.launch).serving(&external.requests),
+            program: Program::from(&external.launch)
+                .serving(&external.requests)
+                .using(&external.services),
             may_fail: external.may_fail,
             limits: limits.clone(),
             supervision: external.supervision,
@@ -105,7 +108,7 @@ fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client
 fn run_setup_command(
     path: &str,
     line: &Launch,
-    allows_network: bool,
+    case: &Case,
     limits: &ProgramLimits,
     db: &mut BoxedEngine,
 ) -> Result<(), Box<CaseOutcome>> {
@@ -114,7 +117,8 @@ fn run_setup_command(
         Box::new(CaseOutcome::Invalid(Diagnostic::file(path, message)))
     };
     db.set_loading(true);
-    let served = serve_command(db, &Program::from(line), allows_network, || {
+    let program = Program::from(line).using(&case.setup_services());
+    let served = serve_command(db, &program, case.setup_allows_network(), || {
         limits.must_stop() || interrupt::is_pending()
     });
     let stopped = || {

@@ -12,7 +12,7 @@ use super::process::{check_isolation, check_label};
 use super::property::{self, Groups};
 use super::reader::Reader;
 use super::{
-    Body, Case, CommandLine, External, Launch, Process, Property, Scenario, Test, When,
+    Body, Case, CommandLine, External, Launch, Process, Property, Scenario, Services, Test, When,
     default_isolation, external, http,
 };
 use crate::setup::Setup;
@@ -41,6 +41,8 @@ pub struct ProgramScenario {
     pub may_fail: bool,
     /// How the program is supervised.
     pub supervision: Supervision,
+    /// The services that the program may connect to.
+    pub services: Services,
     /// The requests to send to the program, if it is an HTTP server.
     pub requests: Vec<HttpRequest>,
     /// Whether all requests go to one server, instead of each to a replica of its own.
@@ -200,6 +202,7 @@ impl ProgramScenario {
             launch: Launch::Command(command_line(&self.command, texts)),
             may_fail: self.may_fail,
             supervision: self.supervision,
+            services: self.services.clone(),
             requests: Vec::new(),
         };
         let group = http::Group {

@@ -11,6 +11,7 @@ use rowlock_model::http::Request;
 use rowlock_model::program::{REPORT_STEP, REPORT_WORDS_MAX, Supervision};
 use rowlock_model::redact::Secrets;
 
+use super::Services;
 use super::reader::{Reader, Table};
 use crate::source::Text;
 
@@ -23,6 +24,8 @@ pub struct External {
     pub may_fail: bool,
     /// How it is supervised.
     pub supervision: Supervision,
+    /// The services that it may connect to.
+    pub services: Services,
     /// The concurrent requests to send to it, if it is an HTTP server.
     pub requests: Vec<Request>,
 }
@@ -115,7 +118,13 @@ pub(super) fn external(
     if may_fail.is_some() && launch.is_none() {
         reader.problem(may_fail_span, "`may_fail` requires a `command`");
     }
-    for key in ["virtual_time", "allow_network", "idle_after"] {
+    for key in [
+        "virtual_time",
+        "allow_network",
+        "allow_services",
+        "ignore_services",
+        "idle_after",
+    ] {
         if table.has(key) && launch.is_none() {
             reader.problem(table.key_span(key), format!("`{key}` requires a `command`"));
         }
@@ -127,6 +136,7 @@ pub(super) fn external(
         idle_after: (table.duration(reader, "idle_after")).unwrap_or(default.idle_after),
     };
     Some(External {
+        services: Services::read(table, reader),
         supervision,
         launch: launch?,
         may_fail: may_fail.unwrap_or(false),

@@ -177,6 +177,10 @@ struct Process {
     virtual_time: Option<String>,
     /// With `command`: whether the program may connect to addresses other than Rowlock's.
     allow_network: Option<bool>,
+    /// With `command`: the services that the program may use, each as `HOST:PORT` or a URL.
+    allow_services: Option<Vec<String>>,
+    /// With `command`: further services that it may use, and that do not affect the result.
+    ignore_services: Option<Vec<String>>,
     /// With `command`: how long a worker repeats itself until it counts as finished. The default is
     /// `"60s"`.
     idle_after: Option<String>,

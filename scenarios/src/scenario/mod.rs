@@ -11,6 +11,7 @@ mod pinned;
 mod process;
 mod property;
 mod reader;
+mod service;
 mod setup;
 mod spec;
 mod step_override;
@@ -40,6 +41,7 @@ pub use external::{CommandLine, External, Function, Launch};
 pub use json_schema::json_schema;
 pub(crate) use process::{LABEL_HELP, is_label, unknown_name};
 pub use reader::parse_duration;
+pub use service::{ServiceAddress, Services};
 
 /// A parsed scenario file.
 #[derive(Clone, Debug)]

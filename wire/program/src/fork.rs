@@ -25,7 +25,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use rowlock_supervisor::{Address, Supervisor};
+use rowlock_supervisor::{Network, Supervisor};
 use rustix::process::Pid;
 use serde::Deserialize;
 
@@ -59,7 +59,7 @@ impl Control {
         endpoint: Endpoint,
         http_port: Option<u16>,
         variables: [(&str, &str); 2],
-        only_server: Option<Address>,
+        network: Option<Network>,
     ) -> Result<(Control, OwnedFd, Pid), ProgramError> {
         let connect = || {
             UnixStream::connect(socket)
@@ -75,7 +75,7 @@ impl Control {
             "environment": environment,
             "unset": endpoint.removed_variables(),
         });
-        if only_server.is_some() {
+        if network.is_some() {
             let (pid, filter) = (std::process::id(), Supervisor::network_filter()?);
             request["supervisor"] = serde_json::json!({ "pid": pid, "filter": filter });
         }
@@ -95,8 +95,9 @@ impl Control {
         };
         let pid = pid.ok_or_else(|| failure("it did not report a process ID"))?;
         control.stream.get_ref().set_nonblocking(true)?;
-        if let Some(server) = only_server {
-            let supervisor = supervise(pid, &output, server).map_err(ProgramError::Unrestricted)?;
+        if let Some(network) = network {
+            let supervisor =
+                supervise(pid, &output, network).map_err(ProgramError::Unrestricted)?;
             control.supervisor = Some(supervisor);
         }
         Ok((control, output.into(), pid))
@@ -131,7 +132,7 @@ impl AsFd for Control {
 }
 
 /// Attaches a supervisor to the child once it is ready, and lets it continue.
-fn supervise(child: Pid, mut output: &UnixStream, server: Address) -> io::Result<Supervisor> {
+fn supervise(child: Pid, mut output: &UnixStream, network: Network) -> io::Result<Supervisor> {
     output.set_read_timeout(Some(FORK_TIMEOUT))?;
     let mut ready = [0];
     output.read_exact(&mut ready)?;
@@ -141,7 +142,7 @@ fn supervise(child: Pid, mut output: &UnixStream, server: Address) -> io::Result
         ready.chain(output).read_to_string(&mut text)?;
         return Err(io::Error::other(text.lines().last().unwrap_or_default()));
     }
-    let supervisor = Supervisor::attach(child.as_raw_nonzero().get(), server)?;
+    let supervisor = Supervisor::attach(child.as_raw_nonzero().get(), network)?;
     output.write_all(&ready)?;
     Ok(supervisor)
 }

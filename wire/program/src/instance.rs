@@ -12,9 +12,13 @@ use crate::http::{Client, ServerState};
 use crate::idle::{Detector, LONG_GRACE, QUIET_PERIOD, Reading, SHORT_GRACE};
 use crate::process::Process;
 use crate::procfs::{self, ThreadId};
+use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
 use crate::task::Task;
-use crate::{Activity, ConnectionId, Denial, Endpoint, Exit, Kind, ProgramError, WireProtocol};
+use crate::{
+    Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Kind, Program,
+    ProgramError, network,
+};
 
 /// How much of a program's output is kept.
 const OUTPUT_LIMIT_BYTES: usize = 64 << 10;
@@ -42,7 +46,7 @@ impl Runner {
     }
 }
 
-/// One run of a [`Program`](crate::Program).
+/// One run of a [`Program`].
 ///
 /// Dropping it kills the program with all its descendants, and reaps it.
 #[derive(Debug)]
@@ -50,6 +54,7 @@ pub struct Instance {
     // Dropped before the sockets, so that the program cannot react to losing its connections.
     runner: Runner,
     sockets: Sockets,
+    relay: Relay,
     /// The client of the program, if it is an HTTP server.
     http: Option<Client>,
     detector: Detector,
@@ -62,30 +67,39 @@ pub struct Instance {
 }
 
 impl Instance {
+    /// Starts a program, whose use of the network is not even observed if `allows_network` is `None`.
     pub(crate) fn start(
-        kind: &Kind,
-        protocol: WireProtocol,
+        Program(kind, protocol, services): &Program,
         environment: Option<Environment>,
-        allows_network: bool,
+        allows_network: Option<bool>,
     ) -> Result<Instance, ProgramError> {
-        let sockets = Sockets::listen(protocol)?;
+        let sockets = Sockets::listen(*protocol)?;
         let endpoint = sockets.endpoint();
         let (kind, http) = match kind {
             Kind::Server(kind, requests) => (&**kind, Some(Client::new(requests)?)),
             kind => (kind, None),
         };
         let http_port = http.as_ref().map(Client::port);
+        let (mut relay, routes) = Relay::listen(services)?;
         let runner = match kind {
             Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint)?),
             kind => {
-                let process =
-                    Process::start(kind, endpoint, http_port, environment, allows_network);
+                let network = allows_network.and_then(|all| {
+                    network::restriction(endpoint.address(), services, routes, all)
+                });
+                if network.is_none() {
+                    // Without a supervisor, there is no telling whether it uses them.
+                    let relevant = services.iter().filter(|service| !service.is_ignored);
+                    relay.unscheduled = relevant.map(|s| s.name.to_string()).collect();
+                }
+                let process = Process::start(kind, endpoint, http_port, environment, network);
                 Runner::Process(Box::new(process?))
             }
         };
         Ok(Instance {
             runner,
             sockets,
+            relay,
             http,
             detector: Detector::default(),
             activities: Vec::new(),
@@ -114,6 +128,38 @@ impl Instance {
             Runner::Process(process) => process.denials(),
             Runner::Task(_) => Vec::new(),
         }
+    }
+
+    /// Returns the addresses of the services that the program has used other than by a [`Call`],
+    /// apart from those that are ignored.
+    pub fn unscheduled_services(&self) -> Vec<String> {
+        let direct = self.supervisor().into_iter();
+        let direct = direct.flat_map(|supervisor| supervisor.network_use().services);
+        let relayed = self.relay.unscheduled.iter().cloned();
+        relayed.chain(direct.map(|to| to.to_string())).collect()
+    }
+
+    /// Returns whether input that the caller does not send can reach the program from the network.
+    pub fn has_peers(&self) -> bool {
+        self.relay.may_be_awaited()
+            || (self.supervisor()).is_some_and(|s| s.network_use().has_peers)
+    }
+
+    /// Returns whether a thread of the idle program waits for a file lock.
+    pub fn awaits_file_lock(&mut self) -> bool {
+        (self.runner.threads().into_iter()).any(ThreadId::awaits_file_lock)
+    }
+
+    /// Returns the new HTTP requests of the program to its services, which have not received them.
+    /// Each waits for [`Instance::respond`].
+    pub fn take_calls(&mut self) -> Vec<(ConnectionId, Call)> {
+        std::mem::take(&mut self.relay.calls)
+    }
+
+    /// Sends the response to the call on a connection, and closes that.
+    pub fn respond(&mut self, connection: ConnectionId, response: &CallResponse) {
+        self.send(connection, &response.encode());
+        self.close(connection);
     }
 
     /// Expires the first virtual timer of the idle program. Returns whether it has one.
@@ -149,6 +195,7 @@ impl Instance {
                 return Ok(std::mem::take(&mut self.activities));
             }
             let mut interests = self.sockets.interests();
+            interests.extend(self.relay.interests());
             let limit = match &self.runner {
                 Runner::Process(process) => process.interests(&mut interests),
                 Runner::Task(task) => {
@@ -282,7 +329,9 @@ impl Instance {
             }
             Runner::Task(task) => (false, task.try_wait()),
         };
-        let has_traffic = self.sockets.transfer(&mut self.activities)?;
+        let has_traffic =
+            self.relay.accept(&mut self.sockets)? | self.sockets.transfer(&mut self.activities)?;
+        (self.relay).intercept(&mut self.activities, &mut self.sockets);
         if has_traffic {
             self.note_traffic();
             if let Some(client) = &mut self.http {
@@ -305,6 +354,7 @@ impl Instance {
             }
         }
         self.sockets.disconnect(&mut self.activities);
+        (self.relay).intercept(&mut self.activities, &mut self.sockets);
         if let Some(client) = &mut self.http {
             client.intercept(&mut self.activities);
             exit = client.end(exit);

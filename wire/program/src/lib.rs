@@ -26,6 +26,7 @@ mod network;
 mod peer;
 mod process;
 mod procfs;
+mod service;
 mod sockets;
 mod supervised;
 mod task;
@@ -34,12 +35,16 @@ mod watchdog;
 
 use std::io;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use rowlock_model::http::{Request, Response};
-use rowlock_scenarios::scenario::Launch;
+use rowlock_scenarios::scenario::{Launch, Services};
+
+use crate::service::Service;
 
 pub use endpoint::{Endpoint, WireProtocol};
 pub use http::ServerState;
+pub use http::call::{Call, CallResponse};
 pub use instance::Instance;
 pub use network::Denial;
 pub use rowlock_supervisor::{Address, Environment, Supervisor};
@@ -49,7 +54,7 @@ pub use watchdog::kill_all;
 
 /// Describes how to start a program. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Program(Kind, WireProtocol);
+pub struct Program(Kind, WireProtocol, Vec<Arc<Service>>);
 
 #[derive(Clone, Debug)]
 enum Kind {
@@ -87,13 +92,13 @@ impl Program {
     /// of [`Endpoint::configure`]. `PYTHONUNBUFFERED=1` and `PYTHONHASHSEED=0` are added unless
     /// those variables are already set.
     pub fn command(argv: Vec<String>, directory: Option<PathBuf>) -> Program {
-        Program(Kind::Command { argv, directory }, WireProtocol::default())
+        Program::new(Kind::Command { argv, directory })
     }
 
     /// A program that the fork server at the Unix socket `socket` starts by forking and calling
     /// the function named `function`. The pytest fixture is such a server.
     pub fn forked(socket: PathBuf, function: String) -> Program {
-        Program(Kind::Forked { socket, function }, WireProtocol::default())
+        Program::new(Kind::Forked { socket, function })
     }
 
     /// A program that calls `function` with the database URL and runs the future on a thread of
@@ -106,10 +111,24 @@ impl Program {
         F: Fn(String) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<(), String>> + 'static,
     {
-        Program(
-            Kind::Task(task::Function::new(function)),
-            WireProtocol::default(),
-        )
+        Program::new(Kind::Task(task::Function::new(function)))
+    }
+
+    fn new(kind: Kind) -> Program {
+        Program(kind, WireProtocol::default(), Vec::new())
+    }
+
+    /// Lets the program connect to `services`, whose names are resolved now. See
+    /// [`Instance::take_calls`] and [`Instance::unscheduled_services`].
+    #[must_use]
+    pub fn using(mut self, services: &Services) -> Program {
+        self.2 = Service::resolve(services);
+        self
+    }
+
+    /// Returns whether the program has been given a service.
+    pub fn has_services(&self) -> bool {
+        !self.2.is_empty()
     }
 
     /// Selects the protocol that the program's URL and environment name. The default is PostgreSQL's.
@@ -132,7 +151,11 @@ impl Program {
     pub fn serving(self, requests: &[Request]) -> Program {
         match requests {
             [] => self,
-            _ => Program(Kind::Server(Box::new(self.0), requests.to_vec()), self.1),
+            _ => Program(
+                Kind::Server(Box::new(self.0), requests.to_vec()),
+                self.1,
+                self.2,
+            ),
         }
     }
 
@@ -148,7 +171,7 @@ impl Program {
     /// Fails if the executable or its directory does not exist, if the fork server does not start
     /// the function, or if the operating system is out of resources.
     pub fn start(&self) -> Result<Instance, ProgramError> {
-        self.start_supervised(None, true)
+        Instance::start(self, None, None)
     }
 
     /// Returns whether the program can be given a virtual environment. It must be a command, and
@@ -162,7 +185,7 @@ impl Program {
     }
 
     /// Like [`start`](Self::start), but with a virtual `environment` if the program supports one,
-    /// and without access to the network unless `allows_network`. A task cannot be denied that.
+    /// and with access only to its services unless `allows_network`. A task cannot be restricted.
     /// Where [supervision is unavailable](is_supervision_available), no program can, and the first
     /// call prints a warning before it starts the program.
     ///
@@ -175,7 +198,7 @@ impl Program {
         allows_network: bool,
     ) -> Result<Instance, ProgramError> {
         let environment = environment.filter(|_| self.supports_virtual_time());
-        Instance::start(&self.0, self.1, environment, allows_network)
+        Instance::start(self, environment, Some(allows_network))
     }
 }
 
@@ -186,6 +209,13 @@ pub struct ConnectionId(pub u32);
 impl ConnectionId {
     /// Connections to the program are numbered from here. The caller never sees them.
     const FIRST_OUTGOING: u32 = 1 << 31;
+
+    /// Connections of the program to its services are numbered from here.
+    const FIRST_RELAYED: u32 = 1 << 30;
+
+    fn is_relayed(self) -> bool {
+        (ConnectionId::FIRST_RELAYED..ConnectionId::FIRST_OUTGOING).contains(&self.0)
+    }
 
     fn is_outgoing(self) -> bool {
         self.0 >= ConnectionId::FIRST_OUTGOING

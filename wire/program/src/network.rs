@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Write};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use rowlock_supervisor::{Address, Attempt};
+use rowlock_supervisor::{Address, Attempt, Network, Route};
+
+use crate::service::Service;
 
 const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own databases here, because \
     that needs ptrace on Linux on x86-64, and ROWLOCK_SUPERVISOR must not be `off`. A program that \
@@ -25,6 +27,11 @@ impl Denial {
         self.attempt.is_connection
     }
 
+    /// Returns whether it was a request to a name server.
+    pub fn is_lookup(&self) -> bool {
+        self.attempt.is_lookup()
+    }
+
     /// Returns whether the program is a forked function.
     pub fn is_function(&self) -> bool {
         self.is_function
@@ -35,11 +42,13 @@ impl Denial {
         match self.is_function {
             true => {
                 "use the DATABASE_URL that is set while the function runs, and replace a URL that \
-                 was read earlier in `after_fork`; for another service, pass `allow_network=True`"
+                 was read earlier in `after_fork`; for another service, add its address to \
+                 `allow_services`"
             }
             false => {
                 "use the DATABASE_URL that Rowlock sets; for another service, pass \
-                 `--allow-network`, or `allow_network = true` in a scenario"
+                 `--allow-service ADDRESS` to `rowlock run` or set `allow_services` in a scenario; \
+                 `--allow-network` opens all addresses"
             }
         }
     }
@@ -62,17 +71,24 @@ impl fmt::Display for Denial {
     }
 }
 
-/// Returns the only server that a program about to start may reach, or `None` if it is not
-/// restricted. Warns if it should be restricted and cannot be.
-pub(crate) fn restriction(server: Address, allows_network: bool) -> Option<Address> {
-    if allows_network {
-        return None;
-    }
+/// Returns where a program that is about to start may connect to, or `None` if it cannot be
+/// supervised. Warns if it should be restricted and cannot be.
+pub(crate) fn restriction(
+    server: Address,
+    services: &[Arc<Service>],
+    routes: Vec<Route>,
+    allows_network: bool,
+) -> Option<Network> {
     let is_available = crate::is_supervision_available();
-    if !is_available {
+    if !is_available && !allows_network {
         warn_once(UNAVAILABLE.to_owned());
     }
-    is_available.then_some(server)
+    is_available.then(|| Network {
+        server,
+        routes,
+        allows_lookups: services.iter().any(|service| service.needs_lookup()),
+        allows_all: allows_network,
+    })
 }
 
 /// Writes to standard error. A warning cannot wait for the result, which may come too late.

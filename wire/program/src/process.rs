@@ -8,7 +8,7 @@ use std::path::{self, Path};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
-use rowlock_supervisor::{Address, Config, Environment, Supervisor};
+use rowlock_supervisor::{Config, Environment, Network, Supervisor};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::Pid;
 
@@ -18,7 +18,7 @@ use crate::instance::Output;
 use crate::procfs::ThreadId;
 use crate::sockets::read_available;
 use crate::tree::Tree;
-use crate::{Denial, Endpoint, Exit, Kind, ProgramError, network, watchdog};
+use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
 
 /// Python would otherwise lose buffered output when it is killed, and order sets at random.
 const DEFAULT_VARIABLES: [(&str, &str); 2] = [("PYTHONUNBUFFERED", "1"), ("PYTHONHASHSEED", "0")];
@@ -53,19 +53,18 @@ impl Process {
         endpoint: Endpoint,
         http_port: Option<u16>,
         environment: Option<Environment>,
-        allows_network: bool,
+        network: Option<Network>,
     ) -> Result<Process, ProgramError> {
-        let only_server = network::restriction(endpoint.address(), allows_network);
         match kind {
             Kind::Command { argv, directory } => {
                 let config = Config {
                     environment,
-                    only_server,
+                    network,
                 };
                 Process::spawn(argv, directory.as_deref(), endpoint, http_port, config)
             }
             Kind::Forked { socket, function } => {
-                Process::fork(socket, function, endpoint, http_port, only_server)
+                Process::fork(socket, function, endpoint, http_port, network)
             }
             Kind::Task(_) | Kind::Server(..) => unreachable!("not a command or a forked function"),
         }
@@ -126,7 +125,7 @@ impl Process {
         };
         let (leader, tree) = watchdog::register(|name, value| {
             command.env(name, value);
-            if config.environment.is_none() && config.only_server.is_none() {
+            if config.environment.is_none() && config.network.is_none() {
                 let child = command.spawn().map_err(on_error)?;
                 let pid = Pid::from_child(&child);
                 return Ok((Leader::Child(child), pid));
@@ -163,7 +162,7 @@ impl Process {
         function: &str,
         endpoint: Endpoint,
         http_port: Option<u16>,
-        only_server: Option<Address>,
+        network: Option<Network>,
     ) -> Result<Process, ProgramError> {
         let events = Events::create()?;
         let path = events.path.to_string_lossy().into_owned();
@@ -174,7 +173,7 @@ impl Process {
                 endpoint,
                 http_port,
                 [(name, value), (events::PATH_VARIABLE, &path)],
-                only_server,
+                network,
             )?;
             Ok(((control, pipe), pid))
         })?;

@@ -54,6 +54,17 @@ impl ThreadId {
         Some(next()? + next()?)
     }
 
+    /// Returns whether the thread sleeps in `flock`, or in `fcntl`, which sleeps only for a lock.
+    pub(crate) fn awaits_file_lock(self) -> bool {
+        #[cfg(target_os = "linux")]
+        let calls = [nix::libc::SYS_flock, nix::libc::SYS_fcntl];
+        #[cfg(not(target_os = "linux"))]
+        let calls: [i64; 0] = [];
+        let text = self.read("syscall").unwrap_or_default();
+        let number = text.split(' ').next().and_then(|word| word.parse().ok());
+        number.is_some_and(|number| calls.contains(&number))
+    }
+
     pub(crate) fn wait(self) -> Wait {
         if !has_wait_channels() {
             return Wait::Event;

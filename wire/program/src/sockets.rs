@@ -117,6 +117,7 @@ pub(crate) struct Sockets {
     connections: BTreeMap<ConnectionId, Connection>,
     accepted: u32,
     outgoing: u32,
+    relayed: u32,
 }
 
 impl Sockets {
@@ -131,6 +132,7 @@ impl Sockets {
             connections: BTreeMap::new(),
             accepted: 0,
             outgoing: 0,
+            relayed: 0,
         })
     }
 
@@ -149,6 +151,20 @@ impl Sockets {
         self.outgoing += 1;
         self.connections.insert(id, Connection::new(stream, ports)?);
         Ok(id)
+    }
+
+    /// Adds a connection of the program, from `port`, that was meant for a service.
+    pub(crate) fn add_relayed(&mut self, stream: TcpStream, port: u16) -> io::Result<ConnectionId> {
+        let ports = (port, stream.local_addr()?.port());
+        let id = ConnectionId(ConnectionId::FIRST_RELAYED + self.relayed);
+        self.relayed += 1;
+        self.connections.insert(id, Connection::new(stream, ports)?);
+        Ok(id)
+    }
+
+    /// Stops serving a connection, and returns its socket unless it has ended.
+    pub(crate) fn release(&mut self, id: ConnectionId) -> Option<TcpStream> {
+        Some(self.connections.remove(&id)?.stream)
     }
 
     pub(crate) fn send(&mut self, id: ConnectionId, bytes: &[u8]) {

@@ -26,7 +26,10 @@ impl Supervised {
         endpoint: Endpoint,
         allows_network: bool,
     ) -> Result<Supervised, ProgramError> {
-        Process::start(&program.0, endpoint, None, None, allows_network).map(Supervised)
+        let routes = program.2.iter().flat_map(|s| s.routes(None)).collect();
+        let network = network::restriction(endpoint.address(), &program.2, routes, allows_network);
+        let network = network.filter(|_| !allows_network);
+        Process::start(&program.0, endpoint, None, None, network).map(Supervised)
     }
 
     /// Starts `command` without changing its process group or its output, so that it can use the
@@ -39,9 +42,10 @@ impl Supervised {
         server: Address,
         allows_network: bool,
     ) -> Result<Supervised, ProgramError> {
+        let network = network::restriction(server, &[], Vec::new(), allows_network);
         let config = Config {
             environment: None,
-            only_server: network::restriction(server, allows_network),
+            network: network.filter(|_| !allows_network),
         };
         Process::launch(command, config, Events::create()?).map(Supervised)
     }

@@ -8,10 +8,12 @@
 //! * `tokens` and `symbols` abstract from the UUIDs and timestamps that the program generates.
 //! * `process` presents the recording to the explorer as an ordinary process.
 //! * `http` adds the requests and responses of a program that is an HTTP server.
+//! * `calls` adds its calls to HTTP services.
 //! * `waiting`, `virtual_clock` and `supervision` add the timers, notifications and clocks of a
 //!   supervised program, and state the assumptions about them.
 //! * `clock` aligns the simulated clock with the programs' clock.
 
+mod calls;
 mod clock;
 mod http;
 mod process;
@@ -33,7 +35,7 @@ use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec};
 use rowlock_model::note::Note;
 use rowlock_model::program::Supervision;
 use rowlock_model::{DbError, Dialect, sql_text};
-use rowlock_program::{Exit, Program, ServerState};
+use rowlock_program::{Denial, Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
 use self::recording::{Recording, Step};
@@ -94,6 +96,14 @@ enum Stop {
     Polls(usize),
     /// It has sent this many requests.
     TooLong(usize),
+    /// It was denied a connection, after which its behavior says nothing about its real one.
+    Denied(Denial),
+    /// It waits for a file lock.
+    FileLock,
+    /// A call to a service failed, as described.
+    Service(String),
+    /// The service at this address responds differently to this `GET` after this other call.
+    StatefulService(String, String, String),
     /// It sent a `CancelRequest`.
     Cancels,
     /// It used a feature of the protocol that is not modeled, with this statement.
@@ -129,6 +139,17 @@ impl Stop {
             Stop::TooLong(count) => Cutoff::new(&format!("`{name}` sent {count} requests"))
                 .hint(MUST_EXIT)
                 .hint("if workers can take a job from each other forever, limit its attempts"),
+            Stop::Denied(denial) => supervision::describe_denial(name, denial),
+            Stop::FileLock => Cutoff::new(&format!(
+                "`{name}` waits for a file lock, which Rowlock does not schedule"
+            ))
+            .hint("another run of the program may hold it; a lock in the database is explored"),
+            Stop::Service(error) => Cutoff::new(&format!("`{name}` {error}"))
+                .hint("the service must be running during the check"),
+            Stop::StatefulService(service, read, write) => Cutoff::new(&format!(
+                "`{name}` depends on the state of the service at {service}, which is not explored"
+            ))
+            .hint(&format!("`{write}` changed the response to `{read}`")),
             Stop::Cancels => Cutoff::new(&format!(
                 "`{name}` canceled a statement, which is not explored"
             ))
@@ -217,10 +238,7 @@ impl ExternalProgram for SharedRecording {
             }
             is_silent.then(|| describe_silence(&self.name, &recording))
         });
-        match cutoff {
-            Some(cutoff) => Some(cutoff.notes(recording.denials.note(&self.name))),
-            None => recording.denials.cutoff(&self.name),
-        }
+        recording.denials.explain(&self.name, cutoff)
     }
 
     fn has_virtual_time(&self) -> bool {

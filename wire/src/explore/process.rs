@@ -19,6 +19,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
 use rowlock_model::{ErrorClass, Host, Session, Value};
 
+use super::calls::Calls;
 use super::clock::start_of_second;
 use super::recording::{Input, ROOT, Recording, Step};
 use super::symbols::{Bindings, Symbol};
@@ -38,6 +39,8 @@ impl ProcessResult for Ended {
 enum Arrival {
     Reply((usize, SimSession, Arc<ClientReply>)),
     Request(Arc<str>),
+    /// The waiting call at this position is made.
+    Call(usize),
     Notification((usize, Arc<ClientReply>)),
     /// A sleep that began this many microseconds ago is over.
     Timer(i64),
@@ -55,6 +58,7 @@ pub(super) async fn act(
     let mut bindings = Bindings::default();
     // The requests that are not in flight yet, and the session that got the last reply.
     let (mut held, mut last) = (BTreeMap::new(), 0);
+    let mut calls = Calls::default();
     let mut listening = BTreeSet::new();
     let has_virtual_time = recording.borrow().has_virtual_time();
     let mut node = waiting::follow(recording, host, (ROOT, Input::Start), 0);
@@ -83,6 +87,9 @@ pub(super) async fn act(
             idle.into_values().for_each(SimSession::leave_open);
             return Ended(exit.failure().filter(|_| !may_fail));
         }
+        if !calls.add(&step.behavior.calls, &bindings, recording, host) {
+            host.sleep(Duration::MAX).await;
+        }
         for (at, request) in &step.behavior.requests {
             let request = request.map_tokens(&mut |token| bindings.value_of(token));
             listening.extend((has_virtual_time && listens(&request)).then_some(*at));
@@ -96,7 +103,7 @@ pub(super) async fn act(
         {
             in_flight.push(send(host, at, idle.remove(&at), request));
         }
-        let awaits_reply = !in_flight.is_empty();
+        let awaits_reply = !in_flight.is_empty() || calls.is_waiting();
         let reply = async {
             match in_flight.next().await {
                 Some(reply) => Arrival::Reply(reply),
@@ -105,6 +112,7 @@ pub(super) async fn act(
         };
         let request = http::arrival(host, &step.behavior.arrivals).map(Arrival::Request);
         let mut waits = vec![reply.boxed_local(), request.boxed_local()];
+        waits.push(calls.next(host).map(Arrival::Call).boxed_local());
         if has_virtual_time {
             let listeners = listening.iter().filter_map(|at| Some((*at, idle.get(at)?)));
             let notification = waiting::notification(listeners).map(Arrival::Notification);
@@ -122,6 +130,7 @@ pub(super) async fn act(
                 may_fail |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
                 (Input::Reply(at, symbolic(&reply)), 0)
             }
+            Arrival::Call(at) => (calls.complete(at, host), 0),
             Arrival::Request(title) => (Input::Request(title), 0),
             Arrival::Notification((at, reply)) => (Input::Notification(at, symbolic(&reply)), 0),
             Arrival::Timer(micros) => (Input::Timer, micros),

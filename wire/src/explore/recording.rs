@@ -25,6 +25,7 @@ use rowlock_model::program::{Supervision, VirtualTime};
 use rowlock_program::{Exit, Program};
 
 use self::repetition::Repetition;
+use super::calls::{Exchange, Exchanges, RecordedCall};
 use super::run::{Behavior, Run, Waking};
 use super::supervision::Denials;
 use super::symbols::{Side, Symbol, unify};
@@ -64,6 +65,8 @@ pub(super) enum Input {
     Reply(usize, ClientReply),
     /// The arrival of the HTTP request with this title.
     Request(Arc<str>),
+    /// The response to the call with this number.
+    Response(usize, Rc<Exchange>),
 }
 
 /// The program's behavior after one history.
@@ -124,7 +127,8 @@ pub(super) struct Recording {
     name: String,
     program: Program,
     greeting: Greeting,
-    limits: ProgramLimits,
+    pub(super) limits: ProgramLimits,
+    pub(super) exchanges: Exchanges,
     nodes: Vec<Node>,
     /// The pairs that wait for a reply, oldest first.
     suspended: VecDeque<(NodeId, [Run; 2])>,
@@ -161,6 +165,7 @@ impl Recording {
             program,
             greeting,
             limits,
+            exchanges: Exchanges::default(),
             nodes: vec![root],
             suspended: VecDeque::new(),
             runs: 0,
@@ -288,7 +293,7 @@ impl Recording {
 
     /// Records why the search will be incomplete. Other histories may still show a violation, so
     /// they get some more time, unless the program's behavior cannot be relied on.
-    fn cut_off(&mut self, stop: &Stop) {
+    pub(super) fn cut_off(&mut self, stop: &Stop) {
         if self.cutoff.is_none() {
             self.cutoff = Some(stop.describe(&self.name, &self.limits));
             let grace = match stop {
@@ -297,8 +302,14 @@ impl Recording {
                 | Stop::Polls(_)
                 | Stop::TooLong(_)
                 | Stop::Cancels
+                | Stop::Denied(_)
                 | Stop::Unsupported(..) => self.limits.timeout,
-                Stop::Limit(_) | Stop::Failed(_) | Stop::Differs(..) => Duration::ZERO,
+                Stop::Limit(_)
+                | Stop::Failed(_)
+                | Stop::FileLock
+                | Stop::Service(_)
+                | Stop::StatefulService(..)
+                | Stop::Differs(..) => Duration::ZERO,
             };
             let end = Instant::now() + grace;
             self.limits.deadline = Some(self.limits.deadline.map_or(end, |old| old.min(end)));
@@ -389,6 +400,7 @@ impl Recording {
             Input::Notification(session, reply) => run.notify(*session, &concrete(run, reply)),
             Input::Reply(session, reply) => run.reply(*session, &concrete(run, reply)),
             Input::Request(title) => run.send_request(title),
+            Input::Response(number, exchange) => run.respond(*number, exchange),
         }
         run.settle(&self.limits)
     }
@@ -458,7 +470,11 @@ fn signature(node: NodeId, input: &Input, step: &Step) -> u64 {
         Input::Request(_) => node.hash(&mut hasher),
         // So is the passing of time, which `idle_after` bounds.
         Input::Timer if step.behavior.waking.micros() > 0 => node.hash(&mut hasher),
+        Input::Response(_, exchange) => exchange.hash(&mut hasher),
         Input::Start | Input::Timer => {}
+    }
+    for call in &step.behavior.calls {
+        call.form().hash(&mut hasher);
     }
     for (_, request) in &step.behavior.requests {
         request.masked().hash(&mut hasher);
@@ -482,6 +498,7 @@ fn have_same_form(a: &Behavior, b: &Behavior) -> bool {
                 .iter()
                 .map(Tokens::masked)
                 .collect::<Vec<_>>(),
+            Vec::from_iter(behavior.calls.iter().map(RecordedCall::form)),
             succeeded,
             http::statuses(&behavior.responses),
             behavior.arrivals.clone(),
@@ -523,6 +540,9 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
     for (event, other) in behavior.events.iter_mut().zip(&second.events) {
         *event = unify_all(&mut sides, event, other).ok_or_else(differs)?;
     }
+    for (call, other) in behavior.calls.iter_mut().zip(&second.calls) {
+        *call = unify_all(&mut sides, call, other).ok_or_else(differs)?;
+    }
     behavior.has_read_clock |= second.has_read_clock;
     let bindings = &pair[0].bindings;
     let responses = [&first.responses[..], &second.responses];
@@ -555,6 +575,7 @@ fn check_repetition(run: &mut Run, actual: &Behavior, step: &Step) -> Result<(),
             .iter()
             .flat_map(|(_, r)| r.tokens())
             .chain(behavior.events.iter().flat_map(Tokens::tokens))
+            .chain(behavior.calls.iter().flat_map(Tokens::tokens))
             .collect()
     };
     let mut upcoming = step.symbols.iter().copied();
@@ -597,7 +618,8 @@ fn describe(behavior: &Behavior) -> String {
         .events
         .iter()
         .map(|line| format!("reported `{line}`"));
-    let parts = slept.into_iter().chain(reported).chain(sent);
+    let called = (behavior.calls.iter()).map(|call| format!("called `{}`", call.description()));
+    let parts = slept.into_iter().chain(reported).chain(called).chain(sent);
     let parts: Vec<String> = parts.chain(responses).chain(closed).chain(exit).collect();
     match parts.is_empty() {
         true => "kept waiting".to_owned(),

@@ -14,9 +14,12 @@ use regex::{Captures, Regex};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_model::http::Response;
 use rowlock_model::{Dialect, sql_text};
-use rowlock_program::{Activity, ConnectionId, Environment, Exit, Instance, Program, ProgramError};
+use rowlock_program::{
+    Activity, Call, ConnectionId, Environment, Exit, Instance, Program, ProgramError,
+};
 
 pub(super) use self::timers::Waking;
+use super::calls::{Exchange, RecordedCall};
 use super::clock::real_time_micros;
 use super::supervision::Denials;
 use super::symbols::Bindings;
@@ -31,12 +34,17 @@ const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(100), Durati
 /// How much longer than its timeout a program may compute, for example to start on a busy machine.
 const BUSY_FACTOR: u32 = 6;
 
+/// How long a program may wait for a file lock, which a process outside the check may hold briefly.
+const FILE_LOCK_PATIENCE: Duration = Duration::from_millis(500);
+
 /// The actions of a program between two replies.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Behavior {
     /// The new requests, in ascending order of session. Sessions are numbered by their first
     /// request, so a connection that a pool opens but never uses is not part of the model.
     pub(super) requests: Vec<(usize, ClientRequest)>,
+    /// The new calls to HTTP services.
+    pub(super) calls: Vec<RecordedCall>,
     /// The sessions that were closed, other than by exiting.
     pub(super) closed: Vec<usize>,
     /// How the program ended, once all its requests have been answered.
@@ -80,6 +88,10 @@ pub(super) struct Run {
     denials: Denials,
     links: BTreeMap<ConnectionId, Link>,
     sessions: usize,
+    /// The calls that have not been reported in a [`Behavior`] yet.
+    new_calls: Vec<(ConnectionId, Call)>,
+    /// The other calls by number, until they get their responses.
+    calls: Vec<Option<(ConnectionId, RecordedCall)>>,
     closed: Vec<usize>,
     responses: Vec<Response>,
     /// Whether the program is an HTTP server that was stopped after its last response.
@@ -127,6 +139,8 @@ impl Run {
             denials,
             links: BTreeMap::new(),
             sessions: 0,
+            new_calls: Vec::new(),
+            calls: Vec::new(),
             closed: Vec::new(),
             responses: Vec::new(),
             is_stopped: false,
@@ -159,6 +173,13 @@ impl Run {
         link.connection.complete(reply);
     }
 
+    /// Sends the response to the call with this number.
+    pub(super) fn respond(&mut self, number: usize, exchange: &Exchange) {
+        self.active_since = real_time_micros();
+        let (id, call) = self.calls[number].take().expect("a call gets one response");
+        self.instance.respond(id, &exchange.response_to(&call));
+    }
+
     /// Sends the HTTP request with this title.
     pub(super) fn send_request(&mut self, title: &str) {
         self.active_since = real_time_micros();
@@ -181,9 +202,16 @@ impl Run {
 
     /// Returns how long the program hung or slept in real time on the way.
     fn wait_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
+        let known = self.instance.denials().len();
         let slept = self.follow_until_idle(limits);
-        self.denials.record(self.instance.denials());
-        slept
+        self.denials.record(&self.instance);
+        // Many programs look up their own name and do without it.
+        let has_failed = matches!(self.exit, Some(Exit::Failure(_)));
+        let mut denials = self.instance.denials().into_iter().enumerate();
+        let fatal = denials.find(|(at, denial)| {
+            denial.is_connection() || (denial.is_lookup() && has_failed && *at >= known)
+        });
+        fatal.map_or(slept, |(_, denial)| Err(Stop::Denied(denial)))
     }
 
     fn follow_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
@@ -209,7 +237,11 @@ impl Run {
             {
                 break;
             }
-            if is_idle && self.patience().is_some_and(|patience| slept >= patience) {
+            if is_idle && self.instance.awaits_file_lock() {
+                if slept >= FILE_LOCK_PATIENCE {
+                    return Err(Stop::FileLock);
+                }
+            } else if is_idle && self.patience().is_some_and(|patience| slept >= patience) {
                 slept = Duration::ZERO;
                 break;
             }
@@ -226,7 +258,23 @@ impl Run {
     }
 
     fn awaits_reply(&self) -> bool {
-        self.links.values().any(|link| link.awaits_reply)
+        self.links.values().any(|link| link.awaits_reply) || self.outstanding_calls() > 0
+    }
+
+    fn outstanding_calls(&self) -> usize {
+        self.new_calls.len() + self.calls.iter().flatten().count()
+    }
+
+    /// Numbers the new calls. Threads make them in any order, so they are ordered by content.
+    fn take_calls(&mut self) -> Vec<RecordedCall> {
+        let new = self.new_calls.drain(..);
+        let mut new: Vec<_> = new.map(|(id, c)| (id, RecordedCall::new(0, c))).collect();
+        new.sort_by_cached_key(|(_, call)| call.form());
+        for (id, call) in &mut new {
+            call.number = self.calls.len();
+            self.calls.push(Some((*id, call.clone())));
+        }
+        new.into_iter().map(|(_, call)| call).collect()
     }
 
     /// Returns the titles of the HTTP requests that can arrive at the idle program.
@@ -256,7 +304,9 @@ impl Run {
             return Ok(false);
         }
         let activities = self.instance.poll(timeout)?;
-        let has_activity = !activities.is_empty();
+        let calls = self.instance.take_calls();
+        let has_activity = !activities.is_empty() || !calls.is_empty();
+        self.new_calls.extend(calls);
         for activity in activities {
             match activity {
                 Activity::Connected(id) => {
@@ -354,13 +404,14 @@ impl Run {
         self.printed = all_output.len();
         Behavior {
             requests,
+            calls: self.take_calls(),
             closed,
             exit,
             responses: std::mem::take(&mut self.responses),
             arrivals: self.arrivals(),
             has_received_request: server.sent > 0,
             is_between_requests: server.is_unoccupied(),
-            has_paused_handler: server.in_progress.len() > outstanding,
+            has_paused_handler: server.in_progress.len() > outstanding + self.outstanding_calls(),
             output: hide_port(output, self.instance.endpoint().port),
             events: std::mem::take(&mut self.events),
             waking: Waking::None,

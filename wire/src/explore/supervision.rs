@@ -1,38 +1,73 @@
 //! States the assumptions under which a supervised program was explored.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use rowlock_explorer::Cutoff;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::program::VirtualTime;
-use rowlock_program::Denial;
+use rowlock_program::{Denial, Instance};
 
 use super::recording::{Recording, Sharing};
 
-/// The denial to report for all runs of a program: the first connection, or else the first attempt.
+/// The use of the network by all runs of a program that Rowlock has denied or not scheduled.
 #[derive(Clone, Default)]
-pub(super) struct Denials(Rc<RefCell<Option<Denial>>>);
+pub(super) struct Denials(Rc<RefCell<NetworkLog>>);
+
+#[derive(Default)]
+struct NetworkLog {
+    /// The first denied connection, or else the first denied attempt.
+    denial: Option<Denial>,
+    /// The addresses of the services that were used without being scheduled.
+    unscheduled: BTreeSet<String>,
+}
 
 impl Denials {
-    pub(super) fn record(&self, denials: Vec<Denial>) {
-        let mut first = self.0.borrow_mut();
-        let all = first.take().into_iter().chain(denials);
-        *first = all.min_by_key(|denial| !denial.is_connection());
+    pub(super) fn record(&self, instance: &Instance) {
+        let mut log = self.0.borrow_mut();
+        let all = log.denial.take().into_iter().chain(instance.denials());
+        log.denial = all.min_by_key(|denial| !denial.is_connection());
+        log.unscheduled.extend(instance.unscheduled_services());
     }
 
-    /// Returns why the search is incomplete, if a connection was denied. Even if the program handled
-    /// the error, the code that uses the connection has not been checked.
-    pub(super) fn cutoff(&self, name: &str) -> Option<Cutoff> {
-        let denial = self.0.borrow().clone().filter(Denial::is_connection)?;
-        Some(Cutoff::new(&format!("`{name}` {denial}")).notes([advise("", &denial)]))
+    /// Returns why the search is incomplete, given the reason that the recording shows. A denied
+    /// connection or an unscheduled service comes first, because it is the likely cause of that.
+    pub(super) fn explain(&self, name: &str, cutoff: Option<Cutoff>) -> Option<Cutoff> {
+        let log = self.0.borrow();
+        if let Some(denial) = log.denial.as_ref().filter(|denial| denial.is_connection()) {
+            return Some(describe_denial(name, denial));
+        }
+        if log.unscheduled.is_empty() {
+            return cutoff;
+        }
+        let addresses = Vec::from_iter(log.unscheduled.iter().cloned()).join(", ");
+        let reason = format!("`{name}` used a service that Rowlock does not schedule: {addresses}");
+        let scheduled = "only plain HTTP calls to a loopback address are explored; for those, ";
+        Some(
+            Cutoff::new(&reason).notes([
+                Note::hint(scheduled).setting(Setting::AllowService, ""),
+                Note::hint("if the service cannot affect the result, ")
+                    .setting(Setting::IgnoreService, ""),
+            ]),
+        )
     }
 
     /// Returns a note if the program was denied access to the network.
     pub(super) fn note(&self, name: &str) -> Option<Note> {
-        let denial = self.0.borrow().clone()?;
+        let denial = self.0.borrow().denial.clone()?;
         Some(advise(&format!("`{name}` {denial}; "), &denial))
     }
+}
+
+/// Explains why a history is not followed beyond a denial.
+pub(super) fn describe_denial(name: &str, denial: &Denial) -> Cutoff {
+    let subject = if denial.is_lookup() {
+        ", a name server"
+    } else {
+        ""
+    };
+    Cutoff::new(&format!("`{name}` {denial}{subject}")).notes([advise("", denial)])
 }
 
 fn advise(start: &str, denial: &Denial) -> Note {
@@ -41,7 +76,11 @@ fn advise(start: &str, denial: &Denial) -> Note {
         false => Note::assumption(format!(
             "{start}use the DATABASE_URL that Rowlock sets; for another service, "
         ))
-        .setting(Setting::AllowNetwork, ""),
+        .setting(
+            Setting::AllowService,
+            ", or if it cannot affect the result, ",
+        )
+        .setting(Setting::IgnoreService, ""),
     }
 }
 

@@ -32,14 +32,40 @@ use std::time::{Duration, Instant};
 pub use platform::Supervisor;
 pub use sys::inherit_descriptor;
 
+const DNS_PORT: u16 = 53;
+
 /// The settings of a [`Supervisor`].
 #[derive(Clone, Debug, Default)]
 pub struct Config {
     /// The virtual environment, or `None` to leave clocks, randomness and process IDs alone.
     pub environment: Option<Environment>,
-    /// The only server that the program may connect to, or `None` to allow all. It may also connect
-    /// to itself, and to the Unix sockets that are not recognized as those of a database server.
-    pub only_server: Option<Address>,
+    /// Where the program may connect to, or `None` to allow everything without keeping track.
+    pub network: Option<Network>,
+}
+
+/// The addresses that a program may connect to. It may also connect to itself, and to the Unix
+/// sockets that are not recognized as those of a database server.
+#[derive(Clone, Debug)]
+pub struct Network {
+    /// Rowlock's server.
+    pub server: Address,
+    /// The services. The first route for an address applies.
+    pub routes: Vec<Route>,
+    /// Whether it may ask name servers.
+    pub allows_lookups: bool,
+    /// Whether it may connect to all other addresses too.
+    pub allows_all: bool,
+}
+
+/// An address of a service that a program may use.
+#[derive(Clone, Debug)]
+pub struct Route {
+    /// The address as the program gives it.
+    pub address: Address,
+    /// The IPv4 address to which its TCP connections lead instead, if any.
+    pub redirect: Option<SocketAddr>,
+    /// Whether to leave its connections out of [`NetworkUse::services`].
+    pub is_ignored: bool,
 }
 
 /// The address of a socket.
@@ -72,6 +98,13 @@ pub struct Attempt {
     pub is_connection: bool,
 }
 
+impl Attempt {
+    /// Returns whether it was a request to a name server.
+    pub fn is_lookup(&self) -> bool {
+        matches!(self.address, Address::Ip(to) if to.port() == DNS_PORT)
+    }
+}
+
 /// The initial state of a virtual environment.
 #[derive(Clone, Copy, Debug)]
 pub struct Environment {
@@ -84,8 +117,11 @@ pub struct Environment {
 /// A program's use of the network so far.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NetworkUse {
-    /// The distinct IP addresses that it has connected or sent to while all were allowed, in order.
-    pub allowed: Vec<SocketAddr>,
+    /// Whether it has connected or sent to an IP address at which neither it nor this process
+    /// listens, so that a response can arrive at any time.
+    pub has_peers: bool,
+    /// The distinct services that it has connected to, other than through this process, in order.
+    pub services: Vec<Address>,
     /// The distinct attempts that were denied, in order.
     pub denied: Vec<Attempt>,
 }
@@ -107,7 +143,7 @@ pub fn is_available() -> bool {
         });
         let config = Config {
             environment,
-            only_server: None,
+            network: None,
         };
         let Ok(supervisor) = Supervisor::spawn(command, config) else {
             return false;

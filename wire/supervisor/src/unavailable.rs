@@ -5,7 +5,7 @@ use std::io;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use crate::{Address, Config, NetworkUse};
+use crate::{Config, Network, NetworkUse};
 
 pub(crate) fn can_access_memory() -> bool {
     false
@@ -25,7 +25,7 @@ impl Supervisor {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub fn attach(_: i32, _: Address) -> io::Result<Supervisor> {
+    pub fn attach(_: i32, _: Network) -> io::Result<Supervisor> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

@@ -1,5 +1,6 @@
 //! The client of a program that is an HTTP server. The caller decides when each request is sent.
 
+pub(crate) mod call;
 mod log;
 mod port;
 mod response;

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use httparse::Status;
 use rowlock_model::http::{Request, Response};
 
-const HEADERS_MAX: usize = 256;
+pub(super) const HEADERS_MAX: usize = 256;
 
 /// The number of characters of a body that are kept.
 const EXCERPT_CHARS: usize = 200;
 
 /// A longer response is a failure, so that an endless one cannot exhaust the memory.
-const BODY_MAX_BYTES: usize = 16 << 20;
+pub(super) const BODY_MAX_BYTES: usize = 16 << 20;
 
 /// Why some bytes are not a response.
-enum Problem {
+pub(super) enum Problem {
     Incomplete,
     Invalid(String),
 }
@@ -22,7 +22,7 @@ enum Problem {
 /// Returns the response in `bytes`, or `None` if more bytes are needed and can still arrive.
 pub(super) fn parse(request: &Request, bytes: &[u8], is_closed: bool) -> Option<Response> {
     let (status, location, body) = match message(bytes, request.method == "HEAD", is_closed) {
-        Ok((status, location, body)) => (Ok(status), location, excerpt(&body)),
+        Ok((status, location, body, _)) => (Ok(status), location, excerpt(&body)),
         Err(problem) => {
             let reason = match problem {
                 Problem::Invalid(error) => format!("the response is not valid HTTP/1 ({error})"),
@@ -40,11 +40,15 @@ pub(super) fn parse(request: &Request, bytes: &[u8], is_closed: bool) -> Option<
     })
 }
 
-/// The status, the path of a redirect, and the body.
-type Message = (u16, Option<String>, Vec<u8>);
+/// The status, the path of a redirect, the body, and the bytes from the status line on.
+type Message<'a> = (u16, Option<String>, Vec<u8>, &'a [u8]);
 
 /// Returns the first response that is not an interim one.
-fn message(mut bytes: &[u8], is_head: bool, is_closed: bool) -> Result<Message, Problem> {
+pub(super) fn message(
+    mut bytes: &[u8],
+    is_head: bool,
+    is_closed: bool,
+) -> Result<Message<'_>, Problem> {
     if bytes.len() > BODY_MAX_BYTES {
         return Err(Problem::Invalid(format!(
             "more than {BODY_MAX_BYTES} bytes"
@@ -53,6 +57,7 @@ fn message(mut bytes: &[u8], is_head: bool, is_closed: bool) -> Result<Message, 
     loop {
         let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
         let mut head = httparse::Response::new(&mut headers);
+        let start = bytes;
         bytes = &bytes[complete(head.parse(bytes))?..];
         let header = |name: &str| {
             let found = (head.headers.iter()).rfind(|h| h.name.eq_ignore_ascii_case(name));
@@ -72,7 +77,7 @@ fn message(mut bytes: &[u8], is_head: bool, is_closed: bool) -> Result<Message, 
             _ => return Err(Problem::Incomplete),
         };
         let location = header("Location").filter(|_| (300..400).contains(&status));
-        return Ok((status, location.as_deref().map(path_of), body));
+        return Ok((status, location.as_deref().map(path_of), body, start));
     }
 }
 
@@ -85,7 +90,7 @@ fn path_of(url: &str) -> String {
     }
 }
 
-fn join_chunks(mut bytes: &[u8]) -> Result<Vec<u8>, Problem> {
+pub(super) fn join_chunks(mut bytes: &[u8]) -> Result<Vec<u8>, Problem> {
     let mut body = Vec::new();
     loop {
         let (start, size) = complete(httparse::parse_chunk_size(bytes))?;

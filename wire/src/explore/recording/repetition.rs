@@ -47,7 +47,12 @@ fn kind(input: &Input, behavior: &Behavior) -> u64 {
         Input::Reply(_, reply) | Input::Notification(_, reply) => {
             reply.map_tokens(&mut timeless).hash(&mut hasher);
         }
+        // The body may have a new ID in every round.
+        Input::Response(_, exchange) => exchange.status().hash(&mut hasher),
         Input::Start | Input::Timer | Input::Request(_) => input.hash(&mut hasher),
+    }
+    for call in &behavior.calls {
+        (call.description().map_tokens(&mut timeless)).hash(&mut hasher);
     }
     for (_, request) in &behavior.requests {
         let outside_quotes = sql_of(request).split('\'').step_by(2);
@@ -89,7 +94,7 @@ fn shows_change(input: &Input) -> bool {
             Response::Batch(Ok(batch)) => &batch.replies[..],
             Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
         },
-        Input::Start | Input::Timer | Input::Request(_) => &[],
+        Input::Start | Input::Timer | Input::Request(_) | Input::Response(..) => &[],
     };
     let is_write = |tag: &str| matches!(tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE");
     (results.iter()).any(|result| is_write(&result.tag) && result.affected > 0)
@@ -119,7 +124,10 @@ impl Recording {
         let is_repeated =
             distance.is_some_and(|n| earlier().take(n).all(|other| !other.repetition.is_new));
         let before = self.recorded(parent).repetition;
-        let has_effect = shows_change(input) || !step.events.is_empty() || !earlier().any(is_equal);
+        let has_effect = shows_change(input)
+            || !step.events.is_empty()
+            || step.calls.iter().any(|call| call.request.is_event())
+            || !earlier().any(is_equal);
         let slept = before.slept_micros + step.waking.micros();
         Repetition {
             kind,

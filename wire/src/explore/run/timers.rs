@@ -74,11 +74,9 @@ impl Run {
     /// there is no telling.
     pub(super) fn patience(&self) -> Option<Duration> {
         let supervisor = self.clock.as_ref().and(self.instance.supervisor())?;
-        let port = self.instance.endpoint().port;
-        let uses_network = (supervisor.network_use().allowed.iter()).any(|to| to.port() != port);
         match supervisor.next_deadline() {
             None if !self.listens => None,
-            _ if !uses_network => Some(Duration::ZERO),
+            _ if !self.instance.has_peers() => Some(Duration::ZERO),
             deadline => {
                 let gap = deadline.map(|at| at.saturating_sub(supervisor.elapsed()));
                 Some(NETWORK_PATIENCE.min(gap.unwrap_or(Duration::MAX)))
@@ -131,6 +129,7 @@ impl Run {
         self.exit.is_some()
             || !self.closed.is_empty()
             || !self.events.is_empty()
+            || !self.new_calls.is_empty()
             || !self.responses.is_empty()
             || self.links.values().any(|link| link.new_request.is_some())
     }

@@ -31,6 +31,18 @@ const SERVER_PREFIXES: [&str; 12] = [
     "proxysql",
 ];
 
+/// The directories of the sockets through which the C library looks up names and writes logs.
+const SYSTEM_DIRECTORIES: [&str; 8] = [
+    "/dev",
+    "/run/avahi-daemon",
+    "/run/dbus",
+    "/run/nscd",
+    "/run/nslcd",
+    "/run/systemd",
+    "/var/lib/sss",
+    "/var/run/nscd",
+];
+
 /// The state of a listening socket in `/proc/net/tcp`, and its flags in `/proc/net/unix`.
 const TCP_LISTEN: &str = "0A";
 const UNIX_LISTEN: &str = "00010000";
@@ -152,6 +164,12 @@ impl UnixSocket<'_> {
             (Address::Abstract(_), _) => address == self.address,
             _ => false,
         }
+    }
+
+    /// Returns whether it has a file, and does not belong to the operating system.
+    pub(super) fn may_be_service(&self) -> bool {
+        let is_system = |path: &Path| SYSTEM_DIRECTORIES.iter().any(|d| path.starts_with(d));
+        self.path.as_deref().is_some_and(|path| !is_system(path))
     }
 
     /// Returns whether a process listens on it.

@@ -24,7 +24,7 @@ use nix::libc;
 use nix::unistd::{Pid, gettid};
 
 use self::tracer::State;
-use crate::{Address, Config, NetworkUse, sys};
+use crate::{Config, Network, NetworkUse, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -79,16 +79,16 @@ impl Supervisor {
         Ok(bytes)
     }
 
-    /// Restricts a running process to `only_server`; see [`Config::only_server`]. The process must
+    /// Restricts a running process to `network`. The process must
     /// have installed [`network_filter`](Self::network_filter), under which it cannot connect at
     /// all until it is supervised.
     ///
     /// # Errors
     /// Fails if this process may not trace it.
-    pub fn attach(pid: i32, only_server: Address) -> io::Result<Supervisor> {
+    pub fn attach(pid: i32, network: Network) -> io::Result<Supervisor> {
         let config = Config {
             environment: None,
-            only_server: Some(only_server),
+            network: Some(network),
         };
         let leader = Pid::from_raw(pid);
         Supervisor::start(config, move |state| state.seize(leader).map(|()| leader))

@@ -9,10 +9,8 @@ use nix::libc;
 use nix::unistd::Pid;
 
 use super::listeners::{self, UnixSocket};
-use super::tracer::{Answer, Call, State};
-use crate::{Address, Attempt, sys};
-
-const DNS_PORT: u16 = 53;
+use super::tracer::{Answer, Call, OnExit, State};
+use crate::{Address, Attempt, DNS_PORT, Network, sys};
 
 /// Returns the address that a call names, unless it has none or one of another family. A call whose
 /// address cannot be read fails.
@@ -50,59 +48,147 @@ fn destination(call: &Call) -> nix::Result<Option<Address>> {
     })
 }
 
+/// What becomes of a call that names an address.
+enum Access {
+    /// It reaches the program itself, this process or the operating system.
+    Internal,
+    /// It reaches someone else, which counts as the use of a service or not.
+    External {
+        is_service: bool,
+    },
+    Denied {
+        is_connection: bool,
+    },
+}
+
+/// Makes a `connect` lead to the IPv4 address `to`, by overwriting its address until it returns.
+fn redirect(call: &Call, to: SocketAddr) -> nix::Result<Answer> {
+    let (memory, pointer, IpAddr::V4(ip)) = (call.memory(), call.args[1], to.ip()) else {
+        return Err(Errno::EAFNOSUPPORT);
+    };
+    let is_ipv6 = i32::from(u16::from_ne_bytes(memory.read(pointer)?)) == libc::AF_INET6;
+    let (mut original, length) = ([0; 24], if is_ipv6 { 24 } else { 8 });
+    memory.read_into(pointer, &mut original[..length])?;
+    let mut changed = original;
+    changed[2..4].copy_from_slice(&to.port().to_be_bytes());
+    match is_ipv6 {
+        true => changed[8..].copy_from_slice(&ip.to_ipv6_mapped().octets()),
+        false => changed[4..8].copy_from_slice(&ip.octets()),
+    }
+    memory.write(pointer, &changed[..length])?;
+    Ok(Answer::Change(
+        *call,
+        OnExit::RestoreAddress(original, length),
+    ))
+}
+
 impl State {
     /// Answers `connect`, `sendto`, `sendmsg` and `sendmmsg`.
     pub(super) fn check_destination(&mut self, call: &Call) -> nix::Result<Answer> {
-        let Some(address) = destination(call)? else {
+        let (Some(address), Some(network)) = (destination(call)?, &self.config.network) else {
             return Ok(Answer::Proceed);
         };
-        let Some(server) = &self.config.only_server else {
-            if let Address::Ip(address) = address
-                && !self.network.allowed.contains(&address)
-            {
-                self.network.allowed.push(address);
-            }
-            return Ok(Answer::Proceed);
-        };
-        let (is_allowed, is_connection) = match (&address, server) {
-            (Address::Ip(to), Address::Ip(server))
-                if is_local(to) && to.port() == server.port() =>
-            {
-                // `localhost` also stands for ::1, where another server may have the same port.
-                return match to.ip() == server.ip() || to.ip() == Ipv4Addr::UNSPECIFIED {
-                    true => Ok(Answer::Proceed),
-                    false => Err(Errno::ECONNREFUSED),
-                };
-            }
-            (Address::Ip(to), _) => {
-                let is_udp =
-                    sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32));
-                // `getaddrinfo` connects to port 0 to sort its results.
-                let is_allowed = to.port() == 0
-                    || (!is_udp && is_local(to) && listeners::own_port(&self.live(), to.port()));
-                (is_allowed, !is_udp && to.port() != DNS_PORT)
-            }
+        let (access, answer) = match &address {
+            Address::Ip(to) => self.check_ip(call, *to, network)?,
             // Database servers do not accept datagrams.
             _ if call.number != libc::SYS_connect => return Ok(Answer::Proceed),
-            _ => {
-                let socket = UnixSocket::new(call.tid, &address);
-                let is_allowed = socket.is_at(Pid::this(), server)
-                    || !socket.belongs_to_database()
-                    || self.live().into_iter().any(|pid| socket.is_held_by(pid));
-                (is_allowed, true)
+            _ => (self.check_unix(call, &address, network), Answer::Proceed),
+        };
+        match access {
+            Access::Internal => {}
+            Access::External { is_service } => {
+                self.network.has_peers = true;
+                if is_service && !self.network.services.contains(&address) {
+                    self.network.services.push(address);
+                }
             }
-        };
-        if is_allowed {
-            return Ok(Answer::Proceed);
+            Access::Denied { is_connection } => {
+                let attempt = Attempt {
+                    address,
+                    is_connection,
+                };
+                if !self.network.denied.contains(&attempt) {
+                    self.network.denied.push(attempt);
+                }
+                return Err(Errno::ENETUNREACH);
+            }
         }
-        let attempt = Attempt {
-            address,
-            is_connection,
-        };
-        if !self.network.denied.contains(&attempt) {
-            self.network.denied.push(attempt);
+        Ok(answer)
+    }
+
+    fn check_ip(
+        &self,
+        call: &Call,
+        to: SocketAddr,
+        network: &Network,
+    ) -> nix::Result<(Access, Answer)> {
+        if let Address::Ip(server) = network.server
+            && is_local(&to)
+            && to.port() == server.port()
+        {
+            // `localhost` also stands for ::1, where another server may have the same port.
+            return match to.ip() == server.ip() || to.ip() == Ipv4Addr::UNSPECIFIED {
+                true => Ok((Access::Internal, Answer::Proceed)),
+                false => Err(Errno::ECONNREFUSED),
+            };
         }
-        Err(Errno::ENETUNREACH)
+        let is_udp = sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32));
+        let is_connection = !is_udp && to.port() != DNS_PORT;
+        let route = (network.routes.iter()).find(|route| route.address == Address::Ip(to));
+        let external = Access::External {
+            is_service: is_connection && !route.is_some_and(|route| route.is_ignored),
+        };
+        if let Some(target) = route.and_then(|route| route.redirect)
+            && call.number == libc::SYS_connect
+            && is_connection
+        {
+            // A redirection to another port leads to this process.
+            return Ok(match redirect(call, target) {
+                Ok(answer) if target.port() != to.port() => (Access::Internal, answer),
+                Ok(answer) => (external, answer),
+                // The address is in read-only memory.
+                Err(_) if target.is_ipv4() == to.is_ipv4() => (external, Answer::Proceed),
+                Err(_) => (Access::Denied { is_connection }, Answer::Proceed),
+            });
+        }
+        // `getaddrinfo` connects to port 0 to sort its results.
+        let access = if to.port() == 0
+            || (!is_udp && is_local(&to) && listeners::own_port(&self.live(), to.port()))
+        {
+            Access::Internal
+        } else if route.is_some()
+            || network.allows_all
+            || (network.allows_lookups && to.port() == DNS_PORT)
+        {
+            external
+        } else {
+            Access::Denied { is_connection }
+        };
+        Ok((access, Answer::Proceed))
+    }
+
+    fn check_unix(&self, call: &Call, address: &Address, network: &Network) -> Access {
+        let socket = UnixSocket::new(call.tid, address);
+        let is_at = |address: &Address| socket.is_at(Pid::this(), address);
+        if is_at(&network.server) {
+            return Access::Internal;
+        }
+        if let Some(route) = network.routes.iter().find(|route| is_at(&route.address)) {
+            let is_service = !route.is_ignored;
+            return Access::External { is_service };
+        }
+        let is_database = socket.belongs_to_database();
+        if !(is_database || socket.may_be_service())
+            || self.live().into_iter().any(|pid| socket.is_held_by(pid))
+        {
+            return Access::Internal;
+        }
+        match is_database && !network.allows_all {
+            true => Access::Denied {
+                is_connection: true,
+            },
+            false => Access::External { is_service: true },
+        }
     }
 
     /// Returns the processes of the program that have not ended.

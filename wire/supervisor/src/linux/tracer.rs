@@ -80,6 +80,8 @@ pub(super) enum OnExit {
     /// The result stands.
     Keep,
     TranslatePid,
+    /// The call was a `connect` whose address has been overwritten, and began with these bytes.
+    RestoreAddress([u8; 24], usize),
     /// The call has created a process, whose ID it returns.
     TranslateChild,
 }
@@ -322,6 +324,10 @@ impl State {
         registers.rax = match on_exit {
             OnExit::EndWait(wait) => self.end_wait(&call, wait, result),
             OnExit::Keep => result,
+            OnExit::RestoreAddress(bytes, length) => {
+                let _ = call.memory().write(call.args[1], &bytes[..length]);
+                result
+            }
             OnExit::TranslatePid => self.translate_result(&call, result),
             OnExit::TranslateChild => self.virtual_pid(result),
         } as u64;

@@ -1,0 +1,247 @@
+//! Receives the connections of a program to the services that it may use.
+//!
+//! The supervisor redirects a connection to an allowed loopback address to a listener of the
+//! instance. A plain HTTP request becomes a [`Call`], which waits for the caller. Any other
+//! connection is joined to the service, and is not scheduled.
+
+use std::collections::BTreeMap;
+use std::io::{self, ErrorKind, Write};
+use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rowlock_scenarios::scenario::{ServiceAddress, Services};
+use rowlock_supervisor::{Address, Route};
+use rustix::event::{PollFd, PollFlags};
+
+use crate::http::call::{Call, Parsed};
+use crate::sockets::Sockets;
+use crate::{Activity, ConnectionId};
+
+/// How long a program may leave a new connection unused before the service is asked for a greeting,
+/// and how long the service gets for that.
+const GREETING_DELAY: Duration = Duration::from_millis(100);
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A service whose name has been resolved.
+#[derive(Debug)]
+pub(crate) struct Service {
+    pub(crate) name: ServiceAddress,
+    addresses: Vec<SocketAddr>,
+    pub(crate) is_ignored: bool,
+}
+
+impl Service {
+    /// Resolves the names of services. The ignored ones come first, and take precedence.
+    pub(crate) fn resolve(services: &Services) -> Vec<Arc<Service>> {
+        let resolve = |name: &ServiceAddress, is_ignored| {
+            let addresses = match name {
+                ServiceAddress::Host { host, port, .. } => (&**host, *port).to_socket_addrs().ok(),
+                ServiceAddress::Path(_) => None,
+            };
+            Arc::new(Service {
+                name: name.clone(),
+                addresses: addresses.into_iter().flatten().collect(),
+                is_ignored,
+            })
+        };
+        let ignored = services.ignored.iter().map(|name| resolve(name, true));
+        let allowed = services.allowed.iter().map(|name| resolve(name, false));
+        ignored.chain(allowed).collect()
+    }
+
+    /// Returns whether a program may have to ask a name server for its address.
+    pub(crate) fn needs_lookup(&self) -> bool {
+        matches!(&self.name, ServiceAddress::Host { host, .. }
+            if host != "localhost" && host.parse::<std::net::IpAddr>().is_err())
+    }
+
+    fn is_relayed(&self) -> bool {
+        let is_local = |to: &SocketAddr| to.ip().is_loopback() || to.ip().is_unspecified();
+        matches!(self.name, ServiceAddress::Host { may_be_http, .. } if may_be_http)
+            && !self.is_ignored
+            && self.addresses.iter().all(is_local)
+    }
+
+    /// Returns the routes to it, which lead to `relay` if that is given.
+    pub(crate) fn routes(&self, relay: Option<SocketAddr>) -> Vec<Route> {
+        let route = |address, redirect| Route {
+            address,
+            redirect,
+            is_ignored: self.is_ignored,
+        };
+        if let ServiceAddress::Path(path) = &self.name {
+            return vec![route(Address::Path(path.clone()), None)];
+        }
+        let addresses = || self.addresses.iter().copied();
+        let own = addresses().map(|to| route(Address::Ip(to), relay));
+        // A program that knows the service as `localhost` may try ::1 first.
+        let aliases = (addresses().filter(|to| to.ip() == Ipv4Addr::LOCALHOST)).map(|to| {
+            let alias = Address::Ip((Ipv6Addr::LOCALHOST, to.port()).into());
+            route(alias, relay.or(Some(to)))
+        });
+        own.chain(aliases).collect()
+    }
+
+    pub(crate) fn connect(&self) -> io::Result<TcpStream> {
+        let mut result = Err(ErrorKind::AddrNotAvailable.into());
+        for address in &self.addresses {
+            result = result.or_else(|_| TcpStream::connect_timeout(address, CONNECT_TIMEOUT));
+        }
+        result
+    }
+}
+
+/// A connection on which no complete request has arrived.
+#[derive(Debug)]
+struct Incoming {
+    service: Arc<Service>,
+    bytes: Vec<u8>,
+    /// When it was opened, as long as the program may be waiting for a greeting.
+    silent_since: Option<Instant>,
+    has_continued: bool,
+}
+
+/// The listeners that stand for the services of one instance.
+#[derive(Debug, Default)]
+pub(crate) struct Relay {
+    listeners: Vec<(TcpListener, Arc<Service>)>,
+    incoming: BTreeMap<ConnectionId, Incoming>,
+    pub(crate) calls: Vec<(ConnectionId, Call)>,
+    /// The distinct services that were used in another way than by plain HTTP.
+    pub(crate) unscheduled: Vec<String>,
+}
+
+impl Relay {
+    /// Starts to listen for those `services` that may get calls, and returns the routes to all.
+    pub(crate) fn listen(services: &[Arc<Service>]) -> io::Result<(Relay, Vec<Route>)> {
+        let (mut relay, mut routes) = (Relay::default(), Vec::new());
+        for service in services {
+            let mut address = None;
+            if service.is_relayed() {
+                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
+                listener.set_nonblocking(true)?;
+                address = Some(listener.local_addr()?);
+                relay.listeners.push((listener, Arc::clone(service)));
+            }
+            routes.extend(service.routes(address));
+        }
+        Ok((relay, routes))
+    }
+
+    pub(crate) fn interests(&self) -> impl Iterator<Item = PollFd<'_>> {
+        (self.listeners.iter()).map(|(listener, _)| PollFd::new(listener, PollFlags::IN))
+    }
+
+    /// Returns whether the program may be waiting for bytes that the caller does not send.
+    pub(crate) fn may_be_awaited(&self) -> bool {
+        !self.unscheduled.is_empty() || self.incoming.values().any(|c| c.silent_since.is_some())
+    }
+
+    /// Adds the new connections to `sockets`. Returns whether there were any.
+    pub(crate) fn accept(&mut self, sockets: &mut Sockets) -> io::Result<bool> {
+        let known = self.incoming.len();
+        for (listener, service) in &self.listeners {
+            loop {
+                let (stream, peer) = match listener.accept() {
+                    Ok(accepted) => accepted,
+                    Err(error) if error.kind() == ErrorKind::WouldBlock => break,
+                    Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
+                    Err(error) => return Err(error),
+                };
+                let incoming = Incoming {
+                    service: Arc::clone(service),
+                    bytes: Vec::new(),
+                    silent_since: Some(Instant::now()),
+                    has_continued: false,
+                };
+                let id = sockets.add_relayed(stream, peer.port())?;
+                self.incoming.insert(id, incoming);
+            }
+        }
+        Ok(self.incoming.len() > known)
+    }
+
+    /// Processes and removes the activities on connections to services.
+    pub(crate) fn intercept(&mut self, activities: &mut Vec<Activity>, sockets: &mut Sockets) {
+        activities.retain(|activity| {
+            match activity {
+                Activity::Data(id, bytes) if id.is_relayed() => self.receive(*id, bytes, sockets),
+                Activity::Closed(id) if id.is_relayed() => drop(self.incoming.remove(id)),
+                _ => return true,
+            }
+            false
+        });
+        // In some protocols, such as SMTP, the server speaks first.
+        let is_due = |since: &mut Instant| since.elapsed() >= GREETING_DELAY;
+        let mut all = self.incoming.iter_mut();
+        if let Some(id) = all.find_map(|(id, c)| c.silent_since.take_if(is_due).map(|_| *id))
+            && let Ok(upstream) = self.incoming[&id].service.connect()
+            && upstream.set_read_timeout(Some(GREETING_DELAY)).is_ok()
+            && upstream.peek(&mut [0]).is_ok_and(|count| count > 0)
+        {
+            self.pass_through(id, Ok(upstream), sockets);
+        }
+    }
+
+    fn receive(&mut self, id: ConnectionId, bytes: &[u8], sockets: &mut Sockets) {
+        let Some(incoming) = self.incoming.get_mut(&id) else {
+            return;
+        };
+        incoming.silent_since = None;
+        incoming.bytes.extend(bytes);
+        match Call::parse(&incoming.service, &incoming.bytes) {
+            Parsed::Call(call) => {
+                self.incoming.remove(&id);
+                self.calls.push((id, call));
+            }
+            Parsed::AwaitsContinue if !incoming.has_continued => {
+                incoming.has_continued = true;
+                sockets.send(id, b"HTTP/1.1 100 Continue\r\n\r\n");
+            }
+            Parsed::AwaitsContinue | Parsed::Incomplete => {}
+            Parsed::Other => {
+                let upstream = incoming.service.connect();
+                self.pass_through(id, upstream, sockets);
+            }
+        }
+    }
+
+    /// Joins a connection to its service. If that fails, the program finds it closed.
+    fn pass_through(
+        &mut self,
+        id: ConnectionId,
+        upstream: io::Result<TcpStream>,
+        sockets: &mut Sockets,
+    ) {
+        let Some(Incoming { service, bytes, .. }) = self.incoming.remove(&id) else {
+            return;
+        };
+        let name = service.name.to_string();
+        if !self.unscheduled.contains(&name) {
+            self.unscheduled.push(name);
+        }
+        let program = sockets.release(id);
+        let _ = upstream.and_then(|mut upstream| {
+            upstream.write_all(&bytes)?;
+            program.map_or(Ok(()), |program| join(program, upstream))
+        });
+    }
+}
+
+/// Copies bytes in both directions, on threads that end with the connection.
+fn join(program: TcpStream, service: TcpStream) -> io::Result<()> {
+    program.set_nonblocking(false)?;
+    service.set_read_timeout(None)?;
+    service.set_nodelay(true)?;
+    let upward = (program.try_clone()?, service.try_clone()?);
+    for (mut from, mut to) in [upward, (service, program)] {
+        thread::Builder::new().name("relay".into()).spawn(move || {
+            let _ = io::copy(&mut from, &mut to);
+            let _ = to.shutdown(Shutdown::Write);
+        })?;
+    }
+    Ok(())
+}

@@ -1,0 +1,238 @@
+//! The calls of a program to HTTP services.
+//!
+//! A call is a step, and its response is an input of the program. The service is asked once for
+//! each distinct call, whatever the history, so that all schedules see the same generated IDs.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, HashMap};
+use std::future::pending;
+use std::hash::{Hash, Hasher};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rowlock_explorer::runtime::SimHost;
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::program::CALL_STEP;
+use rowlock_model::{Host, Value};
+use rowlock_oracle::tokens::Replace;
+use rowlock_program::{Call, CallResponse};
+
+use super::Stop;
+use super::recording::{Input, Recording};
+use super::symbols::Bindings;
+use super::tokens::{Token, Tokens};
+
+/// A call of a program. Only its line and its key must be the same in two runs.
+#[derive(Clone, Debug)]
+pub(super) struct RecordedCall {
+    /// Its position among the calls of the run.
+    pub(super) number: usize,
+    pub(super) line: Arc<str>,
+    pub(super) key: Option<Arc<str>>,
+    /// The request as one run sent it.
+    pub(super) request: Arc<Call>,
+}
+
+impl RecordedCall {
+    pub(super) fn new(number: usize, request: Call) -> RecordedCall {
+        RecordedCall {
+            number,
+            line: request.line().into(),
+            key: request.idempotency_key().map(Arc::from),
+            request: Arc::new(request),
+        }
+    }
+
+    /// Returns the line, followed by the key if there is one.
+    pub(super) fn description(&self) -> Arc<str> {
+        match &self.key {
+            Some(key) => format!("{} with Idempotency-Key {key}", self.line).into(),
+            None => Arc::clone(&self.line),
+        }
+    }
+
+    /// Returns the parts that two runs must agree on, apart from tokens.
+    pub(super) fn form(&self) -> (String, Arc<str>) {
+        (self.request.service(), self.masked().description())
+    }
+}
+
+impl Tokens for RecordedCall {
+    fn map_tokens(&self, replace: Replace<'_>) -> RecordedCall {
+        RecordedCall {
+            line: self.line.map_tokens(replace),
+            key: self.key.as_ref().map(|key| key.map_tokens(replace)),
+            ..self.clone()
+        }
+    }
+}
+
+/// A response of a service. Exchanges are equal if their statuses and bodies are.
+#[derive(Debug)]
+pub(super) struct Exchange {
+    /// The tokens of the line that the service received.
+    sent: Vec<Token>,
+    response: CallResponse,
+}
+
+impl Exchange {
+    /// Returns the response to a run's own `call`. Where it repeats a generated value of the
+    /// request, it has that of the run.
+    pub(super) fn response_to(&self, call: &RecordedCall) -> CallResponse {
+        let own: HashMap<_, _> = self.sent.iter().zip(call.line.tokens()).collect();
+        self.response.map_body(|body| {
+            let mut replace = |token| own.get(&token).copied().unwrap_or(token);
+            Arc::<str>::from(body).map_tokens(&mut replace).to_string()
+        })
+    }
+
+    pub(super) fn status(&self) -> u16 {
+        self.response.content().0
+    }
+}
+
+impl PartialEq for Exchange {
+    fn eq(&self, other: &Exchange) -> bool {
+        self.response.content() == other.response.content()
+    }
+}
+
+impl Eq for Exchange {}
+
+impl Hash for Exchange {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.response.content().hash(state);
+    }
+}
+
+/// What distinguishes a call to a service from those that get another response.
+#[derive(Clone, PartialEq, Eq, Hash)]
+enum Identity {
+    /// Its idempotency key.
+    Key(Arc<str>),
+    /// The number of equal calls that the instance has made before.
+    Read(usize),
+    /// The same, and the name of the instance, because each such call may create a new object.
+    Write(usize, Arc<str>),
+}
+
+/// The responses that the services of a program have given.
+#[derive(Default)]
+pub(super) struct Exchanges {
+    /// The responses by the form and the identity of the call, or `None` where there was none.
+    known: HashMap<((String, Arc<str>), Identity), Option<Rc<Exchange>>>,
+    /// The `GET` requests that got the same response twice, with that response.
+    stable: Vec<(Arc<Call>, CallResponse)>,
+}
+
+impl Exchanges {
+    /// Sends a call to its service. A recorded response is valid in every schedule only if other
+    /// calls do not affect it, so this fails if the call changes the response to a `GET`.
+    fn send(&mut self, call: &RecordedCall, timeout: Duration) -> Result<Exchange, Stop> {
+        let send = |request: &Call| request.send(timeout).map_err(Stop::Service);
+        let mut request = Call::clone(&call.request);
+        if let Some(key) = &call.key {
+            request.set_idempotency_key(key);
+        }
+        let response = send(&request)?;
+        let line = request.line();
+        if request.is_event() {
+            for (read, before) in &self.stable {
+                if send(read)?.content() != before.content() {
+                    return Err(Stop::StatefulService(read.service(), read.line(), line));
+                }
+            }
+        } else {
+            (self.stable).retain(|(read, _)| read.line() != line);
+            if send(&request)?.content() == response.content() {
+                self.stable.push((Arc::new(request), response.clone()));
+            }
+        }
+        Ok(Exchange {
+            sent: Arc::<str>::from(line).tokens(),
+            response,
+        })
+    }
+}
+
+/// The calls of one simulated process.
+#[derive(Default)]
+pub(super) struct Calls {
+    /// Those that it has not performed yet, with their responses.
+    waiting: Vec<(RecordedCall, Rc<Exchange>)>,
+    /// How many of each form it has made.
+    counts: BTreeMap<(String, Arc<str>), usize>,
+}
+
+impl Calls {
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
+    /// Adds the calls of a step. Returns whether all have a response; otherwise the history is cut
+    /// off.
+    pub(super) fn add(
+        &mut self,
+        calls: &[RecordedCall],
+        bindings: &Bindings,
+        recording: &RefCell<Recording>,
+        host: &SimHost,
+    ) -> bool {
+        for call in calls {
+            let call = call.map_tokens(&mut |token| bindings.value_of(token));
+            let count = self.counts.entry(call.form()).or_default();
+            let identity = match &call.key {
+                _ if !call.request.is_event() => Identity::Read(*count),
+                Some(key) => Identity::Key(Arc::clone(key)),
+                None => Identity::Write(*count, host.process_name()),
+            };
+            *count += 1;
+            let Some(exchange) = recording.borrow_mut().exchange(&call, identity) else {
+                return false;
+            };
+            self.waiting.push((call, exchange));
+        }
+        true
+    }
+
+    /// Waits until the explorer lets one of the calls happen, and returns its position. The process
+    /// can be delayed or crash before that step and after it.
+    pub(super) async fn next(&self, host: &SimHost) -> usize {
+        let action = |(call, _): &(RecordedCall, _)| ClientAction::Call(call.description());
+        let actions: Vec<_> = self.waiting.iter().map(action).collect();
+        if actions.is_empty() {
+            return pending().await;
+        }
+        let chosen = host.perform_one(CALL_STEP, &actions).await;
+        chosen.expect("the simulator performs one of the actions")
+    }
+
+    /// Passes the call at a position to the monitors, and returns its response.
+    pub(super) fn complete(&mut self, at: usize, host: &SimHost) -> Input {
+        let (call, exchange) = self.waiting.remove(at);
+        if call.request.is_event() {
+            let key = call.key.map_or(Value::Null, Value::Text);
+            host.emit(CALL_STEP, &[Value::Text(call.line), key]);
+        }
+        Input::Response(call.number, exchange)
+    }
+}
+
+impl Recording {
+    /// Returns the response to a call, asking the service if it is new.
+    fn exchange(&mut self, call: &RecordedCall, identity: Identity) -> Option<Rc<Exchange>> {
+        let key = (call.form(), identity);
+        if let Some(known) = self.exchanges.known.get(&key) {
+            return known.clone();
+        }
+        let timeout = self.limits.timeout;
+        let sent = (self.limits.check()).and_then(|()| self.exchanges.send(call, timeout));
+        let exchange = sent
+            .inspect_err(|stop| self.cut_off(stop))
+            .ok()
+            .map(Rc::new);
+        self.exchanges.known.insert(key, exchange.clone());
+        exchange
+    }
+}
