@@ -145,9 +145,9 @@ pub(crate) struct CheckOptions {
     #[arg(long, value_name = "N", env = "ROWLOCK_THREADS", value_parser = clap::value_parser!(u16).range(1..=1024), help_heading = "Search")]
     #[serde(skip)]
     pub(crate) threads: Option<u16>,
-    /// Built-in checks to add to every case, as a comma-separated list: `serializable`, `no-leak`,
-    /// `no-deadlock`, `can-finish`, `no-starvation`, a single anomaly such as `no-G1a`, or the
-    /// groups `anomalies` and `all`
+    /// Built-in checks to add to every case, as a comma-separated list: `no-race`, `serializable`,
+    /// `no-leak`, `no-deadlock`, `can-finish`, `no-starvation`, a single anomaly such as `no-G1a`,
+    /// or the groups `anomalies` and `all`
     #[arg(long, value_name = "LIST", help_heading = "What to check")]
     pub(crate) guarantee: Option<String>,
     /// Alternative query plans: `default` skips them, `warn` reports a violation that needs one as

@@ -35,6 +35,8 @@ pub(crate) fn scenario(explorer: &Explorer, title: &str) -> Scenario {
         bounds: explorer.fault_bounds().clone(),
         pooler: database.pool_size(),
         found_rows: database.counts_found_rows(),
+        guarantees: explorer.guarantees().to_vec(),
+        ignore: explorer.ignored().to_vec(),
         processes: specs.flat_map(|spec| processes(spec, isolation)).collect(),
         properties: invariants.chain(end_conditions).collect(),
         ..Case::new(database.server_version(), isolation)

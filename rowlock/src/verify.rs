@@ -25,7 +25,8 @@ const REPLAY_VARIABLE: &str = "ROWLOCK_REPLAY";
 /// The width of the timeline in a panic message, in characters.
 const WIDTH: usize = 100;
 
-/// Test assertions on an exploration.
+/// Test assertions on an exploration. If it has no property, they check the
+/// [default guarantees](crate::Guarantee::DEFAULT).
 pub trait Verify: Sized {
     /// Explores all interleavings within the bounds and asserts that every property holds. Returns
     /// the exploration and its statistics, and prints the verdict with its scope and notes.
@@ -58,12 +59,12 @@ pub trait Verify: Sized {
 
 impl Verify for Explorer {
     fn assert_holds(self) -> Exploration {
-        let test = TestName::current();
-        let metadata = ScheduleMetadata::new(&self, &test);
+        let (explorer, test) = (self.or_default_guarantees(), TestName::current());
+        let metadata = ScheduleMetadata::new(&explorer, &test);
         if let Some(file) = replay_file(&test) {
-            return replay(self.record_traces(), &file, &test);
+            return replay(explorer.record_traces(), &file, &test);
         }
-        let exploration = match with_default_plan_mode(self).record_traces().run() {
+        let exploration = match with_default_plan_mode(explorer).record_traces().run() {
             Ok(exploration) => exploration,
             Err(error) => fail(&format!("could not run the exploration: {error}")),
         };
@@ -92,7 +93,7 @@ impl Verify for Explorer {
     }
 
     fn assert_violated(self, name: &str) -> Violation {
-        match with_default_plan_mode(self).run() {
+        match with_default_plan_mode(self.or_default_guarantees()).run() {
             Ok(exploration) => match exploration.verdict {
                 Verdict::Violated(violation) if violation.property == name => *violation,
                 other => fail(&format!(

@@ -86,6 +86,7 @@ pub fn explorer(
     for guarantee in &case.guarantees {
         explorer = explorer.guarantee(*guarantee);
     }
+    let explorer = case.ignore.iter().fold(explorer, Explorer::ignore);
     Ok(add_properties(explorer, case))
 }
 

@@ -20,7 +20,8 @@ use crate::{args, config};
 /// --on names, through DATABASE_URL or the PG* or MYSQL_* variables. The program must exit when its
 /// work is done. It is run many times, and so are its effects outside the database.
 ///
-/// Without --never or --at-end, it is checked for deadlocks, serializability and leaked locks.
+/// Without --never or --at-end, every run must end with rows that the instances also produce when
+/// they run one after another, and without a deadlock, a leaked lock or an unhandled error.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -51,6 +52,9 @@ pub(crate) struct Args {
     /// Event that must have been reported once all instances have ended (repeatable)
     #[arg(long, value_name = "PATTERN")]
     at_least_once: Vec<String>,
+    /// Table or column that may differ from a run of the instances one after another (repeatable)
+    #[arg(long, value_name = "TABLE[.COLUMN]")]
+    ignore: Vec<String>,
     /// Number of concurrent instances of the program, or of copies of each --request [default: 2,
     /// or 1 for several requests]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=16))]
@@ -155,14 +159,11 @@ fn databases(args: &Args) -> Vec<Dialect> {
 /// Returns the scenario that the command line describes, without its databases and isolation levels.
 fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
     let properties = properties(args);
-    let mut guarantees = Vec::new();
-    if properties.is_empty() {
-        guarantees.extend([Guarantee::NoDeadlock, Guarantee::NoLeak]);
-        // Only the simulator can check serializability.
-        if !args.options.on.iter().any(|on| config::is_real_server(on)) {
-            guarantees.push(Guarantee::Serializable);
-        }
-    }
+    let guarantees = match properties.is_empty() && args.options.guarantee.is_none() {
+        true => Guarantee::DEFAULT.to_vec(),
+        false if properties.is_empty() => vec![Guarantee::NoLeak, Guarantee::NoDeadlock],
+        false => Vec::new(),
+    };
     let supervision = Supervision {
         virtual_time: (args.virtual_time.parse())
             .map_err(|error| Failure::Usage(format!("--virtual-time: {error}")))?,
@@ -194,6 +195,7 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
             ..Bounds::default()
         },
         guarantees,
+        ignore: args.ignore.clone(),
         properties,
         ..ProgramScenario::default()
     })

@@ -19,7 +19,7 @@ from rowlock._result import Result, RowlockError, make_result, parse_objects
 Command = str | Sequence[str | os.PathLike[str]]
 """A shell command, or an executable followed by its arguments."""
 
-_DEFAULT_GUARANTEES = ["no deadlock", "serializable", "no leak"]
+_DEFAULT_GUARANTEES = ["no race", "no deadlock", "no leak"]
 _SETUP_FUNCTION = "(setup)"
 # Passed, failed and inconclusive. The other exit codes mean that the check did not run.
 _VERDICT_EXIT_CODES = (0, 1, 3)
@@ -40,6 +40,7 @@ class Explorer:
         self._processes: dict[str, tuple[Command | _child.Function, dict[str, object]]] = {}
         self._properties: list[tuple[str, dict[str, object]]] = []
         self._guarantees: list[str] = []
+        self._ignored: list[str] = []
         self._bounds: dict[str, int] = {}
         self._keys: dict[str, object] = {}
         self._options: dict[str, str] = {}
@@ -178,11 +179,16 @@ class Explorer:
         return self
 
     def guarantees(self, *names: str) -> Explorer:
-        """Adds built-in checks, such as ``"no deadlock"``, ``"serializable"`` and ``"no leak"``.
+        """Adds built-in checks, such as ``"no race"``, ``"no deadlock"`` and ``"no leak"``.
 
         Those three apply by default if there is no guarantee, `never` or `at_end`.
         """
         self._guarantees += names
+        return self
+
+    def ignore(self, *names: str) -> Explorer:
+        """Leaves tables or columns, as ``"account.last_login"``, out of the check ``no race``."""
+        self._ignored += names
         return self
 
     def crashes(self, count: int) -> Explorer:
@@ -354,6 +360,8 @@ class Explorer:
         keys: dict[str, object] = {"title": self._title, "databases": databases, **self._keys}
         has_invariant = any(kind != "sometimes" for kind, _ in self._properties)
         keys["guarantees"] = self._guarantees or ([] if has_invariant else _DEFAULT_GUARANTEES)
+        if self._ignored:
+            keys["ignore"] = self._ignored
         if self._bounds:
             keys["bounds"] = self._bounds
         if isinstance(self._setup_command, _child.Function):

@@ -272,7 +272,7 @@ impl Draft {
         line("# bounds = { crashes = 1, clock = 1 }");
         if self.properties.is_empty() {
             line("\n# Built-in checks. A [[never]] table adds an invariant of your own.");
-            line(r#"guarantees = ["no deadlock", "anomalies", "no leak"]"#);
+            line(r#"guarantees = ["no race", "no deadlock", "no leak"]"#);
         }
         line(
             "\n# Each process sends these statements in order, on a connection of its own. Rowlock",

@@ -51,6 +51,8 @@ pub struct ProgramScenario {
     pub bounds: Bounds,
     /// The built-in checks.
     pub guarantees: Vec<Guarantee>,
+    /// The tables and columns that `no race` does not compare.
+    pub ignore: Vec<String>,
     /// The properties, in the order in which they are checked.
     pub properties: Vec<ProgramProperty>,
 }
@@ -191,6 +193,7 @@ impl ProgramScenario {
             // The requests of a single server conflict within one process.
             needs_contention: processes.len() > 1,
             guarantees,
+            ignore: self.ignore.clone(),
             processes,
             properties,
             ..Case::new(version, isolation)

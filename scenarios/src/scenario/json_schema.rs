@@ -102,6 +102,8 @@ struct CaseKeys {
     contention: Option<Contention>,
     /// Built-in checks that need no invariant.
     guarantees: Option<Vec<BuiltInCheck>>,
+    /// The tables and columns that `no race` does not compare, as `TABLE` or `TABLE.COLUMN`.
+    ignore: Option<Vec<String>>,
     /// Whether to explore alternative query plans, and whether their violations are warnings.
     plans: Option<Plans>,
     /// The client programs that run concurrently.

@@ -136,6 +136,8 @@ pub struct Case {
     pub needs_contention: bool,
     /// The built-in checks to apply to every run.
     pub guarantees: Vec<Guarantee>,
+    /// The tables and columns that `no race` does not compare, as `TABLE` or `TABLE.COLUMN`.
+    pub ignore: Vec<String>,
     /// The treatment of alternative query plans, if the file sets it.
     pub plans: Option<PlanMode>,
     /// The processes, one per label. Empty if the case is not explored.
@@ -167,6 +169,7 @@ impl Case {
             found_rows: false,
             needs_contention: true,
             guarantees: Vec::new(),
+            ignore: Vec::new(),
             plans: None,
             processes: Vec::new(),
             properties: Vec::new(),

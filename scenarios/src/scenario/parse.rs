@@ -23,7 +23,7 @@ use crate::SESSIONS_MAX;
 use crate::source::{FileError, Problem, Source, Text};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 20] = [
+const VARIANT_KEYS: [&str; 21] = [
     "databases",
     "isolation",
     "setup",
@@ -35,6 +35,7 @@ const VARIANT_KEYS: [&str; 20] = [
     "found_rows",
     "contention",
     "guarantees",
+    "ignore",
     "plans",
     "process",
     "never",
@@ -213,6 +214,7 @@ fn case(
         reader.problem(contention.span.clone(), message);
     }
     let guarantees = guarantees(&mut table, reader);
+    let ignore = table.texts(reader, "ignore").unwrap_or_default();
     let plans = plan_mode(&mut table, reader);
     let context = Context {
         database,
@@ -272,6 +274,7 @@ fn case(
         // The requests of a single server conflict within one process.
         needs_contention: contention.is_none() && !processes.iter().any(Process::is_single_server),
         guarantees,
+        ignore: ignore.iter().map(|name| name.text.to_string()).collect(),
         plans,
         processes,
         properties,

@@ -151,6 +151,7 @@ fn case(
         found_rows: false,
         needs_contention: true,
         guarantees: Vec::new(),
+        ignore: Vec::new(),
         plans: None,
         processes: processes.iter().map(with_isolation).collect(),
         properties,

@@ -41,6 +41,10 @@ pub enum ExploreError {
         /// The server's error.
         error: rowlock_model::DbError,
     },
+    /// The processes or the options do not fit the setup, as described. For example, a program fails
+    /// even when it runs alone.
+    #[error("{0}")]
+    Setup(String),
     /// An unsupported feature was encountered by an operation that has no verdict to report it in,
     /// such as collecting outcomes.
     #[error("unsupported: {0}")]

@@ -1,7 +1,6 @@
 //! The [`Explorer`] builder, which configures the processes, the bounds and the properties, and
 //! runs the search.
 
-use std::convert::identity;
 use std::fmt::Debug;
 use std::future::Future;
 use std::hash::Hash;
@@ -11,7 +10,7 @@ use std::rc::Rc;
 use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, StatementId};
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
-use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
+use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
@@ -27,6 +26,7 @@ use crate::property::dependency_graph::History;
 use crate::property::monitor::{
     DynMonitor, InternedMonitor, Monitor, NoDeadlock, PropertyKind, StateProperty,
 };
+use crate::property::race::RaceCheck;
 use crate::reduction::abstraction::{StateAbstraction, usage_options};
 use crate::reduction::reduce::{InjectedBug, Reducer, Reductions};
 use crate::reduction::symmetry::Symmetry;
@@ -72,7 +72,11 @@ pub struct Explorer {
     pub(crate) shuffled: Option<u64>,
     /// Whether memoized steps are also executed and compared, which only tests request.
     pub(crate) verifies_memoization: bool,
-    guarantees: Vec<Guarantee>,
+    pub(crate) guarantees: Vec<Guarantee>,
+    /// The tables and columns that `no race` does not compare.
+    pub(crate) ignored: Vec<String>,
+    /// Whether the search itself starts the probe of `no race`, if it needs one.
+    pub(crate) defers_probe: bool,
     /// The plan mode, if the caller chose one.
     pub(crate) plan_mode: Option<PlanMode>,
     pub(crate) plan_share: Option<PlanShare>,
@@ -98,6 +102,17 @@ pub struct DetailedExploration {
 impl AsMut<Exploration> for DetailedExploration {
     fn as_mut(&mut self) -> &mut Exploration {
         &mut self.exploration
+    }
+}
+
+impl From<Exploration> for DetailedExploration {
+    fn from(exploration: Exploration) -> DetailedExploration {
+        DetailedExploration {
+            exploration,
+            interleavings: None,
+            rebuild_polls: 0,
+            server_steps: (0, 0),
+        }
     }
 }
 
@@ -136,6 +151,8 @@ impl Explorer {
             shuffled: None,
             verifies_memoization: false,
             guarantees: Vec::new(),
+            ignored: Vec::new(),
+            defers_probe: false,
             plan_mode: None,
             plan_share: None,
             records_traces: false,
@@ -311,6 +328,19 @@ impl Explorer {
         }
     }
 
+    /// Enables the [default guarantees](Guarantee::DEFAULT) if nothing else is checked.
+    #[must_use]
+    pub fn or_default_guarantees(self) -> Explorer {
+        let mut kinds = self.properties.iter().map(|property| property.kind);
+        let is_checked = kinds.any(|kind| kind != PropertyKind::Sometimes);
+        match is_checked || !self.monitors.is_empty() || !self.guarantees.is_empty() {
+            true => self,
+            false => Guarantee::DEFAULT
+                .into_iter()
+                .fold(self, Explorer::guarantee),
+        }
+    }
+
     /// Disables the `vacuous` verdict that is otherwise reported when no two processes conflict.
     #[must_use]
     pub fn allow_no_contention(mut self) -> Explorer {
@@ -389,11 +419,13 @@ impl Explorer {
         progress: &mut OnProgress<'_>,
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {
-        self.memoized().run_limited(without_details, |run, limits| {
-            run.in_passes_and_plans(limits, progress, |run, progress| {
-                run.search(limits, progress, detailed)
+        self.memoized()
+            .deferring_probe()
+            .run_limited(|run, limits| {
+                run.in_passes_and_plans(limits, progress, |run, progress| {
+                    run.search(limits, progress, detailed)
+                })
             })
-        })
     }
 
     /// Runs randomly sampled interleavings.
@@ -405,7 +437,7 @@ impl Explorer {
         random: Random,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        self.run_limited(identity, |run, limits| run.sample(random, limits, progress))
+        self.run_limited(|run, limits| run.sample(random, limits, progress))
     }
 
     /// Replays a schedule.
@@ -490,6 +522,11 @@ impl Explorer {
                 MemoMode::On if self.verifies_memoization => MemoMode::Verified,
                 mode => mode,
             };
+            if self.guarantees.contains(&Guarantee::NoRace) {
+                global.race = Some(RaceCheck::new(&self.specs, self.ignored));
+                // A memoized step does not tell whether it has written.
+                global.config.memo_mode = MemoMode::Off;
+            }
             global.config.no_leak = self.guarantees.contains(&Guarantee::NoLeak);
             let mut anomalies = self.guarantees.clone();
             anomalies.retain(|guarantee| Guarantee::ANOMALIES.contains(guarantee));
@@ -507,9 +544,14 @@ impl Explorer {
             if self.bounds.clock > 0 {
                 checks.learn_deadlines(&mut global.db);
             }
-            let started = global.start();
+            global.config.initial_writes = global.write_count();
+            let started = global.start_checking_setup(&self.specs);
             output = global.initial_output();
-            started.map(|()| global)
+            started.and_then(|()| global.learn_serial_runs())?;
+            if !self.defers_probe {
+                global.run_probe()?;
+            }
+            Ok(global)
         });
         match started {
             Ok(global) => Ok(Ok(ActiveExploration {
@@ -622,15 +664,6 @@ impl Explorer {
     }
 }
 
-fn without_details(exploration: Exploration) -> DetailedExploration {
-    DetailedExploration {
-        exploration,
-        interleavings: None,
-        rebuild_polls: 0,
-        server_steps: (0, 0),
-    }
-}
-
 /// Runs a setup script in a dedicated session.
 fn run_setup(db: &mut BoxedEngine, sql: &str, setup: &[String]) -> Result<(), PathAbort> {
     let error = rowlock_engine::setup::run(db, sql, setup).err();
@@ -651,7 +684,7 @@ pub(crate) struct ActiveExploration {
     pub(crate) limits: Limits,
     pub(crate) scope: Scope,
     pub(crate) specs: Vec<ProcessSpec>,
-    contention_expected: bool,
+    pub(crate) contention_expected: bool,
     pub(crate) guarantees: Vec<Guarantee>,
     pub(crate) reductions: Reductions,
     pub(crate) injected_bug: InjectedBug,
@@ -719,7 +752,7 @@ impl ActiveExploration {
                 verdict = Verdict::Incomplete(IncompleteReason::Program(cutoff.reason));
                 cutoff.notes
             }
-            _ => self.notes(&verdict),
+            _ => [self.race_notes(&verdict), self.notes(&verdict)].concat(),
         };
         Exploration {
             notes,
@@ -827,7 +860,7 @@ impl ActiveExploration {
         let mut counts = self.counts();
         counts.states = found.states;
         counts.transitions = found.transitions;
-        Ok(without_details(self.exploration(verdict, counts)))
+        Ok(self.exploration(verdict, counts).into())
     }
 
     fn conclude_search(
@@ -895,44 +928,5 @@ impl ActiveExploration {
             output: replayed.output,
             trace: None,
         })
-    }
-
-    /// Returns the reason why the result is vacuous, if it is.
-    pub(crate) fn vacuity_reason(&self, ends: u64) -> Option<VacuousReason> {
-        if let Some(reason) = self.coverage_gap() {
-            return Some(VacuousReason::NotExercised(reason));
-        }
-        for (at, property) in self.checks.properties.iter().enumerate() {
-            if property.kind == PropertyKind::Sometimes && !self.checks.occurred[at] {
-                return Some(VacuousReason::NeverHappened(property.name.to_string()));
-            }
-        }
-        for (at, monitor) in self.global.monitors.iter().enumerate() {
-            if monitor.must_happen() && !self.global.findings.occurred[at] {
-                return Some(VacuousReason::NeverHappened(monitor.name().to_owned()));
-            }
-        }
-        let checks_terminal_states = self
-            .checks
-            .properties
-            .iter()
-            .any(|p| p.kind == PropertyKind::AtEnd)
-            || self
-                .global
-                .monitors
-                .iter()
-                .any(|monitor| monitor.checks_end())
-            || self.global.state.serial.is_some()
-            || (self.global.config.no_leak && self.global.db.pool_size() > 0);
-        if ends == 0 && checks_terminal_states {
-            return Some(VacuousReason::NoEnd);
-        }
-        if self.checks.left_to_server_timer && self.bounds.clock == 0 {
-            return Some(VacuousReason::FrozenClock);
-        }
-        if self.contention_expected && !self.global.findings.has_contention {
-            return Some(VacuousReason::NoContention);
-        }
-        None
     }
 }

@@ -29,6 +29,7 @@ pub(super) fn report(host: &SimHost, responses: &[Response], bindings: &Bindings
     for response in responses {
         let line = Arc::<str>::from(format!("{response}\n"));
         host.print(&line.map_tokens(&mut |token| bindings.value_of(token)));
+        host.answer(rowlock_oracle::Answer::of_response(response));
         if let Some(row) = response.to_row() {
             host.emit(Response::STEP, &row);
         }

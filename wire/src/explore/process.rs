@@ -18,6 +18,7 @@ use rowlock_explorer::{ProcessResult, Worker};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
 use rowlock_model::{ErrorClass, Host, Session, Value};
+use rowlock_oracle::Answer;
 
 use super::calls::Calls;
 use super::clock::start_of_second;
@@ -60,6 +61,8 @@ pub(super) async fn act(
     let (mut held, mut last) = (BTreeMap::new(), 0);
     let mut calls = Calls::default();
     let mut listening = BTreeSet::new();
+    // Its output and the errors that it has got tell whether an exit is deliberate.
+    let (mut printed, mut errors) = (String::new(), Vec::new());
     let has_virtual_time = recording.borrow().has_virtual_time();
     let mut node = waiting::follow(recording, host, (ROOT, Input::Start), 0);
     loop {
@@ -82,7 +85,9 @@ pub(super) async fn act(
             // Closing a simulated session cannot fail.
             let _ = session.close().await;
         }
+        printed += &step.behavior.output;
         if let Some(exit) = &step.behavior.exit {
+            host.answer(Answer::of_exit(exit.status(), &printed, &errors));
             // The explorer looks for leaked locks before it closes these.
             idle.into_values().for_each(SimSession::leave_open);
             return Ended(exit.failure().filter(|_| !may_fail));
@@ -128,6 +133,7 @@ pub(super) async fn act(
                 // Exiting because of an injected fault is like a crash.
                 let error = reply.response.error();
                 may_fail |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
+                errors.extend(error.map(|error| Arc::clone(&error.message)));
                 (Input::Reply(at, symbolic(&reply)), 0)
             }
             Arrival::Call(at) => (calls.complete(at, host), 0),

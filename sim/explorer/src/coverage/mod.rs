@@ -7,11 +7,13 @@
 
 mod notes;
 mod reductions;
+mod vacuity;
 
 use std::sync::Arc;
 
+use rowlock_engine::database::Response;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::{DbError, ErrorClass};
+use rowlock_model::{DbError, Dialect, ErrorClass, sql_text};
 use rustc_hash::FxHashMap;
 
 use crate::program::ProcessSpec;
@@ -58,6 +60,9 @@ struct StatementCoverage {
     label: Option<Label>,
     sql: Arc<str>,
     succeeded: bool,
+    /// Whether it writes rows, and whether it has ever affected one.
+    is_write: bool,
+    has_matched: bool,
     /// The first error, preferring one that no injected fault explains.
     error: Option<DbError>,
     /// The first error of class `invalid`, preferring one that is caused by the SQL text.
@@ -104,6 +109,7 @@ impl<'a> Coverage<'a> {
                         for (id, response, child) in trie.responses(node) {
                             if id == pending.id {
                                 statement.record(response, || gives_up(trie, child));
+                                statement.record_writes(response, trie.dialect);
                             }
                         }
                     }
@@ -139,6 +145,8 @@ impl<'a> Coverage<'a> {
                 label: label.cloned(),
                 sql: Arc::clone(sql),
                 succeeded: false,
+                is_write: false,
+                has_matched: false,
                 error: None,
                 invalid: None,
                 deadlocked: false,
@@ -167,7 +175,33 @@ impl<'a> Coverage<'a> {
     }
 }
 
+/// The first words of the statements that write rows, and of their command tags.
+const WRITES: [&str; 5] = ["INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE"];
+
 impl StatementCoverage {
+    fn record_writes(&mut self, response: &HostResponse, dialect: Dialect) {
+        let is_write = |text: &str| {
+            let first = sql_text::words(text, dialect).next().unwrap_or_default();
+            WRITES.iter().any(|word| word.eq_ignore_ascii_case(first))
+        };
+        let results = match response {
+            HostResponse::Exec(Ok(result)) => std::slice::from_ref(result),
+            HostResponse::Batch(Ok(batch)) => &batch.replies,
+            HostResponse::Client(reply) => match &reply.response {
+                Response::Exec(Ok(result)) => std::slice::from_ref(result),
+                Response::Batch(Ok(batch)) => &batch.replies,
+                _ => &[],
+            },
+            _ => &[],
+        };
+        for result in results.iter().filter(|result| is_write(&result.tag)) {
+            self.is_write = true;
+            self.has_matched |= result.affected > 0;
+        }
+        // A statement that fails has no tag.
+        self.is_write |= matches!(response.sql_outcome(), Some(Err(_))) && is_write(&self.sql);
+    }
+
     fn record(&mut self, response: &HostResponse, gives_up: impl FnOnce() -> bool) {
         let error = match response.sql_outcome() {
             None => return,

@@ -125,6 +125,7 @@ impl PropertyChecker {
                 self.check(global, |property| property.kind == PropertyKind::AtEnd)?;
                 global.check_monitors_at_end()?;
                 global.check_serializable()?;
+                global.check_race()?;
                 global.check_pool()?;
             }
             TerminalKind::Stuck if !self.allow_blocked_forever => {

@@ -7,6 +7,7 @@ pub(crate) mod leaks;
 pub(crate) mod liveness;
 pub(crate) mod monitor;
 pub(crate) mod overtime;
+pub(crate) mod race;
 pub(crate) mod serial_order;
 pub(crate) mod serializability;
 pub(crate) mod starvation;

@@ -263,7 +263,10 @@ impl StateAbstraction {
                 (identifier == name, view.places(identifier)).hash(digest);
             }),
         };
-        digest.word(view.places(name));
+        digest.word(
+            view.places(name)
+                .wrapping_add(global.state.processes[process].tally),
+        );
         for conn in global
             .connections_of(process)
             .filter(|_| !view.has_ended[process])
@@ -337,7 +340,11 @@ impl StateAbstraction {
         global.monitor_hashes().for_each(|hash| digest.wide(hash));
         renaming.apply(|| {
             for process in order {
-                view.has_ended[process].hash(&mut digest);
+                (
+                    view.has_ended[process],
+                    global.state.processes[process].tally,
+                )
+                    .hash(&mut digest);
                 if view.has_ended[process] {
                     continue;
                 }

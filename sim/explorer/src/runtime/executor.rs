@@ -97,6 +97,8 @@ pub(crate) struct PollResult {
     pub(crate) ticks: u32,
     /// The output of an external program during this poll.
     pub(crate) output: String,
+    /// The answers of an external program during this poll.
+    pub(crate) answers: Vec<rowlock_oracle::Answer>,
     /// Whether an external program only repeats what it has done before.
     pub(crate) is_repeating: bool,
     /// How the process ended, if it has.
@@ -419,6 +421,7 @@ impl RunningProcess {
             observed: mailbox.observed,
             ticks: std::mem::take(&mut mailbox.ticks),
             output: std::mem::take(&mut mailbox.output),
+            answers: std::mem::take(&mut mailbox.answers),
             is_repeating: mailbox.is_repeating,
             finish: self.finish.clone(),
         }

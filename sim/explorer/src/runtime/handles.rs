@@ -206,6 +206,11 @@ impl SimHost {
         RequestFuture::new(HostRequest::Local(ClientAction::WaitForSignal("".into()))).await;
     }
 
+    /// Records an HTTP response of an external program, or how it exits.
+    pub fn answer(&self, answer: rowlock_oracle::Answer) {
+        mailbox::with_current(|mailbox| mailbox.answers.push(answer));
+    }
+
     /// Records output of an external program, which a counterexample shows.
     pub fn print(&self, text: &str) {
         mailbox::with_current(|mailbox| mailbox.output.push_str(text));

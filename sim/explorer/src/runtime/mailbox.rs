@@ -220,6 +220,7 @@ pub(crate) struct Mailbox {
     pub(super) draws: u64,
     pub(super) ticks: u32,
     pub(super) output: String,
+    pub(super) answers: Vec<rowlock_oracle::Answer>,
     pub(super) is_repeating: bool,
 }
 
@@ -245,6 +246,7 @@ impl Mailbox {
             draws: 0,
             ticks: 0,
             output: String::new(),
+            answers: Vec::new(),
             is_repeating: false,
         }
     }

@@ -8,6 +8,7 @@ use rowlock_model::verdict::{Exploration, Limits, Verdict};
 
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
+use crate::state::deliver::FAILED;
 use crate::state::global::GlobalState;
 use crate::state::trie::NodeId;
 
@@ -16,24 +17,35 @@ const CHOICES_SHOWN: usize = 100;
 
 impl Explorer {
     /// Runs the setup and then `search`. If a limit interrupts either, the verdict is `incomplete`
-    /// unless a violation was found before. `wrap` converts a result that `search` did not produce.
-    pub(crate) fn run_limited<T: AsMut<Exploration>>(
+    /// unless a violation was found before.
+    pub(crate) fn run_limited<T: AsMut<Exploration> + From<Exploration>>(
         self,
-        wrap: fn(Exploration) -> T,
         search: impl FnOnce(&mut ActiveExploration, &Limits) -> Result<T, ExploreError>,
     ) -> Result<T, ExploreError> {
         let (limits, scope) = (self.limits.clone(), self.scope());
         let _limits = limits::enforce(&limits);
         let result = self.start().and_then(|started| match started {
-            Ok(mut run) => run.describing_panics(|run| search(run, &limits)),
-            Err(exploration) => Ok(wrap(exploration)),
+            Ok(mut run) => run.describing_panics(|run| {
+                if let Some(exploration) = run.without_search() {
+                    return Ok(exploration.into());
+                }
+                let mut found = search(run, &limits)?;
+                let verdict = &found.as_mut().verdict;
+                if scope.has_programs
+                    && matches!(verdict, Verdict::Violated(v) if v.property == FAILED)
+                {
+                    run.check_setup()?;
+                }
+                Ok(found)
+            }),
+            Err(exploration) => Ok(exploration.into()),
         });
         let Some(reason) = interrupt::description() else {
             return result;
         };
         let incomplete = Verdict::stopped(reason);
         let Ok(mut result) = result else {
-            return Ok(wrap(Exploration::new(incomplete, scope)));
+            return Ok(Exploration::new(incomplete, scope).into());
         };
         let exploration = result.as_mut();
         match &exploration.verdict {

@@ -3,6 +3,7 @@
 pub(crate) mod delay_bounded;
 pub(crate) mod dfs;
 mod limited;
+mod lockstep;
 pub(crate) mod modes;
 pub(crate) mod outcomes;
 pub(crate) mod parallel;

@@ -1,7 +1,6 @@
 //! Iterative delay bounding, and the steps that follow any search: minimizing its counterexample
 //! and checking liveness.
 
-use std::convert::identity;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::Abstraction;
@@ -36,7 +35,7 @@ impl Explorer {
         self,
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
-        self.run_limited(identity, |run, limits| {
+        self.deferring_probe().run_limited(|run, limits| {
             run.in_passes_and_plans(limits, progress, |run, progress| {
                 run.delay_bounded_pass(limits, progress)
             })

@@ -8,7 +8,7 @@ use rowlock_model::verdict::{Exploration, Limits, Verdict};
 use super::dfs::OnProgress;
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
-use crate::state::global::{Budget, GlobalState};
+use crate::state::global::{Budget, GlobalState, PathAbort};
 use crate::state::learned::Counters;
 
 impl GlobalState {
@@ -22,15 +22,23 @@ impl GlobalState {
 }
 
 impl ActiveExploration {
-    /// Runs `search` [in passes](Self::in_passes) with the default plans, explores the alternative
+    /// Tries the lockstep schedule, runs `search` [in passes](Self::in_passes) with the default plans, explores the alternative
     /// plans, and records the counterexamples if that was requested.
-    pub(crate) fn in_passes_and_plans<T: AsMut<Exploration>>(
+    pub(crate) fn in_passes_and_plans<T: AsMut<Exploration> + From<Exploration>>(
         &mut self,
         limits: &Limits,
         progress: &mut OnProgress<'_>,
         mut search: impl FnMut(&mut Self, &mut OnProgress<'_>) -> Result<T, ExploreError>,
     ) -> Result<T, ExploreError> {
-        let mut found = self.in_passes(&mut |run| search(run, progress))?;
+        let mut found = match self.try_lockstep()? {
+            Some(exploration) => exploration.into(),
+            None => {
+                if let Err(PathAbort::Error(error)) = self.global.run_probe() {
+                    return Err(error);
+                }
+                self.in_passes(&mut |run| search(run, progress))?
+            }
+        };
         self.explore_plans(found.as_mut(), limits, progress)?;
         self.add_traces(found.as_mut());
         Ok(found)

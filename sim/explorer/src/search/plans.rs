@@ -48,6 +48,7 @@ impl GlobalState {
         for monitor in &self.monitors {
             monitor.on_plans(plans);
         }
+        self.update_serial_runs(plans);
     }
 }
 

@@ -27,7 +27,11 @@ impl GlobalState {
     #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
         self.state.path.push(choice);
+        let writes = self.race.is_some().then(|| self.write_count());
         let applied = self.apply_choice(choice);
+        if let Some(before) = writes {
+            self.tally_writes(before);
+        }
         // This takes precedence, because the SQL or the process may have handled the error.
         if interrupt::is_pending() {
             interrupt::attribute(|| self.describe_step(choice));
@@ -210,6 +214,9 @@ impl GlobalState {
         // The clock needs no footprint object, because an advance conflicts with everything.
         if let Some(fault) = fault {
             self.touch(ExplorerObject::Budget(fault));
+        }
+        if !matches!(fault, Some(Fault::Preemption)) {
+            self.mark_disturbed();
         }
         let mut budget = self.state.budget;
         *counter(&mut budget) -= 1;
@@ -449,7 +456,7 @@ impl GlobalState {
     /// Returns whether events are being recorded or monitored.
     #[inline]
     pub(crate) fn is_observed(&self) -> bool {
-        self.config.recording || !self.monitors.is_empty()
+        self.config.recording || !self.monitors.is_empty() || self.race.is_some()
     }
 
     /// Delivers the response to `request` to the client of a connection.

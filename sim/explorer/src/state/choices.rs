@@ -79,7 +79,7 @@ impl GlobalState {
 
     /// Appends the enabled choices other than clock advances and preemptions.
     #[inline(always)]
-    pub(super) fn work_choices(&mut self, out: &mut Vec<Choice>) {
+    pub(crate) fn work_choices(&mut self, out: &mut Vec<Choice>) {
         let is_plain = self.state.budget.losses == 0
             && self.state.budget.cancels == 0
             && self.has_one_session_each();

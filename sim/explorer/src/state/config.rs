@@ -21,6 +21,8 @@ pub(crate) struct Config {
     pub(crate) initial_nodes: Vec<NodeId>,
     /// The server session id of connection 0. The setup may have used lower ids.
     pub(crate) first_session: u8,
+    /// The server's count of writes after the setup.
+    pub(crate) initial_writes: u64,
     /// Whether every process was declared with exactly one session.
     pub(super) one_session_each: bool,
     /// Whether a finished process must have released all its resources.

@@ -15,6 +15,9 @@ use crate::runtime::{Completion, ProcessInput};
 /// be spinning.
 const EMPTY_ROUNDS_MAX: u32 = 1_000;
 
+/// The property that a process violates by ending with an error.
+pub(crate) const FAILED: &str = "failed";
+
 impl GlobalState {
     /// Delivers an event to a process and advances it to its next trie node.
     pub(crate) fn deliver(&mut self, process: usize, event: ProcessInput) -> Result<(), PathAbort> {
@@ -183,6 +186,7 @@ impl GlobalState {
             },
         );
         self.update_timers(process);
+        self.tally_node(process);
         let failed = |property: &str, detail: &str| PathAbort::Violation {
             property: property.to_owned(),
             detail: format!("{}: {detail}", self.config.actors[process].name),
@@ -190,7 +194,10 @@ impl GlobalState {
         match &self.tries[trie].node(id).finish {
             None => Ok(None),
             Some(Completion::Again(local)) => Ok(Some(*local)),
-            Some(Completion::Done) => {
+            Some(Completion::Failed(error)) if !self.is_answer(process) => {
+                Err(failed(FAILED, error))
+            }
+            Some(Completion::Done | Completion::Failed(_)) => {
                 self.effects.finished = !was_done;
                 // Requests that the process sent without awaiting the response still reach the
                 // server.
@@ -203,7 +210,6 @@ impl GlobalState {
                 }
                 Ok(None)
             }
-            Some(Completion::Failed(error)) => Err(failed("failed", error)),
             Some(Completion::Text(message, span)) => Err(PathAbort::Error(ExploreError::Text {
                 message: message.clone(),
                 span: span.clone(),

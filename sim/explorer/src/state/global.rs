@@ -24,6 +24,7 @@ use crate::error::ExploreError;
 use crate::program::ProcessSpec;
 use crate::property::dependency_graph::History;
 use crate::property::monitor::DynMonitor;
+use crate::property::race::RaceCheck;
 use crate::property::serializability::SerializabilityChecker;
 use crate::reduction::footprints::ExplorerObject;
 
@@ -47,6 +48,8 @@ pub(crate) struct ProcessState {
     /// For each of [`Actor::signals`], the number of occurrences that the process has not consumed,
     /// packed into one word.
     pub(crate) signals: u32,
+    /// The digest of its part of the outcome, or 0 if it has none. See `property::race`.
+    pub(crate) tally: u64,
     /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached
     /// because every state reads it.
     pub(crate) sole_request: Option<u32>,
@@ -201,6 +204,8 @@ pub(crate) struct GlobalState {
     pub(crate) counters: Counters,
     pub(crate) learned: Learned,
     pub(crate) findings: Findings,
+    /// The serial outcomes, if `no race` is checked.
+    pub(crate) race: Option<Box<RaceCheck>>,
 
     // Tables and caches. Each thread has its own, so no fingerprint may contain their ids.
     pub(crate) tries: Vec<Trie>,
@@ -302,6 +307,7 @@ impl GlobalState {
                 rounds: 0,
                 sleeps: 0,
                 signals: 0,
+                tally: 0,
                 sole_request: None,
             };
             actors.len()
@@ -312,6 +318,7 @@ impl GlobalState {
             actors,
             initial_nodes: Vec::new(),
             first_session: base.unwrap_or(0),
+            initial_writes: 0,
             one_session_each,
             no_leak: false,
             detect_crashes_immediately,
@@ -352,6 +359,7 @@ impl GlobalState {
                 occurred: vec![false; monitors.len()],
                 ..Findings::default()
             },
+            race: None,
             tries,
             monitors,
             late_requests: FxHashMap::default(),
@@ -793,7 +801,7 @@ impl ProcessState {
     fn hash(&self, history: u128) -> u128 {
         let counts = u64::from(self.sleeps) << 32 | u64::from(self.rounds);
         let tag = PROCESS << 32 | u64::from(self.signals);
-        mix(tag, self.phase as u64, counts).wrapping_add(history)
+        mix(tag, self.phase as u64 ^ self.tally, counts).wrapping_add(history)
     }
 }
 

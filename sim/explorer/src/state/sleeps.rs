@@ -91,10 +91,13 @@ impl GlobalState {
         let wakes_program = self.config.has_programs && self.wake_programs(by);
         if !wakes_program && !self.ends_sleep(Choice::Advance(by)) {
             match self.state.budget.clock.checked_sub(1) {
-                Some(clock) => self.set_budget(Budget {
-                    clock,
-                    ..self.state.budget
-                }),
+                Some(clock) => {
+                    self.set_budget(Budget {
+                        clock,
+                        ..self.state.budget
+                    });
+                    self.mark_disturbed();
+                }
                 None => charges_timeouts = true,
             }
         }
@@ -115,6 +118,34 @@ impl GlobalState {
             self.set_process(process, ProcessState { sleeps, ..old });
         }
         self.db.set_now_micros(now);
+    }
+
+    /// Advances the clock to the end of the next sleep or server timeout of a process that runs
+    /// alone, whatever the bounds. Returns whether there is one.
+    pub(crate) fn end_next_wait(&mut self, process: usize) -> bool {
+        let now = self.db.now_micros();
+        let is_own = |t: &&Timer| usize::from(t.process) == process && t.due - now < FOREVER_MICROS;
+        let timer = self
+            .state
+            .timers
+            .iter()
+            .filter(is_own)
+            .min_by_key(|t| t.due)
+            .copied();
+        let mut deadlines = Vec::new();
+        let mut connections = self.state.connections.iter();
+        if connections.any(|c| usize::from(c.process) == process && c.in_flight.is_some()) {
+            self.db.deadlines(&mut deadlines);
+        }
+        let deadlines = deadlines.into_iter().filter(|at| *at > now);
+        let Some(next) = deadlines.chain(timer.map(|timer| timer.due)).min() else {
+            return false;
+        };
+        if timer.is_some_and(|timer| timer.due == next && self.is_program_sleep(&timer)) {
+            self.set_woken(process, true);
+        }
+        self.db.set_now_micros(next.max(now));
+        true
     }
 
     fn has_sleeps_left(&self, timer: &Timer) -> bool {

@@ -214,7 +214,7 @@ fn observed_context(observed: Observed, context: &PollContext) -> (i64, usize) {
 /// All histories of one program.
 pub(crate) struct Trie {
     program: Program,
-    dialect: Dialect,
+    pub(crate) dialect: Dialect,
     sessions: usize,
     nodes: Vec<Node>,
     /// The digest of the history of each node.
@@ -627,6 +627,11 @@ impl Node {
     /// Returns what an external program printed on the way to this node.
     pub(crate) fn output(&self) -> &str {
         &self.poll_result.output
+    }
+
+    /// Returns the answers that an external program gave on the way to this node.
+    pub(crate) fn answers(&self) -> &[rowlock_oracle::Answer] {
+        &self.poll_result.answers
     }
 
     /// Returns whether an external program only repeats what it has done before.

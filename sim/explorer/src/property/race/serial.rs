@@ -1,0 +1,426 @@
+//! Runs the processes one after another, in every order and with every choice that they make.
+//!
+//! A *turn* belongs to one process, or to one request of an HTTP server. Its sleeps end as soon as it
+//! has nothing else to do. If it has concurrent tasks, the one whose connection got the last reply
+//! continues, so that the tasks also run one after another.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::inconclusive::VacuousReason;
+use rowlock_model::schedule::Choice;
+use rowlock_model::{DbError, ErrorClass};
+use rowlock_oracle::{AnswerKind, Run, SerialRun};
+use rustc_hash::FxHashSet;
+
+use crate::error::ExploreError;
+use crate::program::ProcessSpec;
+use crate::state::choices::is_work;
+use crate::state::global::{GlobalState, PathAbort, Phase};
+use crate::state::learned::Fact;
+use crate::state::trie::Action;
+
+/// The number of steps after which a turn counts as endless, for a program and for other code. A
+/// program has limits of its own, which are lower.
+const STEPS_MAX: (usize, usize) = (100_000, 2_000);
+
+/// The number of states at which the runs may end a turn or branch.
+const STATES_MAX: usize = 10_000;
+
+/// The number of branches on one path, which bounds the recursion.
+const BRANCHES_MAX: usize = 200;
+
+/// The time by which the probe starts later, in microseconds.
+const PROBE_DELAY_MICROS: i64 = 1_000;
+
+const OUTPUT_LINES_SHOWN: usize = 20;
+
+/// A step of a serial run.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Step {
+    Take(Choice),
+    /// The next sleep or timeout of this process ends.
+    Wait(usize),
+}
+
+/// What a process has experienced in a turn.
+#[derive(Clone, Debug, Default)]
+struct Turn {
+    process: usize,
+    /// The connection of the last step.
+    session: Option<u8>,
+    request: Option<Arc<str>>,
+    steps: usize,
+    has_sent: bool,
+    output: String,
+    error: Option<DbError>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct SerialRuns {
+    runs: Vec<SerialRun>,
+    order: Vec<Arc<str>>,
+    path: Vec<Step>,
+    branches: usize,
+    /// The steps of the first complete run.
+    first: Option<Vec<Step>>,
+    visited: FxHashSet<(u128, Vec<Arc<str>>, Option<usize>)>,
+    /// For each process specification, its first turn, or `None` once any has succeeded.
+    failures: BTreeMap<usize, Option<(Turn, Arc<str>)>>,
+    /// A process whose turn did not end.
+    endless: Option<Arc<str>>,
+    /// Why some runs are missing.
+    gap: Option<String>,
+}
+
+impl SerialRuns {
+    /// Collects the runs from the current state, which is restored afterward.
+    pub(super) fn collect(global: &mut GlobalState) -> Result<SerialRuns, PathAbort> {
+        let (mark, counters) = (global.mark(), global.counters);
+        let was_recording = std::mem::replace(&mut global.config.recording, true);
+        let result = loop {
+            let observed = global.observation_count();
+            let mut found = SerialRuns::default();
+            for process in 0..global.state.processes.len() {
+                if global.state.processes[process].phase != Phase::Running {
+                    found.note_answers(global, &Turn::new(global, process));
+                }
+            }
+            let result = found.between_turns(global);
+            global.undo_to(mark);
+            if global.observation_count() == observed {
+                break result.map(|()| found);
+            }
+        };
+        (global.config.recording, global.counters) = (was_recording, counters);
+        result
+    }
+
+    /// Returns the runs with the steps of the first complete one, unless some are missing.
+    pub(super) fn into_complete(self) -> Result<(Vec<SerialRun>, Vec<Step>), VacuousReason> {
+        match (self.gap, self.first) {
+            (Some(gap), _) => Err(VacuousReason::NotExercised(gap)),
+            (None, Some(first)) => Ok((self.runs, first)),
+            (None, None) => {
+                let name = self.endless.unwrap_or_default();
+                Err(VacuousReason::NoSerialEnd(name.to_string()))
+            }
+        }
+    }
+
+    /// Returns whether the runs have not been in this state before, and may continue from it.
+    fn is_new(&mut self, global: &mut GlobalState, turn: Option<usize>) -> bool {
+        if self.visited.len() >= STATES_MAX || self.branches >= BRANCHES_MAX {
+            let reason = "the processes can run one after another in too many ways to compare";
+            self.gap.get_or_insert_with(|| reason.to_owned());
+        }
+        self.gap.is_none()
+            && (self.visited).insert((global.fingerprint(), self.order.clone(), turn))
+    }
+
+    fn between_turns(&mut self, global: &mut GlobalState) -> Result<(), PathAbort> {
+        if !self.is_new(global, None) {
+            return Ok(());
+        }
+        let is_running = |at: &usize| global.state.processes[*at].phase == Phase::Running;
+        let waiting: Vec<usize> = (0..global.state.processes.len())
+            .filter(is_running)
+            .collect();
+        self.runs.push(SerialRun {
+            order: self.order.clone(),
+            is_complete: waiting.is_empty(),
+            run: global.current_run()?,
+        });
+        if waiting.is_empty() {
+            self.first.get_or_insert_with(|| self.path.clone());
+        }
+        for (at, process) in waiting.iter().enumerate() {
+            // The turns of the earlier instances have shown whether instances differ.
+            let differ =
+                global.learned.knows(Fact::NameObserved) || global.db.exposes_session_ids();
+            let role = |p: &usize| (global.config.actors[*p].trie, global.state.processes[*p]);
+            if differ
+                || waiting[..at]
+                    .iter()
+                    .all(|other| role(other) != role(process))
+            {
+                self.branch(global, Turn::new(global, *process), None)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Follows a turn, which starts with `first` if that is given, and undoes it.
+    fn branch(
+        &mut self,
+        global: &mut GlobalState,
+        turn: Turn,
+        first: Option<Choice>,
+    ) -> Result<(), PathAbort> {
+        let (mark, length) = (global.mark(), self.path.len());
+        self.branches += 1;
+        let result = self.follow(global, turn, first);
+        self.branches -= 1;
+        global.undo_to(mark);
+        self.path.truncate(length);
+        match result {
+            // The search reports it.
+            Err(PathAbort::Violation { property, .. }) => {
+                let reason = format!("`{property}` is violated when the processes run in turn");
+                self.gap.get_or_insert(reason);
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    fn follow(
+        &mut self,
+        global: &mut GlobalState,
+        mut turn: Turn,
+        first: Option<Choice>,
+    ) -> Result<(), PathAbort> {
+        let process = turn.process;
+        let is_external = global.config.actors[process].is_external;
+        let mut next = first;
+        while turn.steps
+            < if is_external {
+                STEPS_MAX.0
+            } else {
+                STEPS_MAX.1
+            }
+        {
+            turn.steps += 1;
+            if let Some(choice) = next.take() {
+                self.take(global, &mut turn, choice)?;
+            }
+            let (arrivals, mut work): (Vec<_>, Vec<_>) = (own_choices(global, process).into_iter())
+                .partition(|c| arrival(global, *c).is_some());
+            if let Some(same) = work.iter().find(|c| is_on(global, **c, turn.session)) {
+                work = vec![*same];
+            }
+            if work.is_empty() && global.end_next_wait(process) {
+                self.path.push(Step::Wait(process));
+                continue;
+            }
+            if work.is_empty() && turn.request.is_none() {
+                work.clone_from(&arrivals);
+            }
+            match work[..] {
+                [] if global.state.processes[process].phase == Phase::Running
+                    && arrivals.is_empty() =>
+                {
+                    break;
+                }
+                [] => return self.end_turn(global, &turn),
+                [only] => next = Some(only),
+                _ if !self.is_new(global, Some(process)) => return Ok(()),
+                _ => {
+                    let mut each = work.into_iter();
+                    return each
+                        .try_for_each(|choice| self.branch(global, turn.clone(), Some(choice)));
+                }
+            }
+        }
+        // It waits for a process that comes later in this order, or never exits.
+        let name = &global.config.actors[process].name;
+        self.endless.get_or_insert_with(|| Arc::clone(name));
+        Ok(())
+    }
+
+    fn take(
+        &mut self,
+        global: &mut GlobalState,
+        turn: &mut Turn,
+        choice: Choice,
+    ) -> Result<(), PathAbort> {
+        turn.request = turn.request.take().or_else(|| arrival(global, choice));
+        self.path.push(Step::Take(choice));
+        global.apply(choice)?;
+        let effects = &global.effects;
+        turn.session = effects.session.or(turn.session);
+        turn.has_sent |= effects.response.is_some();
+        if let Some(error) = effects
+            .response
+            .as_ref()
+            .and_then(|response| response.error())
+            && error.class != ErrorClass::TransactionAborted
+        {
+            turn.error = Some(error.clone());
+        }
+        let trie = &global.tries[global.config.actors[turn.process].trie];
+        (turn.output).extend(
+            effects
+                .entered
+                .iter()
+                .map(|(_, node)| trie.node(*node).output()),
+        );
+        Ok(())
+    }
+
+    fn end_turn(&mut self, global: &mut GlobalState, turn: &Turn) -> Result<(), PathAbort> {
+        self.note_answers(global, turn);
+        let trie = global.config.actors[turn.process].trie;
+        let group = global.race().specs[trie].name.as_str().into();
+        self.order.push(turn.request.clone().unwrap_or(group));
+        let result = self.between_turns(global);
+        self.order.pop();
+        result
+    }
+
+    /// Records whether a process has failed in a turn that has ended.
+    fn note_answers(&mut self, global: &GlobalState, turn: &Turn) {
+        let answers = global.tally(turn.process).answers;
+        // A server that refuses every request has a verdict of its own.
+        let is_failure = |answer: &rowlock_oracle::Answer| match answer.kind {
+            AnswerKind::Accepted => false,
+            AnswerKind::Refused => answer.request.is_none(),
+            AnswerKind::Unhandled => true,
+        };
+        let failure = answers.first().filter(|_| answers.iter().all(is_failure));
+        let failure = failure.map(|answer| match &answer.request {
+            Some(request) => (turn.clone(), format!("{request}: {}", answer.text).into()),
+            None => (turn.clone(), Arc::clone(&answer.text)),
+        });
+        let trie = global.config.actors[turn.process].trie;
+        match failure {
+            Some(failure) => drop(self.failures.entry(trie).or_insert(Some(failure))),
+            None => drop(self.failures.insert(trie, None)),
+        }
+    }
+
+    /// Returns the error for a program that fails in every order.
+    pub(super) fn setup_error(&self, specs: &[ProcessSpec]) -> Option<ExploreError> {
+        let mut failures = self.failures.iter().filter(|_| self.gap.is_none());
+        let (spec, (turn, answer)) =
+            failures.find_map(|(at, f)| Some((&specs[*at], f.as_ref()?)))?;
+        Some(turn.setup_error(spec, answer))
+    }
+}
+
+/// Returns the error for the last process that has started, if it is a program that has exited.
+pub(super) fn failure_at_start(
+    global: &GlobalState,
+    specs: &[ProcessSpec],
+) -> Option<ExploreError> {
+    let process = global.config.initial_nodes.len().checked_sub(1)?;
+    let answer = global.node(process).answers().last()?;
+    let spec = &specs[global.config.actors[process].trie];
+    Some(Turn::new(global, process).setup_error(spec, &answer.text))
+}
+
+impl Turn {
+    fn new(global: &GlobalState, process: usize) -> Turn {
+        let trie = &global.tries[global.config.actors[process].trie];
+        let first = trie.node(global.config.initial_nodes[process]);
+        Turn {
+            process,
+            output: first.output().to_owned(),
+            ..Turn::default()
+        }
+    }
+
+    fn setup_error(&self, spec: &ProcessSpec, answer: &str) -> ExploreError {
+        let mut message = format!(
+            "`{}` fails even without concurrency ({answer}), so there is no race to look for\n\
+             likely cause: {}",
+            spec.name,
+            self.likely_cause()
+        );
+        let lines: Vec<&str> = self.output.lines().collect();
+        if !lines.is_empty() {
+            message += "\nits output:";
+            let tail = &lines[lines.len().saturating_sub(OUTPUT_LINES_SHOWN)..];
+            message.extend(tail.iter().flat_map(|line| ["\n  ", line]));
+        }
+        ExploreError::Setup(message)
+    }
+
+    fn likely_cause(&self) -> String {
+        match &self.error {
+            Some(error) if error.is_invalid_sql() => {
+                format!("the setup lacks part of the schema, or the SQL is wrong: {error}")
+            }
+            Some(error) => format!("the rows of the setup do not suit a statement: {error}"),
+            None if self.has_sent => "the setup lacks a row that it needs".to_owned(),
+            None => "it sent no statement, so it cannot start, or does not connect to DATABASE_URL"
+                .to_owned(),
+        }
+    }
+}
+
+/// Returns the choices in which a process makes progress.
+fn own_choices(global: &mut GlobalState, process: usize) -> Vec<Choice> {
+    let mut choices = Vec::new();
+    global.work_choices(&mut choices);
+    choices.retain(|choice| is_work(*choice) && global.process_of(*choice) == Some(process));
+    choices
+}
+
+fn action(global: &GlobalState, choice: Choice) -> Option<(usize, &Action)> {
+    let Choice::Step(process, request) = choice else {
+        return None;
+    };
+    let (_, pending) = global.node(process.0.into()).find(request.0)?;
+    Some((process.0.into(), &pending.action))
+}
+
+/// Returns the title of the HTTP request that arrives in a choice, if one does.
+fn arrival(global: &GlobalState, choice: Choice) -> Option<Arc<str>> {
+    match action(global, choice)? {
+        (_, Action::Local(ClientAction::Receive(title))) => Some(Arc::clone(title)),
+        _ => None,
+    }
+}
+
+/// Returns whether a choice sends a statement on a connection, or only closes one.
+fn is_on(global: &GlobalState, choice: Choice, session: Option<u8>) -> bool {
+    match action(global, choice) {
+        Some((process, Action::Run(local, _))) => {
+            session == Some(global.find_connection(process, *local) as u8)
+        }
+        _ => matches!(choice, Choice::DetectDisconnect(_)),
+    }
+}
+
+/// Repeats the steps of a run a little later and with gaps between generated keys. Returns `None` if
+/// the processes then behave differently.
+pub(super) fn repeat_with_key_gaps(
+    global: &mut GlobalState,
+    steps: &[Step],
+) -> Result<Option<Run>, PathAbort> {
+    let (mark, counters) = (global.mark(), global.counters);
+    // An unsuccessful exit is accepted while there is no oracle.
+    global.race().oracle = None;
+    global.db.set_key_gaps(true);
+    let now = global.db.now_micros();
+    global.db.set_now_micros(now + PROBE_DELAY_MICROS);
+    let mut repeat = || {
+        for step in steps {
+            let has_followed = match *step {
+                Step::Wait(process) => global.end_next_wait(process),
+                Step::Take(choice) => {
+                    let mut enabled = Vec::new();
+                    global.work_choices(&mut enabled);
+                    enabled.contains(&choice) && global.apply(choice).map(|()| true)?
+                }
+            };
+            if !has_followed {
+                return Ok(None);
+            }
+        }
+        global
+            .is_complete()
+            .then(|| global.current_run())
+            .transpose()
+    };
+    let result = repeat();
+    global.db.set_key_gaps(false);
+    global.undo_to(mark);
+    global.counters = counters;
+    match result {
+        Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => Ok(None),
+        result => result,
+    }
+}
