@@ -80,7 +80,7 @@ def test_an_inconclusive_verdict_is_not_a_pass(rowlock):
 
 
 def test_built_in_checks_apply_without_an_invariant(rowlock):
-    rowlock.setup(SCHEMA).process(read_then_write, count=2).assert_violated("serializable")
+    rowlock.setup(SCHEMA).process(read_then_write, count=2).assert_violated("no race")
 
 
 def test_a_function_without_arguments_uses_the_environment(rowlock, monkeypatch):

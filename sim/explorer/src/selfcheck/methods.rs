@@ -1,7 +1,6 @@
 //! The [`Explorer`] methods that run the self-checks.
 
 use std::collections::BTreeSet;
-use std::convert::identity;
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::Abstraction;
@@ -132,7 +131,7 @@ impl Explorer {
     /// # Errors
     /// See [`run`](Self::run).
     pub fn run_dpor(self, progress: &mut OnProgress<'_>) -> Result<Exploration, ExploreError> {
-        self.run_limited(identity, |run, limits| {
+        self.run_limited(|run, limits| {
             run.in_passes_and_plans(limits, progress, |run, progress| {
                 run.dpor_pass(limits, progress)
             })

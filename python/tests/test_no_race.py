@@ -1,0 +1,177 @@
+"""The default check, on programs that are given no property."""
+
+import secrets
+import sys
+import uuid
+from datetime import datetime, timezone
+from decimal import Decimal
+
+import psycopg
+import pytest
+
+from rowlock import RowlockError, report
+
+SCHEMA = """
+CREATE TABLE account (id int PRIMARY KEY, balance numeric, version int, seen timestamptz);
+CREATE TABLE job (id int PRIMARY KEY, state text, owner text, token int, lease timestamptz);
+CREATE TABLE log (id serial PRIMARY KEY, code text UNIQUE, at timestamptz DEFAULT now());
+CREATE TABLE outbox (id serial PRIMARY KEY, payload jsonb);
+INSERT INTO account VALUES (1, 100, 0);
+INSERT INTO job VALUES (1, 'ready', NULL, 0), (2, 'ready', NULL, 0);
+"""
+
+
+def connect(url):
+    return psycopg.connect(url, autocommit=True)
+
+
+def add_log(db):
+    sql = "INSERT INTO log (code) VALUES (%s) RETURNING id"
+    (key,) = db.execute(sql, [secrets.token_hex(12)]).fetchone()
+    db.execute("INSERT INTO outbox (payload) VALUES (%s)", [f'{{"log": {key}}}'])
+
+
+def drain(url):
+    db, name = connect(url), f"worker-{uuid.uuid4()}"
+    while True:
+        with db.transaction():
+            sql = "SELECT id FROM job WHERE state = 'ready' ORDER BY id LIMIT 1"
+            if not (job := db.execute(sql + " FOR UPDATE SKIP LOCKED").fetchone()):
+                return
+            report(f"job {job[0]} handled")
+            db.execute("UPDATE job SET state = 'done', owner = %s WHERE id = %s", [name, *job])
+
+
+def try_lock(url):
+    db = connect(url)
+    with db.transaction():
+        if db.execute("SELECT pg_try_advisory_xact_lock(1)").fetchone()[0]:
+            db.execute("UPDATE account SET balance = balance + 1, seen = now()")
+
+
+def version_guard(url):
+    db = connect(url)
+    balance, version = db.execute("SELECT balance, version FROM account").fetchone()
+    sql = "UPDATE account SET balance = %s, version = version + 1 WHERE version = %s"
+    if not db.execute(sql, [balance - 10, version]).rowcount:
+        sys.exit("somebody else was faster")
+
+
+def retry(url):
+    db = connect(url)
+    db.isolation_level = psycopg.IsolationLevel.SERIALIZABLE
+    for _ in range(3):
+        try:
+            with db.transaction():
+                add_log(db)
+                (balance,) = db.execute("SELECT balance FROM account").fetchone()
+                db.execute("UPDATE account SET balance = %s", [balance - 10])
+            return
+        except psycopg.errors.SerializationFailure:
+            pass
+    sys.exit(3)
+
+
+def unique_token(url):
+    add_log(connect(url))
+
+
+def fenced_lease(url):
+    db = connect(url)
+    claim = db.execute(
+        "UPDATE job SET token = token + 1, lease = now() + interval '30 s' WHERE id = 1 AND "
+        "state = 'ready' AND (lease IS NULL OR lease < now()) RETURNING token"
+    ).fetchone()
+    if claim:
+        db.execute("UPDATE job SET state = 'done' WHERE id = 1 AND token = %s", claim)
+
+
+@pytest.mark.parametrize("crashes", [0, 1])
+@pytest.mark.parametrize(
+    "program", [drain, try_lock, version_guard, retry, unique_token, fenced_lease]
+)
+def test_a_correct_program_holds(rowlock, program, crashes):
+    result = rowlock.setup(SCHEMA).process(program, count=2).crashes(crashes).assert_holds()
+    assert ("outcomes after a fault not compared" in " ".join(str(result).split())) == bool(crashes)
+
+
+def withdraw(url):
+    db = connect(url)
+    (balance,) = db.execute("SELECT balance FROM account").fetchone()
+    db.execute("UPDATE account SET balance = %s", [balance - 10])
+
+
+def test_a_lost_update_in_autocommit_is_found_unless_its_column_is_ignored(rowlock):
+    result = rowlock.setup(SCHEMA).process(withdraw, count=2).assert_violated("no race")
+    assert "account.balance is 90 instead of 80" in " ".join(str(result).split())
+    rowlock.ignore("account.balance").assert_holds()
+    with pytest.raises(RowlockError, match="no such table or column"):
+        rowlock.ignore("acount").check()
+
+
+def test_a_reference_to_the_row_of_another_process_is_found(rowlock):
+    def program(url):
+        db = connect(url)
+        db.execute("INSERT INTO log DEFAULT VALUES")
+        (key,) = db.execute("SELECT max(id) FROM log").fetchone()
+        db.execute("INSERT INTO outbox (payload) VALUES (%s)", [f'{{"log": {key}}}'])
+
+    rowlock.setup(SCHEMA).process(program, count=2).assert_violated("no race")
+
+
+def test_an_event_that_happens_twice_is_found(rowlock):
+    def program(url):
+        db = connect(url)
+        if db.execute("SELECT 1 FROM account WHERE version = 0").fetchone():
+            report("mail sent")
+            db.execute("UPDATE account SET version = 1")
+
+    result = rowlock.setup(SCHEMA).process(program, count=2).assert_violated("no race")
+    assert "`mail sent` happens twice instead of once" in " ".join(str(result).split())
+
+
+def test_two_successful_deletions_are_a_warning(rowlock):
+    def delete(url):
+        db = connect(url)
+        if not db.execute("SELECT 1 FROM account").fetchone():
+            sys.exit(4)
+        db.execute("DELETE FROM account")
+
+    result = rowlock.setup(SCHEMA).process(delete, count=2).assert_holds()
+    assert "can be accepted twice" in " ".join(str(result).split())
+
+
+def test_an_error_that_needs_concurrency_is_a_failure(rowlock):
+    def program(url):
+        db = connect(url)
+        if not db.execute("SELECT 1 FROM log").fetchone():
+            db.execute("INSERT INTO log (code) VALUES ('only')")
+
+    rowlock.setup(SCHEMA).process(program, count=2).assert_violated("failed")
+
+
+@pytest.mark.parametrize("has_property", [False, True])
+def test_a_program_that_fails_alone_is_an_error_in_the_setup(rowlock, has_property):
+    if has_property:
+        rowlock.never("overdrawn", "SELECT 1 WHERE false")
+    with pytest.raises(RowlockError, match=r"(?s)status 2.*lacks part of the schema.*Traceback"):
+        rowlock.process(withdraw, count=2).check()
+
+
+def test_writes_that_never_match_a_row_are_vacuous(rowlock):
+    def program(url):
+        connect(url).execute("UPDATE account SET version = 1 WHERE id = 2")
+
+    result = rowlock.setup(SCHEMA).allow_no_contention().process(program, count=2).check()
+    assert result.verdict == "vacuous"
+    assert "no write ever matched a row" in str(result)
+
+
+@pytest.mark.parametrize("binary", [False, True])
+def test_serializable_repeats_a_statement_with_its_parameter_types(rowlock, binary):
+    def program(url):
+        mark = "%b" if binary else "%t"
+        sql = f"UPDATE account SET balance = balance + {mark}, seen = {mark} WHERE id = {mark}"
+        connect(url).execute(sql, [Decimal("1.5"), datetime(2030, 1, 1, tzinfo=timezone.utc), 1])
+
+    rowlock.setup(SCHEMA).guarantees("serializable").process(program, count=2).assert_holds()
