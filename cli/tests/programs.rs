@@ -191,6 +191,15 @@ fn generated_values_do_not_change_the_report() {
 }
 
 #[test]
+fn a_program_without_timers_or_random_choices_gets_no_note() {
+    let command = shell_command("UPDATE counter SET n = n + 1, owner = :uuid, due = :due");
+    let options = ["--at-end", "SELECT n FROM counter WHERE n <> 2"];
+    let checked = run(directory().path(), &options, &command);
+    assert_reports(&checked, 0, &[" holds "]);
+    assert!(!checked.1.contains("note:"), "{}", checked.1);
+}
+
+#[test]
 fn hints_name_flags_instead_of_the_keys_of_a_file() {
     let command = shell_command("UPDATE counter SET n = n + 1 WHERE due IS NULL OR due < now()");
     let checked = run(directory().path(), &[], &command);

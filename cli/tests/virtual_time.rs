@@ -28,7 +28,8 @@ fn a_lease_expires_while_workers_poll() {
         "--at-least-once",
         "lease 2",
     ]);
-    assert_reports(&holds, 0, &["polling ends after 60 s idle"]);
+    let expected = ["polling ends after 60 s idle", "saw monotonic time pass"];
+    assert_reports(&holds, 0, &expected);
 }
 
 #[test]

@@ -148,12 +148,19 @@ fn requests_arrive_at_a_single_server_in_every_order() {
 fn statements_after_the_response_are_explored() {
     let body = "header; BEGIN; UPDATE counter SET n = n + 1; respond 201; COMMIT";
     let options = [&NO_LOST_UPDATE[..], &["--header", "X-Key: 7"]].concat();
-    let expected = [
-        " holds ",
-        "2 requests on separate replicas",
-        "to POST / with 201",
-    ];
-    assert_reports(&send(&[body], &options), 0, &expected);
+    let checked = send(&[body], &options);
+    assert_reports(&checked, 0, &[" holds ", "2 requests on separate replicas"]);
+    assert!(!checked.1.contains("note:"), "{}", checked.1);
+}
+
+#[test]
+fn a_redirect_is_noted_unless_the_request_changed_rows() {
+    let options = ["--never", "SELECT FROM counter WHERE n > 2"];
+    let ignored = send(&["SELECT n FROM counter; respond 302"], &options);
+    assert_reports(&ignored, 3, &["responded to POST / with 302"]);
+    let handled = send(&["UPDATE counter SET n = n + 1; respond 302"], &options);
+    assert_reports(&handled, 0, &[" holds "]);
+    assert!(!handled.1.contains("note:"), "{}", handled.1);
 }
 
 #[test]

@@ -14,6 +14,7 @@ use rowlock_model::http::Response;
 use rowlock_model::note::Note;
 
 use super::recording::{Recording, Step};
+use super::supervision;
 use super::symbols::Bindings;
 use super::tokens::Tokens;
 
@@ -73,13 +74,20 @@ fn outcomes(recording: &Recording) -> BTreeMap<&str, BTreeMap<Option<u16>, &Resp
     outcomes
 }
 
-/// Returns a note on the statuses with which a server has responded to each request.
+/// Returns the notes on a server. The statuses of a request are listed if it may never have reached
+/// its handler, as after a redirect to a login page.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let describe = |status: &Option<u16>| status.map_or("nothing".to_owned(), |s| s.to_string());
     let outcomes = outcomes(recording);
-    let timers = (recording.has_virtual_time() && !outcomes.is_empty())
+    let timers = (supervision::has_timers(recording) && !outcomes.is_empty())
         .then(|| format!("`{name}` saw no timer fire between its requests or after them"));
-    let notes = outcomes.into_iter().map(|(request, by_status)| {
+    // Changes cannot be attributed to one of several requests.
+    let has_effect = outcomes.len() == 1 && recording.has_changed_rows_for_request();
+    let is_handled = |response: &&Response| {
+        matches!(response.status, Ok(..300)) || (response.is_accepted() && has_effect)
+    };
+    let doubtful = (outcomes.iter()).filter(|(_, by_status)| !by_status.values().any(is_handled));
+    let notes = doubtful.map(|(request, by_status)| {
         let statuses: Vec<String> = by_status.keys().map(describe).collect();
         let statuses = statuses.join(" or ");
         format!("`{name}` responded to {request} with {statuses}")

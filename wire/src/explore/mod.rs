@@ -39,8 +39,10 @@ use rowlock_program::{Denial, Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
 use self::recording::{Recording, Step};
-use self::symbols::Symbol;
 use crate::{Greeting, protocol_of};
+
+/// The real time for which a program must be idle to count as sleeping. Runtimes pause for less.
+const SHORTEST_SLEEP: Duration = Duration::from_millis(10);
 
 /// When to stop following a program. Reaching a limit makes the verdict `incomplete`, unless a
 /// violation is found.
@@ -252,31 +254,15 @@ impl ExternalProgram for SharedRecording {
 
     fn notes(&self) -> Vec<Note> {
         let (name, recording) = (&self.name, self.recording.borrow());
-        let symbols = || recording.steps().flat_map(|step| &step.symbols);
-        let readings = || recording.steps().flat_map(|step| &step.readings);
+        let reads_clock = recording.steps().any(|step| !step.readings.is_empty());
+        let has_slept = (recording.steps()).any(|step| step.behavior.slept >= SHORTEST_SLEEP);
         let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);
-        let is_random = |symbol: &Symbol| {
-            *symbol
-                == Symbol::Uuid {
-                    is_time_ordered: false,
-                }
-        };
         let has_failed = |step: &Step| step.behavior.exit.iter().any(|e| *e != Exit::Success);
         let has_real_time = !recording.has_virtual_time();
         let assumptions = [
             (
-                symbols().any(is_random),
-                "generates random UUIDs; only one sort order of them was explored",
-            ),
-            (
-                has_real_time && readings().next().is_some(),
-                "reads its clock; no time was taken to pass in its sleeps, or between a reply and \
-                 the next reading",
-            ),
-            (
-                readings().any(|reading| !reading.is_in_seconds),
-                "sends fractions of seconds; its readings were taken to differ from all others, \
-                 even if it rounds them to milliseconds",
+                has_real_time && reads_clock && has_slept,
+                "reads its clock, but no time was taken to pass in its sleeps",
             ),
             (
                 has_real_time && requests.any(|(_, request)| listens(request)),

@@ -84,6 +84,12 @@ fn advise(start: &str, denial: &Denial) -> Note {
     }
 }
 
+/// Returns whether the program has acted on a virtual timer. A timer that is merely set says
+/// nothing, because most runtimes and drivers have some.
+pub(super) fn has_timers(recording: &Recording) -> bool {
+    (recording.steps()).any(|step| step.behavior.waking.micros() > 0)
+}
+
 /// Returns the notes for a verdict without a violation.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let mut notes = Vec::from_iter(recording.denials.note(name));
@@ -98,6 +104,7 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let has_longer_sleep = (recording.steps())
         .any(|step| u128::from(step.behavior.waking.micros().unsigned_abs()) > idle_micros);
     let has_polled = recording.steps().any(|step| step.repetition.is_polling());
+    let has_timers = has_timers(recording);
     let assumptions = [
         (
             recording.has_idled,
@@ -126,14 +133,7 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
             ),
         ),
         (
-            mode != VirtualTime::Off,
-            note(
-                "ran with one outcome of each random choice, sleeps rounded to 10 ms, and no delay \
-                 between its start or a reply and its next reading of a clock",
-            ),
-        ),
-        (
-            mode == VirtualTime::Timers,
+            has_timers && mode == VirtualTime::Timers,
             note(
                 "saw time pass only in its own sleeps, and none of its timers fired while it \
                  awaited a reply; to explore both, ",
@@ -141,7 +141,7 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
             .setting(Setting::FullVirtualTime, ""),
         ),
         (
-            mode == VirtualTime::WallClock,
+            has_timers && mode == VirtualTime::WallClock,
             note(
                 "saw monotonic time pass only in sleeps that ran to their end, and no timer fire \
                  while it awaited a reply; to explore both, ",
@@ -149,7 +149,7 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
             .setting(Setting::FullVirtualTime, ""),
         ),
         (
-            mode == VirtualTime::Full,
+            has_timers && mode == VirtualTime::Full,
             note(
                 "had timers without a visible effect fire only when it next ran, and others fire \
                  while it awaited a reply only within ",

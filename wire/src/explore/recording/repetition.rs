@@ -101,6 +101,14 @@ fn shows_change(input: &Input) -> bool {
 }
 
 impl Recording {
+    /// Returns whether a statement has changed rows after the arrival of an HTTP request.
+    pub(in crate::explore) fn has_changed_rows_for_request(&self) -> bool {
+        let mut edges = self.nodes.iter().filter_map(|node| node.parent.as_ref());
+        edges.any(|(parent, input)| {
+            self.recorded(*parent).behavior.has_received_request && shows_change(input)
+        })
+    }
+
     /// Classifies the step that follows `parent`.
     pub(super) fn repetition(&self, parent: NodeId, input: &Input, step: &Behavior) -> Repetition {
         // The requests of a server resemble each other, and each of them must be finished.
