@@ -31,6 +31,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 /// and would not otherwise finish reacting.
 const SHORT_TIMERS: Duration = Duration::from_millis(6);
 
+/// How long a thread may compute while others wait for their turn. It may be spinning on a lock.
+const LONGEST_TURN: Duration = Duration::from_secs(5);
+
 #[derive(Debug)]
 enum Runner {
     Process(Box<Process>),
@@ -228,12 +231,18 @@ impl Instance {
             true => self.is_asleep(),
             false => self.is_quiet(),
         };
+        // The program may have written something just before it fell asleep.
+        if is_asleep && self.advance()? {
+            return Ok(false);
+        }
+        if (is_asleep || self.last_traffic.elapsed() > LONGEST_TURN) && self.pass_turn() {
+            return Ok(false);
+        }
         if is_asleep && self.http.as_mut().is_some_and(Client::probe) {
             self.note_traffic();
             return Ok(false);
         }
-        // The program may have written something just before it fell asleep.
-        if !is_asleep || self.advance()? {
+        if !is_asleep {
             return Ok(false);
         }
         let is_short = |deadline: Duration| deadline <= self.short_timers_end;
@@ -308,6 +317,16 @@ impl Instance {
         }
     }
 
+    /// Lets the next thread run that waits for its turn. Returns whether there is one.
+    fn pass_turn(&mut self) -> bool {
+        let has_passed = self.supervisor().is_some_and(Supervisor::pass_turn);
+        if has_passed {
+            self.last_traffic = Instant::now();
+            self.detector.reset();
+        }
+        has_passed
+    }
+
     fn note_traffic(&mut self) {
         self.last_traffic = Instant::now();
         self.detector.reset();
@@ -373,6 +392,8 @@ impl Instance {
             // Everything that is checked between the readings holds while all threads sleep.
             let mut grace = match self.sockets.backlog() {
                 Backlog::Empty => Duration::ZERO,
+                // The reader may be waiting for its turn.
+                Backlog::Unread if self.has_held_threads() => Duration::ZERO,
                 Backlog::Unread => SHORT_GRACE,
                 Backlog::InTransit => return false,
             };
@@ -390,6 +411,10 @@ impl Instance {
             return !threads.is_empty() && self.detector.confirm(first, &threads, grace);
         }
         false
+    }
+
+    fn has_held_threads(&self) -> bool {
+        (self.supervisor()).is_some_and(|supervisor| !supervisor.held_threads().is_empty())
     }
 
     fn is_quiet(&self) -> bool {

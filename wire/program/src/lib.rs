@@ -13,6 +13,9 @@
 //! kernel whether any bytes are still in transit. Other systems wait for a quiet period instead;
 //! see [`has_exact_idle_detection`].
 //!
+//! The threads of a supervised Python or Ruby program take turns. Whenever the others sleep,
+//! [`Instance::is_idle`] lets the next one run, so such a program advances only while it is called.
+//!
 //! A program that waits for a timer is idle too. So an idle program without an outstanding request
 //! has not necessarily finished; only [`Activity::Exited`] means that.
 

@@ -150,6 +150,8 @@ impl Process {
     pub(crate) fn threads(&self) -> Vec<ThreadId> {
         let mut threads = self.tree.threads();
         let supervisor = self.supervisor().filter(|_| !threads.is_empty());
+        let held = supervisor.map(Supervisor::held_threads).unwrap_or_default();
+        threads.retain(|thread| !held.contains(&thread.tid));
         threads.extend(supervisor.map(|supervisor| ThreadId {
             pid: std::process::id().cast_signed(),
             tid: supervisor.tracer_id(),

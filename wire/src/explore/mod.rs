@@ -164,7 +164,7 @@ impl Stop {
             .hint(&format!("another run {second}"))
             .hint(
                 "only UUIDs and timestamps may differ; seed random numbers, and do not send \
-                 process IDs or measured durations",
+                 process IDs or measured durations, or let threads race for connections",
             ),
             Stop::Unsupported(sql, error) => Cutoff::new(&format!(
                 "`{name}` uses the protocol in a way that is {}",

@@ -47,7 +47,7 @@ mod linux {
     use nix::errno::Errno;
     use nix::libc;
     use nix::sys::personality::{self, Persona};
-    use nix::sys::signal::Signal;
+    use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
     use nix::sys::{prctl, ptrace};
     use nix::unistd::Pid;
     use seccompiler::BpfProgram;
@@ -57,6 +57,9 @@ mod linux {
 
     /// The time that an interrupt is given to wake the reader of a timerfd.
     const INTERRUPT_DELAY: Duration = Duration::from_millis(2);
+
+    /// The signal that wakes a tracer. It is ignored by default, so a stray one does no harm.
+    const WAKEUP: Signal = Signal::SIGURG;
 
     /// Makes the process that `command` starts a tracee of the starting thread, under `filter`.
     pub(crate) fn trace_on_exec(command: &mut Command, filter: BpfProgram) {
@@ -80,6 +83,23 @@ mod linux {
         // SAFETY: `status` outlives the call.
         let tid = unsafe { libc::waitpid(-1, &mut status, libc::__WALL | libc::__WNOTHREAD) };
         Ok((Pid::from_raw(Errno::result(tid)?), status))
+    }
+
+    /// Lets [`wake_tracer`] interrupt the calling thread.
+    pub(crate) fn accept_wakeups() {
+        extern "C" fn do_nothing(_: libc::c_int) {}
+        let handler = SigHandler::Handler(do_nothing);
+        let action = SigAction::new(handler, SaFlags::empty(), SigSet::empty());
+        // SAFETY: The handler does nothing, and the previous one is not used.
+        let _ = unsafe { sigaction(WAKEUP, &action) };
+        let _ = SigSet::from(WAKEUP).thread_unblock();
+    }
+
+    /// Makes [`wait_for_tracee`] fail with `EINTR` on a thread of this process.
+    pub(crate) fn wake_tracer(tid: Pid) {
+        let (process, signal) = (Pid::this().as_raw(), WAKEUP as libc::c_int);
+        // SAFETY: The call takes integers.
+        unsafe { libc::syscall(libc::SYS_tgkill, process, tid.as_raw(), signal) };
     }
 
     /// Resumes a tracee with a signal, which may be a real-time signal or 0.

@@ -37,6 +37,14 @@ impl Supervisor {
         match self.0 {}
     }
 
+    pub fn held_threads(&self) -> Vec<i32> {
+        match self.0 {}
+    }
+
+    pub fn pass_turn(&self) -> bool {
+        match self.0 {}
+    }
+
     pub fn exit_status(&self) -> Option<ExitStatus> {
         match self.0 {}
     }

@@ -3,6 +3,7 @@
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
 //! * `time`, `timerfd`, `identity` and `network` answer the calls.
+//! * `turns` runs the threads of an interpreter one at a time.
 //! * `listeners` finds out who listens at an address.
 
 mod filter;
@@ -13,6 +14,7 @@ mod network;
 mod time;
 mod timerfd;
 mod tracer;
+mod turns;
 
 use std::io;
 use std::process::{Command, ExitStatus};
@@ -126,6 +128,26 @@ impl Supervisor {
     /// Returns the ID of the thread that serves the program. While it runs, the program is not idle.
     pub fn tracer_id(&self) -> i32 {
         self.tracer_id.as_raw()
+    }
+
+    /// Returns the real IDs of the threads that are stopped until it is their turn. In a virtual
+    /// environment, the threads of Python and Ruby run one at a time.
+    pub fn held_threads(&self) -> Vec<i32> {
+        let state = lock(&self.state);
+        state.held().map(|(_, tid, _)| tid.as_raw()).collect()
+    }
+
+    /// Lets the next of the [`held_threads`](Self::held_threads) run, and returns whether there is
+    /// one. Their order is reproducible if all other threads sleep during each call.
+    pub fn pass_turn(&self) -> bool {
+        let mut state = lock(&self.state);
+        let is_waiting = state.held().next().is_some();
+        state.turn.is_over = is_waiting;
+        drop(state);
+        if is_waiting {
+            sys::wake_tracer(self.tracer_id);
+        }
+        is_waiting
     }
 
     /// Returns the exit status of the first process, or `None` while it runs.

@@ -23,6 +23,7 @@ use super::listeners::numbered_entries;
 use super::lock;
 use super::memory::Memory;
 use super::time::{Clock, UNAVAILABLE, Wait};
+use super::turns::{Scheduling, Turn};
 use crate::{Config, NetworkUse, sys};
 
 const OPTIONS: Options = Options::PTRACE_O_EXITKILL
@@ -102,6 +103,7 @@ pub(super) struct Thread {
     pub(super) clock_streak: u32,
     /// The pipe that it was last told to open in place of a timerfd.
     pub(super) timer_pipe: Option<PipeReader>,
+    pub(super) scheduling: Scheduling,
 }
 
 /// Everything that is known about a program.
@@ -116,6 +118,7 @@ pub(super) struct State {
     pub(super) timer_pipes: BTreeSet<u64>,
     pub(super) network: NetworkUse,
     pub(super) exit_status: Option<ExitStatus>,
+    pub(super) turn: Turn,
     /// New threads that stopped before their creator reported them.
     unannounced: BTreeSet<Pid>,
     threads_created: usize,
@@ -125,12 +128,14 @@ pub(super) struct State {
 
 /// Serves the tracees of the calling thread until none is left.
 pub(super) fn run(state: &Mutex<State>) {
+    sys::accept_wakeups();
     loop {
         match sys::wait_for_tracee() {
             Ok((tid, status)) => lock(state).handle(tid, status),
             Err(Errno::EINTR) => {}
             Err(_) => return,
         }
+        lock(state).pass_turn();
     }
 }
 
@@ -148,6 +153,7 @@ impl State {
             timer_pipes: BTreeSet::new(),
             network: NetworkUse::default(),
             exit_status: None,
+            turn: Turn::default(),
             unannounced: BTreeSet::new(),
             threads_created: 0,
             has_options: false,
@@ -184,6 +190,7 @@ impl State {
             interrupted: None,
             clock_streak: 0,
             timer_pipe: None,
+            scheduling: Scheduling::Free,
         };
         self.threads.insert(tid, thread);
         self.processes.extend((tid == process).then_some(tid));
@@ -240,13 +247,14 @@ impl State {
                 Ok(())
             }
         };
-        sys::resume(tid, self.thread(tid).pending.is_some(), signal);
+        self.resume(tid, signal);
     }
 
     fn start_program(&mut self, tid: Pid) -> nix::Result<()> {
         // The thread that called `execve` has taken over the ID of its process, and is alone.
         (self.threads).retain(|other, thread| *other == tid || thread.process != tid);
         self.thread(tid).pending = None;
+        self.thread(tid).scheduling = Scheduling::Free;
         match self.config.environment {
             Some(_) => self.patch_auxiliary_vector(tid),
             None => Ok(()),
@@ -262,12 +270,13 @@ impl State {
         let (process, parent) = (creator.process, creator.parent);
         if Path::new(&format!("/proc/{process}/task/{child}")).exists() {
             self.add_thread(child, process, parent, random);
+            self.schedule_new_thread(tid, child);
         } else {
             creator.pending = is_virtual.then_some((call, OnExit::TranslateChild));
             self.add_thread(child, child, Some(process), random);
         }
         if self.unannounced.remove(&child) {
-            sys::resume(child, false, 0);
+            self.resume(child, 0);
         }
         Ok(())
     }
