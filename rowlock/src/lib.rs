@@ -24,6 +24,7 @@
 //! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
 //! | `sqlite` | yes | The simulated SQLite |
 //! | `live` | no | `Confirm`, `run::check`, replays, and sessions on real servers, through Tokio |
+//! | `tls` | no | TLS for the commands that require it of PostgreSQL. `live` includes it |
 //! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
 //! | `tools` | no | All of the above, and the rest of the `rowlock` command: `shard`, `init`, `locks`, `serve` and `bench` |
 //!

@@ -76,7 +76,8 @@ impl Instance {
         environment: Option<Environment>,
         allows_network: Option<bool>,
     ) -> Result<Instance, ProgramError> {
-        let sockets = Sockets::listen(*protocol)?;
+        // A task has no `PGSSLMODE`, so its driver would pay for a handshake that it merely prefers.
+        let sockets = Sockets::listen(*protocol, !matches!(kind, Kind::Task(_)))?;
         let endpoint = sockets.endpoint();
         let (kind, http) = match kind {
             Kind::Server(kind, requests) => (&**kind, Some(Client::new(requests)?)),

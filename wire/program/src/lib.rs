@@ -2,8 +2,8 @@
 //!
 //! A [`Program`] describes how to start a command, a function in a fork server or a Rust future.
 //! Each [`Instance`] of it gets a listening socket of its own, so every connection can be
-//! attributed without the program's cooperation. This crate only moves bytes; it does not know the
-//! database protocol. All calls block, and the caller needs no async runtime.
+//! attributed without the program's cooperation. This crate only moves bytes, and decrypts them if the
+//! program asks for TLS (see [`Transport`]). All calls block, and the caller needs no async runtime.
 //!
 //! # Idle detection
 //!
@@ -33,6 +33,7 @@ mod service;
 mod sockets;
 mod supervised;
 mod task;
+mod transport;
 mod tree;
 mod watchdog;
 
@@ -53,6 +54,7 @@ pub use network::Denial;
 pub use rowlock_supervisor::{Address, Environment, Supervisor};
 pub use supervised::Supervised;
 pub use task::report;
+pub use transport::Transport;
 pub use watchdog::kill_all;
 
 /// Describes how to start a program. Cheap to clone.

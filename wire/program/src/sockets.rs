@@ -9,6 +9,7 @@ use rustix::event::{PollFd, PollFlags};
 use socket2::SockRef;
 
 use crate::peer::Diagnostics;
+use crate::transport::{Plain, Transport};
 use crate::{Activity, ConnectionId, Endpoint, WireProtocol};
 
 /// The most that one call reads from a stream, so that an endless writer cannot block the caller.
@@ -41,12 +42,17 @@ struct Connection {
     /// The ports of the program's end and of ours.
     ports: (u16, u16),
     state: State,
+    transport: Box<dyn Transport>,
     unwritten: VecDeque<u8>,
     written: u64,
 }
 
 impl Connection {
-    fn new(stream: TcpStream, ports: (u16, u16)) -> io::Result<Connection> {
+    fn new(
+        stream: TcpStream,
+        ports: (u16, u16),
+        transport: Box<dyn Transport>,
+    ) -> io::Result<Connection> {
         stream.set_nonblocking(true)?;
         // On macOS this fails if the program has already reset the connection.
         let _ = stream.set_nodelay(true);
@@ -54,6 +60,7 @@ impl Connection {
             stream,
             ports,
             state: State::Open,
+            transport,
             unwritten: VecDeque::new(),
             written: 0,
         })
@@ -62,6 +69,7 @@ impl Connection {
     /// Writes as much as possible, and returns whether that was anything.
     fn flush(&mut self) -> bool {
         let before = self.written;
+        self.unwritten.extend(self.transport.take_output());
         while !self.unwritten.is_empty() {
             match self.stream.write(self.unwritten.as_slices().0) {
                 Ok(count) => {
@@ -118,10 +126,11 @@ pub(crate) struct Sockets {
     accepted: u32,
     outgoing: u32,
     relayed: u32,
+    offers_tls: bool,
 }
 
 impl Sockets {
-    pub(crate) fn listen(protocol: WireProtocol) -> io::Result<Sockets> {
+    pub(crate) fn listen(protocol: WireProtocol, offers_tls: bool) -> io::Result<Sockets> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
         let port = listener.local_addr()?.port();
@@ -133,6 +142,7 @@ impl Sockets {
             accepted: 0,
             outgoing: 0,
             relayed: 0,
+            offers_tls,
         })
     }
 
@@ -149,7 +159,8 @@ impl Sockets {
         let ports = (stream.peer_addr()?.port(), stream.local_addr()?.port());
         let id = ConnectionId(ConnectionId::FIRST_OUTGOING + self.outgoing);
         self.outgoing += 1;
-        self.connections.insert(id, Connection::new(stream, ports)?);
+        let connection = Connection::new(stream, ports, Box::<Plain>::default())?;
+        self.connections.insert(id, connection);
         Ok(id)
     }
 
@@ -158,7 +169,8 @@ impl Sockets {
         let ports = (port, stream.local_addr()?.port());
         let id = ConnectionId(ConnectionId::FIRST_RELAYED + self.relayed);
         self.relayed += 1;
-        self.connections.insert(id, Connection::new(stream, ports)?);
+        let connection = Connection::new(stream, ports, Box::<Plain>::default())?;
+        self.connections.insert(id, connection);
         Ok(id)
     }
 
@@ -169,13 +181,14 @@ impl Sockets {
 
     pub(crate) fn send(&mut self, id: ConnectionId, bytes: &[u8]) {
         if let Some(connection) = self.open_connection(id) {
-            connection.unwritten.extend(bytes);
+            connection.transport.send(bytes);
             connection.flush();
         }
     }
 
     pub(crate) fn close(&mut self, id: ConnectionId) {
         if let Some(connection) = self.open_connection(id) {
+            connection.transport.close();
             connection.state = State::Flushing;
             connection.flush();
         }
@@ -201,13 +214,16 @@ impl Sockets {
         self.connections.retain(|&id, connection| {
             has_traffic |= connection.flush();
             let mut bytes = Vec::new();
-            let has_ended = read_available(&connection.stream, &mut bytes);
+            let mut has_ended = read_available(&connection.stream, &mut bytes);
             has_traffic |= has_ended || !bytes.is_empty();
             let is_reported = connection.state == State::Open;
             if !bytes.is_empty() {
                 connection.acknowledge();
                 if is_reported {
-                    activities.push(Activity::Data(id, bytes));
+                    let mut plain = Vec::new();
+                    has_ended |= connection.transport.receive(&bytes, &mut plain);
+                    connection.flush();
+                    activities.extend((!plain.is_empty()).then_some(Activity::Data(id, plain)));
                 }
             }
             if has_ended && is_reported {
@@ -229,7 +245,12 @@ impl Sockets {
                     _ => return Err(error),
                 },
             };
-            let connection = Connection::new(stream, (address.port(), self.endpoint.port))?;
+            let transport = match self.offers_tls {
+                true => self.endpoint.protocol.transport(),
+                false => Box::<Plain>::default(),
+            };
+            let ports = (address.port(), self.endpoint.port);
+            let connection = Connection::new(stream, ports, transport)?;
             let id = ConnectionId(self.accepted);
             self.accepted += 1;
             self.connections.insert(id, connection);

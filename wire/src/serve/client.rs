@@ -5,6 +5,7 @@ use std::io::{ErrorKind, Read, Write};
 use bytes::{Buf, BytesMut};
 use rowlock_engine::protocol::ClientRequest;
 use rowlock_model::schedule::SessionId;
+use rowlock_program::Transport;
 use rustix::event::{PollFd, PollFlags};
 
 use super::socket::Stream;
@@ -19,6 +20,7 @@ const MAX_UNSENT_BYTES: usize = 64 << 20;
 
 pub(super) struct Client {
     stream: Box<dyn Stream>,
+    transport: Box<dyn Transport>,
     pub(super) connection: Box<dyn ClientConnection>,
     /// `None` once the session has ended. The socket stays open until the output is sent.
     pub(super) session: Option<SessionId>,
@@ -38,12 +40,14 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn new(
         stream: Box<dyn Stream>,
+        transport: Box<dyn Transport>,
         connection: Box<dyn ClientConnection>,
         session: Option<SessionId>,
         key: (i32, i32),
     ) -> Client {
         Client {
             stream,
+            transport,
             connection,
             session,
             key,
@@ -86,7 +90,9 @@ impl Client {
             Err(error) if is_transient(error.kind()) => {}
             Ok(0) | Err(_) => self.has_hung_up = true,
             Ok(count) => {
-                self.connection.receive(&buffer[..count]);
+                let mut plain = Vec::new();
+                self.has_hung_up = self.transport.receive(&buffer[..count], &mut plain);
+                self.connection.receive(&plain);
                 self.read_ahead_bytes = match self.is_waiting() {
                     true => self.read_ahead_bytes + count,
                     false => 0,
@@ -97,8 +103,11 @@ impl Client {
 
     /// Sends as much output as the socket accepts.
     pub(super) fn write(&mut self) {
-        self.unsent
-            .extend_from_slice(&self.connection.take_output());
+        self.transport.send(&self.connection.take_output());
+        if self.session.is_none() {
+            self.transport.close();
+        }
+        self.unsent.extend_from_slice(&self.transport.take_output());
         while !self.unsent.is_empty() {
             match self.stream.write(&self.unsent) {
                 Err(error) if is_transient(error.kind()) => return,

@@ -347,7 +347,8 @@ impl<'a> Server<'a> {
                 Ok(session) => protocol.attach(*session),
                 Err(error) => connection.terminate(error),
             }
-            let client = Client::new(stream, connection, session.ok(), (pid, secret));
+            let transport = self.listener.endpoint().protocol.transport();
+            let client = Client::new(stream, transport, connection, session.ok(), (pid, secret));
             self.clients.push(client);
             self.accepted += 1;
         }

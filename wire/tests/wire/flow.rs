@@ -14,15 +14,19 @@ fn with_table() -> (TestServer, Raw) {
 }
 
 #[test]
-fn startup_refuses_encryption_and_negotiates_the_version() {
+fn startup_negotiates_encryption_and_the_version() {
     let server = TestServer::simulated();
-    let mut client = server.socket();
-    for code in [80_877_104_u32, 80_877_103] {
+    let ask = |client: &mut Raw, code: u32| {
         client.send(&[packet(&code.to_be_bytes())]);
         let mut answer = [0];
         client.stream.read_exact(&mut answer).unwrap();
-        assert_eq!(&answer, b"N");
-    }
+        answer[0]
+    };
+    let (gssapi, tls) = (80_877_104, 80_877_103);
+    let mut encrypted = server.socket();
+    assert_eq!([gssapi, tls].map(|code| ask(&mut encrypted, code)), *b"NS");
+    let mut client = server.socket();
+    assert_eq!(ask(&mut client, gssapi), b'N');
     let greeting = client.exchange(&[startup(0, &["_pq_.x", "1", "application_name", "app"])]);
     assert!(greeting.starts_with("v(3.0,1) R "), "{greeting}");
     assert!(greeting.contains("S(application_name,app)"), "{greeting}");

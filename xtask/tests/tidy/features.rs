@@ -43,6 +43,7 @@ fn a_feature_compiles_only_what_it_provides() {
         ("rowlock-claims/mutations", "actors"),
         ("rowlock-lnd", "actors"),
         ("rowlock-explorer/selfcheck", ""),
+        ("rustls", ""),
         ("sqlx", ""),
     ];
     for feature in ["postgres", "mysql", "sqlite", "actors"] {

@@ -1,0 +1,144 @@
+//! PostgreSQL's negotiation of TLS, with a self-signed certificate that exists only in memory.
+
+use std::error::Error;
+use std::io::{Read, Write};
+use std::sync::{Arc, LazyLock};
+
+use rustls::pki_types::PrivatePkcs8KeyDer;
+use rustls::{ServerConfig, ServerConnection};
+
+use super::Transport;
+
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
+const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
+
+/// The first byte of a TLS handshake. No startup packet is long enough to begin with it.
+const HANDSHAKE_RECORD: u8 = 0x16;
+
+/// `None` if no key could be generated, in which case TLS is declined.
+static CONFIG: LazyLock<Option<Arc<ServerConfig>>> = LazyLock::new(|| configure().ok());
+
+fn configure() -> Result<Arc<ServerConfig>, Box<dyn Error>> {
+    let generated = rcgen::generate_simple_self_signed(["localhost".into(), "127.0.0.1".into()])?;
+    let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
+    #[expect(deprecated, reason = "loopback needs no post-quantum key exchange")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let mut config = ServerConfig::builder_with_provider(provider)
+        .with_safe_default_protocol_versions()?
+        .with_no_client_auth()
+        .with_single_cert(vec![generated.cert.der().clone()], key.into())?;
+    config.alpn_protocols = vec![b"postgresql".to_vec()];
+    // PostgreSQL sends none either, and they would lie unread in an idle client's socket.
+    config.send_tls13_tickets = 0;
+    Ok(Arc::new(config))
+}
+
+fn start_session() -> Option<Box<ServerConnection>> {
+    let mut session = ServerConnection::new(Arc::clone(CONFIG.as_ref()?)).ok()?;
+    session.set_buffer_limit(None);
+    Some(Box::new(session))
+}
+
+#[derive(Debug)]
+enum Phase {
+    /// The client has not chosen yet. These bytes may be the beginning of a request.
+    Negotiating(Vec<u8>),
+    Plain,
+    Encrypted(Box<ServerConnection>),
+}
+
+/// A transport that uses TLS if the client asks for it.
+#[derive(Debug)]
+pub(super) struct OptionalTls {
+    phase: Phase,
+    /// The output that is not encrypted.
+    output: Vec<u8>,
+}
+
+impl Default for OptionalTls {
+    fn default() -> OptionalTls {
+        OptionalTls {
+            phase: Phase::Negotiating(Vec::new()),
+            output: Vec::new(),
+        }
+    }
+}
+
+impl OptionalTls {
+    /// Processes the first bytes of a connection, like [`Transport::receive`].
+    fn negotiate(&mut self, bytes: Vec<u8>, plain: &mut Vec<u8>) -> bool {
+        if bytes.len() < SSL_REQUEST.len() && SSL_REQUEST.starts_with(&bytes) {
+            self.phase = Phase::Negotiating(bytes);
+            return false;
+        }
+        // The server declines this one, and the client may then ask for TLS.
+        if bytes == GSS_REQUEST {
+            plain.extend(bytes);
+            return false;
+        }
+        let is_direct = bytes.first() == Some(&HANDSHAKE_RECORD);
+        let is_wanted = is_direct || bytes == SSL_REQUEST;
+        let session = is_wanted.then(start_session).flatten();
+        let is_accepted = session.is_some();
+        self.phase = session.map_or(Phase::Plain, Phase::Encrypted);
+        if is_accepted && !is_direct {
+            self.output.push(b'S');
+            return false;
+        }
+        self.receive(&bytes, plain)
+    }
+}
+
+fn decrypt(session: &mut ServerConnection, mut bytes: &[u8], plain: &mut Vec<u8>) -> bool {
+    while !bytes.is_empty() {
+        let (Ok(1..), Ok(state)) = (session.read_tls(&mut bytes), session.process_new_packets())
+        else {
+            return true;
+        };
+        // This fails with `WouldBlock` once it has read all there is.
+        let _ = session.reader().read_to_end(plain);
+        if state.peer_has_closed() {
+            session.send_close_notify();
+            return true;
+        }
+    }
+    false
+}
+
+impl Transport for OptionalTls {
+    fn receive(&mut self, bytes: &[u8], plain: &mut Vec<u8>) -> bool {
+        match &mut self.phase {
+            Phase::Negotiating(start) => {
+                let bytes = [&std::mem::take(start), bytes].concat();
+                self.negotiate(bytes, plain)
+            }
+            Phase::Plain => {
+                plain.extend_from_slice(bytes);
+                false
+            }
+            Phase::Encrypted(session) => decrypt(session, bytes, plain),
+        }
+    }
+
+    fn send(&mut self, plain: &[u8]) {
+        match &mut self.phase {
+            // The buffer has no limit, so this cannot fail.
+            Phase::Encrypted(session) => drop(session.writer().write_all(plain)),
+            Phase::Negotiating(_) | Phase::Plain => self.output.extend_from_slice(plain),
+        }
+    }
+
+    fn close(&mut self) {
+        if let Phase::Encrypted(session) = &mut self.phase {
+            session.send_close_notify();
+        }
+    }
+
+    fn take_output(&mut self) -> Vec<u8> {
+        let mut output = std::mem::take(&mut self.output);
+        if let Phase::Encrypted(session) = &mut self.phase {
+            while session.wants_write() && session.write_tls(&mut output).is_ok() {}
+        }
+        output
+    }
+}
