@@ -65,9 +65,16 @@ impl ConfirmationReport {
             Confirmation::Confirmed(Evidence::Outcomes) => {
                 format!("confirmed {place}: every statement had the same result{ignored}")
             }
-            Confirmation::Unforced { reproduced, rounds } => {
+            Confirmation::Unforced {
+                reproduced,
+                rounds,
+                difference,
+            } => {
+                let cause = difference
+                    .as_ref()
+                    .map_or(String::new(), |d| format!(": {d}"));
                 format!(
-                    "reproduced {reproduced} of {rounds} {place}{ignored}; the order cannot be forced"
+                    "reproduced {reproduced} of {rounds} {place}{ignored}; the order cannot be forced{cause}"
                 )
             }
             Confirmation::Refuted(difference) => format!("not confirmed {place}: {difference}"),

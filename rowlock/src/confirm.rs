@@ -31,7 +31,8 @@ const IMPLICIT_PROPERTIES: [&str; 2] = ["failed", "stuck"];
 /// The query of a violated [`never`](Explorer::never) or [`at_end`](Explorer::at_end) property must
 /// also return a row on the server. The result is inconclusive for a property that is Rust code, such
 /// as a [`Monitor`](crate::Monitor) or a check of effects, and for a test that has both kinds of
-/// process.
+/// process. The statements of a `process` cannot show a race, a leak, a stuck run or a violation of
+/// `serializable`, so for those the result is inconclusive too.
 pub trait Confirm: Sized {
     /// Explores all interleavings, and reruns the counterexample if there is one.
     ///

@@ -85,6 +85,18 @@ impl Reply {
         Some((statement.statement_id(), statement.num_params().into()))
     }
 
+    /// Returns whether an `UPDATE` matched a row. The count of affected rows may omit the rows that
+    /// it left unchanged, so only the text of its OK packet tells.
+    pub(crate) fn has_matched_row(&self) -> bool {
+        const LABEL: &[u8] = b"Rows matched: ";
+        let bodies = self.packets.iter().map(|packet| &packet.body);
+        let is_ok = |body: &&Vec<u8>| body.first() == Some(&0);
+        let mut texts = bodies
+            .filter(is_ok)
+            .flat_map(|b| b.windows(LABEL.len() + 1));
+        texts.any(|text| text.starts_with(LABEL) && !text.ends_with(b"0"))
+    }
+
     /// Decodes the complete reply to `sql`, which was sent with the status `before`.
     pub(crate) fn decode(&self, sql: &str, before: TransactionStatus) -> BatchResult {
         if let Form::Results(format) = self.form {

@@ -1,6 +1,7 @@
 //! Evaluates the properties of a case during a run.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use rowlock_model::{ErrorClass, Guarantee, Row, Value};
 use rowlock_scenarios::Case;
@@ -9,6 +10,7 @@ use rowlock_scenarios::scenario::{Test, When};
 
 use super::Halt;
 use super::execution::{Execution, Observation};
+use super::outcome::{Baseline, Start, is_answer};
 
 /// The property that is violated if a process is blocked forever.
 pub(super) const STUCK: &str = "stuck";
@@ -17,7 +19,8 @@ pub(super) const STUCK: &str = "stuck";
 pub(super) const FAILURE: &str = "failed";
 
 /// The built-in checks that can be evaluated from outside the server.
-pub(super) const OBSERVABLE: [Guarantee; 2] = [Guarantee::NoDeadlock, Guarantee::NoLeak];
+pub(super) const OBSERVABLE: [Guarantee; 3] =
+    [Guarantee::NoDeadlock, Guarantee::NoLeak, Guarantee::NoRace];
 
 /// A violated property.
 #[derive(Debug)]
@@ -31,6 +34,11 @@ pub(super) struct Checks<'a> {
     case: &'a Case,
     /// The only property to check, or `None` for all that the case has.
     only: Option<&'a str>,
+    baseline: &'a Baseline,
+    /// The start of the run, if its outcome is compared with `baseline`.
+    start: Option<Start>,
+    /// The label of a process that has failed, but that also fails without concurrency.
+    pub(super) excused: Option<Arc<str>>,
     monitors: Vec<(EventMonitor, EventState)>,
     finding: Option<Finding>,
     /// The names of the `sometimes` properties that have been satisfied.
@@ -40,16 +48,25 @@ pub(super) struct Checks<'a> {
 }
 
 impl<'a> Checks<'a> {
-    pub(super) fn new(case: &'a Case, only: Option<&'a str>) -> Checks<'a> {
+    /// Starts the checks of a run whose processes have not started yet.
+    pub(super) fn new(
+        case: &'a Case,
+        only: Option<&'a str>,
+        baseline: &'a Baseline,
+        run: &mut Execution<'_>,
+    ) -> Result<Checks<'a>, Halt> {
         let monitors = EventMonitor::for_case(case).into_iter();
-        Checks {
+        Ok(Checks {
             case,
             only,
+            baseline,
+            start: (baseline.has_oracle().then(|| run.record_outcome())).transpose()?,
+            excused: None,
             monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
             finding: None,
             occurred: BTreeSet::new(),
             skipped: None,
-        }
+        })
     }
 
     fn is_checked(&self, property: &str) -> bool {
@@ -104,8 +121,12 @@ impl<'a> Checks<'a> {
                     }
                 }
                 Observation::Failed(process, reason) => {
-                    let label = &run.members[process].label;
-                    self.report(FAILURE, format!("{label}: {reason}"));
+                    let label = Arc::clone(&run.members[process].label);
+                    if (self.baseline).fails_serially(&self.case.processes[process].group) {
+                        self.excused = Some(label);
+                    } else if !is_answer(run, self.case, process)? {
+                        self.report(FAILURE, format!("{label}: {reason}"));
+                    }
                 }
                 Observation::Deadlock(victim) => {
                     let detail = format!("the statement of {victim} was aborted by a deadlock");
@@ -123,6 +144,13 @@ impl<'a> Checks<'a> {
         for at in 0..self.monitors.len() {
             let (monitor, state) = &self.monitors[at];
             self.report_monitor(at, monitor.at_end(state));
+        }
+        let name = Guarantee::NoRace.name();
+        if let Some(start) = &self.start
+            && self.is_checked(name)
+            && let Some(detail) = self.baseline.find_race(run, self.case, start)?
+        {
+            self.report(name, detail);
         }
         Ok(self.finding.take())
     }

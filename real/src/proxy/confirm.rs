@@ -2,7 +2,7 @@
 //!
 //! The schedule only guides the run. Whatever order results, a violation of the property on the
 //! server confirms the finding. The results of the statements are compared to explain a run that
-//! has no violation, and for the properties that cannot be observed from outside the server.
+//! has no violation, and for the anomalies, which consist of the rows that were read and written.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,15 +19,16 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
-use super::checks::{Checks, FAILURE, OBSERVABLE};
+use super::checks::{Checks, FAILURE, OBSERVABLE, STUCK};
 use super::database::Database;
-use super::differences::{Differences, shape};
+use super::differences::{Differences, OtherValues, shape};
 use super::execution::{Execution, Policy};
+use super::outcome::{Baseline, SerialRuns};
 use super::pause::{Pauses, can_pause};
-use super::process::Phase;
+use super::process::{Member, Phase};
 use super::request::Request;
-use super::runner::Histories;
-use super::{Halt, Interrupt, ProxyError};
+use super::runner::{AGREEMENT_INTERVAL, Histories};
+use super::{Halt, Interrupt, ProxyError, check_interrupt, serializable};
 use crate::harness::free::{MYSQL_TABLES, POSTGRES_DELAYS, mysql_delays};
 
 /// The `deadlock_timeout` of the planned victims in successive attempts. The server checks once per
@@ -45,6 +46,9 @@ const PATIENCE: Duration = Duration::from_secs(1);
 
 /// How long the processes may be idle after the end of the schedule.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a stuck run is watched if it has a timer that cannot be made to expire.
+const TIMER_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a notification may take to arrive.
 const NOTIFICATION_DELAY: Duration = Duration::from_millis(100);
@@ -99,6 +103,8 @@ pub(super) struct Counterexample<'a> {
 /// The result of one run.
 struct Attempt<'a> {
     is_violated: bool,
+    /// Why the server's run is no violation, if that needs saying.
+    reason: Option<String>,
     differences: Differences<'a>,
 }
 
@@ -134,12 +140,36 @@ fn try_confirm(
     }
     let points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
     let evidence = evidence(case, violation);
+    let baseline = baseline(database, counterexample, interrupt)?;
     let (mut difference, mut outcomes, mut ignored) = (None, Vec::new(), Vec::new());
+    let (mut reason, mut earlier) = (None, OtherValues::new());
     let mut run = |database: &mut Database, mode| {
-        let mut run = attempt(database, counterexample, mode, interrupt)?;
-        if run.is_violated && evidence == Evidence::Outcomes {
-            run.differences.ignored.retain(|sql| !ignored.contains(sql));
-            ignored.append(&mut run.differences.ignored);
+        if evidence == Evidence::Outcomes && !earlier.is_empty() {
+            // This makes the setup and the clock generate other values.
+            database.forget_setup().map_err(Halt::Error)?;
+            std::thread::sleep(AGREEMENT_INTERVAL);
+        }
+        let mut run = attempt(database, counterexample, &baseline, mode, interrupt)?;
+        let differences = &mut run.differences;
+        differences.first = differences.unexplained(&earlier);
+        if evidence == Evidence::Outcomes && differences.first.is_none() {
+            if let Some(reason) = differences.uncompared.take() {
+                return Err(Halt::Limit(reason));
+            }
+            if matches!(
+                guarantee(case, violation),
+                Some(Guarantee::CanFinish | Guarantee::NoStarvation)
+            ) {
+                let reason = "every statement had the same result, but one run cannot show that a \
+                              process never makes progress";
+                return Err(Halt::Limit(reason.to_owned()));
+            }
+            run.is_violated = true;
+            differences.ignored.retain(|sql| !ignored.contains(sql));
+            ignored.append(&mut differences.ignored);
+        }
+        if differences.first_in_form.is_none() || evidence == Evidence::Property {
+            earlier = std::mem::take(&mut differences.values);
         }
         Ok::<_, Halt>(run)
     };
@@ -147,6 +177,7 @@ fn try_confirm(
         for timeout in VICTIM_TIMEOUTS {
             let run = run(database, Mode::Forced(timeout))?;
             (difference, outcomes) = (run.differences.first, run.differences.outcomes);
+            reason = run.reason;
             if run.is_violated {
                 return Ok(ConfirmationRun {
                     confirmation: Confirmation::Confirmed(evidence),
@@ -164,8 +195,12 @@ fn try_confirm(
     let is_forced = points.is_empty() && !events.iter().any(is_clock_choice);
     if is_forced && (database.can_suspend_backends() || !has_waiters) {
         let same = "the run followed the counterexample, but the property was not violated";
+        let text = match (reason, difference) {
+            (Some(reason), Some(difference)) => format!("{reason}; {difference}"),
+            (reason, difference) => reason.or(difference).unwrap_or(same.into()),
+        };
         return Ok(ConfirmationRun {
-            confirmation: Confirmation::Refuted(difference.unwrap_or(same.into())),
+            confirmation: Confirmation::Refuted(text),
             outcomes,
             ignored,
         });
@@ -180,11 +215,64 @@ fn try_confirm(
         rounds += 1;
     }
     Ok(ConfirmationRun {
-        confirmation: Confirmation::Unforced { reproduced, rounds },
+        confirmation: Confirmation::Unforced {
+            reproduced,
+            rounds,
+            difference,
+        },
         // The rounds do not keep to the order of the events.
         outcomes: Vec::new(),
         ignored,
     })
+}
+
+/// Runs the processes one after another, if the property needs that.
+fn baseline(
+    database: &mut Database,
+    counterexample: Counterexample<'_>,
+    interrupt: Interrupt<'_>,
+) -> Result<Baseline, Halt> {
+    let (case, violation) = (counterexample.case, counterexample.violation);
+    let is_race = guarantee(case, violation) == Some(Guarantee::NoRace);
+    if !is_race && violation.property != FAILURE {
+        return Ok(Baseline::default());
+    }
+    let mut serial = SerialRuns {
+        database,
+        case,
+        policy: policy(counterexample, Mode::Forced(NO_DEADLOCK_CHECK)),
+        interrupt,
+    };
+    match serial.baseline(is_race || case.guarantees.contains(&Guarantee::NoRace)) {
+        Ok(Baseline {
+            endless: Some(label),
+            ..
+        }) if is_race => Err(Halt::Limit(format!(
+            "{label} does not end in any serial order"
+        ))),
+        // Workers that never exit have no serial run in which they could fail.
+        Err(Halt::Limit(_)) if !is_race => check_interrupt(interrupt).map(|()| Baseline::default()),
+        result => result,
+    }
+}
+
+fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
+    let (case, violation) = (counterexample.case, counterexample.violation);
+    let events = &violation.schedule.events[..];
+    let victims = events
+        .iter()
+        .filter(|e| matches!(e.choice, Choice::Deadlock(_)));
+    let deadlock_timeout = |label: &str| match mode {
+        _ if !victims.clone().any(|e| belongs_to(&e.actor, label)) => NO_DEADLOCK_CHECK,
+        Mode::Forced(timeout) => timeout,
+        Mode::Racing(_) => VICTIM_TIMEOUTS[0],
+    };
+    Policy {
+        deadlock_timeouts: (case.processes.iter().map(|p| deadlock_timeout(&p.label))).collect(),
+        patience: PATIENCE,
+        controls_timers: events.iter().any(is_wake) || violation.property == STUCK,
+        ..Policy::default()
+    }
 }
 
 /// Returns whether the event chooses the second in which a program reads its clock. A real program
@@ -204,10 +292,16 @@ fn is_handshake(event: &Event) -> bool {
     (event.statement.iter()).any(|statement| statement.is(ProtocolStep::Connect))
 }
 
-fn evidence(case: &Case, violation: &Violation) -> Evidence {
+/// Returns the built-in check that is violated, unless the user's property has that name.
+fn guarantee(case: &Case, violation: &Violation) -> Option<Guarantee> {
     let is_declared = (case.properties.iter()).any(|p| *p.name == *violation.property);
-    match violation.property.parse::<Guarantee>() {
-        Ok(guarantee) if !is_declared && !OBSERVABLE.contains(&guarantee) => Evidence::Outcomes,
+    violation.property.parse().ok().filter(|_| !is_declared)
+}
+
+fn evidence(case: &Case, violation: &Violation) -> Evidence {
+    match guarantee(case, violation) {
+        Some(Guarantee::Serializable) => Evidence::Property,
+        Some(guarantee) if !OBSERVABLE.contains(&guarantee) => Evidence::Outcomes,
         _ => Evidence::Property,
     }
 }
@@ -226,26 +320,14 @@ fn belongs_to(actor: &str, process: &str) -> bool {
 fn attempt<'a>(
     database: &mut Database,
     counterexample: Counterexample<'a>,
+    baseline: &Baseline,
     mode: Mode,
     interrupt: Interrupt<'_>,
 ) -> Result<Attempt<'a>, Halt> {
     let (case, violation) = (counterexample.case, counterexample.violation);
     database.reset(case, interrupt)?;
     let events = &violation.schedule.events[..];
-    let victims = events
-        .iter()
-        .filter(|e| matches!(e.choice, Choice::Deadlock(_)));
-    let deadlock_timeout = |label: &str| match mode {
-        _ if !victims.clone().any(|e| belongs_to(&e.actor, label)) => NO_DEADLOCK_CHECK,
-        Mode::Forced(timeout) => timeout,
-        Mode::Racing(_) => VICTIM_TIMEOUTS[0],
-    };
-    let policy = Policy {
-        deadlock_timeouts: (case.processes.iter().map(|p| deadlock_timeout(&p.label))).collect(),
-        patience: PATIENCE,
-        controls_timers: events.iter().any(is_wake),
-        ..Policy::default()
-    };
+    let policy = policy(counterexample, mode);
     let mut histories = Histories::default();
     let mut run = Execution::new(database, policy, &mut histories, interrupt)?;
     let mut points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
@@ -261,6 +343,12 @@ fn attempt<'a>(
         }
     }
     let pauses = Pauses::install(&mut run, &database.runtime, &points)?;
+    let mut checks = Checks::new(case, Some(&violation.property), baseline, &mut run)?;
+    let guarantee = guarantee(case, violation);
+    let is_serializable = guarantee == Some(Guarantee::Serializable);
+    if is_serializable {
+        run.log_commits();
+    }
     run.holds_reports = true;
     run.start_processes(case)?;
     let mut differences = Differences::new(case, violation, counterexample.server_ids);
@@ -274,7 +362,6 @@ fn attempt<'a>(
         differences: &mut differences,
         ends_idle: false,
     };
-    let mut checks = Checks::new(case, Some(&violation.property));
     let mut is_violated = checks.after_step(&mut follower.run)?.is_some();
     for number in 0..events.len() {
         if is_violated || !follower.follow(number)? {
@@ -284,21 +371,53 @@ fn attempt<'a>(
     }
     let programs_wait = |e: &Event| is_wake(e) || (e.statement.iter()).any(|s| is_listen(&s.sql));
     follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
-    if evidence(case, violation) == Evidence::Outcomes {
-        is_violated = follower.differences.first.is_none();
-        if is_violated && let Some(reason) = follower.differences.uncompared.take() {
-            return Err(Halt::Limit(reason));
+    follower.ends_idle &= guarantee != Some(Guarantee::NoRace) && violation.property != STUCK;
+    let (mut reason, mut history) = (None, None);
+    if !is_violated && evidence(case, violation) == Evidence::Property {
+        let needs_end = guarantee == Some(Guarantee::NoRace) || is_serializable;
+        match follower.drain(&mut checks)? {
+            End::Violated => is_violated = true,
+            End::Finished if is_serializable => history = Some(follower.run.history()?),
+            End::Finished if needs_end => {
+                reason = Some("the outcome is also that of a serial order".to_owned());
+            }
+            End::Unfinished if needs_end || violation.property == STUCK => {
+                let difference = follower.differences.first.iter().map(|d| format!("; {d}"));
+                let reason = "the run did not end".to_owned() + &String::from_iter(difference);
+                return Err(Halt::Limit(reason));
+            }
+            End::Finished | End::Unfinished => {}
         }
-    } else if !is_violated {
-        is_violated = follower.drain(&mut checks)?;
     }
     drop(follower);
+    if let Some(history) = history {
+        let order = serializable::find_order(database, case, &history, interrupt)?;
+        is_violated = order.is_none();
+        reason = order.map(|order| match order.is_empty() {
+            true => "a serial order gives the same results".to_owned(),
+            false => format!("the serial order {order} gives the same results"),
+        });
+    }
+    if let Some(label) = checks.excused.filter(|_| violation.property == FAILURE) {
+        reason = Some(format!(
+            "{label} also fails when the processes run one after another"
+        ));
+    }
     // A program that took another path may fail for an unrelated reason.
     let is_unrelated = violation.property == FAILURE && differences.has_diverged;
     Ok(Attempt {
         is_violated: is_violated && !is_unrelated,
+        reason,
         differences,
     })
+}
+
+/// The way in which a run ends after its schedule.
+enum End {
+    Violated,
+    /// The processes have ended or are idle, without a violation.
+    Finished,
+    Unfinished,
 }
 
 /// Performs the events of a schedule in a run.
@@ -436,6 +555,7 @@ impl Follower<'_, '_> {
                 let connection = &self.run.connections[at];
                 let pid = connection.pid();
                 self.run.members[connection.process].allow_failure();
+                self.run.has_killed = true;
                 self.run.terminate(pid)?;
                 return self.run.settle();
             }
@@ -567,9 +687,23 @@ impl Follower<'_, '_> {
             // The simulator applies the startup parameters with a statement of its own.
             let is_startup =
                 bound.is_none() && is_setting(&wanted.sql) && self.differences.is_local(number);
-            let found = match (same, auxiliary, held.first()) {
+            // A driver adapts to the server's settings, with statements that use no table.
+            let is_awaited =
+                |(_, request): &(usize, &Request)| self.is_sent_later(number, process, request);
+            let is_omitted = self.differences.is_local(number) && held.iter().any(is_awaited);
+            let is_extra = |held: &&(usize, &Request)| {
+                let statement = held.1.statement.as_ref();
+                statement.is_some_and(|s| is_setting(&s.sql)) && !is_awaited(held)
+            };
+            let extra = held
+                .iter()
+                .find(is_extra)
+                .filter(|_| !is_setting(&wanted.sql));
+            let found = match (same, auxiliary.or(extra), held.first()) {
                 (Some((at, _)), ..) => Some(*at),
-                (None, _, Some(_)) if is_auxiliary || is_startup => return Ok(Match::Skip),
+                (None, _, Some(_)) if is_auxiliary || is_startup || is_omitted => {
+                    return Ok(Match::Skip);
+                }
                 (None, Some((at, _)), _) => {
                     let at = *at;
                     self.run.release(at)?;
@@ -602,10 +736,24 @@ impl Follower<'_, '_> {
                 } else {
                     Match::Missing
                 });
-            } else {
-                self.run.await_activity(Duration::from_millis(50))?;
+            } else if !self.run.await_activity(Duration::from_millis(50))?
+                && self.run.policy.controls_timers
+                && !self.events.iter().any(is_wake)
+            {
+                self.run.wake(process)?;
             }
         }
+    }
+
+    /// Returns whether a process sends the statement of `request` after this event of the schedule.
+    fn is_sent_later(&self, number: usize, process: usize, request: &Request) -> bool {
+        let Some(sent) = request.statement.as_ref().map(|s| shape(&s.sql)) else {
+            return false;
+        };
+        self.events[number + 1..].iter().any(|event| {
+            matches!(event.choice.uninterrupted(), Choice::Step(id, _) if usize::from(id.0) == process)
+                && event.statement.iter().any(|s| shape(&s.sql) == sent)
+        })
     }
 
     /// Compares the state of a connection's request with the outcome of an event.
@@ -625,8 +773,8 @@ impl Follower<'_, '_> {
         self.differences.compare_outcome(number, actual, earlier);
     }
 
-    /// Lets the processes run to their ends. Returns whether that violates the property.
-    fn drain(&mut self, checks: &mut Checks<'_>) -> Result<bool, Halt> {
+    /// Lets the processes run to their ends.
+    fn drain(&mut self, checks: &mut Checks<'_>) -> Result<End, Halt> {
         self.run.suspended.resume(|_| true);
         self.run.holds_reports = false;
         for process in 0..self.run.members.len() {
@@ -641,24 +789,51 @@ impl Follower<'_, '_> {
         let start = Instant::now();
         for turn in 0.. {
             if checks.after_step(&mut self.run)?.is_some() {
-                return Ok(true);
+                return Ok(End::Violated);
             }
             let moves = self.run.work();
             // The schedule has gone on for as long as its workers were not idle.
             let is_idle = self.ends_idle && !self.run.connections.iter().any(|c| c.is_busy());
             if moves.is_empty() && (is_idle || self.run.is_finished()) {
-                return Ok(checks.at_end(&mut self.run)?.is_some());
+                let finding = checks.at_end(&mut self.run)?;
+                return Ok(finding.map_or(End::Finished, |_| End::Violated));
             }
             if start.elapsed() > EVENT_TIMEOUT {
                 break;
             }
             if !moves.is_empty() {
                 self.run.perform(moves[turn % moves.len()].1)?;
-            } else if !self.run.await_activity(DRAIN_TIMEOUT)? {
-                return Ok(checks.when_stuck(&mut self.run).is_some());
+            } else if !self.run_timers()? {
+                let finding = checks.when_stuck(&mut self.run);
+                let mut connections = self.run.connections.iter();
+                if finding.is_some() && connections.any(|c| c.is_busy() && c.may_time_out) {
+                    let reason = "a statement is still waiting, but it may have a timeout";
+                    return Err(Halt::Limit(reason.to_owned()));
+                }
+                return Ok(finding.map_or(End::Unfinished, |_| End::Violated));
             }
         }
-        Ok(false)
+        Ok(End::Unfinished)
+    }
+
+    /// Lets the timers of the programs and of the server expire. Returns whether anything happened.
+    fn run_timers(&mut self) -> Result<bool, Halt> {
+        let run = &mut self.run;
+        if run.await_activity(NOTIFICATION_DELAY)? {
+            return Ok(true);
+        }
+        for process in 0..run.members.len() {
+            if run.policy.controls_timers && run.wake(process)? {
+                return Ok(true);
+            }
+        }
+        let is_blocked = run.connections.iter().any(|c| c.is_busy());
+        let has_timer = run.members.iter().any(Member::has_real_timers)
+            || (run.connections.iter()).any(|c| c.is_busy() && c.may_time_out);
+        run.await_activity(match is_blocked && has_timer {
+            true => TIMER_TIMEOUT,
+            false => DRAIN_TIMEOUT,
+        })
     }
 }
 

@@ -23,6 +23,8 @@ pub(super) struct Running {
     pub(super) result: BatchResult,
     rows: Vec<Row>,
     pub(super) is_complete: bool,
+    /// Whether MySQL reported that an `UPDATE` matched a row, which it need not have changed.
+    pub(super) has_matched: bool,
     /// The index of its event, until that event has an outcome.
     pub(super) event: Option<usize>,
     pub(super) has_waited: bool,
@@ -47,6 +49,8 @@ pub(super) struct Connection {
     /// The name in events. It is assigned at the connection's first event.
     pub(super) label: Option<Arc<str>>,
     pub(super) frontend: Frontend,
+    /// The parameters of PostgreSQL's startup message.
+    pub(super) parameters: Vec<(String, String)>,
     /// The state of a MySQL connection, which uses only the buffer of `frontend`.
     pub(super) mysql: Option<mysql::Session>,
     /// `None` before the startup message, and after the backend has exited.
@@ -144,6 +148,7 @@ impl Connection {
             peer,
             label: None,
             frontend: Frontend::default(),
+            parameters: Vec::new(),
             mysql: None,
             backend: None,
             held: None,
@@ -235,6 +240,7 @@ impl Connection {
             request,
             result: BatchResult::default(),
             rows: Vec::new(),
+            has_matched: false,
             event,
             has_waited: false,
             blockers: Vec::new(),

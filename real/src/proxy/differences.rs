@@ -3,6 +3,7 @@
 //! Statements and results are compared by [`Comparison`], as in a replay. This module supplies what
 //! the proxy cannot decode, and keeps account of the results that are left out.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::schedule::{Event, Statement};
@@ -19,6 +20,10 @@ use crate::postgres::types::TypeNames;
 /// The command tags of the statements whose number of affected rows is a result.
 const COUNTING_COMMANDS: [&str; 6] = ["CALL", "DELETE", "INSERT", "MERGE", "REPLACE", "UPDATE"];
 
+/// The values that differ from the simulator's, each with a description. The key is the number of
+/// the event, whether the value is in its result, and the position of the value there.
+pub(super) type OtherValues = BTreeMap<(usize, bool, usize), (Value, String)>;
+
 /// The differences of one run.
 pub(super) struct Differences<'a> {
     violation: &'a Violation,
@@ -26,6 +31,9 @@ pub(super) struct Differences<'a> {
     comparison: Comparison,
     /// Describes the first difference.
     pub(super) first: Option<String>,
+    /// Describes the first difference that is not among `values`.
+    pub(super) first_in_form: Option<String>,
+    pub(super) values: OtherValues,
     /// Whether the run differs in more than values, so that the programs may have taken other paths.
     pub(super) has_diverged: bool,
     /// Describes the first result that matters and could not be compared in full.
@@ -48,6 +56,8 @@ impl<'a> Differences<'a> {
             dialect: case.database,
             comparison: Comparison::for_programs(server_ids, setup),
             first: None,
+            first_in_form: None,
+            values: OtherValues::new(),
             has_diverged: false,
             uncompared: None,
             ignored: Vec::new(),
@@ -74,6 +84,42 @@ impl<'a> Differences<'a> {
     fn differ(&mut self, number: usize, description: String) {
         let text = || format!("at event {}, {description}", number + 1);
         self.first.get_or_insert_with(text);
+        self.first_in_form.get_or_insert_with(text);
+    }
+
+    /// Records a difference between two lists of values, which may be generated ones.
+    fn differ_in_values(
+        &mut self,
+        (number, is_result): (usize, bool),
+        [expected, actual]: [&[Value]; 2],
+        description: String,
+    ) {
+        let text = format!("at event {}, {description}", number + 1);
+        let mut differs =
+            |at: &usize| !(self.comparison).rows_match(&expected[*at..=*at], &actual[*at..=*at]);
+        let positions: Vec<usize> = match expected.len() == actual.len() {
+            true => (0..actual.len()).filter(&mut differs).collect(),
+            false => Vec::new(),
+        };
+        if positions.is_empty() {
+            return self.differ(number, description);
+        }
+        for at in positions {
+            (self.values).insert((number, is_result, at), (actual[at].clone(), text.clone()));
+        }
+        self.first.get_or_insert(text);
+    }
+
+    /// Describes the first difference that a generated value does not explain. A value is generated
+    /// if it was yet another one in an earlier run, whose values are `earlier`.
+    pub(super) fn unexplained(&self, earlier: &OtherValues) -> Option<String> {
+        let mut values = self.values.iter();
+        let stable =
+            values.find(|(key, (value, _))| earlier.get(key).is_none_or(|(old, _)| old == value));
+        match stable {
+            Some((_, (_, text))) if self.first_in_form != self.first => Some(text.clone()),
+            stable => (self.first_in_form.clone()).or(stable.map(|(_, (_, text))| text.clone())),
+        }
     }
 
     /// Compares the statement that a program sends with that of an event.
@@ -94,14 +140,18 @@ impl<'a> Differences<'a> {
         let has_same_values = self.comparison.rows_match(&wanted, &sent)
             || self.ignored.is_empty()
             || self.is_local(number);
-        if shape(&expected.sql) != shape(&actual.sql) || !has_same_values {
+        let has_same_shape = shape(&expected.sql) == shape(&actual.sql);
+        if !has_same_shape || !has_same_values {
             let text = |statement: &Statement| {
                 let args = statement.args.iter().map(|arg| format!(" [{arg}]"));
                 format!("{}{}", statement.sql.trim(), args.collect::<String>())
             };
             let (actor, actual, expected) = (&event.actor, text(actual), text(expected));
             let text = format!("{actor} sent `{actual}`, but `{expected}` on the simulator");
-            self.differ(number, text);
+            match has_same_shape {
+                true => self.differ_in_values((number, false), [&wanted, &sent], text),
+                false => self.differ(number, text),
+            }
         }
     }
 
@@ -149,9 +199,12 @@ impl<'a> Differences<'a> {
                     if !left.columns.is_empty() && self.is_local(number) {
                         return self.ignore(number);
                     }
-                    self.has_diverged |=
-                        (left.rows.len(), left.affected) != (right.rows.len(), right.affected);
-                    self.differ(number, text);
+                    if (left.rows.len(), left.affected) == (right.rows.len(), right.affected) {
+                        let [wanted, got] = [left, right].map(|result| result.rows.concat());
+                        self.differ_in_values((number, true), [&wanted, &got], text);
+                    } else {
+                        self.diverge(number, text);
+                    }
                 }
                 _ => self.diverge(number, text),
             }
@@ -215,6 +268,10 @@ impl<'a> Differences<'a> {
         for (expected, actual) in expected.iter_mut().zip(&mut actual) {
             match (&*expected, &*actual) {
                 (Value::Null, _) | (_, Value::Null) | (Value::Text(_), Value::Text(_)) => {}
+                // The simulator's clock shows another day and time.
+                (Value::Date(_), Value::Date(_)) | (Value::Time(_), Value::Time(_)) => {
+                    *actual = expected.clone();
+                }
                 // The binary format of an enum is its label.
                 (Value::Text(text), Value::Bytes(bytes)) if !text.starts_with("\\x") => {
                     *actual = Value::text(String::from_utf8_lossy(bytes));

@@ -9,6 +9,7 @@ use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::script::PropertyEvent;
 
+use super::commits::CommitLog;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
 use super::process::{Member, Phase};
@@ -74,6 +75,8 @@ pub(super) struct Policy {
     pub(super) unscheduled: Unscheduled,
     /// How long to wait for a program that is idle without having a request outstanding.
     pub(super) patience: Duration,
+    /// How long a process may be idle in a serial run, if not for the default time.
+    pub(super) idle_timeout: Option<Duration>,
     /// The `deadlock_timeout` of each process. It applies only if the user is a superuser.
     pub(super) deadlock_timeouts: Vec<Duration>,
     /// Whether a cycle of waits counts as running until the server has broken it.
@@ -107,6 +110,10 @@ pub(super) struct Execution<'a> {
     pub(super) waits: u64,
     /// Whether a statement may have changed the schema or locked a whole table.
     pub(super) has_locked_table: bool,
+    /// Whether a session has been terminated as a fault.
+    pub(super) has_killed: bool,
+    /// The committed transactions, if they are recorded.
+    pub(super) commits: Option<CommitLog>,
 }
 
 impl<'a> Execution<'a> {
@@ -134,6 +141,8 @@ impl<'a> Execution<'a> {
             gate_keeper: None,
             waits: 0,
             has_locked_table: false,
+            has_killed: false,
+            commits: None,
         })
     }
 
@@ -273,9 +282,12 @@ impl<'a> Execution<'a> {
         self.settle()
     }
 
-    fn close_backend(&mut self, at: usize) -> Result<(), Halt> {
+    pub(super) fn close_backend(&mut self, at: usize) -> Result<(), Halt> {
         self.connections[at].awaits_close = false;
         if let Some(mut backend) = self.connections[at].backend.take() {
+            if let Some(log) = &mut self.commits {
+                log.close(self.connections[at].process, at);
+            }
             match self.database.mysql() {
                 // MySQL closes the connection before it releases the locks.
                 Some(_) => self.terminate(backend.pid)?,
@@ -488,6 +500,7 @@ impl<'a> Execution<'a> {
         for (at, running) in &completed {
             self.record_completion(*at, running);
         }
+        self.log_requests(&completed);
         let mut has_delivered = !completed.is_empty();
         if has_delivered {
             (self.connections.iter_mut()).for_each(Connection::fetch_notifications);

@@ -22,7 +22,7 @@ pub(super) struct Server {
     pub(super) state: Option<ServerState>,
     has_sole_request: bool,
     events: Arc<[Event]>,
-    responses: Vec<Response>,
+    pub(super) responses: Vec<Response>,
 }
 
 impl Server {

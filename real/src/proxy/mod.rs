@@ -7,6 +7,7 @@
 //! describes both.
 
 mod checks;
+mod commits;
 mod confirm;
 mod connection;
 mod database;
@@ -14,12 +15,15 @@ mod differences;
 mod execution;
 mod http;
 mod mysql;
+mod outcome;
 mod pause;
 mod process;
 mod reports;
 mod request;
 mod runner;
 mod search;
+mod serializable;
+mod tables;
 
 use std::ops::ControlFlow;
 use std::time::Duration;

@@ -64,6 +64,10 @@ pub(super) struct Member {
     pub(super) phase: Phase,
     /// The number of requests that have been recorded as events.
     pub(super) requests: u32,
+    /// How its program has exited.
+    pub(super) exit: Option<Exit>,
+    /// The messages of the errors that the server has sent it, while commits are recorded.
+    pub(super) errors: Vec<Arc<str>>,
     pub(super) server: Server,
     pub(super) reports: Reports,
     client: Client,
@@ -74,6 +78,12 @@ pub(super) struct Member {
 impl Member {
     pub(super) fn is_program(&self) -> bool {
         matches!(self.client, Client::Program { .. })
+    }
+
+    /// Returns whether it is a live program whose timers cannot be made to expire.
+    pub(super) fn has_real_timers(&self) -> bool {
+        self.phase != Phase::Ended
+            && matches!(&self.client, Client::Program { runner, .. } if runner.environment.is_none())
     }
 
     fn current(&self) -> Option<&NextAction> {
@@ -170,6 +180,8 @@ impl Execution<'_> {
                 label,
                 phase: Phase::Running,
                 requests: 0,
+                exit: None,
+                errors: Vec::new(),
                 server: Server::new(process),
                 reports: Reports::new(process),
                 client,
@@ -202,6 +214,8 @@ impl Execution<'_> {
             label,
             phase: Phase::Running,
             requests: 0,
+            exit: None,
+            errors: Vec::new(),
             server: Server::default(),
             reports: Reports::default(),
             client: Client::Program {
@@ -241,14 +255,20 @@ impl Execution<'_> {
     /// Returns the label of each program that has printed something, with its output.
     pub(super) fn outputs(&mut self) -> Result<Vec<(String, String)>, Halt> {
         let mut outputs = Vec::new();
-        for member in &mut self.members {
-            if let Client::Program { runner, .. } = &mut member.client {
-                let log = runner.output(self.histories, self.interrupt)?;
-                let text = member.server.transcript() + &log;
-                outputs.extend((!text.is_empty()).then(|| (member.label.to_string(), text)));
-            }
+        for process in 0..self.members.len() {
+            let text = self.members[process].server.transcript() + &self.log(process)?;
+            let label = &self.members[process].label;
+            outputs.extend((!text.is_empty()).then(|| (label.to_string(), text)));
         }
         Ok(outputs)
+    }
+
+    /// Returns what a process has printed.
+    pub(super) fn log(&mut self, process: usize) -> Result<String, Halt> {
+        match &mut self.members[process].client {
+            Client::Program { runner, .. } => runner.output(self.histories, self.interrupt),
+            Client::Script(_) => Ok(String::new()),
+        }
     }
 
     /// Returns whether a process is waiting for a reply.
@@ -300,6 +320,7 @@ impl Execution<'_> {
         }
         member.reports.held.extend(reaction.events.iter().cloned());
         let may_fail = *may_fail;
+        member.exit.clone_from(&reaction.exit);
         if !self.holds_reports {
             self.release_reports(process, usize::MAX)?;
         }
@@ -425,6 +446,7 @@ impl Execution<'_> {
     ) -> Result<(), DbError> {
         let connection = &mut self.connections[at];
         let member = &self.members[connection.process];
+        connection.parameters = parameters.to_vec();
         let mut options = String::new();
         if member.isolation != Isolation::ReadCommitted {
             let level = member.isolation.name().replace(' ', "\\ ");

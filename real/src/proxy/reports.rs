@@ -18,6 +18,8 @@ pub(super) struct Reports {
     /// event, or crash it there, which is the same to them. `None` stands for a `GET` call, which
     /// is a step without an event.
     pub(super) held: VecDeque<Option<Report>>,
+    /// What it has contributed to the events of the run's outcome.
+    pub(super) effects: Vec<rowlock_oracle::Event>,
     /// The idempotency keys that the process was the first to use, each with a property that saw it.
     keys: BTreeSet<(usize, Arc<str>)>,
 }
@@ -37,6 +39,13 @@ impl Execution<'_> {
         let held = &mut self.members[process].reports.held;
         let released: Vec<Report> = held.drain(..count.min(held.len())).flatten().collect();
         for report in released {
+            let (Report::Line(text) | Report::Call(text, _)) = &report;
+            let effect = rowlock_oracle::Event {
+                text: Arc::clone(text),
+                is_call: matches!(report, Report::Call(..)),
+                idempotency_key: report.key().cloned(),
+            };
+            self.members[process].reports.effects.push(effect);
             let member = &self.members[process];
             let events = events_of_report(&member.reports.events, &member.label, &report);
             let mut events = events.map_err(Halt::invalid)?;

@@ -12,13 +12,15 @@ use rowlock_model::schedule::Statement;
 use rowlock_mysql_packets::Login;
 
 use crate::postgres::decode::{self, Format};
-use crate::postgres::frontend::frame;
+use crate::postgres::frontend::{c_string, frame};
 use crate::postgres::message::{FieldDescription, Reader};
 use crate::postgres::types::TypeNames;
 
 const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
+
+const FIRST_USER_OID: u32 = 16_384;
 
 /// The server's limits on the length of a startup message and of any other message, in bytes.
 const MAX_STARTUP_LENGTH: usize = 10_004;
@@ -61,6 +63,8 @@ pub(super) struct Request {
     pub(super) end: RequestEnd,
     /// The statement that it starts, if any.
     pub(super) statement: Option<Statement>,
+    /// PostgreSQL's messages that run this statement in a session that has not prepared it.
+    pub(super) standalone: Vec<u8>,
     /// Whether it continues a statement, with `COPY` data or by fetching more rows from a portal.
     pub(super) continues: bool,
     /// The last statement that it parses or binds.
@@ -86,7 +90,29 @@ struct Portal {
     prepared: String,
     args: Vec<Value>,
     formats: Vec<u16>,
+    /// The body of its `Bind` message, after the names.
+    binding: Vec<u8>,
     has_started: bool,
+}
+
+impl Portal {
+    /// Returns the messages that prepare and run its statement. `limit` is the row limit of `Execute`.
+    fn standalone(&self, prepared: &Prepared, limit: &[u8]) -> Vec<u8> {
+        let mut parse = [c_string(""), c_string(&prepared.sql)].concat();
+        parse.extend((prepared.parameter_types.len() as u16).to_be_bytes());
+        for oid in &prepared.parameter_types {
+            // The user's types get other OIDs whenever the setup runs, so the server infers them.
+            parse.extend((if *oid < FIRST_USER_OID { *oid } else { 0 }).to_be_bytes());
+        }
+        let messages = [
+            frame(b'P', &parse),
+            frame(b'B', &[&[0, 0], &self.binding[..]].concat()),
+            frame(b'D', b"P\0"),
+            frame(b'E', &[&[0], limit].concat()),
+            frame(b'S', &[]),
+        ];
+        messages.concat()
+    }
 }
 
 /// The client's side of a connection.
@@ -192,8 +218,14 @@ impl Frontend {
     fn interpret(&mut self, kind: u8, mut body: Reader<'_>, request: &mut Request) {
         let mut described = None;
         match kind {
-            b'Q' => request.statement = Some(Statement::batch(body.text())),
-            b'F' => request.statement = Some(Statement::batch("/* FunctionCall */")),
+            b'Q' => {
+                request.standalone = frame(kind, body.0);
+                request.statement = Some(Statement::batch(body.text()));
+            }
+            b'F' => {
+                request.standalone = frame(kind, body.0);
+                request.statement = Some(Statement::batch("/* FunctionCall */"));
+            }
             b'P' => {
                 let name = body.text().to_owned();
                 let prepared = Prepared {
@@ -219,6 +251,7 @@ impl Frontend {
                     if std::mem::replace(&mut portal.has_started, true) {
                         request.continues = true;
                     } else {
+                        request.standalone = portal.standalone(prepared, body.0);
                         request.statement =
                             Some(Statement::new(prepared.sql.clone(), portal.args.clone()));
                     }
@@ -242,6 +275,7 @@ impl Frontend {
         };
         let prepared = self.statements.entry(name.to_owned());
         let prepared = prepared.or_insert_with(created_by_sql);
+        let binding = body.0.to_vec();
         let codes: Vec<u16> = (0..body.u16()).map(|_| body.u16()).collect();
         let oid = |index: usize| prepared.parameter_types.get(index).copied();
         let args = read_values(&mut body, &codes, oid);
@@ -249,6 +283,7 @@ impl Frontend {
             prepared: name.to_owned(),
             args,
             formats: (0..body.u16()).map(|_| body.u16()).collect(),
+            binding,
             has_started: false,
         };
         self.portals.insert(portal, created);

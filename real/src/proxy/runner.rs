@@ -22,7 +22,7 @@ use super::{Halt, Interrupt, check_interrupt};
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The minimum time between two runs that agree, so that timestamps in whole seconds differ.
-const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
+pub(super) const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
 
 /// The maximum number of bytes that the trie records.
 const MAX_RECORDED_BYTES: usize = 256 << 20;

@@ -10,12 +10,12 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::Outcome;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::note::Note;
 use rowlock_model::schedule::{Event, Loss, Schedule};
 use rowlock_model::scope::Scope;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Verdict, Violation};
+use rowlock_model::{Guarantee, Outcome};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::When;
 
@@ -23,6 +23,7 @@ use super::checks::{Checks, Finding, OBSERVABLE};
 use super::connection::Unscheduled;
 use super::database::Database;
 use super::execution::{Execution, Policy};
+use super::outcome::{Baseline, SerialRuns};
 use super::process::Phase;
 use super::runner::Histories;
 use super::{Halt, Interrupt, ProxyError, Search, SearchLimits, http};
@@ -150,11 +151,35 @@ pub(super) fn explore(
     check_supported(case).map_err(ProxyError::Unsupported)?;
     let mut explorer = Explorer::new(case, limits);
     let mut histories = Histories::default();
+    let has_oracle = case.guarantees.contains(&Guarantee::NoRace);
+    let mut serial = SerialRuns {
+        database,
+        case,
+        policy: explorer.policy.clone(),
+        interrupt,
+    };
+    let (baseline, mut stop) = match has_oracle.then(|| serial.baseline(true)) {
+        None => (Baseline::default(), None),
+        Some(Ok(baseline)) => (baseline, None),
+        Some(Err(halt)) => (Baseline::default(), Some(halt)),
+    };
+    if let Some((group, output)) = baseline.setup_error() {
+        return Err(ProxyError::Invalid(format!(
+            "`{group}` fails even when the processes run one after another, so this is not a \
+             race; check the setup and the command: {output}"
+        )));
+    }
     let verdict = loop {
-        let result = database.reset(case, interrupt).and_then(|()| {
+        if let Some(label) = &baseline.endless {
+            break Verdict::Vacuous(VacuousReason::NoSerialEnd(label.to_string()));
+        }
+        let reset = stop
+            .take()
+            .map_or_else(|| database.reset(case, interrupt), Err);
+        let result = reset.and_then(|()| {
             let policy = explorer.policy.clone();
             let mut run = Execution::new(database, policy, &mut histories, interrupt)?;
-            explorer.run(&mut run)
+            explorer.run(&mut run, &baseline)
         });
         on_run(&explorer.progress.counts);
         match result {
@@ -189,6 +214,7 @@ pub(super) fn explore(
         deployment: case.deployment(),
         has_programs: true,
         ignored_services: case.ignored_services(),
+        compares_outcomes: has_oracle,
         ..Scope::default()
     };
     let deployment = (case.deployment()).filter(|_| matches!(verdict, Verdict::Violated(_)));
@@ -214,7 +240,7 @@ fn check_supported(case: &Case) -> Result<(), String> {
         None => Ok(()),
         Some(guarantee) => Err(format!(
             "the built-in check `{guarantee}` needs the simulator; a real server supports \
-             `no deadlock` and `no leak`"
+             `no race`, `no deadlock` and `no leak`"
         )),
     }
 }
@@ -304,6 +330,7 @@ impl<'a> Explorer<'a> {
                 parses: true,
             },
             patience: limits.program_timeout,
+            idle_timeout: Some(limits.program_timeout),
             // Every waiter checks at once, so the victim is the statement that closes the cycle.
             deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
             awaits_deadlocks: true,
@@ -355,9 +382,13 @@ impl<'a> Explorer<'a> {
     }
 
     /// Performs the next run, and returns its violation if it has one.
-    fn run(&mut self, run: &mut Execution<'_>) -> Result<Option<Violation>, Halt> {
+    fn run(
+        &mut self,
+        run: &mut Execution<'_>,
+        baseline: &Baseline,
+    ) -> Result<Option<Violation>, Halt> {
         self.progress.counts.executions += 1;
-        let mut checks = Checks::new(self.case, None);
+        let mut checks = Checks::new(self.case, None, baseline, run)?;
         run.start_processes(self.case)?;
         let finding = self.descend(run, &mut checks);
         let progress = &mut self.progress;

@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::server_ids::server_ids_in;
+use rowlock_model::{Dialect, Guarantee};
 use rowlock_real::proxy::{ConfirmationRun, Proxy, ProxyError, Search, SearchLimits};
 use rowlock_real::server;
 use rowlock_reports::check::{CaseReport, Finding};
@@ -15,7 +16,7 @@ use rowlock_scenarios::replay::free::{Evidence, reproduce};
 use rowlock_scenarios::replay::{
     Confirmation, ObservedOutcome, ReplayError, ReplaySource, StepVerdict,
 };
-use rowlock_scenarios::scenario::Expectation;
+use rowlock_scenarios::scenario::{Body, Expectation, Process, Test};
 
 use super::check::Checker;
 use super::suite::SelectedCase;
@@ -181,32 +182,9 @@ impl Servers {
     ) -> Result<(ConfirmationReport, Vec<Option<ObservedOutcome>>), Failure> {
         let case = selected.case;
         let target = target_for(case, None)?;
-        let (server, run) = if case.has_programs() {
-            let proxy = get_or_open(&mut self.proxies, &target, |target| {
-                Proxy::open(target, sandbox)
-            })?;
-            let server_ids = server_ids_in(case.database, &violation.schedule);
-            let stop = interruption(Duration::ZERO);
-            let confirmation = match proxy.confirm(case, violation, &server_ids, &stop) {
-                Ok(confirmation) => confirmation,
-                Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
-                Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
-            };
-            (proxy.version(), confirmation)
-        } else {
-            let harness = get_or_open(&mut self.harnesses, &target, |target| {
-                LiveHarness::open_with(target, sandbox)
-            })?;
-            let confirmation = match replay_violation(harness, selected, violation) {
-                Ok(confirmation) => confirmation,
-                Err(ReplayError::Harness(error)) => {
-                    return Err(Failure::Environment(error.message));
-                }
-                Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
-            };
-            let server = harness.version();
-            let server = server.map_err(|error| Failure::Environment(error.message))?;
-            (server, confirmation)
+        let (server, run) = match case.has_programs() {
+            true => self.run_processes(case, violation, &target, sandbox)?,
+            false => self.replay(selected, violation, &target, sandbox)?,
         };
         let report = ConfirmationReport {
             case: selected.named.clone(),
@@ -216,6 +194,92 @@ impl Servers {
             ignored: run.ignored,
         };
         Ok((report, run.outcomes))
+    }
+
+    /// Runs the processes of a counterexample through the proxy. Also returns the server's version.
+    fn run_processes(
+        &mut self,
+        case: &Case,
+        violation: &Violation,
+        target: &LiveTarget,
+        sandbox: Sandbox,
+    ) -> Result<(String, ConfirmationRun), Failure> {
+        let proxy = get_or_open(&mut self.proxies, target, |target| {
+            Proxy::open(target, sandbox)
+        })?;
+        let server_ids = server_ids_in(case.database, &violation.schedule);
+        let stop = interruption(Duration::ZERO);
+        let confirmation = match proxy.confirm(case, violation, &server_ids, &stop) {
+            Ok(confirmation) => confirmation,
+            Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
+            Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
+        };
+        Ok((proxy.version(), confirmation))
+    }
+
+    /// Confirms a counterexample that has no programs. Also returns the server's version.
+    fn replay(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        violation: &Violation,
+        target: &LiveTarget,
+        sandbox: Sandbox,
+    ) -> Result<(String, ConfirmationRun), Failure> {
+        let case = selected.case;
+        let harness = get_or_open(&mut self.harnesses, target, |target| {
+            LiveHarness::open_with(target, sandbox)
+        })?;
+        let mut run = match replay_violation(harness, selected, violation) {
+            Ok(run) => run,
+            Err(ReplayError::Harness(error)) => return Err(Failure::Environment(error.message)),
+            Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
+        };
+        let server = harness.version();
+        let server = server.map_err(|error| Failure::Environment(error.message))?;
+        let has_same_results = matches!(
+            run.confirmation,
+            Confirmation::Confirmed(_)
+                | Confirmation::Unforced {
+                    reproduced: 1..,
+                    ..
+                }
+        );
+        let Some(gap) = missing_evidence(case, violation).filter(|_| has_same_results) else {
+            return Ok((server, run));
+        };
+        let is_script = |process: &Process| matches!(process.body, Body::Steps(_));
+        if case.database != Dialect::Sqlite && case.processes.iter().all(is_script) {
+            // On an existing database, the proxy and the harness end each other's sessions.
+            let is_shared = matches!(
+                target,
+                LiveTarget::PostgresUrl(_) | LiveTarget::MySqlUrl(..)
+            );
+            self.harnesses.retain(|_, _| !is_shared);
+            let result = self.run_processes(case, violation, target, sandbox);
+            self.proxies.retain(|_, _| !is_shared);
+            run.confirmation = result?.1.confirmation;
+        } else {
+            let reason = format!("every statement had the same result, but {gap}");
+            run.confirmation = Confirmation::Inconclusive(reason);
+        }
+        Ok((server, run))
+    }
+}
+
+/// Says what a replay of the statements leaves open, if it does not show the violation itself.
+fn missing_evidence(case: &Case, violation: &Violation) -> Option<&'static str> {
+    if let Some(property) = (case.properties.iter()).find(|p| *p.name == *violation.property) {
+        let has_query = matches!(&property.test, Test::Event(test) if test.query.is_some());
+        return has_query.then_some("the query of the property was not run");
+    }
+    match violation.property.parse() {
+        Ok(Guarantee::NoRace | Guarantee::Serializable) => Some("the serial orders were not run"),
+        Ok(Guarantee::NoLeak) => Some("the locks of the sessions were not examined"),
+        Ok(Guarantee::CanFinish | Guarantee::NoStarvation) => {
+            Some("one run cannot show that a process never makes progress")
+        }
+        Err(_) if violation.property == "stuck" => Some("no timer was given time to expire"),
+        Ok(_) | Err(_) => None,
     }
 }
 
@@ -230,10 +294,15 @@ fn replay_violation(
     let script = ReplaySource::File(&file);
     let simulated = Some(database::harness(selected.case.version));
     let (replay, tries) = match replay_with_retries(harness, simulated, script, MAX_TRIES) {
-        Err(ReplayError::CannotForce(_)) => {
+        Err(ReplayError::CannotForce(cause)) => {
             let result = reproduce(harness, script, Some(selected.case), MAX_TRIES)?;
             let (reproduced, rounds) = (result.reproduced, result.rounds);
-            return Ok(Confirmation::Unforced { reproduced, rounds }.into());
+            return Ok(Confirmation::Unforced {
+                reproduced,
+                rounds,
+                difference: Some(cause),
+            }
+            .into());
         }
         result => result?,
     };

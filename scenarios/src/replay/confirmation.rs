@@ -15,6 +15,8 @@ pub enum Confirmation {
         reproduced: u32,
         /// The number of rounds that were run.
         rounds: u32,
+        /// Describes how an attempt to force the order failed, such as its first differing reply.
+        difference: Option<String>,
     },
     /// The server disagrees with the simulator. Describes the first difference.
     Refuted(String),

@@ -30,7 +30,7 @@ pub(in crate::proxy) struct Session {
     /// The packets for the client.
     pub(super) outbox: Outbox,
     /// `None` until the client has answered the greeting.
-    pub(super) login: Option<Login>,
+    pub(in crate::proxy) login: Option<Login>,
     /// The name of the server's database, which the one in the handshake stands for.
     database: String,
     /// The statement that sets the process's isolation level, which a reset undoes.
@@ -228,6 +228,7 @@ impl Connection {
                 (session.statements).insert(id, (Arc::clone(sql), Parameters::new(count)));
             }
             running.result = reply.decode(sql, self.status);
+            running.has_matched = reply.has_matched_row();
             let is_reset = request.statement.iter().any(|s| s.is(ProtocolStep::Reset));
             if is_reset && running.result.error.is_none() {
                 running.result.error = backend.query(&session.isolation_sql, &[]).err();

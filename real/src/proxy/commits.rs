@@ -1,0 +1,196 @@
+//! Records the transactions that the processes of a run commit.
+
+use std::collections::BTreeMap;
+
+use rowlock_model::schedule::Statement;
+use rowlock_model::{BatchResult, ErrorClass, QueryResult, Row, TransactionStatus};
+
+use super::connection::Running;
+use super::execution::Execution;
+use super::request::RequestEnd;
+
+/// The command tags whose count is a number of written rows.
+const WRITING_COMMANDS: [&str; 6] = ["COPY", "DELETE", "INSERT", "MERGE", "REPLACE", "UPDATE"];
+
+/// A statement with its result.
+#[derive(Clone, Debug)]
+pub(super) struct Logged {
+    pub(super) statement: Statement,
+    /// See [`Request::standalone`](super::request::Request::standalone).
+    pub(super) standalone: Vec<u8>,
+    pub(super) result: BatchResult,
+}
+
+/// A committed transaction, or the end of a session if it has no statements.
+#[derive(Clone, Debug)]
+pub(super) struct Transaction {
+    pub(super) process: usize,
+    pub(super) connection: usize,
+    pub(super) statements: Vec<Logged>,
+    /// Whether it wrote a row, even if it left the values as they were.
+    pub(super) has_written: bool,
+    /// Whether an HTTP server committed it before it received a request.
+    pub(super) is_startup: bool,
+}
+
+/// The transaction that a connection has not ended yet.
+#[derive(Debug, Default)]
+struct Open {
+    statements: Vec<Logged>,
+    /// Whether a reply has counted a written row.
+    has_written: bool,
+    /// The value of `has_written` at each savepoint.
+    savepoints: Vec<bool>,
+    is_in_block: bool,
+    has_failed: bool,
+}
+
+/// The committed transactions of a run.
+#[derive(Debug, Default)]
+pub(super) struct CommitLog {
+    open: BTreeMap<usize, Open>,
+    /// In the order of their commits.
+    pub(super) committed: Vec<Transaction>,
+    /// The number of transactions whose writes `data_version` includes.
+    seen: usize,
+    data_version: Option<Vec<Row>>,
+    /// Whether a statement continued in further requests, which are not recorded.
+    pub(super) is_partial: bool,
+}
+
+fn command(reply: &QueryResult) -> &str {
+    reply.tag.split(' ').next().unwrap_or_default()
+}
+
+/// Returns whether a statement failed only because of other sessions.
+fn has_conflict(result: &BatchResult) -> bool {
+    use ErrorClass::{Cancelled, Contention, Deadlock, Serialization, TransactionAborted};
+    let class = result.error.as_ref().map(|error| error.class);
+    matches!(
+        class,
+        Some(Serialization | Deadlock | Contention | Cancelled | TransactionAborted)
+    )
+}
+
+impl CommitLog {
+    fn commit(&mut self, process: usize, connection: usize) {
+        let open = self.open.remove(&connection).unwrap_or_default();
+        if !open.statements.is_empty() {
+            self.committed.push(Transaction {
+                process,
+                connection,
+                statements: open.statements,
+                has_written: open.has_written,
+                is_startup: false,
+            });
+        }
+    }
+
+    /// Records that a session has ended, which releases its locks.
+    pub(super) fn close(&mut self, process: usize, connection: usize) {
+        self.open.remove(&connection);
+        self.committed.push(Transaction {
+            process,
+            connection,
+            statements: Vec::new(),
+            has_written: false,
+            is_startup: false,
+        });
+    }
+
+    /// Records a completed request.
+    fn record(&mut self, process: usize, connection: usize, running: &Running, is_mysql: bool) {
+        let (request, result) = (&running.request, &running.result);
+        self.is_partial |= request.continues;
+        let begins = matches!(result.replies.first().map(command), Some("BEGIN" | "START"));
+        if is_mysql && begins {
+            self.commit(process, connection);
+        }
+        let open = self.open.entry(connection).or_default();
+        if let Some(statement) = request.statement.clone().filter(|_| !has_conflict(result)) {
+            open.statements.push(Logged {
+                statement,
+                standalone: request.standalone.clone(),
+                result: result.clone(),
+            });
+        }
+        open.has_written |= running.has_matched;
+        for reply in &result.replies {
+            match command(reply) {
+                "SAVEPOINT" => open.savepoints.push(open.has_written),
+                "RELEASE" => drop(open.savepoints.pop()),
+                "ROLLBACK" => open.has_written = open.savepoints.last() == Some(&true),
+                name => open.has_written |= WRITING_COMMANDS.contains(&name) && reply.affected > 0,
+            }
+        }
+        let last = result.replies.last().map(command);
+        let has_status = matches!(request.end, RequestEnd::Query | RequestEnd::Sync);
+        let ends = match &result.error {
+            // MySQL's reply to a failed statement has no status.
+            Some(error) if is_mysql => {
+                !open.is_in_block
+                    || matches!(
+                        error.class,
+                        ErrorClass::Deadlock | ErrorClass::Serialization
+                    )
+            }
+            _ if is_mysql && request.statement.is_none() => false,
+            _ if has_status => {
+                open.is_in_block = result.status != TransactionStatus::Idle;
+                !open.is_in_block
+            }
+            _ => false,
+        };
+        // In a pipeline, the transaction of a failed statement ends only at the next `Sync`.
+        if result.error.is_some() || last.is_some() {
+            open.has_failed = result.error.is_some() || last == Some("ROLLBACK");
+        }
+        if ends && open.has_failed {
+            self.open.remove(&connection);
+        } else if ends || (last == Some("COMMIT") && !open.has_failed) {
+            self.commit(process, connection);
+        }
+    }
+}
+
+impl Execution<'_> {
+    /// Starts to record the committed transactions.
+    pub(super) fn log_commits(&mut self) {
+        self.commits = Some(CommitLog {
+            data_version: self.data_version(),
+            ..CommitLog::default()
+        });
+    }
+
+    /// Records requests that have completed together, each with the index of its connection.
+    pub(super) fn log_requests(&mut self, completed: &[(usize, Running)]) {
+        let Some(mut log) = self.commits.take() else {
+            return;
+        };
+        let is_mysql = self.database.mysql().is_some();
+        for (at, running) in completed {
+            let process = self.connections[*at].process;
+            log.record(process, *at, running, is_mysql);
+            let error = running.result.error.iter();
+            (self.members[process].errors).extend(error.map(|e| e.message.to_string().into()));
+        }
+        for transaction in &mut log.committed[log.seen..] {
+            let state = &self.members[transaction.process].server.state;
+            transaction.is_startup = state.as_ref().is_some_and(|state| state.sent == 0);
+        }
+        let new = log.committed[log.seen..].iter_mut();
+        let new: Vec<_> = new.filter(|t| !t.statements.is_empty()).collect();
+        // No reply counts the rows that a function or a `WITH` query writes.
+        if !new.is_empty() {
+            let version = self.data_version();
+            let is_known = version.is_some() && log.data_version.is_some();
+            let has_changed = is_known && version != log.data_version;
+            if has_changed && !new.iter().any(|transaction| transaction.has_written) {
+                new.into_iter().for_each(|t| t.has_written = true);
+            }
+            log.data_version = version;
+        }
+        log.seen = log.committed.len();
+        self.commits = Some(log);
+    }
+}

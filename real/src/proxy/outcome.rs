@@ -1,0 +1,410 @@
+//! Collects the outcome of a run, and the outcomes of the serial runs that it is compared with.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+
+use rowlock_model::Guarantee;
+use rowlock_model::schedule::Choice;
+use rowlock_oracle::{Answer, AnswerKind, Judgment, Oracle, Participant, Run, SerialRun, Table};
+use rowlock_scenarios::Case;
+
+use super::database::Database;
+use super::execution::{Execution, Policy};
+use super::process::Phase;
+use super::runner::Histories;
+use super::search::Move;
+use super::{Halt, Interrupt};
+
+/// The maximum number of serial orders.
+const MAX_ORDERS: usize = 120;
+
+/// Up to this number of turns, the orders that only exchange identical processes are run too.
+const MAX_EXCHANGED_TURNS: usize = 3;
+
+/// The number of sleeps after which a process counts as waiting for a later one.
+const MAX_SLEEPS: u32 = 200;
+
+/// How long a process may be idle before it counts as waiting for a later one.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The maximum duration of one turn, as a multiple of the time that a process may be idle.
+const TURN_TIMEOUT_FACTOR: u32 = 3;
+
+/// Makes each sequence that has room skip another number of values.
+const POSTGRES_KEY_GAPS: &str = "
+SELECT setval(seqrelid, nextval(seqrelid) + sign(seqincrement)::int * (1000 + n % 400 * 37))
+FROM (SELECT *, row_number() OVER (ORDER BY seqrelid) AS n FROM pg_sequence
+    WHERE seqmax::numeric - seqmin > 30000) AS s";
+
+/// Generates the statements that do the same for `AUTO_INCREMENT` columns.
+const MYSQL_KEY_GAPS: &str = "
+SELECT CAST(CONCAT('ALTER TABLE `', REPLACE(t.table_name, '`', '``'), '` AUTO_INCREMENT = ',
+    COALESCE(t.auto_increment, 1) + 1000 + ROW_NUMBER() OVER (ORDER BY t.table_name) % 400 * 37) AS CHAR)
+FROM information_schema.tables t JOIN information_schema.columns c ON c.table_name = t.table_name
+WHERE t.table_schema = DATABASE() AND c.table_schema = DATABASE()
+    AND c.extra LIKE '%auto_increment%' AND c.data_type <> 'tinyint'";
+
+/// The tables and the time at which a run started.
+#[derive(Clone, Debug)]
+pub(super) struct Start {
+    tables: Arc<[Table]>,
+    micros: i64,
+}
+
+fn now_micros() -> i64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    now.unwrap_or_default().as_micros() as i64
+}
+
+/// A process, or one request to it if it is an HTTP server.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    process: usize,
+    request: Option<Arc<str>>,
+}
+
+impl Execution<'_> {
+    /// Starts to record what an [outcome](Self::outcome) consists of.
+    pub(super) fn record_outcome(&mut self) -> Result<Start, Halt> {
+        self.log_commits();
+        Ok(Start {
+            tables: self.tables()?.into(),
+            micros: now_micros(),
+        })
+    }
+
+    /// Returns the answers that a process has given so far.
+    pub(super) fn answers(&mut self, process: usize) -> Result<Vec<Answer>, Halt> {
+        let member = &self.members[process];
+        if member.server.state.is_some() || !member.server.responses.is_empty() {
+            let responses = member.server.responses.iter();
+            return Ok(responses.map(Answer::of_response).collect());
+        }
+        Ok(match member.exit.clone() {
+            Some(exit) if exit.failure().is_some() => {
+                let errors = member.errors.clone();
+                vec![Answer::of_exit(exit.status(), &self.log(process)?, &errors)]
+            }
+            None if member.is_program() => Vec::new(),
+            _ => vec![Answer::success()],
+        })
+    }
+
+    /// Returns the outcome of the processes that satisfy `has_run`.
+    fn outcome(
+        &mut self,
+        case: &Case,
+        start: &Start,
+        has_run: impl Fn(usize) -> bool,
+    ) -> Result<Run, Halt> {
+        let (mut events, mut processes) = (Vec::new(), Vec::new());
+        for process in (0..self.members.len()).filter(|process| has_run(*process)) {
+            events.extend(self.members[process].reports.effects.iter().cloned());
+            let log = self.commits.iter().flat_map(|log| &log.committed);
+            let writes = log.filter(|t| t.process == process && t.has_written && !t.is_startup);
+            processes.push(Participant {
+                group: Arc::clone(&case.processes[process].group),
+                writes: writes.count() as u32,
+                answers: self.answers(process)?,
+            });
+        }
+        processes.retain(|process| !process.answers.is_empty());
+        Ok(Run {
+            initial: Arc::clone(&start.tables),
+            tables: self.tables()?,
+            events,
+            processes,
+            start_micros: start.micros,
+            end_micros: now_micros(),
+        })
+    }
+
+    /// Runs only `process` until it has nothing to do and satisfies `is_done`. Returns false if it
+    /// waits for another process.
+    fn run_alone(
+        &mut self,
+        process: usize,
+        is_done: impl Fn(&Execution<'_>) -> bool,
+    ) -> Result<bool, Halt> {
+        let (start, mut sleeps) = (Instant::now(), 0);
+        let idle_timeout = self.policy.idle_timeout.unwrap_or(IDLE_TIMEOUT);
+        loop {
+            if start.elapsed() > idle_timeout * TURN_TIMEOUT_FACTOR {
+                let label = &self.members[process].label;
+                return Err(Halt::Limit(format!(
+                    "{label} did not end in a serial order"
+                )));
+            }
+            let is_own = |(owner, work): &(usize, Move)| {
+                *owner == process && !matches!(work, Move::Receive(..))
+            };
+            if let Some((_, work)) = self.work().into_iter().find(is_own) {
+                self.perform(work)?;
+                continue;
+            }
+            let is_busy = (self.connections_of(process)).any(|at| self.connections[at].is_busy());
+            if !is_busy && (self.members[process].phase == Phase::Ended || is_done(self)) {
+                return Ok(true);
+            }
+            sleeps += 1;
+            let may_wake = self.policy.controls_timers && !is_busy;
+            if sleeps > MAX_SLEEPS
+                || !((may_wake && self.wake(process)?) || self.await_activity(idle_timeout)?)
+            {
+                return Ok(false);
+            }
+        }
+    }
+
+    /// Runs a turn to its end. Returns false if it waits for another process.
+    fn take_turn(&mut self, Turn { process, request }: &Turn) -> Result<bool, Halt> {
+        let process = *process;
+        let Some(title) = request else {
+            return self.run_alone(process, |_| false);
+        };
+        let responses = |run: &Execution<'_>| run.members[process].server.responses.len();
+        let before = responses(self);
+        self.send_request(process, Arc::clone(title))?;
+        self.settle()?;
+        self.run_alone(process, |run| responses(run) > before)
+    }
+
+    fn skip_keys(&mut self) -> Result<(), Halt> {
+        // A generator that cannot skip keeps its keys, which are then compared exactly.
+        if self.database.mysql().is_none() {
+            let _ = self.observer.query(POSTGRES_KEY_GAPS, &[]);
+            return Ok(());
+        }
+        for row in self.query(MYSQL_KEY_GAPS)?.rows.iter() {
+            let _ = self.observer.query(&row[0].to_string(), &[]);
+        }
+        Ok(())
+    }
+}
+
+/// Returns the serial orders of a case.
+fn orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
+    let mut turns = Vec::new();
+    for (process, spec) in case.processes.iter().enumerate() {
+        let titles = spec.http_requests().iter().map(|r| Arc::clone(&r.title));
+        let requests = titles
+            .map(Some)
+            .chain(spec.http_requests().is_empty().then_some(None));
+        turns.extend(requests.map(|request| Turn { process, request }));
+    }
+    let exchanges = turns.len() <= MAX_EXCHANGED_TURNS;
+    let class = |turn: &Turn| {
+        let group = &case.processes[turn.process].group;
+        (
+            group,
+            turn.request.clone(),
+            exchanges.then_some(turn.process),
+        )
+    };
+    let mut prefixes = vec![(Vec::new(), turns.clone())];
+    for _ in 0..turns.len() {
+        let mut longer = Vec::new();
+        for (prefix, rest) in prefixes {
+            let mut seen = BTreeSet::new();
+            for at in (0..rest.len()).filter(|at| seen.insert(class(&rest[*at]))) {
+                let (mut prefix, mut rest) = (prefix.clone(), rest.clone());
+                prefix.push(rest.remove(at));
+                longer.push((prefix, rest));
+            }
+        }
+        if longer.len() > MAX_ORDERS {
+            let reason = format!("the processes have more than {MAX_ORDERS} serial orders");
+            return Err(Halt::Limit(reason));
+        }
+        prefixes = longer;
+    }
+    let mut orders: Vec<Vec<Turn>> = prefixes.into_iter().map(|(order, _)| order).collect();
+    if !exchanges {
+        // One order with other instances reveals the tokens and identities that they store.
+        let mut rest = turns.clone();
+        let last_twin = |turn: &Turn| {
+            let at = rest.iter().rposition(|other| class(other) == class(turn));
+            at.map(|at| rest.remove(at))
+        };
+        orders.push(turns.iter().filter_map(last_twin).collect());
+    }
+    Ok(orders)
+}
+
+/// The serial runs of a case.
+pub(super) struct SerialRuns<'a> {
+    pub(super) database: &'a mut Database,
+    pub(super) case: &'a Case,
+    pub(super) policy: Policy,
+    pub(super) interrupt: Interrupt<'a>,
+}
+
+/// The result of running one order.
+struct Ordered {
+    /// The outcome after each prefix.
+    prefixes: Vec<SerialRun>,
+    /// The process that waited for a later one, if any.
+    waiter: Option<usize>,
+    /// The groups of the processes that failed, each with the output of one.
+    failures: Vec<(Arc<str>, String)>,
+}
+
+/// What the processes of a case do when they run one after another.
+#[derive(Debug, Default)]
+pub(super) struct Baseline {
+    /// `None` unless `no race` applies and some order ends.
+    oracle: Option<Oracle>,
+    /// The label of a process that does not end, if no order does.
+    pub(super) endless: Option<Arc<str>>,
+    /// The groups of which a process fails in every order, each with its output.
+    failing: Vec<(Arc<str>, String)>,
+    /// The groups of which some process ends without an unhandled error in some order.
+    working: BTreeSet<Arc<str>>,
+}
+
+impl SerialRuns<'_> {
+    fn run(&mut self, order: &[Turn], is_probe: bool) -> Result<Ordered, Halt> {
+        let case = self.case;
+        self.database.reset(case, self.interrupt)?;
+        let policy = Policy {
+            reuses_histories: false,
+            sends_sole_requests: false,
+            ..self.policy.clone()
+        };
+        let mut histories = Histories::default();
+        let mut run = Execution::new(self.database, policy, &mut histories, self.interrupt)?;
+        if is_probe {
+            run.skip_keys()?;
+        }
+        let start = run.record_outcome()?;
+        run.start_processes(case)?;
+        let is_server = |process: usize| !case.processes[process].http_requests().is_empty();
+        for process in (0..case.processes.len()).filter(|process| is_server(*process)) {
+            run.run_alone(process, |run| run.members[process].server.is_listening())?;
+        }
+        let name = |turn: &Turn| {
+            let group = &case.processes[turn.process].group;
+            Arc::clone(turn.request.as_ref().unwrap_or(group))
+        };
+        let (mut prefixes, mut waiter, mut failures) = (Vec::new(), None, Vec::new());
+        for length in 0..=order.len() {
+            let prefix = &order[..length];
+            if let Some(turn) = prefix.last()
+                && !run.take_turn(turn)?
+            {
+                waiter = Some(turn.process);
+                break;
+            }
+            let has_run = |p: usize| is_server(p) || prefix.iter().any(|turn| turn.process == p);
+            prefixes.push(SerialRun {
+                order: prefix.iter().map(name).collect(),
+                is_complete: length == order.len(),
+                run: run.outcome(case, &start, has_run)?,
+            });
+        }
+        for (process, spec) in case.processes.iter().enumerate() {
+            if let Some(reason) = run.members[process].exit.as_ref().and_then(|e| e.failure()) {
+                let output = format!("{reason}\n{}", run.log(process)?);
+                failures.push((Arc::clone(&spec.group), output.trim_end().to_owned()));
+            }
+        }
+        Ok(Ordered {
+            prefixes,
+            waiter,
+            failures,
+        })
+    }
+
+    /// Runs every order. Without `has_oracle`, it stops at the first in which no process fails.
+    pub(super) fn baseline(&mut self, has_oracle: bool) -> Result<Baseline, Halt> {
+        let (mut baseline, mut serial, mut first) = (Baseline::default(), Vec::new(), None);
+        for order in orders(self.case)? {
+            let mut ordered = self.run(&order, false)?;
+            serial.append(&mut ordered.prefixes);
+            if let Some(process) = ordered.waiter {
+                baseline.endless = Some(Arc::clone(&self.case.processes[process].label));
+            } else if first.is_none() {
+                (first, baseline.failing) = (Some(order), ordered.failures);
+            } else {
+                let fails = |group: &Arc<str>| ordered.failures.iter().any(|(g, _)| g == group);
+                baseline.failing.retain(|(group, _)| fails(group));
+            }
+            if !has_oracle && baseline.failing.is_empty() {
+                break;
+            }
+        }
+        for process in serial.iter().flat_map(|serial| &serial.run.processes) {
+            if (process.answers.iter()).any(|answer| answer.kind != AnswerKind::Unhandled) {
+                baseline.working.insert(Arc::clone(&process.group));
+            }
+        }
+        if let Some(order) = first.filter(|_| has_oracle) {
+            let probe = self.run(&order, true)?.prefixes.pop();
+            let probe = probe.filter(|probe| probe.is_complete);
+            let probe = probe.ok_or_else(unstable)?;
+            let oracle = Oracle::new(&serial, Some(&probe.run), &self.case.ignore);
+            baseline.oracle = Some(oracle.map_err(Halt::invalid)?);
+            baseline.endless = None;
+        }
+        Ok(baseline)
+    }
+}
+
+fn unstable() -> Halt {
+    Halt::Limit("the same serial order had different outcomes in two runs".to_owned())
+}
+
+impl Baseline {
+    /// Returns whether outcomes can be compared with it.
+    pub(super) fn has_oracle(&self) -> bool {
+        self.oracle.is_some()
+    }
+
+    /// Returns a group whose processes always fail, with the output of one.
+    pub(super) fn setup_error(&self) -> Option<&(Arc<str>, String)> {
+        (self.failing.iter()).find(|(group, _)| !self.working.contains(group))
+    }
+
+    /// Returns whether a process of this group also fails without concurrency.
+    pub(super) fn fails_serially(&self, group: &str) -> bool {
+        match &self.oracle {
+            Some(oracle) => oracle.fails_serially(group),
+            None => self.failing.iter().any(|(other, _)| **other == *group),
+        }
+    }
+
+    /// Describes the race that a finished run shows, if it shows one.
+    pub(super) fn find_race(
+        &self,
+        run: &mut Execution<'_>,
+        case: &Case,
+        start: &Start,
+    ) -> Result<Option<String>, Halt> {
+        let Some(oracle) = &self.oracle else {
+            return Ok(None);
+        };
+        let is_fault = |choice| matches!(choice, Choice::Crash(_) | Choice::LoseConnection(..));
+        let outcome = run.outcome(case, start, |_| true)?;
+        if run.has_killed || run.events.iter().any(|event| is_fault(event.choice)) {
+            return Ok(oracle.repeated_call(&outcome));
+        }
+        match oracle.judge(&outcome) {
+            Judgment::Race(_) if !oracle.is_stable() => Err(unstable()),
+            Judgment::Race(detail) => Ok(Some(detail)),
+            Judgment::Serial | Judgment::AcceptedTwice(_) => Ok(None),
+        }
+    }
+}
+
+/// Returns whether the unsuccessful exit of a process is only its answer.
+pub(super) fn is_answer(
+    run: &mut Execution<'_>,
+    case: &Case,
+    process: usize,
+) -> Result<bool, Halt> {
+    let is_server = !case.processes[process].http_requests().is_empty();
+    Ok(case.guarantees.contains(&Guarantee::NoRace)
+        && !is_server
+        && (run.answers(process)?.iter()).all(|answer| answer.kind == AnswerKind::Refused))
+}

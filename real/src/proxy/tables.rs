@@ -1,0 +1,80 @@
+//! Reads the committed contents of the user's tables.
+
+use rowlock_model::{DbError, ErrorClass, Row};
+use rowlock_oracle::Table;
+
+use super::Halt;
+use super::execution::Execution;
+
+/// Lists each table's name for users, and its `FROM` item. A table behind a
+/// [gate](crate::harness::gate) has been renamed.
+const POSTGRES_TABLES: &str = "
+SELECT CASE WHEN pg_table_is_visible(oid) THEN '' ELSE relnamespace::regnamespace || '.' END
+        || regexp_replace(relname, '^rowlock_gated_', ''),
+    CASE relkind WHEN 'r' THEN 'ONLY ' ELSE '' END || oid::regclass
+FROM pg_class
+WHERE relkind IN ('r', 'p') AND oid >= 16384 AND relpersistence <> 't' AND NOT relispartition
+ORDER BY 1";
+
+const MYSQL_TABLES: &str = "
+SELECT CAST(table_name AS CHAR), CAST(CONCAT('`', REPLACE(table_name, '`', '``'), '`') AS CHAR)
+FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE'
+ORDER BY 1";
+
+fn unreadable(error: DbError) -> Halt {
+    match error.class {
+        ErrorClass::ConnectionLost => Halt::server("cannot read the tables")(error),
+        _ => Halt::Limit(format!("the tables cannot be read: {error}")),
+    }
+}
+
+impl Execution<'_> {
+    /// Returns the name and the `FROM` item of each table.
+    fn list_tables(&mut self) -> Result<Vec<(String, String)>, DbError> {
+        let sql = match self.database.mysql() {
+            Some(_) => MYSQL_TABLES,
+            None => POSTGRES_TABLES,
+        };
+        let result = self.observer.query(sql, &[])?;
+        let rows = result.rows.iter();
+        Ok(Vec::from_iter(
+            rows.map(|row| (row[0].to_string(), row[1].to_string())),
+        ))
+    }
+
+    /// Returns all tables, sorted by name.
+    pub(super) fn tables(&mut self) -> Result<Vec<Table>, Halt> {
+        let mut tables = Vec::new();
+        for (name, item) in self.list_tables().map_err(unreadable)? {
+            let result = self.observer.query(&format!("SELECT * FROM {item}"), &[]);
+            let result = result.map_err(unreadable)?;
+            tables.push(Table {
+                name: name.into(),
+                columns: result.columns.iter().map(|c| c.name.clone()).collect(),
+                rows: result.rows.to_vec(),
+            });
+        }
+        Ok(tables)
+    }
+
+    /// Returns a value that changes when a write is committed, or `None` if a table is locked. On
+    /// MySQL, it does not change for a write of equal values.
+    pub(super) fn data_version(&mut self) -> Option<Vec<Row>> {
+        let items = self.list_tables().ok()?.into_iter().map(|(_, item)| item);
+        let items: Vec<String> = items.collect();
+        let versions =
+            |item: &String| format!("SELECT count(*), sum(xmin::text::int8) FROM {item}");
+        let sql = match self.database.mysql() {
+            _ if items.is_empty() => return Some(Vec::new()),
+            Some(_) => format!("CHECKSUM TABLE {}", items.join(", ")),
+            None => {
+                let numbered = items.iter().map(versions).enumerate();
+                let parts = numbered.map(|(at, sql)| format!("SELECT {at}, * FROM ({sql}) AS t"));
+                Vec::from_iter(parts).join(" UNION ALL ") + " ORDER BY 1"
+            }
+        };
+        let rows = self.observer.query(&sql, &[]).ok()?.rows.to_vec();
+        // MySQL reports a table that it cannot read with a warning and no checksum.
+        rows.iter().all(|row| !row[1].is_null()).then_some(rows)
+    }
+}
