@@ -25,7 +25,11 @@ DECLARE name regclass;
 BEGIN
     CREATE SCHEMA rowlock_delay;
     CREATE FUNCTION rowlock_delay.before_row() RETURNS boolean LANGUAGE plpgsql
-        AS $$ BEGIN PERFORM pg_sleep((random() - 0.5) * 0.006); RETURN true; END $$;
+        AS $$ BEGIN
+            PERFORM pg_sleep((random() - 0.5) * 0.006)
+                WHERE current_setting('session_replication_role') = 'origin';
+            RETURN true;
+        END $$;
     CREATE FUNCTION rowlock_delay.before_statement() RETURNS trigger LANGUAGE plpgsql
         AS $$ BEGIN PERFORM pg_sleep((random() - 0.5) * 0.006); RETURN NULL; END $$;
     FOR name IN SELECT oid FROM pg_class WHERE relkind = 'r' AND oid >= 16384
@@ -51,7 +55,7 @@ pub(crate) fn mysql_delays(tables: &QueryResult) -> Vec<String> {
         statements.extend(["INSERT", "UPDATE", "DELETE"].map(|event| {
             format!(
                 "CREATE TRIGGER rowlock_delay_{event}_{number} BEFORE {event} ON `{table}` \
-                 FOR EACH ROW DO SLEEP(RAND() * 0.002)"
+                 FOR EACH ROW DO SLEEP(IF(@rowlock_restores, 0, RAND() * 0.002))"
             )
         }));
     }
@@ -134,6 +138,14 @@ impl FreeHarness for LiveHarness {
             true => self.add_delays(),
             false => Ok(()),
         }
+    }
+
+    fn save_rows(&mut self) {
+        self.saved_rows = self.copy_rows();
+    }
+
+    fn restore_rows(&mut self) -> bool {
+        self.copy_rows_back().is_some()
     }
 
     fn connect_free(

@@ -10,6 +10,7 @@ pub(crate) mod mysql;
 mod plans;
 mod pooled;
 pub(crate) mod postgres;
+mod restore;
 mod split;
 mod sqlite;
 pub(crate) mod suspend;
@@ -88,6 +89,8 @@ pub struct LiveHarness {
     /// The backends that are known to have exited.
     exited_backends: Vec<i64>,
     plans: plans::ForcedPlans,
+    /// The copy of the rows that free rounds start from, if there is one.
+    saved_rows: Option<Vec<restore::SavedTable>>,
     server: Server,
     runtime: Runtime,
 }
@@ -277,6 +280,7 @@ impl LiveHarness {
             exact_pauses: Vec::new(),
             may_terminate: false,
             exited_backends: Vec::new(),
+            saved_rows: None,
             plans: plans::ForcedPlans::default(),
             server,
             runtime,
@@ -548,6 +552,7 @@ impl Harness for LiveHarness {
         self.exact_pauses.clear();
         self.may_terminate = false;
         self.exited_backends.clear();
+        self.saved_rows = None;
         let setup = &self.plans.begin_run(setup);
         on!(&mut self.server, server => self.runtime.block_on(server.reset(setup)))?;
         let delays_purge = self

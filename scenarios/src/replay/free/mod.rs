@@ -31,6 +31,14 @@ pub trait FreeHarness: Harness {
     /// tables that `setup` creates, so they do not suit a program that changes the schema.
     fn reset_free(&mut self, setup: &[String], delay_writes: bool) -> Result<(), HarnessError>;
 
+    /// Saves the rows and sequences for [`restore_rows`](Self::restore_rows), if the server can
+    /// restore them. A reset discards them.
+    fn save_rows(&mut self);
+
+    /// Restores the saved rows and sequences, but not the schema. No session may be open. Returns
+    /// false if that is impossible, and the database must then be reset.
+    fn restore_rows(&mut self) -> bool;
+
     /// Opens a session and runs `script` in it.
     ///
     /// # Errors

@@ -25,6 +25,11 @@ const TIME_LIMIT: Duration = Duration::from_secs(60);
 /// The maximum delays that successive rounds use, in microseconds. The width of a race is unknown.
 const MAX_DELAYS_MICROS: [u64; 5] = [1_000, 500, 2_000, 200, 5_000];
 
+/// Writes are delayed in the first rounds of each period. The delays are part of the schema, so
+/// the setup runs again when they change.
+const DELAY_PERIOD: usize = 21;
+const DELAYED_ROUNDS: usize = 18;
+
 /// What counts as a reproduction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Evidence {
@@ -55,8 +60,8 @@ enum Goal {
     Outcomes,
 }
 
-/// Runs the processes of a schedule freely for at most `max_rounds` rounds, each on a fresh
-/// database, and counts the rounds that reproduce it. Stops early after five reproductions or one
+/// Runs the processes of a schedule freely for at most `max_rounds` rounds, each from the initial
+/// state, and counts the rounds that reproduce it. Stops early after five reproductions or one
 /// minute.
 ///
 /// `case` is the case in which a schedule file was found, if it is available. Its processes run in
@@ -91,7 +96,7 @@ pub fn reproduce(
         (ReplaySource::File(file), Some(case)) => scripted(file, case),
         _ => None,
     };
-    let may_delay_writes = !changes_schema(script, case);
+    let keeps_schema = !changes_schema(script, case);
     let only_orders = |cue: &Cue| matches!(cue, Cue::Turn(_) | Cue::Await(..));
     let needs_cues = !recording.cues.iter().all(only_orders);
     let postponed = postpone_waiters(&recording.cues);
@@ -107,7 +112,14 @@ pub fn reproduce(
     let start = Instant::now();
     while result.rounds < max_rounds && result.reproduced < ENOUGH && start.elapsed() < TIME_LIMIT {
         let number = result.rounds as usize;
-        harness.reset_free(&setup, may_delay_writes && number % 7 != 6)?;
+        let delays = |number| keeps_schema && number % DELAY_PERIOD < DELAYED_ROUNDS;
+        let has_schema = keeps_schema && number > 0 && delays(number - 1) == delays(number);
+        if !(has_schema && harness.restore_rows()) {
+            harness.reset_free(&setup, delays(number))?;
+            if keeps_schema {
+                harness.save_rows();
+            }
+        }
         if let Some(client) = harness.mysql_client() {
             client.count_found_rows(found_rows);
         }

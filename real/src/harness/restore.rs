@@ -1,0 +1,131 @@
+//! Restores the rows of a database between free rounds, which is much faster than its setup.
+
+use rowlock_model::{Dialect, Row};
+use rowlock_scenarios::harness::Harness;
+
+use super::LiveHarness;
+
+/// Copies every table and sequence, and creates a function that copies them back without firing
+/// triggers. Fails if the database has state that the function would not restore.
+const POSTGRES_SAVE: &str = r"
+DO $do$
+DECLARE t record; body text := '';
+BEGIN
+    IF EXISTS (SELECT FROM pg_class WHERE relkind IN ('m', 'f'))
+        OR EXISTS (SELECT FROM pg_trigger WHERE tgenabled IN ('A', 'R'))
+        OR EXISTS (SELECT FROM pg_largeobject_metadata) THEN
+        RAISE 'the rows cannot be restored';
+    END IF;
+    CREATE SCHEMA rowlock_saved;
+    FOR t IN SELECT c.oid, c.oid::regclass AS name,
+            string_agg(quote_ident(attname), ', ' ORDER BY attnum) AS columns
+        FROM pg_class c JOIN pg_attribute ON attrelid = c.oid
+        WHERE relkind = 'r' AND c.oid >= 16384 AND relpersistence <> 't'
+            AND attnum > 0 AND NOT attisdropped AND attgenerated = '' GROUP BY c.oid
+    LOOP
+        EXECUTE format('CREATE TABLE rowlock_saved.t%s AS SELECT %s FROM ONLY %s',
+            t.oid, t.columns, t.name);
+        body := body || format('DELETE FROM ONLY %1$s; INSERT INTO %1$s (%2$s)
+            OVERRIDING SYSTEM VALUE SELECT * FROM rowlock_saved.t%3$s;', t.name, t.columns, t.oid);
+    END LOOP;
+    FOR t IN SELECT seqrelid::regclass AS name FROM pg_sequence LOOP
+        EXECUTE format('SELECT $1 || format(''PERFORM setval(%%L, %%s, %%L);'', $2, last_value,
+            is_called) FROM %s', t.name) INTO body USING body, t.name;
+    END LOOP;
+    EXECUTE format('CREATE FUNCTION rowlock_saved.restore() RETURNS void LANGUAGE plpgsql
+        SET session_replication_role = replica AS %L', 'BEGIN ' || body || ' END');
+END
+$do$";
+
+/// Lists the triggers and sequences of the user. MySQL cannot disable the former.
+const MYSQL_OBSTACLES: &str = r"
+SELECT 1 FROM information_schema.triggers
+WHERE trigger_schema = DATABASE() AND trigger_name NOT LIKE 'rowlock\_delay\_%'
+UNION ALL SELECT 1 FROM information_schema.tables
+WHERE table_schema = DATABASE() AND table_type NOT IN ('BASE TABLE', 'VIEW')";
+
+/// Lists each table with its next `AUTO_INCREMENT` value and its stored columns.
+const MYSQL_COLUMNS: &str = "
+SELECT CAST(t.table_name AS CHAR), t.auto_increment, CAST(c.column_name AS CHAR)
+FROM information_schema.tables t JOIN information_schema.columns c ON c.table_name = t.table_name
+WHERE t.table_schema = DATABASE() AND c.table_schema = DATABASE() AND t.table_type = 'BASE TABLE'
+    AND COALESCE(c.generation_expression, '') = ''
+ORDER BY 1, c.ordinal_position";
+
+/// A table of MySQL whose rows have been copied.
+#[derive(Clone, Debug)]
+pub(super) struct SavedTable {
+    name: String,
+    state: Vec<Row>,
+    /// The statements that restore it.
+    script: Vec<String>,
+}
+
+fn quote(name: impl ToString) -> String {
+    format!("`{}`", name.to_string().replace('`', "``"))
+}
+
+impl LiveHarness {
+    fn try_query(&mut self, sql: &str) -> Option<Vec<Row>> {
+        Some(self.query(sql).ok()?.ok()?.rows.to_vec())
+    }
+
+    /// Returns a value that changes with the rows and the `AUTO_INCREMENT` value of a table.
+    fn table_state(&mut self, name: &str) -> Option<Vec<Row>> {
+        let mut state = self.try_query(&format!("CHECKSUM TABLE {name}"))?;
+        state.extend(self.try_query(&format!("SHOW CREATE TABLE {name}"))?);
+        Some(state)
+    }
+
+    /// Copies the rows. Returns `None` if they could not be restored.
+    pub(super) fn copy_rows(&mut self) -> Option<Vec<SavedTable>> {
+        match self.dialect() {
+            Dialect::Postgres => return self.try_query(POSTGRES_SAVE).map(|_| Vec::new()),
+            Dialect::Sqlite => return None,
+            Dialect::MySql | Dialect::MariaDb => {}
+        }
+        self.try_query(MYSQL_OBSTACLES).filter(Vec::is_empty)?;
+        // MySQL caches `AUTO_INCREMENT` values. MariaDB has neither the cache nor the setting.
+        self.try_query("SET information_schema_stats_expiry = 0");
+        let (all, mut saved) = (self.try_query(MYSQL_COLUMNS)?, Vec::new());
+        for rows in all.chunk_by(|a, b| a[0] == b[0]) {
+            let (name, copy) = (quote(&rows[0][0]), format!("rowlock_saved_{}", saved.len()));
+            let columns = Vec::from_iter(rows.iter().map(|row| quote(&row[2]))).join(", ");
+            self.try_query(&format!("DROP TEMPORARY TABLE IF EXISTS {copy}"))?;
+            self.try_query(&format!(
+                "CREATE TEMPORARY TABLE {copy} SELECT {columns} FROM {name}"
+            ))?;
+            // `DELETE` would leave records that statements lock until they are purged.
+            let mut script = vec![
+                format!("TRUNCATE {name}"),
+                format!("INSERT INTO {name} ({columns}) SELECT * FROM {copy}"),
+            ];
+            let next = Some(&rows[0][1]).filter(|next| !next.is_null());
+            script.extend(next.map(|next| format!("ALTER TABLE {name} AUTO_INCREMENT = {next}")));
+            let state = self.table_state(&name)?;
+            saved.push(SavedTable {
+                name,
+                state,
+                script,
+            });
+        }
+        Some(saved)
+    }
+
+    /// Restores the rows that were copied. Returns `None` if that failed.
+    pub(super) fn copy_rows_back(&mut self) -> Option<()> {
+        let saved = self.saved_rows.clone()?;
+        if self.dialect() == Dialect::Postgres {
+            return self.try_query("SELECT rowlock_saved.restore()").map(drop);
+        }
+        self.try_query("SET foreign_key_checks = 0, @rowlock_restores = 1")?;
+        let result = saved.iter().try_for_each(|table| {
+            if self.table_state(&table.name)? != table.state {
+                (table.script.iter()).try_for_each(|sql| self.try_query(sql).map(drop))?;
+            }
+            (self.table_state(&table.name)? == table.state).then_some(())
+        });
+        self.try_query("SET foreign_key_checks = 1, @rowlock_restores = NULL")?;
+        result
+    }
+}
