@@ -15,11 +15,14 @@ type Test = (&'static str, fn(&Client) -> TestResult);
 const RUNS_ONCE: [&str; 2] = ["--never", "SELECT id FROM job WHERE runs > 1"];
 const REAL: [&str; 2] = ["--on", "postgres"];
 
-const TESTS: [Test; 10] = [
+const TESTS: [Test; 13] = [
     ("confirms_a_race", confirms_a_race),
     ("confirms_faults", confirms_faults),
     ("confirms_a_preemption", confirms_a_preemption),
     ("refutes_a_false_finding", refutes_a_false_finding),
+    ("refutes_a_wrong_rule", refutes_a_wrong_rule),
+    ("runs_the_serial_orders", runs_the_serial_orders),
+    ("accepts_generated_values", accepts_generated_values),
     ("compares_every_result", compares_every_result),
     ("lists_ignored_results", lists_ignored_results),
     (
@@ -139,6 +142,45 @@ fn refutes_a_false_finding(client: &Client) -> TestResult {
     Ok(())
 }
 
+fn refutes_a_wrong_rule(client: &Client) -> TestResult {
+    let lines = client.rowlock(&["check", "--allow-programs", "--confirm", "wrong-rule"], 1)?;
+    let of_type = |name: &'static str| lines.iter().filter(move |line| line["type"] == name);
+    for case in of_type("case") {
+        let property = case["property"].as_str().ok_or("no violation")?;
+        assert_eq!(case["title"], format!("A false violation of `{property}`"));
+    }
+    assert_eq!(of_type("confirmation").count(), 9, "{lines:?}");
+    for line in of_type("confirmation") {
+        assert_eq!(line["verdict"], "refuted", "{line}");
+    }
+    Ok(())
+}
+
+fn runs_the_serial_orders(client: &Client) -> TestResult {
+    for guarantee in ["no race", "serializable"] {
+        let options = ["--guarantee", guarantee, "--confirm"];
+        let lines = client.run(&[&options], &["-f", "booking.sql"], 1)?;
+        assert_eq!(lines[0]["property"], guarantee);
+        assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
+    }
+    let lines = client.run(&[&REAL], &["-f", "booking.sql"], 1)?;
+    assert_eq!(lines[0]["property"], "no race");
+    // The keys depend on the order, but they are generated.
+    let insert = "INSERT INTO job (runs) SELECT count(*) FROM job WHERE id = 0 RETURNING id";
+    let program = ["-c", insert, "-c", "INSERT INTO job (runs) VALUES (7)"];
+    let lines = client.run(&[&REAL], &program, 0)?;
+    assert_eq!(lines[0]["verdict"], "no violation", "{lines:?}");
+    Ok(())
+}
+
+fn accepts_generated_values(client: &Client) -> TestResult {
+    let script = "SELECT md5(random()::text), current_date FROM job WHERE id = 1;\n\
+        UPDATE job SET runs = :runs + 1 WHERE id = 1";
+    let (verdict, message) = confirm_lost_update(client, script)?;
+    assert_eq!(verdict, "confirmed", "{message}");
+    Ok(())
+}
+
 /// A condition that holds only on the simulator, whose transaction IDs are large.
 const IS_SIMULATED: &str = "txid_current() > 1000000";
 
@@ -148,7 +190,7 @@ fn confirm_lost_update(client: &Client, script: &str) -> Result<(String, String)
     let file = tempfile::NamedTempFile::new()?;
     let read = "BEGIN;\nSELECT runs FROM job WHERE id = 1 \\gset";
     std::fs::write(file.path(), format!("{read}\n{script};\nCOMMIT;\n"))?;
-    let options = ["--guarantee", "serializable", "--confirm"];
+    let options = ["--guarantee", "anomalies", "--confirm"];
     let lines = client.run(&[&options], &["-f", &file.path().to_string_lossy()], 1)?;
     let text = |key: &str| lines[1][key].as_str().unwrap_or_default().to_owned();
     Ok((text("verdict"), text("message")))

@@ -7,7 +7,7 @@ use rowlock_model::program::VirtualTime;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_mysql_packets::Login;
-use rowlock_program::{ConnectionId, Environment, Program};
+use rowlock_program::{ConnectionId, Environment, Exit, Program};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};

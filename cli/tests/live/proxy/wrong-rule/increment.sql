@@ -1,0 +1,2 @@
+SELECT runs FROM job \gset
+SELECT increment(:runs);
