@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_model::{BatchResult, Dialect, ErrorClass, Row, Value, sql_text};
+use rowlock_model::{BatchResult, Dialect, ErrorClass, Isolation, Row, Value, sql_text};
 use rowlock_mysql_packets::Login;
 use rowlock_oracle::Table;
 use rowlock_program::ConnectionId;
@@ -334,7 +334,17 @@ impl Search<'_> {
             }
         };
         let mut backend = backend.map_err(&failed)?;
-        if let Some(script) = &self.case.processes[transaction.process].connect {
+        let process = &self.case.processes[transaction.process];
+        let level = process.isolation.name();
+        let isolation = match dialect {
+            Dialect::Postgres => format!("SET default_transaction_isolation = '{level}'"),
+            _ => format!("SET SESSION TRANSACTION ISOLATION LEVEL {level}"),
+        };
+        // PostgreSQL's default must not override the startup parameters.
+        if dialect != Dialect::Postgres || process.isolation != Isolation::ReadCommitted {
+            backend.query(&isolation, &[]).map_err(&failed)?;
+        }
+        if let Some(script) = &process.connect {
             for range in sql_text::statements(&script.text, dialect) {
                 backend.query(&script.text[range], &[]).map_err(&failed)?;
             }
