@@ -165,7 +165,7 @@ fn built_in_checks_apply_without_a_property() {
     assert_reports(
         &racy,
         1,
-        &["violated: serializable", "output of sh-2:", "received 0"],
+        &["violated: no race", "output of sh-2:", "received 0"],
     );
     let locked = LOST_UPDATE.replace("FROM counter", "FROM counter FOR UPDATE");
     let fixed = run(directory.path(), &[], &shell_command(&locked));
@@ -218,8 +218,8 @@ fn a_note_quotes_the_output_of_a_program_unchanged() {
 fn a_failing_program_is_reported_with_its_output() {
     let directory = directory();
     let failed = run(directory.path(), &[], "echo no configuration >&2; exit 7");
-    let output = "output of sh-1:\n  no configuration";
-    assert_reports(&failed, 1, &["violated: failed", "exit status 7", output]);
+    let expected = ["without concurrency (exit status 7)", "  no configuration"];
+    assert_reports(&failed, 2, &expected);
     let missing = rowlock(directory.path(), &["run", "--", "./no-such-program"]);
     assert_reports(&missing, 3, &["could not be run", "no-such-program"]);
 }

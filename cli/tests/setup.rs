@@ -264,7 +264,7 @@ fn init_turns_a_dump_and_two_queries_into_a_counterexample() {
     for (options, property) in [
         (&[never][..], "invariant 1"),
         (&[never, rows], "invariant 1"),
-        (&[], "no G-single"),
+        (&[], "no race"),
     ] {
         let directory = project(&[("schema.sql", SHOP_DUMP)]);
         rowlock(

@@ -65,7 +65,7 @@
 //! | [`never`](Explorer::never) | The query returns no row in any committed state. |
 //! | [`at_end`](Explorer::at_end) | The query returns no row once all processes have finished. |
 //! | [`sometimes`](Explorer::sometimes) | The query returns a row in some state, which shows that the test reaches it. |
-//! | [`guarantee`](Explorer::guarantee) | A built-in [`Guarantee`], such as serializability or the absence of deadlocks. |
+//! | [`guarantee`](Explorer::guarantee) | A built-in [`Guarantee`], such as the absence of races or deadlocks. The default ones apply to a test without a property. |
 //! | [`check_effects`](CheckEffects::check_effects) | A closure accepts the [side effects](#side-effects) so far. |
 //! | [`monitor`](Explorer::monitor) | A [`Monitor`], a state machine of your own, accepts every event. |
 //!

@@ -344,7 +344,7 @@ fn a_lost_reply_makes_a_retry_apply_twice() {
 #[test]
 fn exiting_releases_locks_but_counts_as_a_leak() {
     let lockers = || script(jobs(), "worker", &["SELECT pg_advisory_lock(7)"]).count(2);
-    lockers().assert_holds();
+    lockers().no_deadlock().assert_holds();
     lockers()
         .guarantee(Guarantee::NoLeak)
         .assert_violated("no leak");
