@@ -61,6 +61,7 @@ impl Check {
         let explore = ExploreOptions {
             limits,
             programs,
+            program_seed: args.seed,
             allow_programs,
             reductions: parse_reductions(&args.reduce)?,
             search: parse_search(&args)?,

@@ -19,8 +19,8 @@ INSERT INTO counter VALUES (0);
 const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = :last + 1; COMMIT";
 
 /// Sends the statements of the variable `STATEMENTS` one by one. `:last` stands for the last value
-/// received, `:uuid` for a new UUID, and `:due` for the time in a minute. `:random` is a
-/// random number and `:epoch` the time as a number. `:wall` and `:monotonic` are the seconds since
+/// received, `:uuid` for a new UUID, and `:due` for the time in a minute. `:random` is a long
+/// random number, `:pick` one from 1 to 8, and `:epoch` the time as a number. `:wall` and `:monotonic` are the seconds since
 /// the start on either clock. These are not sent:
 ///
 /// * `sleep SECONDS`, `report LINE` and `connect ADDRESS`;
@@ -70,6 +70,8 @@ async fn program() {
             ":random",
             &(RandomState::new().hash_one(0) >> 34).to_string(),
         );
+        let pick = RandomState::new().hash_one(0) % 8 + 1;
+        let sql = sql.replace(":pick", &pick.to_string());
         let (verb, rest) = sql.split_once(' ').unwrap_or((&sql, ""));
         let sleep = || tokio::time::sleep(Duration::from_secs(rest.parse().unwrap()));
         let mut messages = Vec::new();

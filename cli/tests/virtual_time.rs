@@ -188,7 +188,36 @@ fn instances_have_different_random_numbers_and_the_servers_time() {
         "SELECT n FROM counter WHERE abs(extract(epoch FROM due - now())) > 1",
     ];
     let checked = run(directory().path(), &options, &worker);
-    assert_reports(&checked, 0, &["each instance had one seed of its own"]);
+    assert_reports(&checked, 0, &["1 seed"]);
+}
+
+#[test]
+fn instances_make_the_same_small_choice_with_different_tokens() {
+    // The token sets the instances apart before they choose.
+    let worker = shell_command(
+        "INSERT INTO counter VALUES (:random); INSERT INTO counter VALUES (:pick); \
+         UPDATE counter SET n = 0 WHERE n = 0",
+    );
+    let check = |rows: &str, seed: &str| {
+        let twice = format!("SELECT n FROM counter WHERE {rows} GROUP BY n HAVING count(*) > 1");
+        run(directory().path(), &["--never", &twice, seed], &worker)
+    };
+    let found = ["--seed=1", "--seed=2"].map(|seed| check("n <= 8", seed));
+    assert_reports(&found[0], 1, &["(choose seed 40"]);
+    assert_reports(&found[1], 1, &["(choose seed 80"]);
+    assert_reports(&check("n > 8", "--seed=1"), 0, &["3 seeds"]);
+}
+
+#[test]
+fn a_token_that_comes_back_is_not_a_choice() {
+    let worker =
+        shell_command("UPDATE counter SET n = :random RETURNING n; UPDATE counter SET n = :last");
+    let checked = run(
+        directory().path(),
+        &["--never", "SELECT 1 WHERE false"],
+        &worker,
+    );
+    assert_reports(&checked, 0, &["1 seed"]);
 }
 
 #[test]

@@ -49,12 +49,13 @@ def test_a_failure_shows_the_report(rowlock, tmp_path):
 
 def test_a_violation_is_searched_once(rowlock, tmp_path):
     def worker(url):
-        (tmp_path / secrets.token_hex()).touch()
+        with (tmp_path / "runs").open("a") as runs:
+            runs.write("x")
         read_then_write(url)
 
     result = two(rowlock, worker).check()
     assert result.html_report.is_file()
-    assert len(list(tmp_path.iterdir())) == result.program_runs
+    assert len((tmp_path / "runs").read_text()) == result.program_runs
 
 
 def test_check_returns_the_result(rowlock):
@@ -137,7 +138,7 @@ def test_an_unseeded_token_is_nondeterministic(rowlock, token):
         with psycopg.connect(url) as connection:
             connection.execute("UPDATE counter SET n = n + 1, note = %s", [token()])
 
-    result = two(rowlock, worker).check()
+    result = two(rowlock, worker, virtual_time="off").check()
     assert result.verdict == "incomplete"
     assert "nondeterministic" in result.report
 
@@ -214,7 +215,9 @@ def test_a_hanging_program_is_incomplete_and_killed(rowlock, tmp_path):
         (tmp_path / str(os.getpid())).touch()
         threading.Event().wait()
 
-    result = two(rowlock, worker).options("--program-timeout=500ms").check()
+    # Under virtual time, the process ID would be virtual too.
+    two(rowlock, worker, virtual_time="off")
+    result = rowlock.options("--program-timeout=500ms").check()
     assert result.verdict == "incomplete"
     pids = [int(file.name) for file in tmp_path.iterdir()]
     assert pids

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rowlock_explorer::{Explorer, ProcessResult};
 use rowlock_model::program::Supervision;
 use rowlock_scenarios::scenario::{CommandLine, Function, Launch};
-use rowlock_wire::explore::{Client, ProgramLimits, StartTime};
+use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 
 /// Adds processes that reach the database through their own driver, such as sqlx or tokio-postgres.
 pub trait Clients: Sized {
@@ -68,18 +68,21 @@ impl Clients for Explorer {
 
 #[track_caller]
 fn add_client(mut explorer: Explorer, name: String, launch: Launch) -> Explorer {
+    let position = explorer.specs().len();
     let Some(server) = explorer.database_mut().protocol() else {
         panic!("`client` needs PostgreSQL without a pooler, MySQL or MariaDB");
     };
     server.start_clock(StartTime::now().micros());
     let client = Client {
         name,
+        position,
+        count: 1,
         program: (&launch).into(),
         may_fail: false,
         limits: ProgramLimits::default(),
         supervision: Supervision::default(),
     };
-    let mut process = client.into_process(server);
+    let mut process = client.into_process(server, &mut Seeds::default());
     process.launch = Some(Rc::new(launch));
     explorer.add(process)
 }

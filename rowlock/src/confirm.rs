@@ -105,7 +105,7 @@ fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationRepor
         });
     }
     // The drivers start a runtime, which the thread of an asynchronous test does not permit.
-    let run = || Servers::default().confirm(&selected, violation, Sandbox::On);
+    let run = || Servers::default().confirm(&selected, violation, 0, Sandbox::On);
     let result = thread::scope(|scope| scope.spawn(run).join());
     let (mut report, _) = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     if let Confirmation::Confirmed(evidence) = &mut report.confirmation

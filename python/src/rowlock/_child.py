@@ -6,6 +6,7 @@ import inspect
 import io
 import logging
 import os
+import random
 import signal
 import sys
 import threading
@@ -57,6 +58,8 @@ def main(
         _inherited_streams = _redirect_output(output)
         if "supervisor" in request:
             _network.restrict(request["supervisor"], output)
+            # The fork seeded it before the supervisor could answer.
+            random.seed()
         inherited = _network.InheritedChannels()
         for name in request["unset"]:
             os.environ.pop(name, None)

@@ -81,10 +81,10 @@ class Explorer:
             count: The number of processes, at most 16.
             name: Their name in reports. The default is the name of the function.
             may_fail: Whether to accept an uncaught exception or a nonzero exit status.
-            virtual_time: For a command, ``"off"``, ``"timers"``, ``"wall-clock"`` or ``"full"``.
-                The timers of a function are not explored.
-            idle_after: For a command, the simulated seconds after which a worker that only
-                repeats itself counts as finished. The default is 60.
+            virtual_time: ``"off"``, ``"timers"``, ``"wall-clock"`` or ``"full"``. With ``"off"``,
+                the program has real clocks and real randomness.
+            idle_after: The simulated seconds after which a worker that only repeats itself
+                counts as finished. The default is 60.
             allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
                 HTTP calls to a loopback address are explored.
             ignore_services: Further services that it may use, and that do not affect the result.
@@ -207,7 +207,7 @@ class Explorer:
         return self
 
     def sleeps(self, count: int) -> Explorer:
-        """Lets up to `count` sleeps of each command end while something else could go first."""
+        """Lets up to `count` sleeps of each process end while something else could go first."""
         self._bounds["sleeps"] = count
         return self
 

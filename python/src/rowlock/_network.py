@@ -14,6 +14,8 @@ from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+from rowlock import _vdso
+
 _STANDARD_DESCRIPTORS = 3
 
 # The size of PostgreSQL's Terminate and of MySQL's COM_QUIT. Closing a connection is harmless.
@@ -62,11 +64,13 @@ def restrict(supervisor: Mapping[str, Any], connection: int) -> None:
     # Only kernels with the Yama module know this, and only they need it.
     with contextlib.suppress(OSError):
         _system_call(_SYS_PRCTL, _PR_SET_PTRACER, supervisor["pid"])
+    if supervisor["virtual_time"]:
+        _vdso.bypass()
     _system_call(_SYS_PRCTL, _PR_SET_NO_NEW_PRIVS, 1)
     flags = _SECCOMP_FILTER_FLAG_TSYNC
     _system_call(_SYS_SECCOMP, _SECCOMP_SET_MODE_FILTER, flags, ctypes.addressof(program))
     os.write(connection, b"\0")
-    if not os.read(connection, 1):
+    if not os.readv(connection, [bytearray(1)]):
         raise ConnectionError("Rowlock did not take over the process")
 
 

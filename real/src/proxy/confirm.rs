@@ -15,6 +15,7 @@ use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Guarantee, Outcome};
+use rowlock_program::seed;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
@@ -98,6 +99,25 @@ pub(super) struct Counterexample<'a> {
     pub(super) case: &'a Case,
     pub(super) violation: &'a Violation,
     pub(super) server_ids: &'a [(ServerIdKind, i64)],
+    /// The seed of the check that found it.
+    pub(super) seed: u64,
+}
+
+impl Counterexample<'_> {
+    /// Returns the seed that each process had on the simulator.
+    pub(super) fn seeds(&self) -> Vec<u64> {
+        let groups = self.case.processes.chunk_by(|a, b| a.group == b.group);
+        let mut seeds = Vec::new();
+        for (position, group) in groups.enumerate() {
+            seeds.extend((1..=group.len() as u64).map(|n| seed::nth(self.seed, position, n)));
+        }
+        for event in &self.violation.schedule.events {
+            if let (Choice::Step(id, _), Some(chosen)) = (event.choice, chosen_seed(event)) {
+                seeds[usize::from(id.0)] = chosen;
+            }
+        }
+        seeds
+    }
 }
 
 /// The result of one run.
@@ -271,6 +291,7 @@ fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
         deadlock_timeouts: (case.processes.iter().map(|p| deadlock_timeout(&p.label))).collect(),
         patience: PATIENCE,
         controls_timers: events.iter().any(is_wake) || violation.property == STUCK,
+        seeds: counterexample.seeds(),
         ..Policy::default()
     }
 }
@@ -278,7 +299,11 @@ fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
 /// Returns whether the event chooses the second in which a program reads its clock. A real program
 /// cannot be made to follow that choice. Scripts with choices are rejected beside programs.
 fn is_clock_choice(event: &Event) -> bool {
-    matches!(event.action(), Some(ClientAction::Choose(_)))
+    matches!(event.action(), Some(ClientAction::Choose(_))) && chosen_seed(event).is_none()
+}
+
+fn chosen_seed(event: &Event) -> Option<u64> {
+    event.action().and_then(seed::chosen)
 }
 
 /// Returns whether the event ends the sleep of a program.
@@ -456,7 +481,7 @@ impl Follower<'_, '_> {
         }
         let session = self.sessions.get(&event.actor).copied();
         match (event.choice.uninterrupted(), &event.statement, session) {
-            _ if is_clock_choice(event) => {}
+            _ if is_clock_choice(event) || chosen_seed(event).is_some() => {}
             (Choice::Step(id, _), ..) if self.follow_program(event, usize::from(id.0))? => {}
             (Choice::Step(..), ..) if is_handshake(event) => {}
             (Choice::Step(id, _) | Choice::LoseConnection(id, ..), Some(statement), _) => {

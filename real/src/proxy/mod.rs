@@ -150,7 +150,8 @@ impl Proxy {
     /// Runs the processes of `case` together in the order of a counterexample, and checks whether
     /// they violate the same property. `server_ids` are the simulator's session and transaction IDs
     /// in the counterexample. Unless it has a [trace](Violation::trace), even the results that only
-    /// describe the server must be equal.
+    /// describe the server must be equal. `seed` is that of the check, from which the programs get the
+    /// seeds that they had on the simulator.
     ///
     /// # Errors
     /// See [`ProxyError`].
@@ -159,6 +160,7 @@ impl Proxy {
         case: &Case,
         violation: &Violation,
         server_ids: &[(ServerIdKind, i64)],
+        seed: u64,
         interrupt: Interrupt<'_>,
     ) -> Result<ConfirmationRun, ProxyError> {
         self.database.forget_setup()?;
@@ -166,6 +168,7 @@ impl Proxy {
             case,
             violation,
             server_ids,
+            seed,
         };
         confirm::confirm(&mut self.database, counterexample, interrupt)
     }

@@ -83,7 +83,7 @@ impl Member {
     /// Returns whether it is a live program whose timers cannot be made to expire.
     pub(super) fn has_real_timers(&self) -> bool {
         self.phase != Phase::Ended
-            && matches!(&self.client, Client::Program { runner, .. } if runner.environment.is_none())
+            && matches!(&self.client, Client::Program { runner, .. } if !runner.has_virtual_time())
     }
 
     fn current(&self) -> Option<&NextAction> {
@@ -147,15 +147,16 @@ impl Execution<'_> {
                         .using(&external.services)
                         .speaking(self.database.protocol());
                     let group = self.policy.reuses_histories.then_some(&process.group);
-                    let is_virtual = self.policy.controls_timers
-                        && external.supervision.virtual_time != VirtualTime::Off
+                    let is_virtual = external.supervision.virtual_time != VirtualTime::Off
                         && program.supports_virtual_time();
                     let mut runner =
                         Runner::new(Arc::clone(&label), program, group, self.histories);
                     runner.allows_network = external.supervision.allows_network;
                     // The wall clock stays real, like the server's.
-                    runner.environment = is_virtual.then_some(Environment {
-                        seed: self.members.len() as u64,
+                    let seed = self.policy.seeds.get(self.members.len());
+                    runner.environment = seed.filter(|_| is_virtual).map(|&seed| Environment {
+                        seed,
+                        has_virtual_time: self.policy.controls_timers,
                         wall_micros: None,
                     });
                     Client::Program {
@@ -302,7 +303,7 @@ impl Execution<'_> {
         if member.phase == Phase::Ended {
             return Ok(false);
         }
-        let is_self_contained = runner.environment.is_some() && !runner.may_use_network();
+        let is_self_contained = runner.has_virtual_time() && !runner.may_use_network();
         let patience = if is_self_contained {
             Duration::ZERO
         } else {

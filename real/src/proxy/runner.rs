@@ -237,6 +237,11 @@ impl Runner {
         }
     }
 
+    /// Returns whether its timers expire only on demand.
+    pub(super) fn has_virtual_time(&self) -> bool {
+        self.environment.is_some_and(|e| e.has_virtual_time)
+    }
+
     /// Passes an input to the program and returns its reaction. If the program becomes idle without
     /// awaiting a reply, it is given up to `patience` to wake up.
     pub(super) fn feed(

@@ -336,6 +336,7 @@ impl<'a> Explorer<'a> {
             awaits_deadlocks: true,
             reuses_histories: true,
             controls_timers: false,
+            seeds: Vec::new(),
             sends_sole_requests: true,
         };
         let mut explorer = Explorer {

@@ -140,6 +140,8 @@ pub struct ExploreOptions {
     /// Whether a case may run the programs that its file names with `command`, `setup_command` or
     /// `fork`. They run with the privileges of this process. If not, such a case is invalid.
     pub allow_programs: bool,
+    /// Selects the seeds of external programs.
+    pub program_seed: u64,
     /// When to stop following an external program.
     #[cfg(feature = "_programs")]
     pub programs: ProgramLimits,

@@ -13,20 +13,57 @@ use rowlock_program::Program;
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, Launch, Process};
 use rowlock_scenarios::{Case, Scenario};
-use rowlock_wire::explore::{Client, ProgramLimits, StartTime};
+use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
-use super::{CaseOutcome, ExploreOptions, check_on, internal_error};
+use super::{CaseOutcome, ExploreOptions, check_on, internal_error, simulator};
 
 /// The number of lines of a failed setup command's output that are shown.
 const OUTPUT_LINES_SHOWN: usize = 20;
 
-/// Checks a case that has external programs on `db`, which is empty.
+/// Checks a case that has external programs on `db`, which is empty. The search is repeated if it
+/// shows that they need other seeds.
 pub(super) fn check_case(
     scenario: &Scenario,
     case: &Case,
     options: &ExploreOptions,
     mut db: BoxedEngine,
+    on_progress: &mut OnProgress<'_>,
+) -> CaseOutcome {
+    let (mut seeds, began) = (Seeds::new(options.program_seed), Instant::now());
+    let mut remaining = options.clone();
+    loop {
+        let mut outcome = search(scenario, case, &remaining, db, &mut seeds, on_progress);
+        let CaseOutcome::Done(exploration, _) = &mut outcome else {
+            return outcome;
+        };
+        if let limit_ms @ 1.. = options.limits.time_ms {
+            let elapsed_ms = began.elapsed().as_millis() as u64;
+            remaining.limits.time_ms = limit_ms.saturating_sub(elapsed_ms).max(1);
+        }
+        let limits = limits_from_now(&remaining);
+        let is_repeated = match &exploration.verdict {
+            // A random choice can explain an outcome that no serial run with one seed has.
+            Verdict::Violated(found) if found.property != Guarantee::NoRace.name() => false,
+            Verdict::Unsupported(_) => false,
+            verdict @ Verdict::Incomplete(_) if !verdict.is_clean_sample() => seeds.separate(),
+            _ => seeds.separate() || seeds.widen(&limits),
+        };
+        if !is_repeated {
+            exploration.counts.program_runs = seeds.runs();
+            return outcome;
+        }
+        db = simulator(case).expect("the case has had a simulator before");
+    }
+}
+
+/// Runs the setup command and one search.
+fn search(
+    scenario: &Scenario,
+    case: &Case,
+    options: &ExploreOptions,
+    mut db: BoxedEngine,
+    seeds: &mut Seeds,
     on_progress: &mut OnProgress<'_>,
 ) -> CaseOutcome {
     let path = &*scenario.source.path;
@@ -54,7 +91,7 @@ pub(super) fn check_case(
     };
     server.start_clock(start.micros());
     let specs: Vec<_> =
-        (clients(case, options).map(|client| client.into_process(server))).collect();
+        (clients(case, options).map(|client| client.into_process(server, seeds))).collect();
     let actors = |process: &Process| {
         let spec = specs.iter().find(|spec| *spec.name == *process.group);
         spec.cloned().map(Ok)
@@ -91,18 +128,22 @@ fn limits_from_now(options: &ExploreOptions) -> ProgramLimits {
 fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client> {
     let limits = limits_from_now(options);
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
-    groups.filter_map(move |group| match &group[0].body {
-        Body::External(external) => Some(Client {
-            name: group[0].group.to_string(),
-            program: Program::from(&external.launch)
-                .serving(&external.requests)
-                .using(&external.services),
-            may_fail: external.may_fail,
-            limits: limits.clone(),
-            supervision: external.supervision,
-        }),
-        Body::Steps(_) | Body::Actor { .. } => None,
-    })
+    groups
+        .enumerate()
+        .filter_map(move |(position, group)| match &group[0].body {
+            Body::External(external) => Some(Client {
+                name: group[0].group.to_string(),
+                position,
+                count: group.len(),
+                program: Program::from(&external.launch)
+                    .serving(&external.requests)
+                    .using(&external.services),
+                may_fail: external.may_fail,
+                limits: limits.clone(),
+                supervision: external.supervision,
+            }),
+            Body::Steps(_) | Body::Actor { .. } => None,
+        })
 }
 
 fn run_setup_command(

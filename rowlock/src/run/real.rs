@@ -164,9 +164,12 @@ impl Checker<'_> {
         violation: &Violation,
     ) -> Result<ConfirmationReport, Failure> {
         (self.progress).announce(&format!("confirming on {}", selected.case.database));
-        let (report, outcomes) = self
-            .servers
-            .confirm(selected, violation, self.config.sandbox)?;
+        let (report, outcomes) = self.servers.confirm(
+            selected,
+            violation,
+            self.config.explore.program_seed,
+            self.config.sandbox,
+        )?;
         self.config.html.add_confirmation(&report, &outcomes);
         Ok(report)
     }
@@ -178,12 +181,13 @@ impl Servers {
         &mut self,
         selected: &SelectedCase<'_>,
         violation: &Violation,
+        program_seed: u64,
         sandbox: Sandbox,
     ) -> Result<(ConfirmationReport, Vec<Option<ObservedOutcome>>), Failure> {
         let case = selected.case;
         let target = target_for(case, None)?;
         let (server, run) = match case.has_programs() {
-            true => self.run_processes(case, violation, &target, sandbox)?,
+            true => self.run_processes(case, violation, program_seed, &target, sandbox)?,
             false => self.replay(selected, violation, &target, sandbox)?,
         };
         let report = ConfirmationReport {
@@ -201,6 +205,7 @@ impl Servers {
         &mut self,
         case: &Case,
         violation: &Violation,
+        program_seed: u64,
         target: &LiveTarget,
         sandbox: Sandbox,
     ) -> Result<(String, ConfirmationRun), Failure> {
@@ -209,7 +214,7 @@ impl Servers {
         })?;
         let server_ids = server_ids_in(case.database, &violation.schedule);
         let stop = interruption(Duration::ZERO);
-        let confirmation = match proxy.confirm(case, violation, &server_ids, &stop) {
+        let confirmation = match proxy.confirm(case, violation, &server_ids, program_seed, &stop) {
             Ok(confirmation) => confirmation,
             Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
             Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
@@ -255,7 +260,8 @@ impl Servers {
                 LiveTarget::PostgresUrl(_) | LiveTarget::MySqlUrl(..)
             );
             self.harnesses.retain(|_, _| !is_shared);
-            let result = self.run_processes(case, violation, target, sandbox);
+            // Scripts have no seeds.
+            let result = self.run_processes(case, violation, 0, target, sandbox);
             self.proxies.retain(|_, _| !is_shared);
             run.confirmation = result?.1.confirmation;
         } else {

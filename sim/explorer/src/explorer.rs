@@ -761,6 +761,7 @@ impl ActiveExploration {
             counts,
             scope: Scope {
                 idle_after_ms: self.programs().filter_map(|p| p.idle_after_ms()).min(),
+                seeds: self.programs().filter_map(ExternalProgram::seeds).max(),
                 ..self.scope.clone()
             },
             plans: PlanCoverage::default(),

@@ -154,6 +154,9 @@ pub trait ExternalProgram {
     /// Returns the time after which it was taken to be finished in some run, in milliseconds,
     /// because it only repeated itself.
     fn idle_after_ms(&self) -> Option<u64>;
+
+    /// Returns the largest number of seeds that an instance was run with, if it depends on them.
+    fn seeds(&self) -> Option<u32>;
 }
 
 /// The specification of one process, or of several identical ones.

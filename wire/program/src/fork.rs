@@ -11,9 +11,11 @@
 //! The second connection becomes the child's standard output and standard error. If the client
 //! closes the first connection, the server kills the child's process group.
 //!
-//! A request with `"supervisor": {"pid": PID, "filter": [BYTE, ..]}` restricts the child's network
-//! access. Before anything else, the child lets that process trace it, installs the seccomp filter,
-//! writes a null byte to the second connection, and waits for a byte in return.
+//! A request with `"supervisor": {"pid": PID, "filter": [BYTE, ..], "virtual_time": BOOL}` puts the
+//! child under supervision. Before anything else, the child lets that process trace it, bypasses the
+//! vDSO if time is virtual, installs the seccomp filter, writes a null byte to the second connection,
+//! and waits for a byte in return. It must not wait with `read`, which the filter may stop. It then
+//! seeds its random number generator again.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -25,7 +27,7 @@ use std::path::Path;
 use std::process::ExitStatus;
 use std::time::Duration;
 
-use rowlock_supervisor::{Network, Supervisor};
+use rowlock_supervisor::{Config, Supervisor};
 use rustix::process::Pid;
 use serde::Deserialize;
 
@@ -59,7 +61,7 @@ impl Control {
         endpoint: Endpoint,
         http_port: Option<u16>,
         variables: [(&str, &str); 2],
-        network: Option<Network>,
+        config: Config,
     ) -> Result<(Control, OwnedFd, Pid), ProgramError> {
         let connect = || {
             UnixStream::connect(socket)
@@ -75,9 +77,13 @@ impl Control {
             "environment": environment,
             "unset": endpoint.removed_variables(),
         });
-        if network.is_some() {
-            let (pid, filter) = (std::process::id(), Supervisor::network_filter()?);
-            request["supervisor"] = serde_json::json!({ "pid": pid, "filter": filter });
+        let is_supervised = config.environment.is_some() || config.network.is_some();
+        if is_supervised {
+            request["supervisor"] = serde_json::json!({
+                "pid": std::process::id(),
+                "filter": Supervisor::filter(&config)?,
+                "virtual_time": config.environment.is_some_and(|e| e.has_virtual_time),
+            });
         }
         stream.set_read_timeout(Some(FORK_TIMEOUT))?;
         let request = format!("{request}\n");
@@ -95,9 +101,8 @@ impl Control {
         };
         let pid = pid.ok_or_else(|| failure("it did not report a process ID"))?;
         control.stream.get_ref().set_nonblocking(true)?;
-        if let Some(network) = network {
-            let supervisor =
-                supervise(pid, &output, network).map_err(ProgramError::Unrestricted)?;
+        if is_supervised {
+            let supervisor = supervise(pid, &output, config).map_err(ProgramError::Unrestricted)?;
             control.supervisor = Some(supervisor);
         }
         Ok((control, output.into(), pid))
@@ -132,7 +137,7 @@ impl AsFd for Control {
 }
 
 /// Attaches a supervisor to the child once it is ready, and lets it continue.
-fn supervise(child: Pid, mut output: &UnixStream, network: Network) -> io::Result<Supervisor> {
+fn supervise(child: Pid, mut output: &UnixStream, config: Config) -> io::Result<Supervisor> {
     output.set_read_timeout(Some(FORK_TIMEOUT))?;
     let mut ready = [0];
     output.read_exact(&mut ready)?;
@@ -142,7 +147,7 @@ fn supervise(child: Pid, mut output: &UnixStream, network: Network) -> io::Resul
         ready.chain(output).read_to_string(&mut text)?;
         return Err(io::Error::other(text.lines().last().unwrap_or_default()));
     }
-    let supervisor = Supervisor::attach(child.as_raw_nonzero().get(), network)?;
+    let supervisor = Supervisor::attach(child.as_raw_nonzero().get(), config)?;
     output.write_all(&ready)?;
     Ok(supervisor)
 }

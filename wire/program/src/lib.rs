@@ -29,6 +29,7 @@ mod network;
 mod peer;
 mod process;
 mod procfs;
+pub mod seed;
 mod service;
 mod sockets;
 mod supervised;
@@ -94,8 +95,8 @@ impl Program {
     /// A program that runs `argv` in `directory`, or else in the current directory.
     ///
     /// The command runs in a new process group, with an empty standard input and the environment
-    /// of [`Endpoint::configure`]. `PYTHONUNBUFFERED=1` and `PYTHONHASHSEED=0` are added unless
-    /// those variables are already set.
+    /// of [`Endpoint::configure`]. `PYTHONUNBUFFERED=1` is added unless that variable is already
+    /// set, and so is `PYTHONHASHSEED=0` if the program has no seed.
     pub fn command(argv: Vec<String>, directory: Option<PathBuf>) -> Program {
         Program::new(Kind::Command { argv, directory })
     }
@@ -179,14 +180,14 @@ impl Program {
         Instance::start(self, None, None)
     }
 
-    /// Returns whether the program can be given a virtual environment. It must be a command, and
-    /// [`is_supervision_available`] must be true.
+    /// Returns whether the program can be given a virtual environment. It must be a command or a
+    /// forked function, and [`is_supervision_available`] must be true.
     pub fn supports_virtual_time(&self) -> bool {
         let kind = match &self.0 {
             Kind::Server(kind, _) => kind,
             kind => kind,
         };
-        matches!(kind, Kind::Command { .. }) && is_supervision_available()
+        matches!(kind, Kind::Command { .. } | Kind::Forked { .. }) && is_supervision_available()
     }
 
     /// Like [`start`](Self::start), but with a virtual `environment` if the program supports one,

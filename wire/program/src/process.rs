@@ -20,8 +20,11 @@ use crate::sockets::read_available;
 use crate::tree::Tree;
 use crate::{Denial, Endpoint, Exit, Kind, ProgramError, watchdog};
 
-/// Python would otherwise lose buffered output when it is killed, and order sets at random.
-const DEFAULT_VARIABLES: [(&str, &str); 2] = [("PYTHONUNBUFFERED", "1"), ("PYTHONHASHSEED", "0")];
+/// Python would otherwise lose buffered output when it is killed.
+const UNBUFFERED: (&str, &str) = ("PYTHONUNBUFFERED", "1");
+
+/// Python would otherwise order sets at random, which only a seed makes repeatable.
+const FIXED_HASHES: (&str, &str) = ("PYTHONHASHSEED", "0");
 
 #[derive(Debug)]
 enum Leader {
@@ -55,16 +58,16 @@ impl Process {
         environment: Option<Environment>,
         network: Option<Network>,
     ) -> Result<Process, ProgramError> {
+        let config = Config {
+            environment,
+            network,
+        };
         match kind {
             Kind::Command { argv, directory } => {
-                let config = Config {
-                    environment,
-                    network,
-                };
                 Process::spawn(argv, directory.as_deref(), endpoint, http_port, config)
             }
             Kind::Forked { socket, function } => {
-                Process::fork(socket, function, endpoint, http_port, network)
+                Process::fork(socket, function, endpoint, http_port, config)
             }
             Kind::Task(_) | Kind::Server(..) => unreachable!("not a command or a forked function"),
         }
@@ -97,11 +100,12 @@ impl Process {
         }
         endpoint.configure(&mut command);
         let is_unset = |(name, _): &(&str, &str)| std::env::var_os(name).is_none();
+        let hashes = config.environment.is_none().then_some(FIXED_HASHES);
         let (reader, writer) = io::pipe()?;
         command
             .args(arguments)
             .envs(port.map(|port| ("PORT", port)))
-            .envs(DEFAULT_VARIABLES.into_iter().filter(is_unset))
+            .envs(hashes.into_iter().chain([UNBUFFERED]).filter(is_unset))
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)
             .stderr(writer)
@@ -164,7 +168,7 @@ impl Process {
         function: &str,
         endpoint: Endpoint,
         http_port: Option<u16>,
-        network: Option<Network>,
+        config: Config,
     ) -> Result<Process, ProgramError> {
         let events = Events::create()?;
         let path = events.path.to_string_lossy().into_owned();
@@ -175,7 +179,7 @@ impl Process {
                 endpoint,
                 http_port,
                 [(name, value), (events::PATH_VARIABLE, &path)],
-                network,
+                config,
             )?;
             Ok(((control, pipe), pid))
         })?;

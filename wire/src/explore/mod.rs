@@ -11,6 +11,7 @@
 //! * `calls` adds its calls to HTTP services.
 //! * `waiting`, `virtual_clock` and `supervision` add the timers, notifications and clocks of a
 //!   supervised program, and state the assumptions about them.
+//! * `seeds` selects the seeds of a program that makes random choices.
 //! * `clock` aligns the simulated clock with the programs' clock.
 
 mod calls;
@@ -19,6 +20,7 @@ mod http;
 mod process;
 mod recording;
 mod run;
+mod seeds;
 mod supervision;
 mod symbols;
 mod tokens;
@@ -38,7 +40,8 @@ use rowlock_model::{DbError, Dialect, sql_text};
 use rowlock_program::{Denial, Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
-use self::recording::{Recording, Step};
+use self::recording::{Recording, Sharing, Step};
+pub use self::seeds::Seeds;
 use crate::{Greeting, protocol_of};
 
 /// The real time for which a program must be idle to count as sleeping. Runtimes pause for less.
@@ -182,6 +185,10 @@ impl Stop {
 pub struct Client {
     /// The name of the process.
     pub name: String,
+    /// Its position among the groups of identical processes, which determines its seeds.
+    pub position: usize,
+    /// The number of instances for which [`Seeds`] are selected.
+    pub count: usize,
     /// How to start the program.
     pub program: Program,
     /// Whether an unsuccessful exit is an ordinary end of the process. Otherwise it violates the
@@ -196,7 +203,7 @@ pub struct Client {
 impl Client {
     /// Returns a process that behaves like the program does on `server`, whose clock must have been
     /// started at a [`StartTime`]. The program is first run when the exploration starts.
-    pub fn into_process(self, server: &dyn Protocol) -> ProcessSpec {
+    pub fn into_process(self, server: &dyn Protocol, seeds: &mut Seeds) -> ProcessSpec {
         let is_server = self.program.is_server();
         let greeting = Greeting::anonymous(server);
         let program = self.program.speaking(protocol_of(greeting.dialect));
@@ -208,6 +215,7 @@ impl Client {
             may_fail: self.may_fail,
             recording: RefCell::new(recording),
         });
+        seeds.register(self.position, self.count, &shared);
         let program = Rc::clone(&shared);
         let main = move |worker| {
             let shared = Rc::clone(&shared);
@@ -250,6 +258,12 @@ impl ExternalProgram for SharedRecording {
     fn idle_after_ms(&self) -> Option<u64> {
         let recording = self.recording.borrow();
         (recording.has_idled).then(|| recording.supervision.idle_after.as_millis() as u64)
+    }
+
+    fn seeds(&self) -> Option<u32> {
+        let recording = self.recording.borrow();
+        let is_seeded = recording.has_sharing(|sharing| sharing != Sharing::All);
+        is_seeded.then(|| recording.seeds.most_options().unwrap_or(1) as u32)
     }
 
     fn notes(&self) -> Vec<Note> {

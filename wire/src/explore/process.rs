@@ -22,7 +22,7 @@ use rowlock_oracle::Answer;
 
 use super::calls::Calls;
 use super::clock::start_of_second;
-use super::recording::{Input, ROOT, Recording, Step};
+use super::recording::{Input, Recording, Step};
 use super::symbols::{Bindings, Symbol};
 use super::tokens::{SECOND, Token, Tokens};
 use super::{http, listens, waiting};
@@ -64,7 +64,7 @@ pub(super) async fn act(
     // Its output and the errors that it has got tell whether an exit is deliberate.
     let (mut printed, mut errors) = (String::new(), Vec::new());
     let has_virtual_time = recording.borrow().has_virtual_time();
-    let mut node = waiting::follow(recording, host, (ROOT, Input::Start), 0);
+    let mut node = waiting::start(recording, host).await;
     loop {
         let step = recording.borrow().step(node);
         let Some(step) = step else {

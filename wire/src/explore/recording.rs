@@ -9,7 +9,9 @@
 //! the program reads its wall clock, it branches by the time.
 
 mod repetition;
+mod survey;
 
+use std::cell::Cell;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
@@ -18,18 +20,19 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
-use rowlock_engine::splitmix;
 use rowlock_explorer::Cutoff;
 use rowlock_model::Value;
 use rowlock_model::program::{Supervision, VirtualTime};
 use rowlock_program::{Exit, Program};
 
 use self::repetition::Repetition;
+pub(super) use self::survey::Survey;
 use super::calls::{Exchange, Exchanges, RecordedCall};
 use super::run::{Behavior, Run, Waking};
+use super::seeds::ProgramSeeds;
 use super::supervision::Denials;
 use super::symbols::{Side, Symbol, unify};
-use super::tokens::{SECOND, Tokens};
+use super::tokens::{SECOND, Token, Tokens};
 use super::virtual_clock::{LEADS, VirtualClock};
 use super::{ProgramLimits, Stop, http};
 use crate::Greeting;
@@ -96,13 +99,13 @@ pub(super) enum Sharing {
     /// All of them.
     #[default]
     All,
-    /// The instance with this number. Both runs of the pair have its seed.
+    /// The instance that has the seed with this number, as both runs of the pair do.
     Seeded(u64),
     /// Likewise, and both runs have the same clock, so the times that they send are constants.
     Concrete(u64),
 }
 
-/// An input, with the time and the number of the instance if the step depends on them.
+/// An input, with the time and the number of the seed if the step depends on them.
 type Edge = (Input, Option<i64>, Option<u64>);
 
 #[derive(Default)]
@@ -111,9 +114,12 @@ struct Node {
     /// `None` if the history is not followed any further.
     step: Option<Rc<Step>>,
     children: HashMap<Edge, NodeId>,
-    /// The inputs after which the step depends on the time, and on the instance.
+    /// The inputs after which the step depends on the time.
     timed: HashSet<Input>,
-    split: HashSet<Input>,
+    /// Those after which it depends on the instance, each with the `companion` that showed this.
+    split: HashMap<Input, u64>,
+    /// The number of the seed of the second run, if the node is shared.
+    companion: u64,
     /// The time that the program was given with the input.
     time: i64,
     depends_on_time: bool,
@@ -124,7 +130,7 @@ struct Node {
 
 /// All known histories of one program.
 pub(super) struct Recording {
-    name: String,
+    pub(super) name: String,
     program: Program,
     greeting: Greeting,
     pub(super) limits: ProgramLimits,
@@ -143,6 +149,11 @@ pub(super) struct Recording {
     pub(super) has_idled: bool,
     /// Whether it was still [busy](Repetition::is_busy) in such a history.
     pub(super) has_idled_busy: bool,
+    pub(super) seeds: ProgramSeeds,
+    /// The number of the seed of the second run of the latest shared pair.
+    companion: u64,
+    /// Whether the seed of an instance has contradicted a history that all instances share.
+    pub(super) is_sharing_refuted: Cell<bool>,
 }
 
 impl Recording {
@@ -174,6 +185,9 @@ impl Recording {
             supervision,
             has_idled: false,
             has_idled_busy: false,
+            seeds: ProgramSeeds::default(),
+            companion: 0,
+            is_sharing_refuted: Cell::new(false),
         }
     }
 
@@ -202,27 +216,22 @@ impl Recording {
     }
 
     /// Returns the node that follows an input at `time`, running the program if it is new.
-    /// `instance` returns the name of the instance, and is called only if the node depends on it.
+    /// `instance` is given the name of the program and returns the number of the instance's seed. It
+    /// is called only if the node depends on that.
     pub(super) fn child(
         &mut self,
         node: NodeId,
         input: Input,
         time: i64,
-        instance: &dyn Fn() -> Arc<str>,
+        instance: &dyn Fn(&str) -> u64,
     ) -> NodeId {
         let parent = &self.nodes[node];
-        let number = || {
-            let name = instance();
-            let suffix = name
-                .strip_prefix(&self.name)
-                .and_then(|s| s.strip_prefix('-'));
-            suffix.and_then(|suffix| suffix.parse().ok()).unwrap_or(1)
-        };
         let is_timed = parent.timed.contains(&input);
         let mut edge = (input, is_timed.then_some(time), None);
         // A step that the instances share stays shared if they differ at another time.
-        let is_split = parent.split.contains(&edge.0) && !parent.children.contains_key(&edge);
-        let owner = is_split.then(number);
+        let is_split = parent.split.contains_key(&edge.0) && !parent.children.contains_key(&edge);
+        let has_chosen = node == ROOT && self.seeds.most_options().is_some();
+        let owner = (is_split || has_chosen).then(|| instance(&self.name));
         edge.2 = owner;
         if let Some(child) = parent.children.get(&edge) {
             return *child;
@@ -239,7 +248,7 @@ impl Recording {
             let recorded = self.record(node, &input, given_time, sharing);
             sharing = match (&recorded, sharing) {
                 (Err(Stop::Differs(..)), Sharing::All) if self.has_virtual_time() => {
-                    self.nodes[node].split.insert(input.clone());
+                    self.nodes[node].split.insert(input.clone(), self.companion);
                     return self.child(node, input, time, instance);
                 }
                 (Err(Stop::Differs(..)), Sharing::Seeded(number)) => Sharing::Concrete(number),
@@ -267,6 +276,7 @@ impl Recording {
             time: given_time,
             depends_on_time,
             sharing,
+            companion: self.companion,
             ..Node::default()
         });
         id
@@ -318,17 +328,13 @@ impl Recording {
 
     /// Starts one run of a pair.
     fn start(&self, side: usize, time: i64, sharing: Sharing) -> Result<Run, Stop> {
-        // The sides of a shared pair are the first two instances, so that those can repeat it.
         let (number, lead) = match sharing {
-            Sharing::All => (side as u64 + 1, LEADS[side]),
+            Sharing::All => ([1, self.companion][side], LEADS[side]),
             Sharing::Seeded(number) => (number, LEADS[side]),
             Sharing::Concrete(number) => (number, LEADS[0] + number as i64 % 16 * 2),
         };
-        let name_hash =
-            (self.name.bytes()).fold(0, |hash, byte| splitmix::nth(hash ^ u64::from(byte)));
         let clock = VirtualClock::new(self.supervision.virtual_time, time, lead);
-        let virtuality =
-            (self.has_virtual_time()).then_some((clock, name_hash.wrapping_add(number)));
+        let virtuality = (self.has_virtual_time()).then_some((clock, self.seeds.nth(number)));
         Run::start(
             &self.program,
             &self.greeting,
@@ -354,6 +360,7 @@ impl Recording {
         sharing: Sharing,
     ) -> Result<(Step, [Run; 2]), Stop> {
         self.limits.check()?;
+        self.companion = self.next_companion();
         if node == ROOT {
             self.runs += 2;
             let mut first = self.start(0, time, sharing)?;
@@ -375,7 +382,10 @@ impl Recording {
         let usable = suspended
             .and_then(|(_, mut pair)| (!pair.iter_mut().any(Run::has_moved_on)).then_some(pair));
         let mut pair = match usable {
-            Some(pair) => pair,
+            Some(pair) => {
+                self.companion = self.nodes[node].companion;
+                pair
+            }
             None => self.repeat(path, sharing)?,
         };
         let mut advance = |side: usize| {
@@ -430,7 +440,11 @@ impl Recording {
             }
             for run in &mut pair {
                 let behavior = self.deliver(run, input, node.time)?;
-                check_repetition(run, &behavior, step)?;
+                check_repetition(run, &behavior, step).inspect_err(|_| {
+                    if node.sharing == Sharing::All && matches!(sharing, Sharing::Concrete(_)) {
+                        self.is_sharing_refuted.set(true);
+                    }
+                })?;
             }
         }
         Ok(pair)
@@ -567,19 +581,21 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
     })
 }
 
+/// Returns the tokens of a behavior in the order in which they become symbols.
+fn tokens_of(behavior: &Behavior) -> Vec<Token> {
+    behavior
+        .requests
+        .iter()
+        .flat_map(|(_, r)| r.tokens())
+        .chain(behavior.events.iter().flat_map(Tokens::tokens))
+        .chain(behavior.calls.iter().flat_map(Tokens::tokens))
+        .collect()
+}
+
 /// Checks that a repeated run behaved as recorded, and binds the symbols of the step.
 fn check_repetition(run: &mut Run, actual: &Behavior, step: &Step) -> Result<(), Stop> {
-    let tokens = |behavior: &Behavior| -> Vec<_> {
-        behavior
-            .requests
-            .iter()
-            .flat_map(|(_, r)| r.tokens())
-            .chain(behavior.events.iter().flat_map(Tokens::tokens))
-            .chain(behavior.calls.iter().flat_map(Tokens::tokens))
-            .collect()
-    };
     let mut upcoming = step.symbols.iter().copied();
-    let mut pairs = tokens(actual).into_iter().zip(tokens(&step.behavior));
+    let mut pairs = tokens_of(actual).into_iter().zip(tokens_of(&step.behavior));
     if have_same_form(actual, &step.behavior)
         && pairs.all(|(sent, recorded)| run.bindings.match_recorded(sent, recorded, &mut upcoming))
     {

@@ -130,6 +130,7 @@ impl Run {
     ) -> Result<Run, Stop> {
         let environment = virtuality.as_ref().map(|(clock, seed)| Environment {
             seed: *seed,
+            has_virtual_time: true,
             wall_micros: Some(clock.shown()),
         });
         let active_since = real_time_micros();

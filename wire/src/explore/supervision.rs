@@ -157,13 +157,6 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
             .setting(Setting::ClockBound, ""),
         ),
         (
-            recording.has_sharing(|sharing| sharing != Sharing::All),
-            note(
-                "depends on random numbers, its process ID or its exact clock; each instance had \
-                 one seed of its own",
-            ),
-        ),
-        (
             recording.has_sharing(|sharing| matches!(sharing, Sharing::Concrete(_))),
             note(
                 "sends times as numbers or values derived from them; those were a few milliseconds \

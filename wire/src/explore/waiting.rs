@@ -12,9 +12,19 @@ use rowlock_explorer::runtime::{SimHost, SimSession};
 use rowlock_model::Host;
 use rowlock_model::program::{VirtualTime, WAKE_STEP};
 
-use super::recording::{Input, NodeId, Recording};
+use super::recording::{Input, NodeId, ROOT, Recording};
 use super::run::Waking;
+use super::seeds::{choose, instance_number};
 use super::virtual_clock::coarse_time;
+
+/// Returns the first node of an instance, after choosing its seed if it has several.
+pub(super) async fn start(recording: &RefCell<Recording>, host: &SimHost) -> NodeId {
+    // All instances start at the same time, whenever they choose.
+    let time = coarse_time(host.peek_now_micros());
+    let chosen = choose(recording, host).await;
+    let number = |name: &str| chosen.unwrap_or_else(|| instance_number(host, name));
+    (recording.borrow_mut()).child(ROOT, Input::Start, time, &number)
+}
 
 /// Returns the node that follows an input, which begins `micros_ago` before the current time. Only
 /// a dependency on the time or the instance that the program really has is shown to the explorer.
@@ -26,7 +36,7 @@ pub(super) fn follow(
 ) -> NodeId {
     let time = coarse_time(host.peek_now_micros()) - micros_ago;
     let mut recording = recording.borrow_mut();
-    let child = recording.child(node, input, time, &|| host.process_name());
+    let child = recording.child(node, input, time, &|name| instance_number(host, name));
     if recording.depends_on_time(child) {
         host.now_micros();
     }

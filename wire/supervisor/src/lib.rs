@@ -110,7 +110,9 @@ impl Attempt {
 pub struct Environment {
     /// Determines the random bytes and the process IDs.
     pub seed: u64,
-    /// The wall clock in microseconds since 1970-01-01 UTC, or `None` for the real one.
+    /// Whether clocks and timers are virtual.
+    pub has_virtual_time: bool,
+    /// The virtual wall clock in microseconds since 1970-01-01 UTC, or `None` for the real one.
     pub wall_micros: Option<i64>,
 }
 
@@ -139,6 +141,7 @@ pub fn is_available() -> bool {
         command.stdin(Stdio::null()).stderr(Stdio::null());
         let environment = Some(Environment {
             seed: 0,
+            has_virtual_time: true,
             wall_micros: None,
         });
         let config = Config {

@@ -5,7 +5,7 @@ use std::io;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use crate::{Config, Network, NetworkUse};
+use crate::{Config, NetworkUse};
 
 pub(crate) fn can_access_memory() -> bool {
     false
@@ -21,11 +21,11 @@ impl Supervisor {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub fn network_filter() -> io::Result<Vec<u8>> {
+    pub fn filter(_: &Config) -> io::Result<Vec<u8>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub fn attach(_: i32, _: Network) -> io::Result<Supervisor> {
+    pub fn attach(_: i32, _: Config) -> io::Result<Supervisor> {
         Err(io::ErrorKind::Unsupported.into())
     }
 

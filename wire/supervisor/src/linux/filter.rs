@@ -11,8 +11,9 @@ use seccompiler::{
 
 use super::identity::TAKES_PID;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
+use crate::Environment;
 
-const EMULATED: [i64; 14] = [
+const TIME: [i64; 9] = [
     libc::SYS_clock_gettime,
     libc::SYS_gettimeofday,
     libc::SYS_time,
@@ -22,6 +23,9 @@ const EMULATED: [i64; 14] = [
     libc::SYS_timerfd_create,
     libc::SYS_timerfd_settime,
     libc::SYS_timerfd_gettime,
+];
+
+const IDENTITY: [i64; 5] = [
     libc::SYS_getrandom,
     libc::SYS_read,
     libc::SYS_getpid,
@@ -29,8 +33,8 @@ const EMULATED: [i64; 14] = [
     libc::SYS_waitid,
 ];
 
-/// Compiles the filter for the network, and for the virtual environment if `is_virtual`.
-pub(super) fn compile(is_virtual: bool) -> Result<BpfProgram, BackendError> {
+/// Compiles the filter for the network, and for the virtual environment if there is one.
+pub(super) fn compile(environment: Option<Environment>) -> Result<BpfProgram, BackendError> {
     let differs =
         |at: usize, length, value| SeccompCondition::new(at as u8, length, SeccompCmpOp::Ne, value);
     let is_given = |at| SeccompRule::new(vec![differs(at, SeccompCmpArgLen::Qword, 0)?]);
@@ -41,8 +45,12 @@ pub(super) fn compile(is_virtual: bool) -> Result<BpfProgram, BackendError> {
         (libc::SYS_sendmmsg, vec![]),
         (libc::SYS_io_uring_setup, vec![]),
     ]);
-    if is_virtual {
-        let always = EMULATED.into_iter().chain(UNAVAILABLE).chain(TAKES_PID);
+    if environment.is_some() {
+        let always = IDENTITY.into_iter().chain(TAKES_PID);
+        rules.extend(always.map(|number| (number, vec![])));
+    }
+    if environment.is_some_and(|environment| environment.has_virtual_time) {
+        let always = TIME.into_iter().chain(UNAVAILABLE);
         rules.extend(always.map(|number| (number, vec![])));
         for (number, timeout, _) in WAITS {
             let rule = match timeout {

@@ -26,7 +26,7 @@ use nix::libc;
 use nix::unistd::{Pid, gettid};
 
 use self::tracer::State;
-use crate::{Config, Network, NetworkUse, sys};
+use crate::{Config, NetworkUse, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -58,7 +58,7 @@ impl Supervisor {
     /// # Errors
     /// Fails as [`Command::spawn`] does, or if the system does not permit supervision.
     pub fn spawn(mut command: Command, config: Config) -> io::Result<Supervisor> {
-        let filter = filter::compile(config.environment.is_some()).map_err(io::Error::other)?;
+        let filter = filter::compile(config.environment).map_err(io::Error::other)?;
         sys::trace_on_exec(&mut command, filter);
         Supervisor::start(config, move |state| {
             let leader = Pid::from_raw(command.spawn()?.id() as i32);
@@ -71,9 +71,9 @@ impl Supervisor {
     ///
     /// # Errors
     /// Fails if the filter cannot be compiled.
-    pub fn network_filter() -> io::Result<Vec<u8>> {
+    pub fn filter(config: &Config) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        for instruction in filter::compile(false).map_err(io::Error::other)? {
+        for instruction in filter::compile(config.environment).map_err(io::Error::other)? {
             bytes.extend(instruction.code.to_ne_bytes());
             bytes.extend([instruction.jt, instruction.jf]);
             bytes.extend(instruction.k.to_ne_bytes());
@@ -81,17 +81,13 @@ impl Supervisor {
         Ok(bytes)
     }
 
-    /// Restricts a running process to `network`. The process must
-    /// have installed [`network_filter`](Self::network_filter), under which it cannot connect at
-    /// all until it is supervised.
+    /// Supervises a running process. It must have installed the [`filter`](Self::filter) for
+    /// `config`, whose system calls fail until it is supervised. For virtual time, it must also have
+    /// stopped reading its clocks in the vDSO.
     ///
     /// # Errors
     /// Fails if this process may not trace it.
-    pub fn attach(pid: i32, network: Network) -> io::Result<Supervisor> {
-        let config = Config {
-            environment: None,
-            network: Some(network),
-        };
+    pub fn attach(pid: i32, config: Config) -> io::Result<Supervisor> {
         let leader = Pid::from_raw(pid);
         Supervisor::start(config, move |state| state.seize(leader).map(|()| leader))
     }

@@ -1,0 +1,59 @@
+"""Makes a forked child read its clocks through system calls, which the supervisor answers.
+
+The C library reads them in the vDSO, without entering the kernel. The supervisor hides the vDSO
+from a program that it starts, but a fork has found it already. So the child overwrites its own copy
+of these functions. This is specific to Linux on x86-64; see vdso(7) and elf(5).
+"""
+
+import ctypes
+import os
+import struct
+
+_AT_SYSINFO_EHDR = 33
+_SHT_DYNSYM = 11
+
+_SYSTEM_CALLS = {
+    b"__vdso_clock_gettime": 228,
+    b"__vdso_gettimeofday": 96,
+    b"__vdso_time": 201,
+    b"__vdso_getrandom": 318,
+}
+
+# The fields that are needed of Elf64_Ehdr, Elf64_Phdr, Elf64_Shdr and Elf64_Sym.
+_HEADER = struct.Struct("32xQQ12xH2x")  # e_phoff, e_shoff, e_shnum
+_SEGMENT = struct.Struct("16xQ32x")  # p_vaddr
+_SECTION = struct.Struct("4xI16xQQI20x")  # sh_type, sh_offset, sh_size, sh_link
+_SYMBOL = struct.Struct("I4xQ8x")  # st_name, st_value
+
+
+def bypass() -> None:
+    """Replaces each function by its system call, in this process only."""
+    getauxval = ctypes.CDLL(None).getauxval
+    getauxval.argtypes, getauxval.restype = [ctypes.c_ulong], ctypes.c_ulong
+    if not (base := getauxval(_AT_SYSINFO_EHDR)):
+        return
+    try:
+        with open("/proc/self/mem", "r+b", buffering=0) as memory:
+            for name, address in _symbols(base).items():
+                if name in _SYSTEM_CALLS:
+                    # mov eax, NUMBER; syscall; ret
+                    code = b"\xb8" + struct.pack("I", _SYSTEM_CALLS[name]) + b"\x0f\x05\xc3"
+                    os.pwrite(memory.fileno(), code, address)
+    except OSError as error:
+        advice = 'cannot control the clock of the function; give it virtual_time="off"'
+        raise OSError(f"{advice} ({error})") from None
+
+
+def _symbols(base: int) -> dict[bytes, int]:
+    def read(layout: struct.Struct, offset: int, count: int = 1) -> list[tuple[int, ...]]:
+        return list(layout.iter_unpack(ctypes.string_at(base + offset, layout.size * count)))
+
+    [(segments_offset, sections_offset, count)] = read(_HEADER, 0)
+    [(origin,)] = read(_SEGMENT, segments_offset)
+    sections = read(_SECTION, sections_offset, count)
+    return {
+        ctypes.string_at(base + sections[link][1] + name): base + value - origin
+        for kind, offset, size, link in sections
+        if kind == _SHT_DYNSYM
+        for name, value in read(_SYMBOL, offset, size // _SYMBOL.size)
+    }

@@ -1,0 +1,353 @@
+//! Leads a program along a recorded history with other seeds, to find its small choices.
+//!
+//! Two runs make the same small choices if their requests, events and answers have the same words,
+//! apart from tokens. A token is a long word that looks random and that no reply has offered.
+
+use std::collections::{BTreeSet, HashSet};
+use std::mem::discriminant;
+use std::ops::Range;
+use std::sync::Arc;
+
+use rowlock_engine::database::Response;
+use rowlock_program::seed;
+
+use super::{Input, NodeId, Recording, Sharing, Step, describe};
+use crate::explore::run::{Behavior, Run, Waking};
+use crate::explore::tokens::{Token, Tokens};
+use crate::explore::{ProgramLimits, Stop, http};
+
+/// The numbers of the seeds that the second runs of shared pairs have in turn.
+const COMPANIONS: Range<u64> = 64..100;
+
+/// The numbers of the seeds that only surveys try.
+const SPARES: Range<u64> = COMPANIONS.end..seed::PER_PROGRAM;
+
+/// The largest number of histories in which a choice is sought, and the number of runs for each.
+const HISTORIES_MAX: usize = 3;
+const SCOUTS: usize = 2;
+
+/// The least length of a token.
+const TOKEN_LENGTH: usize = 6;
+
+#[derive(Clone, Debug)]
+struct Word {
+    text: String,
+    /// Whether it is long enough for a token, and does not come from the database.
+    may_be_token: bool,
+    is_token: bool,
+}
+
+/// Splits a text at the characters that common encodings of tokens lack. Times are left out.
+fn words(text: &str) -> Vec<String> {
+    let timeless = Arc::<str>::from(text).map_tokens(&mut |token| match token {
+        Token::Timestamp(_) => Token::Timestamp(0),
+        Token::Uuid(_) => token,
+    });
+    let words = timeless.split(|c: char| !c.is_alphanumeric() && !"_-+/.$".contains(c));
+    (words.filter(|word| !word.is_empty()).map(str::to_owned)).collect()
+}
+
+/// Returns whether a word is a long number, or mixes digits and cases as a name rarely does.
+fn looks_random(word: &str) -> bool {
+    let has_run = |is_in: fn(char) -> bool, length| {
+        (word.split(|c| !is_in(c))).any(|run| run.len() >= length)
+    };
+    let characters = word.bytes().filter(u8::is_ascii_alphanumeric);
+    let kinds: Vec<_> =
+        (characters.map(|c| (c.is_ascii_digit(), c.is_ascii_uppercase()))).collect();
+    kinds.windows(2).filter(|pair| pair[0] != pair[1]).count() >= 3
+        || has_run(|c| c.is_ascii_digit(), TOKEN_LENGTH)
+        || has_run(|c| c.is_ascii_alphanumeric(), 16)
+}
+
+/// Returns the words of a behavior, without the length of its sleep. `offered` has those that came
+/// from the database.
+fn outline(behavior: &Behavior, offered: &HashSet<String>) -> Vec<Word> {
+    let statuses = http::statuses(&behavior.responses);
+    let rest = Behavior {
+        waking: Waking::None,
+        responses: Vec::new(),
+        ..behavior.clone()
+    };
+    let classify = |text: String| {
+        let may_be_token = text.len() >= TOKEN_LENGTH && !offered.contains(&text);
+        Word {
+            is_token: may_be_token && looks_random(&text),
+            may_be_token,
+            text,
+        }
+    };
+    let text = format!("{} {statuses:?}", describe(&rest));
+    words(&text).into_iter().map(classify).collect()
+}
+
+/// Returns whether two outlines differ only in tokens. Some tokens look like names by chance.
+fn agree(a: &[Word], b: &[Word]) -> bool {
+    let is_alike = |(a, b): (&Word, &Word)| {
+        a.text == b.text || (a.may_be_token && b.may_be_token && (a.is_token || b.is_token))
+    };
+    a.len() == b.len() && a.iter().zip(b).all(is_alike)
+}
+
+/// Returns the words of the rows and notifications in an input.
+fn received(input: &Input) -> Vec<String> {
+    let (Input::Reply(_, reply) | Input::Notification(_, reply)) = input else {
+        return Vec::new();
+    };
+    let results = match &reply.response {
+        Response::Exec(Ok(result)) => std::slice::from_ref(result),
+        Response::Batch(Ok(batch)) => &batch.replies[..],
+        Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
+    };
+    let rows = results.iter().flat_map(|result| result.rows.iter());
+    let values = rows.flat_map(|row| row.iter().map(ToString::to_string));
+    let payloads = (reply.report.notifications.iter()).map(|n| n.payload.to_string());
+    values
+        .chain(payloads)
+        .flat_map(|text| words(&text))
+        .collect()
+}
+
+/// Where a run first departs from the recorded history: the index of the step, and its outline.
+type Departure = Option<(usize, Vec<Word>)>;
+
+/// The seeds with which a program makes the same choice.
+pub(in crate::explore) struct Class {
+    /// The words that tell the first choice from others, such as the key of a row.
+    pub(in crate::explore) picks: Vec<String>,
+    pub(in crate::explore) seeds: Vec<u64>,
+}
+
+/// The runs of a program with different seeds along one history.
+pub(in crate::explore) struct Survey {
+    path: Vec<NodeId>,
+    /// The outline of each recorded step.
+    outlines: Vec<Vec<Word>>,
+    offered: HashSet<String>,
+    /// The first step whose input returns a token of the recorded run. Every other run finds a
+    /// foreign token there, so it may depart without having made a choice.
+    echo: usize,
+    /// The number of the seed of the recorded run.
+    owner: u64,
+    /// The numbers of the seeds to try next, in reverse order.
+    untried: Vec<u64>,
+    samples: Vec<(u64, Departure)>,
+}
+
+impl Survey {
+    /// Returns the number of seeds that were compared.
+    pub(in crate::explore) fn len(&self) -> usize {
+        self.samples.len() + 1
+    }
+
+    /// Groups the seeds by their choices.
+    pub(in crate::explore) fn classes(&self) -> Vec<Class> {
+        let positions = || (self.samples.iter()).filter_map(|(_, to)| Some(to.as_ref()?.0));
+        let recorded = (self.owner, None);
+        let is_comparable = positions().all(|at| at < self.echo);
+        let mut groups: Vec<(&Departure, Vec<u64>)> = Vec::new();
+        for (number, departure) in
+            (is_comparable.then_some(&recorded).into_iter()).chain(&self.samples)
+        {
+            let same = groups
+                .iter()
+                .position(|(other, _)| match (departure, other) {
+                    (Some((a, first)), Some((b, second))) => a == b && agree(first, second),
+                    (a, b) => a.is_none() && b.is_none(),
+                });
+            match same {
+                Some(at) => groups[at].1.push(*number),
+                None => groups.push((departure, vec![*number])),
+            }
+        }
+        let first = positions().min().unwrap_or(0);
+        let plain_words = |departure: &Departure| -> Vec<String> {
+            let own = departure.as_ref().filter(|(at, _)| *at == first);
+            let outline = own.map_or(&self.outlines[first], |(_, outline)| outline);
+            let plain = outline.iter().filter(|word| !word.is_token);
+            plain.map(|word| word.text.clone()).collect()
+        };
+        let all: Vec<_> = groups.iter().map(|(to, _)| plain_words(to)).collect();
+        let count = |words: &[String], word: &String| words.iter().filter(|w| *w == word).count();
+        let class = |((_, seeds), own): ((_, Vec<u64>), &Vec<String>)| {
+            let is_pick = |w: &&String| all.iter().any(|other| count(other, w) < count(own, w));
+            let picks: BTreeSet<String> = own.iter().filter(is_pick).cloned().collect();
+            Class {
+                picks: picks.into_iter().collect(),
+                seeds,
+            }
+        };
+        groups.into_iter().zip(&all).map(class).collect()
+    }
+}
+
+impl Recording {
+    /// Returns the number of the seed for the second run of a new shared pair. Two seeds can agree
+    /// by chance, so later pairs try others, which costs no run.
+    pub(super) fn next_companion(&self) -> u64 {
+        match self.seeds.may_repeat && self.nodes.len() > 1 {
+            true => COMPANIONS.start + self.runs / 2 % (COMPANIONS.end - COMPANIONS.start),
+            false => 2,
+        }
+    }
+
+    /// Looks for a history in which the seed determines a small choice. A program that has not
+    /// depended on its seed is not run.
+    pub(in crate::explore) fn find_choice(&mut self, limits: &ProgramLimits) -> Option<Survey> {
+        self.limits = limits.clone();
+        self.suspended.clear();
+        self.representative_paths().into_iter().find_map(|path| {
+            let mut survey = self.begin_survey(path);
+            (0..SCOUTS).find(|_| {
+                self.extend_survey(&mut survey);
+                survey.classes().len() > 1
+            })?;
+            Some(survey)
+        })
+    }
+
+    /// Returns a few histories of single instances that together have the most kinds of steps.
+    fn representative_paths(&self) -> Vec<Vec<NodeId>> {
+        if !self.has_sharing(|sharing| sharing != Sharing::All) {
+            return Vec::new();
+        }
+        let kind = |step: &Step| -> Vec<String> {
+            let words = outline(&step.behavior, &HashSet::new()).into_iter();
+            let names = words.filter(|w| !w.is_token && !w.text.contains(char::is_numeric));
+            names.map(|word| word.text).collect()
+        };
+        let kinds: Vec<_> = (self.nodes.iter().map(|n| n.step.as_deref().map(kind))).collect();
+        let is_last = |id: &NodeId| {
+            let node = &self.nodes[*id];
+            node.sharing != Sharing::All
+                && node.step.is_some()
+                && node.children.values().all(|child| kinds[*child].is_none())
+        };
+        let mut candidates: Vec<Vec<NodeId>> = (0..self.nodes.len())
+            .rev()
+            .filter(is_last)
+            .map(|last| self.path_to(last).split_off(1))
+            .collect();
+        let (mut paths, mut covered) = (Vec::new(), HashSet::new());
+        while paths.len() < HISTORIES_MAX {
+            let gain = |path: &Vec<NodeId>| {
+                let kinds = path.iter().map(|id| &kinds[*id]);
+                let new: HashSet<_> = kinds.filter(|kind| !covered.contains(kind)).collect();
+                new.len()
+            };
+            let gains = candidates.iter().map(gain).enumerate();
+            let Some((best, 1..)) = gains.max_by_key(|(_, gain)| *gain) else {
+                break;
+            };
+            let path = candidates.remove(best);
+            covered.extend(path.iter().map(|id| &kinds[*id]));
+            paths.push(path);
+        }
+        paths
+    }
+
+    fn begin_survey(&self, path: Vec<NodeId>) -> Survey {
+        let (mut offered, mut sent) = (HashSet::new(), HashSet::new());
+        let (mut outlines, mut echo) = (Vec::new(), usize::MAX);
+        let (mut owner, mut witness) = (1, 2);
+        for (at, id) in path.iter().enumerate() {
+            let node = &self.nodes[*id];
+            let (parent, input) = node.parent.as_ref().expect("only the root has no parent");
+            for word in received(input) {
+                if sent.contains(&word) {
+                    echo = echo.min(at);
+                } else {
+                    offered.insert(word);
+                }
+            }
+            let words = outline(&self.recorded(*id).behavior, &offered);
+            sent.extend(words.iter().filter(|w| w.is_token).map(|w| w.text.clone()));
+            outlines.push(words);
+            witness = (self.nodes[*parent].split.get(input)).map_or(witness, |number| *number);
+            if let Sharing::Seeded(number) | Sharing::Concrete(number) = node.sharing {
+                owner = number;
+            }
+        }
+        // The two seeds that are known to differ come first.
+        let mut untried: Vec<u64> = SPARES.rev().chain([witness, 1]).collect();
+        untried.retain(|number| *number != owner);
+        Survey {
+            path,
+            outlines,
+            offered,
+            echo,
+            owner,
+            untried,
+            samples: Vec::new(),
+        }
+    }
+
+    /// Runs the program with one more seed, unless a limit is reached.
+    pub(in crate::explore) fn extend_survey(&mut self, survey: &mut Survey) {
+        let Some(number) = survey.untried.pop().filter(|_| !self.limits.must_stop()) else {
+            return;
+        };
+        self.runs += 1;
+        if let Ok(departure) = self.follow_survey(survey, number) {
+            survey.samples.push((number, departure));
+        }
+    }
+
+    fn follow_survey(&self, survey: &Survey, number: u64) -> Result<Departure, Stop> {
+        let time = self.nodes[survey.path[0]].time;
+        let mut run = self.start(0, time, Sharing::Seeded(number))?;
+        for (at, id) in survey.path.iter().enumerate() {
+            let node = &self.nodes[*id];
+            let (_, input) = node.parent.as_ref().expect("only the root has no parent");
+            let behavior = match self.deliver(&mut run, input, node.time) {
+                Ok(behavior) => behavior,
+                Err(stop @ (Stop::Limit(_) | Stop::Failed(_))) => return Err(stop),
+                // A search with this seed reports the cause.
+                Err(_) => return Ok(Some((at, Vec::new()))),
+            };
+            let words = outline(&behavior, &survey.offered);
+            if !agree(&words, &survey.outlines[at]) {
+                return Ok(Some((at, words)));
+            }
+            if !bind_symbols(&mut run, &behavior, self.recorded(*id)) {
+                break;
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Binds the symbols of a step to the tokens of a run with another seed, so that replies can refer
+/// to them. Returns whether the run has a counterpart for each.
+fn bind_symbols(run: &mut Run, actual: &Behavior, step: &Step) -> bool {
+    let (sent, recorded) = (super::tokens_of(actual), super::tokens_of(&step.behavior));
+    let are_aligned = (sent.iter().map(discriminant)).eq(recorded.iter().map(discriminant));
+    if are_aligned {
+        let mut upcoming = step.symbols.iter().copied();
+        for (sent, recorded) in sent.into_iter().zip(recorded) {
+            run.bindings.match_recorded(sent, recorded, &mut upcoming);
+        }
+    }
+    are_aligned || step.symbols.is_empty()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_are_told_from_names() {
+        for token in [
+            "5004100",
+            "0.8444218515",
+            "x-7Kq_2b",
+            "9f86d081",
+            "qwhzkxmvbnrtplsd",
+        ] {
+            assert!(looks_random(token), "{token}");
+        }
+        for name in ["warehouse_east", "seat-12", "Shipped", "queue_2", "10001"] {
+            assert!(!looks_random(name), "{name}");
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! Selects the seeds of the instances of programs.
+//!
+//! The first search gives each instance one seed. If that shows a program to depend on its seed, a
+//! few more runs tell whether it only generates tokens, or makes small choices such as which row to
+//! take. In the latter case the search is repeated, and each instance begins by choosing a seed.
+//! No two instances have the same one, because their tokens would then be equal.
+
+use std::cell::RefCell;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::rc::Rc;
+
+use rowlock_explorer::runtime::SimHost;
+use rowlock_model::Host;
+use rowlock_program::seed;
+
+use super::recording::{Recording, Survey};
+use super::{ProgramLimits, SharedRecording};
+
+/// The largest number of seeds among which an instance chooses. The states of a search grow with
+/// this number to the power of the number of instances.
+const OPTIONS_MAX: usize = 3;
+
+/// The least and the greatest number of seeds that are compared once a small choice is known. Two of
+/// 24 seeds pick the same of 100 rows with a probability of 95%.
+const SAMPLES: (usize, usize) = (6, 24);
+
+/// The seeds of one program in one search, by their numbers. See [`seed::nth`].
+#[derive(Clone, Debug, Default)]
+pub(super) struct ProgramSeeds {
+    check_seed: u64,
+    position: usize,
+    /// The number of instances.
+    pub(super) count: usize,
+    /// Whether the search is repeated if some seed contradicts a history that the instances share.
+    pub(super) may_repeat: bool,
+    /// The numbers among which each instance chooses. Empty if there is no choice.
+    options: Vec<Vec<u64>>,
+}
+
+impl ProgramSeeds {
+    pub(super) fn nth(&self, number: u64) -> u64 {
+        seed::nth(self.check_seed, self.position, number)
+    }
+
+    /// Returns the largest number of seeds among which an instance chooses, if they choose.
+    pub(super) fn most_options(&self) -> Option<usize> {
+        self.options.iter().map(Vec::len).max()
+    }
+}
+
+/// The seeds of all programs of a check, across its searches.
+#[derive(Default)]
+pub struct Seeds {
+    check_seed: u64,
+    may_repeat: bool,
+    has_surveyed: bool,
+    /// The programs of the latest search, by their positions.
+    programs: BTreeMap<usize, Rc<SharedRecording>>,
+}
+
+impl fmt::Debug for Seeds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Seeds({})", self.check_seed)
+    }
+}
+
+impl Seeds {
+    /// Returns the seeds that `check_seed` selects. The caller must repeat its search with new
+    /// processes whenever [`separate`](Self::separate) or [`widen`](Self::widen) asks for it. A
+    /// caller that cannot do so uses the default, which has one seed for each instance.
+    pub fn new(check_seed: u64) -> Seeds {
+        Seeds {
+            check_seed,
+            may_repeat: true,
+            ..Seeds::default()
+        }
+    }
+
+    /// Returns how often the programs were started in all searches and between them.
+    pub fn runs(&self) -> u64 {
+        let programs = self.programs.values();
+        programs.map(|p| p.recording.borrow().runs).sum()
+    }
+
+    /// Adds a program to the next search.
+    pub(super) fn register(&mut self, position: usize, count: usize, new: &Rc<SharedRecording>) {
+        let mut recording = new.recording.borrow_mut();
+        recording.seeds = ProgramSeeds {
+            check_seed: self.check_seed,
+            position,
+            count,
+            may_repeat: self.may_repeat,
+            options: Vec::new(),
+        };
+        if let Some(earlier) = self.programs.insert(position, Rc::clone(new)) {
+            let earlier = earlier.recording.borrow();
+            recording.runs = earlier.runs;
+            recording.seeds.options.clone_from(&earlier.seeds.options);
+        }
+    }
+
+    /// Gives histories of their own to instances that shared one only because two seeds agreed by
+    /// chance. Returns whether there are any, in which case the search must be repeated.
+    pub fn separate(&mut self) -> bool {
+        let mut is_needed = false;
+        for program in self.programs.values() {
+            let mut recording = program.recording.borrow_mut();
+            if recording.is_sharing_refuted.get() {
+                let numbers = 1..=recording.seeds.count as u64;
+                recording.seeds.options = numbers.map(|number| vec![number]).collect();
+                is_needed = true;
+            }
+        }
+        is_needed
+    }
+
+    /// Runs the programs that depend on their seeds with other ones, within `limits`. Returns
+    /// whether that has revealed a small choice, in which case the search must be repeated.
+    pub fn widen(&mut self, limits: &ProgramLimits) -> bool {
+        if std::mem::replace(&mut self.has_surveyed, true) {
+            return false;
+        }
+        let mut recordings = Vec::new();
+        let mut surveys = Vec::new();
+        for program in self.programs.values() {
+            let mut recording = program.recording.borrow_mut();
+            if let Some(survey) = recording.find_choice(limits) {
+                recordings.push(recording);
+                surveys.push(survey);
+            }
+        }
+        let counts: Vec<usize> = recordings.iter().map(|r| r.seeds.count).collect();
+        for _ in 0..SAMPLES.1 {
+            for (at, recording) in recordings.iter_mut().enumerate() {
+                let size = surveys[at].len();
+                let is_enough = size >= SAMPLES.0 && has_coincidence(&surveys, &counts, at);
+                if size < SAMPLES.1 && !is_enough {
+                    recording.extend_survey(&mut surveys[at]);
+                }
+            }
+        }
+        for (at, recording) in recordings.iter_mut().enumerate() {
+            let classes = ranked(&surveys, &counts, at).into_iter();
+            recording.seeds.options = deal(classes.map(|(_, seeds)| seeds).collect(), counts[at]);
+        }
+        !surveys.is_empty()
+    }
+}
+
+/// Returns the sets of seeds with which the program `at` chooses alike. Each comes with the number
+/// of instances of any program that can make this choice, and those with the most come first.
+fn ranked(surveys: &[Survey], counts: &[usize], at: usize) -> Vec<(usize, Vec<u64>)> {
+    let all: Vec<_> = surveys.iter().map(Survey::classes).collect();
+    let mut ranked = Vec::new();
+    for class in &all[at] {
+        let others = (all.iter().enumerate()).filter(|(other, classes)| {
+            *other != at && classes.iter().any(|other| other.picks == class.picks)
+        });
+        let instances = class.seeds.len().min(counts[at]) + others.count();
+        ranked.push((instances, class));
+    }
+    // Ties are broken alike for all programs.
+    ranked.sort_by_key(|(instances, class)| (Reverse(*instances), class.picks.clone()));
+    (ranked.into_iter())
+        .map(|(instances, class)| (instances, class.seeds.clone()))
+        .collect()
+}
+
+/// Returns whether two instances can make the same choice. If the program `at` has only a few, such
+/// as two branches, that must be true of each.
+fn has_coincidence(surveys: &[Survey], counts: &[usize], at: usize) -> bool {
+    let ranked = ranked(surveys, counts, at);
+    let wanted = counts.iter().sum::<usize>().min(2);
+    let mut are_shared = ranked.iter().map(|(instances, _)| *instances >= wanted);
+    match ranked.len() <= OPTIONS_MAX {
+        true => are_shared.all(|is_shared| is_shared),
+        false => are_shared.any(|is_shared| is_shared),
+    }
+}
+
+/// Gives each of `count` instances one seed from each of the first classes that have one left.
+fn deal(mut classes: Vec<Vec<u64>>, count: usize) -> Vec<Vec<u64>> {
+    let hand = |instance: u64| {
+        // Another instance has its own number in a schedule that ends before it chooses.
+        let is_free = |number: &u64| *number == instance || *number > count as u64;
+        let take = |class: &mut Vec<u64>| Some(class.remove(class.iter().position(is_free)?));
+        let mut hand: Vec<u64> = (classes.iter_mut().filter_map(take).take(OPTIONS_MAX)).collect();
+        if hand.len() < 2 && !hand.contains(&instance) {
+            hand.push(instance);
+        }
+        hand
+    };
+    (1..=count as u64).map(hand).collect()
+}
+
+/// Returns the number of an instance of the program with this name, counted from 1.
+pub(super) fn instance_number(host: &SimHost, program: &str) -> u64 {
+    let name = host.process_name();
+    let suffix = (name.strip_prefix(program)).and_then(|rest| rest.strip_prefix('-'));
+    suffix.and_then(|suffix| suffix.parse().ok()).unwrap_or(1)
+}
+
+/// Lets the explorer choose the seed of an instance, if it has a choice, and returns its number.
+pub(super) async fn choose(recording: &RefCell<Recording>, host: &SimHost) -> Option<u64> {
+    let seeds = recording.borrow().seeds.clone();
+    seeds.most_options()?;
+    let instance = instance_number(host, &recording.borrow().name);
+    let numbers = &seeds.options[instance as usize - 1];
+    let choice = |number: &u64| seed::choice(seeds.nth(*number));
+    let actions: Vec<_> = numbers.iter().map(choice).collect();
+    Some(numbers[host.perform_one("seed", &actions).await?])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn instances_get_distinct_seeds_of_the_same_classes() {
+        let classes = vec![vec![2, 100], vec![101, 102], vec![1], vec![103], vec![104]];
+        assert_eq!(
+            deal(classes, 3),
+            [vec![100, 101, 1], vec![2, 102, 103], vec![104, 3]]
+        );
+    }
+}
