@@ -51,7 +51,7 @@ fn a_call_is_repeated_after_a_crash_unless_it_has_an_idempotency_key() {
     assert_reports(&charge("", "--crashes=0"), 0, &[" holds "]);
     let repeated = charge("", "--crashes=1");
     assert_reports(&repeated, 1, &["happened twice for `POST /charges"]);
-    assert!(!repeated.1.contains("`POST /charges?api_key=s3cret"));
+    assert!(repeated.1.contains("`POST /charges?api_key=***"));
     assert_reports(&charge("invoice-1", "--crashes=1"), 0, &[" holds "]);
     assert_reports(&charge(":uuid", "--crashes=1"), 1, &["happened twice"]);
 }
@@ -99,6 +99,20 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
     let command = format!("perl -e '{connect}'; {worker}");
     let checked = run(directory.path(), &["--count=1"], &command);
     assert_reports(&checked, 3, &["does not schedule: cache.sock"]);
+}
+
+#[test]
+fn a_failure_after_a_denied_name_lookup_is_no_violation() {
+    let checked = run(
+        directory().path(),
+        &[],
+        "bash -c ': >/dev/udp/127.0.0.9/53'",
+    );
+    assert_reports(
+        &checked,
+        3,
+        &["denied access to 127.0.0.9:53, a name server"],
+    );
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Write};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use rowlock_supervisor::{Address, Attempt, Network, Route};
 
@@ -30,6 +30,17 @@ impl Denial {
     /// Returns whether it was a request to a name server.
     pub fn is_lookup(&self) -> bool {
         self.attempt.is_lookup()
+    }
+
+    /// Returns whether it was a lookup that cannot have been for the name of this machine, which
+    /// many programs look up and then do without.
+    pub fn is_foreign_lookup(&self) -> bool {
+        static HAS_LOCAL_NAME: LazyLock<bool> = LazyLock::new(|| {
+            let read = |path| std::fs::read_to_string(path).unwrap_or_default();
+            let name = read("/proc/sys/kernel/hostname");
+            (read("/etc/hosts").split_whitespace()).any(|word| word == name.trim())
+        });
+        self.is_lookup() && *HAS_LOCAL_NAME
     }
 
     /// Returns whether the program is a forked function.

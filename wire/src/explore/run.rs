@@ -86,6 +86,8 @@ pub(super) struct Run {
     instance: Instance,
     greeting: Greeting,
     denials: Denials,
+    /// The number of attempts that had been denied when the program was last idle.
+    known_denials: usize,
     links: BTreeMap<ConnectionId, Link>,
     sessions: usize,
     /// The calls that have not been reported in a [`Behavior`] yet.
@@ -138,6 +140,7 @@ impl Run {
             instance: program.start_supervised(environment, allows_network)?,
             greeting: greeting.clone(),
             denials,
+            known_denials: 0,
             links: BTreeMap::new(),
             sessions: 0,
             new_calls: Vec::new(),
@@ -203,14 +206,16 @@ impl Run {
 
     /// Returns how long the program hung or slept in real time on the way.
     fn wait_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
-        let known = self.instance.denials().len();
         let slept = self.follow_until_idle(limits);
         self.denials.record(&self.instance);
-        // Many programs look up their own name and do without it.
-        let has_failed = matches!(self.exit, Some(Exit::Failure(_)));
-        let mut denials = self.instance.denials().into_iter().enumerate();
-        let fatal = denials.find(|(at, denial)| {
-            denial.is_connection() || (denial.is_lookup() && has_failed && *at >= known)
+        let has_failed = (self.exit.as_ref()).is_some_and(|exit| *exit != Exit::Success);
+        let denials = self.instance.denials();
+        let known = std::mem::replace(&mut self.known_denials, denials.len());
+        let fatal = denials.into_iter().enumerate().find(|(at, denial)| {
+            // A lookup during the start, such as for telemetry, rarely belongs to the work.
+            let needs_name = (denial.is_lookup() && has_failed)
+                || (denial.is_foreign_lookup() && self.sessions > 0);
+            denial.is_connection() || (needs_name && *at >= known)
         });
         fatal.map_or(slept, |(_, denial)| Err(Stop::Denied(denial)))
     }

@@ -3,7 +3,7 @@
 //! Most timers belong to a runtime or a driver and have no visible effect. So a sleep of the model
 //! lasts until the first timer after which the program does something.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rowlock_model::program::VirtualTime;
 
@@ -96,7 +96,14 @@ impl Run {
         let (start, start_time) = (supervisor.elapsed(), clock.time);
         let mut previous_delay = 0;
         let server = self.instance.server_state();
+        let real_start = Instant::now();
         for expired in 0..SILENT_TIMERS.1 {
+            // It may be polling for a lock that another run holds in the service.
+            if real_start.elapsed() > limits.timeout
+                && !self.instance.unscheduled_services().is_empty()
+            {
+                return Err(Stop::Hangs);
+            }
             let deadline = self.instance.supervisor().and_then(|s| s.next_deadline());
             let waking = match deadline.map(|at| at.saturating_sub(start)) {
                 None => Waking::Never,
