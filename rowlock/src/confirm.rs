@@ -51,8 +51,9 @@ pub trait Confirm: Sized {
 
 impl Confirm for Explorer {
     fn confirm(self) -> Result<(Exploration, Option<ConfirmationReport>), Failure> {
-        let scenario = describe::scenario(&self, "");
-        let explorer = plans::with_default_mode(self).map_err(Failure::Usage)?;
+        let explorer = self.or_default_guarantees();
+        let scenario = describe::scenario(&explorer, "");
+        let explorer = plans::with_default_mode(explorer).map_err(Failure::Usage)?;
         let exploration = explorer
             .record_traces()
             .run()
@@ -68,8 +69,9 @@ impl Confirm for Explorer {
     }
 
     fn assert_confirmed(self, name: &str) -> Violation {
-        let scenario = describe::scenario(&self, "");
-        let violation = self.assert_violated(name);
+        let explorer = self.or_default_guarantees();
+        let scenario = describe::scenario(&explorer, "");
+        let violation = explorer.assert_violated(name);
         match rerun(&scenario, &violation) {
             Ok(report) if report.status() == Status::Pass => {
                 println!(

@@ -164,12 +164,15 @@ impl Checker<'_> {
         violation: &Violation,
     ) -> Result<ConfirmationReport, Failure> {
         (self.progress).announce(&format!("confirming on {}", selected.case.database));
-        let (report, outcomes) = self.servers.confirm(
-            selected,
-            violation,
-            self.config.explore.program_seed,
-            self.config.sandbox,
-        )?;
+        let mut case = selected.case.clone();
+        case.guarantees.extend(&self.config.explore.guarantees);
+        let selected = SelectedCase {
+            case: &case,
+            scenario: selected.scenario,
+            named: selected.named.clone(),
+        };
+        let (seed, sandbox) = (self.config.explore.program_seed, self.config.sandbox);
+        let (report, outcomes) = self.servers.confirm(&selected, violation, seed, sandbox)?;
         self.config.html.add_confirmation(&report, &outcomes);
         Ok(report)
     }

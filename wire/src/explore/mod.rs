@@ -37,6 +37,7 @@ use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec};
 use rowlock_model::note::Note;
 use rowlock_model::program::Supervision;
 use rowlock_model::{DbError, Dialect, sql_text};
+use rowlock_oracle::{Answer, AnswerKind};
 use rowlock_program::{Denial, Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
@@ -271,7 +272,13 @@ impl ExternalProgram for SharedRecording {
         let reads_clock = recording.steps().any(|step| !step.readings.is_empty());
         let has_slept = (recording.steps()).any(|step| step.behavior.slept >= SHORTEST_SLEEP);
         let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);
-        let has_failed = |step: &Step| step.behavior.exit.iter().any(|e| *e != Exit::Success);
+        // Without `may_fail`, a deliberate exit status can only have been an answer for `no race`.
+        let has_failed = |step: &Step| {
+            let answer = |exit: &Exit| Answer::of_exit(exit.status(), &step.behavior.output, &[]);
+            let kind = step.behavior.exit.as_ref().map(|exit| answer(exit).kind);
+            kind == Some(AnswerKind::Unhandled)
+                || (self.may_fail && kind == Some(AnswerKind::Refused))
+        };
         let has_real_time = !recording.has_virtual_time();
         let assumptions = [
             (
