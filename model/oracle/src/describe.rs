@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::form::{Canonicalizer, count};
 use crate::lines::{Cell, Line};
 
-const DIFFERENCES_SHOWN: usize = 6;
+const DIFFERENCES_SHOWN: usize = 10;
 const VALUE_CHARS_SHOWN: usize = 60;
 
 /// The lines of one table that only the concurrent run has, and those that only the serial one has.
@@ -95,7 +95,8 @@ pub(crate) fn race<'a>(
             let line = ours.iter().chain(&theirs).next();
             found.extend(line.map(|line| (0, event(forms, line, [concurrent, closest]))));
         } else if ours.len() == theirs.len() {
-            found.extend(columns(forms, ours[0], &theirs));
+            let differing = columns(forms, ours[0], &theirs).into_iter();
+            found.extend(differing.min_by_key(|(rank, _)| *rank));
         } else {
             let rows = match ours.len().abs_diff(theirs.len()) {
                 1 => "1 row".to_owned(),

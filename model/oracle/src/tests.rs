@@ -137,7 +137,7 @@ fn the_identity_of_a_worker_is_erased() {
 }
 
 #[test]
-fn random_amounts_and_existing_keys_stay_exact() {
+fn random_amounts_and_picked_rows_are_not_erased() {
     let pair = Pair::new("t(n): 0")
         .serial("t(n): 120", ONE)
         .serial("t(n): 250", ONE)
@@ -146,11 +146,15 @@ fn random_amounts_and_existing_keys_stay_exact() {
         pair.judge(None, "t(n): 250", BOTH),
         race("t.n is 250 instead of 370")
     );
-    let state = |gifts| format!("voucher(code): AX1B2|BX3C4; gift(code): {gifts}");
+    let state = |gifts| format!("voucher(code): AX1B2|BX3C4|CX5D6; gift(code): {gifts}");
     let pair = Pair::new(&state(""))
         .serial(&state("AX1B2"), ONE)
         .serial(&state("BX3C4"), ONE)
         .serial(&state("AX1B2|BX3C4"), BOTH);
+    assert_eq!(
+        pair.judge(None, &state("AX1B2|CX5D6"), BOTH),
+        Judgment::Serial
+    );
     assert_ne!(
         pair.judge(None, &state("AX1B2|AX1B2"), BOTH),
         Judgment::Serial

@@ -10,6 +10,10 @@
 //!
 //! Volatile places that share a value form a *domain*. Its values are renamed, which keeps track of
 //! the rows that refer to each other, or erased if they may identify a process.
+//!
+//! The key of an existing row is never erased. If runs of the same order pick different rows, a
+//! concurrent run may pick yet another one with the same seed, so those keys are renamed: picking a
+//! row twice still differs from picking two.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -52,6 +56,8 @@ pub(crate) struct Volatility {
     /// The volatile places at which only words that look generated are.
     tokens: BTreeSet<Place>,
     renamed: BTreeSet<usize>,
+    /// The places that hold values of a row that was picked at random.
+    picks: BTreeSet<Place>,
     tolerances: BTreeMap<Place, f64>,
 }
 
@@ -157,6 +163,10 @@ impl Volatility {
         for (place, [ours, theirs]) in disagreements(first, second) {
             let is_new = |atom: &&&Atom| !theirs.contains(atom) && !self.existing.contains(atom);
             let Some(atom) = ours.iter().find(is_new) else {
+                let is_old = |atom: &&Atom| self.existing.contains(atom);
+                if ours.iter().chain(theirs).all(is_old) && self.is_key(ours, theirs) {
+                    self.picks.insert(place.clone());
+                }
                 continue;
             };
             let is_stored_twice = ours.iter().filter(|other| *other == atom).count() > 1;
@@ -175,6 +185,15 @@ impl Volatility {
                 _ => {}
             }
         }
+    }
+
+    /// Returns whether one place of the initial state holds all atoms of two runs, as a key does.
+    fn is_key(&self, ours: &[&Atom], theirs: &[&Atom]) -> bool {
+        let places = self.initial.iter().filter(|(_, atom)| atom == ours[0]);
+        places.into_iter().any(|(place, _)| {
+            let is_there = |atom: &&Atom| self.initial.contains(&(place.clone(), (*atom).clone()));
+            ours.iter().chain(theirs).all(is_there)
+        })
     }
 
     /// Returns the domain of an atom that is generated.
@@ -245,6 +264,11 @@ impl Volatility {
     }
 
     pub(crate) fn treatment(&self, placed: &(Place, Atom)) -> Treatment {
+        if self.existing.contains(&placed.1)
+            && let Some(at) = self.picks.iter().position(|place| *place == placed.0)
+        {
+            return Treatment::Renamed(self.domains.len() + at);
+        }
         match (self.domain(placed), &placed.1) {
             (Some(domain), _) if self.renamed.contains(&domain) => Treatment::Renamed(domain),
             (Some(_), _) => Treatment::Erased,
