@@ -104,7 +104,7 @@ fn the_verdict_says_when_an_idle_worker_was_still_busy() {
     };
     assert!(is_busy("UPDATE counter SET n = n + 1"));
     assert!(is_busy("SELECT n FROM counter WHERE n > :wall"));
-    assert!(!is_busy("UPDATE counter SET n = n + 1 WHERE n > 0"));
+    assert!(!is_busy("UPDATE counter SET n = n + 1 WHERE n < 1"));
 }
 
 #[test]
@@ -202,9 +202,10 @@ fn instances_make_the_same_small_choice_with_different_tokens() {
         let twice = format!("SELECT n FROM counter WHERE {rows} GROUP BY n HAVING count(*) > 1");
         run(directory().path(), &["--never", &twice, seed], &worker)
     };
-    let found = ["--seed=1", "--seed=2"].map(|seed| check("n <= 8", seed));
-    assert_reports(&found[0], 1, &["(choose seed 40"]);
-    assert_reports(&found[1], 1, &["(choose seed 80"]);
+    // With `--seed=1`, the first seeds of the instances happen to choose alike.
+    let found = ["--seed=2", "--seed=3"].map(|seed| check("n <= 8", seed));
+    assert_reports(&found[0], 1, &["(choose seed 80"]);
+    assert_reports(&found[1], 1, &["(choose seed 120"]);
     assert_reports(&check("n > 8", "--seed=1"), 0, &["3 seeds"]);
 }
 

@@ -17,7 +17,8 @@ const NO_LOST_UPDATE: [&str; 2] = ["--at-end", "SELECT n FROM counter WHERE n <>
 
 /// Runs the body of each request as a list of instructions, which are SQL statements or these:
 /// `lock` takes a mutex, `respond STATUS` responds at once, `header` fails without the header
-/// `X-Key: 7`, `close` drops the connection, `sleep` takes a minute, and `hang` never returns. The default response is 200,
+/// `X-Key: 7`, `close` drops the connection, `sleep` takes a minute, `hang` never returns, and
+/// `stop-at VALUE` skips the rest if that is the last value received. The default response is 200,
 /// with the last value received and a number that differs between runs.
 #[test]
 #[ignore = "a helper that the other tests start as a program"]
@@ -61,6 +62,8 @@ async fn handle(mut stream: TcpStream) {
             ("respond", status) => respond(status, &last),
             ("header", _) => assert!(head.contains(&"X-Key: 7".to_owned())),
             ("close", _) => return,
+            ("stop-at", value) if value == last => break,
+            ("stop-at", _) => {}
             ("sleep", _) => thread::sleep(Duration::from_secs(60)),
             ("hang", _) => std::future::pending().await,
             _ => {
@@ -176,7 +179,7 @@ fn a_handler_sleeps_in_virtual_time() {
         &[" holds ", "no timer fire between its requests"],
     );
     let deaf = run(directory().path(), &["--request=GET /"], "sleep 5");
-    assert_reports(&deaf, 1, &["exited before it listened"]);
+    assert_reports(&deaf, 2, &["exited before it listened"]);
 }
 
 #[test]
@@ -185,7 +188,10 @@ fn a_server_error_or_a_missing_response_is_a_failure() {
         ("respond 503", "POST /: status 503"),
         ("close", "the connection closed without a complete response"),
     ] {
-        let body = format!("UPDATE counter SET n = n + 1; {ending}");
+        let always = format!("UPDATE counter SET n = n + 1; {ending}");
+        let expected = ["fails even without concurrency"];
+        assert_reports(&send(&[&always], &NO_LOST_UPDATE), 2, &expected);
+        let body = format!("UPDATE counter SET n = n + 1 RETURNING n; stop-at 1; {ending}");
         let expected = ["violated: failed", reason, "[#] process # got a request"];
         assert_reports(&send(&[&body], &NO_LOST_UPDATE), 1, &expected);
         let options = [&NO_LOST_UPDATE[..], &["--may-fail"]].concat();
@@ -211,7 +217,7 @@ fn a_server_that_does_not_serve_is_explained() {
     let (directory, options) = (directory(), ["--request=GET /", "--program-timeout=1s"]);
     let exits = run(directory.path(), &options, "echo no such module; exit 4");
     let reason = "the server exited before it listened (exit status 4)";
-    assert_reports(&exits, 1, &[reason, "no such module"]);
+    assert_reports(&exits, 2, &[reason, "no such module"]);
     let deaf = run(directory.path(), &options, "exec tail -f /dev/null");
     assert_reports(&deaf, 3, &["did not listen on 127.0.0.1"]);
     let mute = send(&["hang"], &["--program-timeout=2s"]);

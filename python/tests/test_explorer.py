@@ -30,6 +30,12 @@ def read_then_write(url):
         connection.execute("UPDATE counter SET n = %s", [n + 1])
 
 
+def is_second(url):
+    """Increments the counter, and returns whether another process has done so before."""
+    with psycopg.connect(url, autocommit=True) as connection:
+        return connection.execute(f"{INCREMENT} RETURNING n").fetchone() == (2,)
+
+
 def two(explorer, program, **keywords):
     return explorer.setup(SCHEMA).process(program, count=2, **keywords).at_end(*LOST_UPDATE)
 
@@ -113,9 +119,9 @@ def test_threads_are_joined(rowlock):
 
 def test_an_exception_is_a_violation_with_its_traceback(rowlock):
     def worker(url):
-        increment(url)
-        logging.getLogger("jobs").warning("about to fail")
-        raise LookupError("no such job")
+        if is_second(url):
+            logging.getLogger("jobs").warning("about to fail")
+            raise LookupError("no such job")
 
     report = two(rowlock, worker).assert_violated().report
     for part in ["about to fail", "Traceback", "in worker", "LookupError: no such job"]:
@@ -125,8 +131,7 @@ def test_an_exception_is_a_violation_with_its_traceback(rowlock):
 
 def test_a_process_may_be_allowed_to_fail(rowlock):
     def worker(url):
-        increment(url)
-        sys.exit(3)
+        sys.exit(3 if is_second(url) else 0)
 
     assert "exit status 3" in two(Explorer(), worker).assert_violated().report
     two(rowlock, worker, may_fail=True).assert_holds()

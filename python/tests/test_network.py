@@ -117,11 +117,11 @@ def test_nothing_reaches_a_worker_through_an_inherited_pipe(rowlock):
         increment(url)
         os.write(writer, b"job")
 
-    report = two(rowlock, enqueue).check().report
+    with pytest.raises(RowlockError, match="wrote to a pipe"):
+        two(rowlock, enqueue).check()
     os.close(writer)
     with open(reader, "rb") as jobs:
         assert jobs.read() == b""
-    assert "wrote to a pipe" in report
 
 
 @pytest.mark.parametrize(("lengths", "is_goodbye"), [([22, 19], True), ([29], False)])

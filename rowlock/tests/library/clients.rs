@@ -352,8 +352,9 @@ fn exiting_releases_locks_but_counts_as_a_leak() {
 
 #[test]
 fn an_error_of_the_program_is_a_violation() {
-    let violation = script(jobs(), "worker", &["INSERT INTO job (id) VALUES (4)"])
-        .count(2)
-        .assert_violated("failed");
+    let inserters = || script(jobs(), "worker", &["INSERT INTO job (id) VALUES (4)"]).count(2);
+    let violation = inserters().no_deadlock().assert_violated("failed");
     assert!(violation.detail.contains("23505"), "{}", violation.detail);
+    // The second worker also fails when it runs after the first, so this is not a race.
+    inserters().assert_holds();
 }

@@ -309,6 +309,7 @@ fn timeout_expires_if_nothing_else_can_happen() {
             worker.host.timeout(Duration::from_secs(1), lock).await
         })
         .count(2)
+        .no_deadlock()
         .assert_violated("failed");
 }
 

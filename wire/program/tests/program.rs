@@ -151,7 +151,8 @@ fn data(activities: &[Activity]) -> Vec<u8> {
 fn assert_never_idle_early(program: &Program) {
     let rounds = env::var("ROWLOCK_IDLE_ROUNDS").map_or(48, |n| n.parse::<u32>().unwrap());
     let mut instance = connected(program);
-    for round in 0..rounds {
+    // A first byte of zero could begin a request for TLS, and would be held back.
+    for round in 1..=rounds {
         let byte = round as u8;
         instance.send(FIRST, &[byte]);
         let activities = run_until(&mut instance, |i, _| i.is_idle().unwrap());

@@ -343,7 +343,9 @@ impl Turn {
                 format!("the setup lacks part of the schema, or the SQL is wrong: {error}")
             }
             Some(error) => format!("the rows of the setup do not suit a statement: {error}"),
-            None if self.has_sent => "the setup lacks a row that it needs".to_owned(),
+            None if self.has_sent => {
+                "a bug in the program, or a row missing from the setup".to_owned()
+            }
             None => "it sent no statement, so it cannot start, or does not connect to DATABASE_URL"
                 .to_owned(),
         }
