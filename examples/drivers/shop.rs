@@ -68,7 +68,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
         shop.run(lock, &[1]).await?;
     }
     let fits = "SELECT id FROM product \
-        WHERE price + (SELECT coalesce(sum(amount), 0) FROM purchase) <= $1";
+        WHERE price + (SELECT coalesce(sum(amount), 0) FROM purchase) <= $1::int";
     if shop.run(fits, &[30]).await?.is_some() {
         shop.purchase().await?;
     }

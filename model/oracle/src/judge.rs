@@ -246,8 +246,8 @@ impl Oracle {
         };
         match own > most {
             true => Judgment::AcceptedTwice(format!(
-                "`{}` can be accepted twice: the rows are right, but {own} report success, and \
-                 only {most} when they run one after another",
+                "`{}` can be accepted twice: {own} report success, but only {most} would if they \
+                 ran one after another; unless it is idempotent, this is a bug",
                 request.unwrap_or(group)
             )),
             false => Judgment::Serial,

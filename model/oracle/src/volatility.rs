@@ -177,10 +177,12 @@ impl Volatility {
                 Atom::Word(word) if is_stored_twice && word.contains(|c: char| c.is_numeric()) => {
                     self.add(place, false);
                 }
-                Atom::Number(digits, false) if digits.len() >= 3 && !digits.contains('.') => {
-                    if is_stored_twice || !is_updated {
-                        self.add(place, false);
-                    }
+                Atom::Number(digits, false)
+                    if digits.len() >= 3
+                        && !digits.contains('.')
+                        && (is_stored_twice || !is_updated) =>
+                {
+                    self.add(place, false);
                 }
                 _ => {}
             }

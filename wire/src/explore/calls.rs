@@ -117,11 +117,14 @@ enum Identity {
     Write(usize, Arc<str>),
 }
 
+/// What equal calls have in common.
+type CallForm = (String, Arc<str>);
+
 /// The responses that the services of a program have given.
 #[derive(Default)]
 pub(super) struct Exchanges {
     /// The responses by the form and the identity of the call, or `None` where there was none.
-    known: HashMap<((String, Arc<str>), Identity), Option<Rc<Exchange>>>,
+    known: HashMap<(CallForm, Identity), Option<Rc<Exchange>>>,
     /// The `GET` requests that got the same response twice, with that response.
     stable: Vec<(Arc<Call>, CallResponse)>,
 }
