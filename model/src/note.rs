@@ -34,8 +34,6 @@ pub enum NoteKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Setting {
-    /// Recommends allowing a program to use the network.
-    AllowNetwork,
     /// Recommends changing the time after which a polling program counts as finished.
     IdleAfter,
     /// Recommends exploring all timers of a program.
@@ -62,7 +60,6 @@ impl Setting {
     /// Returns the phrase for the author of a scenario file.
     pub fn file_phrase(self) -> &'static str {
         match self {
-            Setting::AllowNetwork => "set `allow_network = true`",
             Setting::IdleAfter => "set `idle_after`",
             Setting::FullVirtualTime => "set `virtual_time = \"full\"`",
             Setting::OneClockAdvance => "set `bounds = { clock = 1 }`",

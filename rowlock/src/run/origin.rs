@@ -15,7 +15,6 @@ pub enum Origin {
 /// Returns the phrase for a user of `rowlock run`, who has no scenario file.
 fn flag_phrase(setting: Setting) -> &'static str {
     match setting {
-        Setting::AllowNetwork => "add `--allow-network`",
         Setting::IdleAfter => "use `--idle-after`",
         Setting::FullVirtualTime => "add `--virtual-time full`",
         Setting::OneClockAdvance => "add `--clock 1`",
