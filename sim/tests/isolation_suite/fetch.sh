@@ -1,15 +1,21 @@
 #!/bin/sh
-# Downloads PostgreSQL's isolation suite (`specs` and `expected`) into the given directory.
+# Downloads PostgreSQL's isolation suite (`specs` and `expected`) into the given directory. With
+# the second argument `regress`, it downloads the regression suite (`sql` and `data`) instead.
 #
 # The suite is part of the PostgreSQL source, not of this project. On a Debian-like machine, the
 # source package comes from the machine's package repositories. A temporary source list is derived
 # from the machine's own, used once, and deleted. ROWLOCK_ISOLATION_SUITE, if set, names a directory
 # that already contains the suite (`src/test/isolation` of a source tree).
 set -eu
-target=$1
-[ -d "$target/specs" ] && [ -d "$target/expected" ] && exit 0
+target=$1 suite=${2:-isolation}
+case $suite in
+    isolation) scripts=specs others=expected ;;
+    regress) scripts=sql others=data ;;
+    *) echo "there is no suite '$suite'" >&2; exit 2 ;;
+esac
+[ -d "$target/$scripts" ] && [ -d "$target/$others" ] && exit 0
 mkdir -p "$target"
-if [ -n "${ROWLOCK_ISOLATION_SUITE:-}" ]; then
+if [ "$suite" = isolation ] && [ -n "${ROWLOCK_ISOLATION_SUITE:-}" ]; then
     cp -R "$ROWLOCK_ISOLATION_SUITE/specs" "$ROWLOCK_ISOLATION_SUITE/expected" "$target/"
     exit 0
 fi
@@ -39,6 +45,6 @@ version=$(dpkg-query -W -f '${Version}' postgresql-15 2>/dev/null || true)
 { [ -n "$version" ] && apt source --download-only "postgresql-15=$version" >&2; } \
     || apt source --download-only postgresql-15 >&2
 tar --wildcards -xf postgresql-15_*.orig.tar.bz2 --strip-components=4 \
-    '*/src/test/isolation/specs' '*/src/test/isolation/expected'
+    "*/src/test/$suite/$scripts" "*/src/test/$suite/$others"
 # Move the directories last, so that they are complete whenever they exist.
-mv expected specs "$target/"
+mv "$others" "$scripts" "$target/"

@@ -8,6 +8,7 @@
 //! * `projects`: fixed SQL from real-world queues, locks and schedulers.
 //! * `plans`: the access paths that PostgreSQL's planner chooses.
 //! * `free_running`: the outcomes of concurrent programs, which the explorer must reach.
+//! * `regress`: files of PostgreSQL's regression suite, which `.ci/deep` fetches.
 //!
 //! Each other test must reproduce its file in `pins/` exactly: the counts, every difference with both
 //! results, and every unsupported input. `UPDATE_GOLDENFILES=1` rewrites these files.
@@ -25,6 +26,7 @@ mod pair;
 mod plans;
 mod programs;
 mod projects;
+mod regress;
 mod report;
 mod rng;
 mod shapes;
@@ -240,6 +242,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let seed = env_number("ROWLOCK_SEED").unwrap_or(DEFAULT_SEED);
     let requested = env_number("ROWLOCK_INPUTS");
     let mut trials = free_running::trials(installed);
+    trials.extend(regress::trial());
     for test in GENERATED {
         for &(server, pinned_count, bounds) in test.servers {
             for (suffix, factor) in [("", 1), ("_deep", test.deep_factor)] {
