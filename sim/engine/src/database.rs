@@ -17,6 +17,7 @@ use rowlock_model::{
 };
 
 use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use crate::difference::AppliedDifference;
 use crate::observation::Observation;
 use crate::protocol::Protocol;
 use crate::trace::{Tracer, VolatileInputs};
@@ -430,9 +431,9 @@ pub trait Audit {
     /// same until a commit or a clock advance, so callers can skip repeated queries.
     fn committed_version(&self) -> u64;
 
-    /// Returns whether the clock has ever failed to tick after a statement that stored the time,
-    /// because the server bounds such ticks to keep the state space finite. Not affected by undo.
-    fn has_clock_stopped(&self) -> bool;
+    /// Returns the known differences from the real server that apply to the statements executed so
+    /// far. Not affected by undo.
+    fn applied_differences(&self) -> Vec<AppliedDifference>;
 
     /// Returns the first statement after the setup that made each kind of observation. Not affected
     /// by undo.

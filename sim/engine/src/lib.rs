@@ -8,6 +8,7 @@
 //! * [`clock`] tracks whether a statement depends on absolute time.
 //! * [`uncommitted`] tracks whether a statement observes uncommitted state.
 //! * [`observation`] records the statements that observe sessions, IDs or diagnostics.
+//! * [`difference`] records the statements to which a known difference from the real server applies.
 //! * [`interrupt`] stops a statement at a time or memory limit, and [`stack`] bounds its nesting.
 //! * [`limits`] measures time and memory, and [`panics`] turns a panic into a report.
 //! * [`preemption`] decides where a statement pauses.
@@ -26,6 +27,7 @@ pub mod calendar;
 pub mod clock;
 pub mod database;
 pub mod dataflow;
+pub mod difference;
 pub mod discovery;
 pub mod hash;
 pub mod inspection;

@@ -28,6 +28,7 @@ use crate::database::{
     Request, Response, ServerEvent, StatementId, Wait,
 };
 use crate::dataflow::{UsageOptions, UsageSummary};
+use crate::difference::AppliedDifference;
 use crate::inspection::{rename_sessions, wait_edges};
 use crate::observation::Observation;
 use crate::protocol::Protocol;
@@ -650,8 +651,8 @@ impl<D: Poolable> Audit for Pooler<D> {
         self.db.committed_version()
     }
 
-    fn has_clock_stopped(&self) -> bool {
-        self.db.has_clock_stopped()
+    fn applied_differences(&self) -> Vec<AppliedDifference> {
+        self.db.applied_differences()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

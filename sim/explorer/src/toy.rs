@@ -23,6 +23,7 @@ use rowlock_engine::database::{
     SubmitResult, Wait,
 };
 use rowlock_engine::dataflow::{UsageOptions, UsageSummary};
+use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::inspection::wait_edges;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
@@ -659,8 +660,8 @@ impl Audit for Toy {
         self.version
     }
 
-    fn has_clock_stopped(&self) -> bool {
-        false
+    fn applied_differences(&self) -> Vec<AppliedDifference> {
+        Vec::new()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -25,7 +25,9 @@ impl MySql {
     ) -> Result<Vec<Row>, DbError> {
         let plans = std::mem::take(&mut self.store.plans);
         self.store.result_use = result;
+        self.store.differences.set_runs_property(true);
         let rows = query_committed(self, query, args);
+        self.store.differences.set_runs_property(false);
         self.store.result_use = ResultUse::Sent;
         self.store.plans = plans;
         rows

@@ -10,6 +10,7 @@ use rowlock_engine::database::{
     Response, ServerEvent, StatementId, Wait,
 };
 use rowlock_engine::dataflow::{ColumnId, ResultUse};
+use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::interrupt;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::{ExtendedAction, ExtendedStatement, Protocol};
@@ -198,10 +199,12 @@ impl MySql {
     }
 
     fn run_request(&mut self, session: SessionId, mut active: ActiveRequest) -> Progress {
-        self.store.plans.begin_request(match &active.request {
+        let sql = match &active.request {
             Request::Exec(id, _) => &self.texts[id.0 as usize],
             Request::Batch(text) => text,
-        });
+        };
+        self.store.plans.begin_request(sql);
+        self.store.differences.begin_request(sql);
         let result = loop {
             let result = match active.request.clone() {
                 Request::Exec(id, args) => self.run_exec(session, id, &args, &mut active),
@@ -832,6 +835,7 @@ impl Configure for MySql {
     fn set_loading(&mut self, is_loading: bool) {
         self.is_loading = is_loading;
         self.store.observations.set_loading(is_loading);
+        self.store.differences.set_loading(is_loading);
     }
 
     fn is_preemptible(&self) -> bool {
@@ -895,8 +899,8 @@ impl Audit for MySql {
         self.store.committed_version()
     }
 
-    fn has_clock_stopped(&self) -> bool {
-        false
+    fn applied_differences(&self) -> Vec<AppliedDifference> {
+        self.store.differences.applied()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -15,10 +15,12 @@
 //! | `storage` | Heap tables, indexes, tuple versions and the catalog |
 //! | `audit` | Introspection of open transactions, held resources and tables |
 //! | `inspect` | Row versions and locks in the form that reports show |
+//! | `difference` | The known differences from the real server that a check announces |
 //! | `errors` | Errors with the server's codes and messages |
 
 mod audit;
 mod database;
+mod difference;
 mod errors;
 mod exec;
 mod inspect;
@@ -30,6 +32,7 @@ mod txn;
 mod utility;
 
 pub use self::database::{DeadlockTimer, Postgres};
+pub use self::difference::KNOWN_DIFFERENCES;
 pub use self::lock::row::{Follow, LockOutcome, RowLock};
 pub use self::lock::{
     AdvisoryKey, Deadlock, DeadlockCheck, HeldLock, LockMode, LockModeSet, LockQueue, LockScope,

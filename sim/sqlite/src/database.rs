@@ -8,6 +8,7 @@ use rowlock_engine::database::{
     Request, Response, ServerEvent, StatementId, Wait,
 };
 use rowlock_engine::dataflow::{UsageOptions, UsageSummary};
+use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::{Observation, Observed};
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
@@ -516,8 +517,8 @@ impl Audit for Sqlite {
         self.world.counters().committed
     }
 
-    fn has_clock_stopped(&self) -> bool {
-        false
+    fn applied_differences(&self) -> Vec<AppliedDifference> {
+        Vec::new()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -314,7 +314,7 @@ fn a_started_clock_never_stops() {
     assert_eq!(server.0.now_micros(), 1_000_020);
     server.ok(a, &query("SELECT now()::text"));
     assert_eq!(server.0.now_micros(), 1_000_021);
-    assert!(!server.0.has_clock_stopped());
+    assert_eq!(server.0.applied_differences(), []);
 }
 
 #[test]

@@ -10,6 +10,7 @@ use rowlock_engine::database::{
     Request, Response, ServerEvent, StatementId, Wait, query_committed,
 };
 use rowlock_engine::dataflow::{UsageOptions, UsageSummary};
+use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
@@ -227,8 +228,8 @@ impl Audit for Registers {
         0
     }
 
-    fn has_clock_stopped(&self) -> bool {
-        false
+    fn applied_differences(&self) -> Vec<AppliedDifference> {
+        Vec::new()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -83,12 +83,7 @@ impl ActiveExploration {
             }
         }
         notes.extend(self.start_time_notes().into_iter().map(Note::assumption));
-        if self.global.db.has_clock_stopped() {
-            notes.push(Note::assumption(
-                "the clock stops in some runs, because they store the time too often; \
-                 later statements then see the same `now()`",
-            ));
-        }
+        notes.extend(self.difference_notes());
         if self.checks.left_to_server_timer && bounds.clock > 0 {
             let note = Note::assumption(
                 "some runs are cut off while a statement waits for a sleep in SQL or for a server \

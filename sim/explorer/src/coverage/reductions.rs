@@ -74,7 +74,7 @@ impl ActiveExploration {
     }
 
     /// Names the step or property that has this SQL, or else quotes it.
-    fn describe_sql(&self, sql: &Arc<str>) -> String {
+    pub(super) fn describe_sql(&self, sql: &Arc<str>) -> String {
         let step = self.coverage().iter().find_map(|coverage| {
             let statement = coverage.statements.iter().find(|each| each.sql == *sql)?;
             Some(format!(

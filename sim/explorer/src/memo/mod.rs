@@ -23,6 +23,7 @@ use rowlock_engine::database::{
     ServerEvent, StatementId, SubmitResult, Wait,
 };
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
+use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
@@ -305,8 +306,8 @@ impl Audit for Memoized {
         }
     }
 
-    fn has_clock_stopped(&self) -> bool {
-        self.0.borrow().db.has_clock_stopped()
+    fn applied_differences(&self) -> Vec<AppliedDifference> {
+        self.0.borrow().db.applied_differences()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -4,6 +4,7 @@ use std::rc::Rc;
 
 use rowlock_engine::database::{Footprint, Mark};
 use rowlock_engine::dataflow::{ColumnUsage, ResultUse};
+use rowlock_engine::difference::Differences;
 use rowlock_engine::observation::{Observations, Observed};
 use rowlock_engine::preemption::Preemptor;
 use rowlock_engine::server_ids::RandomUsage;
@@ -49,6 +50,7 @@ pub struct Store {
     /// which may have closed a cycle. Not part of the state.
     pub(crate) new_blockers: Vec<SessionId>,
     pub(crate) observations: Observations,
+    pub(crate) differences: Differences,
     /// Whether `AUTO_INCREMENT` columns skip values. Not part of the state.
     pub(crate) has_key_gaps: bool,
     pub(crate) draws: RandomUsage,
@@ -97,6 +99,7 @@ impl Store {
             purge_timing: PurgeTiming::default(),
             new_blockers: Vec::new(),
             observations: Observations::default(),
+            differences: Differences::default(),
             has_key_gaps: false,
             draws: RandomUsage::default(),
             usage: None,

@@ -4,6 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_engine::database::{Audit, StatementId, query_committed};
+use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
@@ -47,7 +48,9 @@ impl Audit for Postgres {
     fn query(&mut self, query: StatementId, args: &[Value]) -> Result<Vec<Row>, DbError> {
         let is_enabled = std::mem::take(&mut self.store.plans.is_enabled);
         self.runs_property = true;
+        self.store.differences.set_runs_property(true);
         let rows = query_committed(self, query, args);
+        self.store.differences.set_runs_property(false);
         self.runs_property = false;
         self.store.plans.is_enabled = is_enabled;
         rows
@@ -65,8 +68,8 @@ impl Audit for Postgres {
         self.store.committed_version()
     }
 
-    fn has_clock_stopped(&self) -> bool {
-        self.store.has_clock_stopped
+    fn applied_differences(&self) -> Vec<AppliedDifference> {
+        self.store.differences.applied()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

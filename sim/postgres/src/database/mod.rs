@@ -640,6 +640,7 @@ impl Configure for Postgres {
         let edit = crate::storage::catalog::Edit::Loading(is_loading);
         self.store.catalog_mut().publish(&edit);
         self.store.observations.set_loading(is_loading);
+        self.store.differences.set_loading(is_loading);
         self.store.setup_oids = self.store.catalog_unrecorded().assigned_oids();
     }
 

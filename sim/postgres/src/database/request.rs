@@ -24,10 +24,12 @@ impl Postgres {
             // `Store::record_start_time_dependency`.
             self.store.now_micros();
         }
-        self.store.plans.begin_request(match work.request {
+        let sql = match work.request {
             Request::Exec(id, _) => &self.texts[id.0 as usize],
             Request::Batch(text) => text,
-        });
+        };
+        self.store.plans.begin_request(sql);
+        self.store.differences.begin_request(sql);
         let result = self.run_request(session, work);
         self.store.observations.attribute(match work.request {
             Request::Exec(id, _) => &self.texts[id.0 as usize],

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Abstraction, Footprint, Mark};
 use rowlock_engine::dataflow::ColumnUsage;
+use rowlock_engine::difference::Differences;
 use rowlock_engine::observation::Observations;
 use rowlock_engine::preemption::Preemptor;
 use rowlock_engine::trace::TraceEvent;
@@ -23,6 +24,7 @@ use rustc_hash::FxHashMap;
 
 use super::catalog::{Schema, temporary_schema};
 use super::object::{Key, Object, name};
+use crate::difference::STOPPED_CLOCK;
 use crate::optimizer::choices::PlanChoices;
 use crate::session::settings::Settings;
 use crate::session::state::PendingRequest;
@@ -85,14 +87,13 @@ pub struct Store {
     /// Whether data is maintained only once a statement has observed it.
     pub(crate) tracks_only_observed: bool,
     pub(crate) observations: Observations,
+    pub(crate) differences: Differences,
     /// The number of OIDs that the setup has assigned.
     pub(crate) setup_oids: u32,
     /// Whether any session had a timeout configured at the end of a statement.
     pub(crate) has_timers: bool,
     /// Whether the clock advances automatically without limit.
     pub(crate) is_clock_unbounded: bool,
-    /// Whether the clock has ever failed to advance because its budget was used up.
-    pub(crate) has_clock_stopped: bool,
     /// Whether sequences skip values. Not part of the state.
     pub(crate) has_key_gaps: bool,
     /// Decides where the current step pauses.
@@ -189,10 +190,10 @@ impl Store {
             tracks_views: false,
             tracks_only_observed: false,
             observations: Observations::default(),
+            differences: Differences::default(),
             setup_oids: 0,
             has_timers: false,
             is_clock_unbounded: false,
-            has_clock_stopped: false,
             has_key_gaps: false,
             preemptor: Preemptor::default(),
             row_order: Abstraction::Exact,
@@ -497,7 +498,9 @@ impl Store {
     /// Advances the clock automatically by `micros`, up to the remaining budget.
     pub(crate) fn auto_advance_clock(&mut self, micros: i64) {
         let remaining = self.remaining_auto_micros();
-        self.has_clock_stopped |= micros > remaining;
+        if micros > remaining {
+            self.differences.record_including_setup(&STOPPED_CLOCK);
+        }
         let micros = micros.min(remaining);
         let is_bounded = !self.is_clock_unbounded;
         if micros > 0 {

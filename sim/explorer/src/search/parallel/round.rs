@@ -53,7 +53,6 @@ pub(crate) struct Knowledge {
     rules_version: u64,
     usage: UsageSummary,
     exposes_session_ids: bool,
-    has_clock_stopped: bool,
 }
 
 impl Knowledge {
@@ -63,7 +62,6 @@ impl Knowledge {
             rules_version: global.rules_version(),
             usage: global.db.usage_summary(),
             exposes_session_ids: global.db.exposes_session_ids(),
-            has_clock_stopped: global.db.has_clock_stopped(),
         }
     }
 

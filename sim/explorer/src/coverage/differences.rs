@@ -1,0 +1,44 @@
+//! Notes that name the statements to which a known difference of the simulator applies.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rowlock_engine::difference::AppliedDifference;
+use rowlock_model::note::Note;
+
+use crate::explorer::ActiveExploration;
+
+/// The number of statements that a note names. A program that writes its values into the SQL text
+/// can send any number.
+const NAMES_SHOWN_MAX: usize = 3;
+
+impl ActiveExploration {
+    /// Returns one note for each known difference that applies.
+    pub(super) fn difference_notes(&self) -> Vec<Note> {
+        let note = |applied: &AppliedDifference| {
+            let name = |sql: &Option<Arc<str>>| match sql {
+                Some(sql) => self.describe_sql(sql),
+                None => "the setup".to_owned(),
+            };
+            let mut names = BTreeSet::new();
+            for sql in &applied.requests {
+                names.insert(name(sql));
+                if names.len() > NAMES_SHOWN_MAX {
+                    break;
+                }
+            }
+            let mut names = Vec::from_iter(names);
+            if let Some(more) = names.get_mut(NAMES_SHOWN_MAX) {
+                "others".clone_into(more);
+            }
+            let last = names.pop().unwrap_or_default();
+            let subject = match names.is_empty() {
+                true => last,
+                false => format!("{} and {last}", names.join(", ")),
+            };
+            Note::assumption(format!("{subject} {}", applied.difference.note))
+        };
+        let applied = self.global.db.applied_differences();
+        applied.iter().map(note).collect()
+    }
+}
