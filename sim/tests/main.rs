@@ -17,6 +17,7 @@ mod innodb_experiments;
 mod innodb_footprints;
 mod innodb_plans;
 mod inspection;
+mod known_differences;
 mod modes;
 mod postgres_plans;
 mod protocol;

@@ -17,11 +17,13 @@
 //! | [`protocol`] | What clients of the wire protocol need |
 //! | `audit` | Introspection of open transactions, held resources and tables |
 //! | `inspect` | Row versions, index records and locks in the form that reports show |
+//! | `difference` | The known differences from the real servers that a check announces |
 //! | [`errors`] | Errors with the servers' codes and messages |
 
 mod abstraction;
 mod audit;
 mod database;
+mod difference;
 pub mod errors;
 pub mod exec;
 pub mod flavor;
@@ -36,5 +38,6 @@ pub mod txn;
 pub mod utility;
 
 pub use self::database::MySql;
+pub use self::difference::KNOWN_DIFFERENCES;
 pub use self::storage::object::{Counters, Key, Object, Server};
 pub use self::storage::store::Store;

@@ -1,16 +1,75 @@
 //! The [known differences](rowlock_engine::difference) from PostgreSQL that can hide a violation.
+//!
+//! The code that tests a condition refers to its difference by name. `exec/limit.rs` has the
+//! conditions on `LIMIT`.
 
 use rowlock_engine::difference::KnownDifference;
 
 /// The known differences from PostgreSQL that a check announces in a note.
-pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[&STOPPED_CLOCK];
+pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
+    &SPACE_REUSE,
+    &ORDER_OF_TIES,
+    &STOPPED_CLOCK,
+    &LOCKS_AFTER_ERROR,
+    &CONCURRENT_UNIQUE_INDEX,
+    &GRANT_DURING_ALTER,
+];
+
+pub(crate) static SPACE_REUSE: KnownDifference = KnownDifference {
+    name: "Reuse of space",
+    description: "The server stores new rows and versions in the space of dead ones, once `VACUUM` or \
+        page pruning has freed it. The simulator always appends them, so a scan may find another \
+        row first.",
+    condition: "its `LIMIT` or `OFFSET` has no `ORDER BY` and chooses among different rows of \
+        tables, joins or simple views, and a process updates or deletes a row of one of those tables",
+    note: "may find other rows on a real server, where new rows reuse the space of dead ones; give \
+        the LIMIT an ORDER BY with a unique column",
+};
+
+pub(crate) static ORDER_OF_TIES: KnownDifference = KnownDifference {
+    name: "Order of ties",
+    description: "Rows with equal sort keys are tried forward and reversed. The server may return \
+        them in any order.",
+    condition: "its `LIMIT` or `OFFSET` chooses among three or more different rows that tie",
+    note: "may find other rows on a real server, because only two orders of rows with equal sort \
+        keys are checked; add a unique column to the ORDER BY",
+};
 
 pub(crate) static STOPPED_CLOCK: KnownDifference = KnownDifference {
     name: "Stopped clock",
     description: "Each stored `now()` advances the simulated clock by a microsecond, but at most 12 \
         times between two clock advances. After that, `stored_at < now()` is false for new rows. \
         The clock of external programs does not stop.",
-    condition: "a statement, or the setup, stores the time after those ticks are used up",
+    condition: "it stores the time after those ticks are used up, even in the setup",
     note: "can store the time so often that the clock stops; later statements then see the same \
         `now()`",
+};
+
+pub(crate) static LOCKS_AFTER_ERROR: KnownDifference = KnownDifference {
+    name: "Locks of a failed statement",
+    description: "In the simulator, a statement that fails releases its locks in the same step. On \
+        the server they remain for an instant.",
+    condition: "it locks rows with `NOWAIT` or `SKIP LOCKED`, and an update of that table fails \
+        with a unique violation",
+    note: "may meet the lock of an UPDATE that is about to fail on a real server, which is not \
+        checked",
+};
+
+pub(crate) static CONCURRENT_UNIQUE_INDEX: KnownDifference = KnownDifference {
+    name: "Concurrent build of a unique index",
+    description: "After its first wait, `CREATE UNIQUE INDEX CONCURRENTLY` makes the server reject \
+        new duplicates. The simulator accepts them, and the build fails instead.",
+    condition: "its build fails on a duplicate that was committed during its second wait",
+    note: "can fail on a duplicate key where a real server may instead reject the statement that \
+        writes the key",
+};
+
+pub(crate) static GRANT_DURING_ALTER: KnownDifference = KnownDifference {
+    name: "Privileges during a schema change",
+    description: "On the server, `GRANT` and `REVOKE` wait for an uncommitted `ALTER TABLE` that \
+        has changed the table's row in `pg_class`, and can then fail with XX000. In the simulator \
+        they do not conflict.",
+    condition: "it changes the privileges on a table that a process alters",
+    note: "may wait or fail on a real server during an ALTER TABLE of the same table, which is not \
+        checked",
 };

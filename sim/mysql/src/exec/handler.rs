@@ -20,6 +20,7 @@ use rowlock_sql_mysql_sqlite::plan::query::{self, KeyOp, LockStrength};
 
 use super::program::Invocation;
 use super::row_ref;
+use crate::difference::ORDER_OF_TIES;
 use crate::errors;
 use crate::lock::{LockError, LockWaitPolicy, Mode, TableMode};
 use crate::optimizer::alternatives::{self, Execution};
@@ -43,6 +44,8 @@ pub struct StatementInfo {
     pub locks_read_tables: bool,
     /// Whether this is an `UPDATE` with an `IN (SELECT ..)` on its own table.
     pub reads_target_table: bool,
+    /// Whether this is an `UPDATE` in which a value reads a column that an earlier assignment sets.
+    pub reads_assigned_column: bool,
     /// Whether the statement modifies data.
     pub writes: bool,
     /// Whether the statement is a `DELETE`.
@@ -477,7 +480,12 @@ impl Storage for Handler<'_> {
                 .read(name::row_distribution(table));
         }
         match choice {
-            JournalEntry::Choice(choice) => Ok(choice),
+            JournalEntry::Choice(choice) => {
+                if execution.locks {
+                    self.record_plan_differences(plan, &choice);
+                }
+                Ok(choice)
+            }
             other => panic!("expected a plan choice in the journal, found {other:?}"),
         }
     }
@@ -740,6 +748,10 @@ impl Storage for Handler<'_> {
 
     fn note_tie_dependence(&mut self, ties: TieOverride) {
         self.store.plans.record(alternatives::tie_name(ties), None);
+    }
+
+    fn note_unexplored_ties(&mut self) {
+        self.store.differences.record(&ORDER_OF_TIES);
     }
 
     fn breaks_write_ties_by_position(&self) -> bool {

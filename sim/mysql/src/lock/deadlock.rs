@@ -10,9 +10,13 @@ use rowlock_model::schedule::SessionId;
 
 use super::acquire::is_blocked_by;
 use super::{LockError, LockKind, RecordLock, RowWait, must_wait};
+use crate::difference::{AUTO_INC_DEADLOCK, DEADLOCK_VICTIM, TIME_OF_DETECTION};
 use crate::flavor::{GrantOrder, TieBreak};
 use crate::storage::object::name;
 use crate::storage::store::Store;
+
+/// The number of rows of a typical width that fit on one 16 KB page.
+const ROWS_PER_PAGE: usize = 100;
 
 impl Store {
     /// Returns the queue in which a transaction waits, the position of its request, and whether the
@@ -220,6 +224,7 @@ impl Store {
                 wait.cycle_rank = highest.saturating_add(1);
             }
         }
+        self.record_deadlock_differences(session);
         while let Some(victim) = self.break_cycle(session) {
             if victim == session {
                 return LockError::Deadlock;
@@ -227,6 +232,35 @@ impl Store {
             self.trx_mut(victim).is_deadlock_victim = true;
         }
         LockError::Wait
+    }
+
+    /// Records the known differences that apply to the deadlock that `session` completes, if any.
+    fn record_deadlock_differences(&mut self, session: SessionId) {
+        let cycle = self.find_row_wait_cycle(session);
+        let Some(cycle) = cycle.filter(|_| self.globals().detects_deadlocks) else {
+            return;
+        };
+        let waits_on_large_table = |member: &SessionId| {
+            let wait = self.trx(*member).wait.as_ref();
+            wait.is_some_and(|wait| self.records(wait.index).iter().count() > ROWS_PER_PAGE)
+        };
+        let waits_for_several = |member: &SessionId| {
+            let locks = self.blocking_locks(*member);
+            owners(locks.iter().filter(|lock| !lock.waiting)).len() > 1
+        };
+        let request = self.waiting_request(self.choose_victim(&cycle));
+        let is_auto_inc = request.is_some_and(|(queue, at, _)| queue[at].kind == LockKind::AutoInc);
+        let conditions = [
+            (&DEADLOCK_VICTIM, cycle.iter().any(waits_on_large_table)),
+            (
+                &TIME_OF_DETECTION,
+                !self.flavor.is_mariadb() && cycle.iter().any(waits_for_several),
+            ),
+            (&AUTO_INC_DEADLOCK, is_auto_inc && cycle.len() > 2),
+        ];
+        for (difference, _) in conditions.into_iter().filter(|(_, applies)| *applies) {
+            self.differences.record(difference);
+        }
     }
 
     /// Breaks the cycles that the step closed by giving waiters a new tracked blocker.

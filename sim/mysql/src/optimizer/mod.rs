@@ -4,6 +4,7 @@
 mod access_path;
 pub(crate) mod alternatives;
 pub(crate) mod cost;
+mod difference;
 mod forcing;
 pub(crate) mod impossible_where;
 pub mod index_merge;

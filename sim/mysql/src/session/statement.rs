@@ -188,6 +188,7 @@ impl PlannedStatement {
                 info.writes = true;
                 info.ignore = update.or == Some(ConflictAction::Ignore);
                 info.locks_read_tables = update.source.range.len() > 1;
+                info.reads_assigned_column = update.reads_assigned_column();
                 info.reads_target_table = update.source.range.iter().any(|entry| {
                     let RangeKind::Table(table) = &entry.kind else {
                         return false;

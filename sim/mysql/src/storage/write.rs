@@ -5,9 +5,11 @@
 //! (see [`super::records::Writer`]). Each step of a write may wait. Completed steps stay in effect,
 //! and the step that waited is retried.
 
+use std::hash::{Hash, Hasher};
 use std::ops::Bound;
 
 use rowlock_engine::trace::TraceEvent;
+use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::TableId;
@@ -16,6 +18,7 @@ use super::key::{Key, KeyField, Pos};
 use super::layout::{IndexLayout, TableLayout};
 use super::records::{Record, Version, Writer};
 use super::store::Store;
+use crate::difference::EXCHANGED_KEYS;
 use crate::lock::{LockError, LockKind, LockWaitPolicy, Mode, TableMode};
 use crate::txn::trx::Undo;
 
@@ -431,6 +434,19 @@ impl Store {
             if result.is_ok() {
                 progress.written |= progress.steps_done != child_check_step;
                 progress.steps_done += 1;
+            }
+        }
+        if let Err(WriteError::Duplicate(at, _)) = &result
+            && let Some(index) = layout.indexes.get(*at)
+        {
+            let name = |row: &Row| {
+                let mut digest = Digest::new(u64::from(index.id.0));
+                (index.declared_fields(&layout.key(index, row))).hash(&mut digest);
+                digest.finish()
+            };
+            if name(old) != name(new) {
+                (self.differences).record_if_caused(&EXCHANGED_KEYS, name(new));
+                self.differences.record_cause(&EXCHANGED_KEYS, name(old));
             }
         }
         self.finish_write(session, progress, result)

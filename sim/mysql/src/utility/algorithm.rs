@@ -8,6 +8,7 @@ use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use crate::database::MySql;
+use crate::difference::{IN_PLACE_DDL, NEW_FOREIGN_KEY};
 
 /// The effect of `ALTER TABLE` on existing rows. With several actions, the greatest variant
 /// applies.
@@ -58,6 +59,23 @@ impl MySql {
         match has_key(table) && !has_key(&changed) {
             true => Algorithm::Copy,
             false => all,
+        }
+    }
+
+    /// Records the known differences that apply to an `ALTER TABLE` with this algorithm.
+    pub(crate) fn record_alter_differences(&mut self, actions: &[Alter], algorithm: Algorithm) {
+        // Adding, dropping and moving a column only behave like a rebuild.
+        let reads_rows = |action: &Alter| match action {
+            Alter::AddIndex(_) => true,
+            Alter::AddColumn { indexes, .. } => !indexes.is_empty(),
+            Alter::ChangeColumn(..) | Alter::Option(..) => algorithm == Algorithm::Rebuild,
+            _ => false,
+        };
+        if algorithm != Algorithm::Copy && actions.iter().any(reads_rows) {
+            self.store.differences.record(&IN_PLACE_DDL);
+        }
+        if (actions.iter()).any(|action| matches!(action, Alter::AddForeignKey(_))) {
+            self.store.differences.record(&NEW_FOREIGN_KEY);
         }
     }
 

@@ -80,7 +80,11 @@ impl MySql {
         let mut old = self.store.layout(table.id);
         let mut new = Table::clone(table);
         let mut rows = self.committed_rows(&old);
-        let mut rebuilt = self.algorithm(session, table, actions) > Algorithm::Keep;
+        let algorithm = self.algorithm(session, table, actions);
+        if !table.temporary {
+            self.record_alter_differences(actions, algorithm);
+        }
+        let mut rebuilt = algorithm > Algorithm::Keep;
         let mut sources: Vec<ColumnSource> =
             (0..table.columns.len()).map(ColumnSource::Column).collect();
         let mut next_auto_increment = None;

@@ -25,6 +25,7 @@
 //! | `access_path` | access path selection and index scans for a single table |
 //! | `planner` | the effect of planner settings and of the chosen plan on the order of rows |
 //! | `alternative`, `probe` | detection of the other plans that would change the outcome |
+//! | `limit` | detection of limits that may select other rows on a real server |
 //! | `traces`, `condition` | recording of the predicates and rows that a statement read |
 //! | `ddl` | DDL |
 
@@ -41,6 +42,7 @@ mod function;
 mod group;
 mod info;
 mod instead;
+mod limit;
 mod merge;
 mod order;
 mod partition;
@@ -271,6 +273,9 @@ impl<'e> Exec<'e> {
     }
 }
 
+/// The tuple fraction of a query of which only the existence of a row matters.
+const ANY_ONE_ROW: f64 = 1.0;
+
 impl expr::Host for Exec<'_> {
     type Error = Stop;
 
@@ -301,7 +306,7 @@ impl expr::Host for Exec<'_> {
         };
         let mut rows: Vec<Row> = Vec::new();
         self.tuple_fraction = match plan.kind {
-            SubqueryKind::Exists => 1.0,
+            SubqueryKind::Exists => ANY_ONE_ROW,
             SubqueryKind::Rows => 0.5,
             SubqueryKind::Scalar | SubqueryKind::Row => 0.0,
         };

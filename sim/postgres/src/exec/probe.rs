@@ -53,7 +53,7 @@ impl ProbedRows {
 
 /// Evaluates expressions that depend only on their rows and on the statement's timestamps. All
 /// others fail.
-struct PureHost(StatementContext);
+pub(super) struct PureHost(pub(super) StatementContext);
 
 fn unknown<T>() -> Result<T, DbError> {
     Err(DbError::unsupported("a side effect during planning", None))

@@ -20,7 +20,8 @@ use rowlock_sql_postgres::plan::query::{
 use super::bound::{BoundRow, OuterScope};
 use super::order::GroupKey;
 use super::planner::RowUse;
-use super::{Exec, Flow, Stop};
+use super::{ANY_ONE_ROW, Exec, Flow, Stop};
+use crate::difference::LOCKS_AFTER_ERROR;
 use crate::{LockOutcome, RowLock, WaitPolicy, errors};
 
 /// A callback that consumes the rows of a query.
@@ -256,6 +257,10 @@ impl Exec<'_> {
             tuple_fraction: limit_state.tuple_fraction,
             locks_rows: !query.locks.is_empty(),
         };
+        let (offset, limit) = (limit_state.skip, limit_state.remaining);
+        if (limit.is_some() || offset > 0) && limit_state.tuple_fraction < ANY_ONE_ROW {
+            self.record_limit_differences((query, select), outer, offset, limit);
+        }
         let best_path =
             self.choose_access_path(&select.source, outer, &requirements, query.sort.len());
         let usage = RowUse {
@@ -441,6 +446,10 @@ impl Exec<'_> {
                 LockWaitPolicy::Skip => WaitPolicy::Skip,
                 LockWaitPolicy::Fail => WaitPolicy::Error,
             };
+            if policy != WaitPolicy::Block {
+                let table = self.store.version(version).table.0.into();
+                (self.store.differences).record_if_caused(&LOCKS_AFTER_ERROR, table);
+            }
             let outcome = self.lock_row(version, strength(lock.strength), policy)?;
             self.trace_lock(source, lock, version, &outcome);
             match outcome {

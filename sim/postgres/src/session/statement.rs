@@ -581,6 +581,9 @@ impl Postgres {
             ticks = exec.clock_reads;
         }
         attempt.insert_targets = exec.opened;
+        if let Err(Stop::Error(error)) = &result {
+            self.store.record_failed_update(&attempt.journal, error);
+        }
         if let Err(Stop::Wait) = result {
             // Schema changes that a function made before the wait must not be mistaken for
             // concurrent changes.

@@ -136,6 +136,15 @@ impl StatementJournal {
         *failed = None;
     }
 
+    /// Returns the new version of the statement's last update, if no other row was written since.
+    pub(crate) fn last_update(&self) -> Option<VersionId> {
+        self.entries.iter().rev().find_map(|entry| match entry {
+            Entry::Write(WriteOutcome::Done(version)) => Some(*version),
+            Entry::Insert(_) => Some(None),
+            _ => None,
+        })?
+    }
+
     /// Returns the number of entries replayed or recorded in the current execution.
     pub(crate) fn entries_consumed(&self) -> usize {
         self.cursor

@@ -5,13 +5,14 @@ use std::hash::Hash;
 
 use rowlock_engine::world::{Digest, World};
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{Row, Value};
+use rowlock_model::{DbError, ErrorClass, Row, Value};
 use smallvec::SmallVec;
 
 use super::catalog::{CatalogRow, NewName};
 use super::index::{Key, mark_key_observed};
 use super::object::name;
 use super::version::{Creation, Hold};
+use crate::difference::{LOCKS_AFTER_ERROR, SPACE_REUSE};
 use crate::lock::row::TupleStatus;
 use crate::lock::{LockRequestResult, LockScope, Tag, WaitPolicy, deadlock_error};
 use crate::{
@@ -254,6 +255,19 @@ impl Store {
         Ok(outcome)
     }
 
+    /// Records that a statement has failed with `error`, if it did so on the key of a row that it had
+    /// just updated. No other session could meet its lock on that row.
+    #[cold]
+    pub(crate) fn record_failed_update(&mut self, run: &StatementJournal, error: &DbError) {
+        if error.class == ErrorClass::Unique
+            && let Some(version) = run.last_update()
+            && self.world.is_present(version)
+        {
+            let table = self.version(version).table.0.into();
+            self.differences.record_cause(&LOCKS_AFTER_ERROR, table);
+        }
+    }
+
     fn request_tuple_lock(
         &mut self,
         session: SessionId,
@@ -284,6 +298,8 @@ impl Store {
         id: VersionId,
         change: Change,
     ) -> WriteOutcome {
+        let table = self.version(id).table;
+        self.differences.record_cause(&SPACE_REUSE, table.0.into());
         let (row, strength) = match change {
             Change::Delete(moving) => {
                 let hold = if moving {

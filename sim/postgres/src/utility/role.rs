@@ -16,6 +16,7 @@ use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
 use rowlock_sql_postgres::plan::{PlanKind, TableLock};
 
+use crate::difference::GRANT_DURING_ALTER;
 use crate::session::state::WaitReason;
 use crate::session::statement::{Attempt, Interrupt, Planned};
 use crate::storage::catalog::{CatalogRow, Edit, Schema};
@@ -299,6 +300,7 @@ impl Postgres {
         }
         for edit in &edits {
             if let Edit::Grant(table, ..) = edit {
+                (self.store.differences).record_if_caused(&GRANT_DURING_ALTER, table.0.into());
                 let row = CatalogRow::Privileges(*table);
                 match self.store.await_catalog_row(&mut attempt.journal, row) {
                     Ok(()) => {}

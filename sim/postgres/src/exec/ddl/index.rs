@@ -7,6 +7,7 @@ use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, Table};
 use rowlock_sql_postgres::plan::cost::estimated_rows;
 
 use super::{EMPTY_SCOPE, index_shape};
+use crate::difference::CONCURRENT_UNIQUE_INDEX;
 use crate::exec::constraint::{format_key, written_key};
 use crate::exec::{Exec, Stop};
 use crate::session::state::BlockState;
@@ -63,11 +64,15 @@ impl Exec<'_> {
         })?;
         self.reload_schema();
         // Wait once before the build and once before adding the rows written in the meantime.
-        for _ in 0..2 {
+        for is_built in [false, true] {
             self.store
                 .wait_for_older_transactions(self.run, table, false)?;
             if !self.run.is_replaying() {
-                self.check_unique(&self.table(table), index)?;
+                let unique = self.check_unique(&self.table(table), index);
+                if is_built && unique.is_err() {
+                    self.store.differences.record(&CONCURRENT_UNIQUE_INDEX);
+                }
+                unique?;
             }
         }
         self.store

@@ -25,6 +25,7 @@ use rowlock_sql_postgres::plan::routine::Routine;
 use rowlock_sql_postgres::plan::routine::{Argument, ArgumentType};
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
 
+use crate::difference::GRANT_DURING_ALTER;
 use crate::exec::bound::OuterScope;
 use crate::exec::run::ExecResult;
 use crate::exec::{Exec, Stop};
@@ -163,6 +164,7 @@ impl Exec<'_> {
             } => self.create_extension(name, schema, *if_not_exists)?,
             Ddl::AlterTable { table, actions } => {
                 self.alter_table(table.id, actions)?;
+                (self.store.differences).record_cause(&GRANT_DURING_ALTER, table.id.0.into());
                 self.follow_row_type(table)?;
             }
             Ddl::DropTables {

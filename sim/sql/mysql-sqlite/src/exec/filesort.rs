@@ -6,6 +6,7 @@
 //! slots.
 
 use std::cmp::Ordering;
+use std::ops::Range;
 
 use rowlock_engine::interrupt;
 use rowlock_model::DbError;
@@ -17,11 +18,12 @@ use crate::limits;
 impl<S: Storage> Executor<'_, S> {
     /// Returns the order of `count` sorted rows, as their positions in the scan. That is `usual`
     /// unless the engine overrides the order of ties. Tells the engine which other orders of ties
-    /// would change the `effect` of the sort.
+    /// would change the `effect` of the sort, of which `limit` rows are kept.
     pub(super) fn vary_ties<T: PartialEq>(
         &mut self,
         usual: Vec<usize>,
         count: usize,
+        limit: Option<u64>,
         compare: impl Fn(&usize, &usize) -> Ordering,
         effect: impl Fn(&[usize]) -> T,
     ) -> Result<Vec<usize>, DbError> {
@@ -40,14 +42,42 @@ impl<S: Storage> Executor<'_, S> {
         if let Some(ties) = self.storage.tie_override() {
             return sorted(ties);
         }
-        let usual_effect = effect(&usual);
+        let mut effects = vec![effect(&usual)];
         for ties in [TieOverride::ScanOrder, TieOverride::Reversed] {
-            if effect(&sorted(ties)?) != usual_effect {
+            let other = effect(&sorted(ties)?);
+            if other != effects[0] {
                 self.storage.note_tie_dependence(ties);
+                effects.push(other);
+            }
+        }
+        if kept(limit) < count {
+            let mut order = sorted(TieOverride::ScanOrder)?;
+            let group = tie_across(&order, kept(limit), &compare);
+            for _ in 1..group.len().min(ROTATIONS_MAX) {
+                order[group.clone()].rotate_left(1);
+                if group.len() > 2 && !effects.contains(&effect(&order)) {
+                    self.storage.note_unexplored_ties();
+                    break;
+                }
             }
         }
         Ok(usual)
     }
+}
+
+/// The number of orders of a group of ties in which a sort looks for a further effect.
+const ROTATIONS_MAX: usize = 16;
+
+/// Returns the positions of the sorted rows that tie with the row at `cut`, or none if that row is the
+/// first of them.
+fn tie_across(
+    order: &[usize],
+    cut: usize,
+    compare: impl Fn(&usize, &usize) -> Ordering,
+) -> Range<usize> {
+    let start = order.partition_point(|row| compare(row, &order[cut]).is_lt());
+    let end = order.partition_point(|row| compare(row, &order[cut]).is_le());
+    if start < cut { start..end } else { 0..0 }
 }
 
 /// Returns the number of rows that a limit keeps.

@@ -309,7 +309,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 let first = order.iter().take(filesort::kept(row_limit));
                 first.map(|at| &rows[*at][..query.columns.len()]).collect()
             };
-            order = self.vary_ties(order, rows.len(), by_key, visible)?;
+            order = self.vary_ties(order, rows.len(), row_limit, by_key, visible)?;
         }
         Ok(filesort::permute(rows, &order))
     }

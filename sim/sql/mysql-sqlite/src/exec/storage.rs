@@ -438,6 +438,10 @@ pub trait Storage: Host {
     /// Reports that a sort of the running statement would have had a different result with `ties`.
     fn note_tie_dependence(&mut self, _ties: TieOverride) {}
 
+    /// Reports that a limit of the running statement would have kept other rows with an order of ties
+    /// that is neither the usual one nor a [`TieOverride`].
+    fn note_unexplored_ties(&mut self) {}
+
     /// Returns whether an update or delete with `ORDER BY .. LIMIT` breaks ties by
     /// [`Storage::position`].
     fn breaks_write_ties_by_position(&self) -> bool {

@@ -612,7 +612,7 @@ impl<'e, S: Storage> Executor<'e, S> {
             let modified = |order: &[usize]| -> BTreeSet<usize> {
                 order.iter().copied().take(filesort::kept(limit)).collect()
             };
-            let order = self.vary_ties(order, rows.len(), by_key, modified)?;
+            let order = self.vary_ties(order, rows.len(), limit, by_key, modified)?;
             rows = filesort::permute(rows, &order);
         }
         if let Some(limit) = limit {

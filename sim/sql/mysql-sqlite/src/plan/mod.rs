@@ -164,6 +164,29 @@ pub struct Update {
     pub returning: Option<Vec<Expr>>,
 }
 
+impl Update {
+    /// Returns whether a value reads a column that an earlier assignment sets.
+    pub fn reads_assigned_column(&self) -> bool {
+        let mut found = false;
+        for (at, assignment) in self.set.iter().enumerate().skip(1) {
+            walk::expr(&mut assignment.value.clone(), 0, &mut |inner, depth| {
+                if let Expr::Column {
+                    level,
+                    entry,
+                    column,
+                } = *inner
+                    && level == depth
+                {
+                    let read = (entry as usize, Some(column as usize));
+                    found |= (self.set[..at].iter()).any(|set| (set.entry, set.column) == read);
+                }
+                true
+            });
+        }
+        found
+    }
+}
+
 /// `DELETE`. Opens one query level, that of `source`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Delete {

@@ -1,0 +1,147 @@
+//! The [known differences](rowlock_engine::difference) from MySQL and MariaDB that can hide a
+//! violation.
+//!
+//! The code that tests a condition refers to its difference by name. `optimizer/difference.rs` has
+//! the conditions on query plans.
+
+use rowlock_engine::difference::KnownDifference;
+
+/// The known differences from MySQL and MariaDB that a check announces in a note.
+pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
+    &ORDER_OF_TIES,
+    &LARGE_JOIN,
+    &SUBQUERY_FIRST,
+    &LOCKING_DERIVED_TABLE,
+    &UNCORRELATED_EXISTS,
+    &SEMIJOIN_KEEPS_LOCKS,
+    &ORDER_OF_ASSIGNMENTS,
+    &EXCHANGED_KEYS,
+    &DEADLOCK_VICTIM,
+    &TIME_OF_DETECTION,
+    &AUTO_INC_DEADLOCK,
+    &IN_PLACE_DDL,
+    &NEW_FOREIGN_KEY,
+];
+
+pub(crate) static ORDER_OF_TIES: KnownDifference = KnownDifference {
+    name: "Order of ties",
+    description: "Rows with equal sort keys are tried in the server's usual order, in scan order and \
+        reversed. The server may return them in any order.",
+    condition: "its `LIMIT` follows a sort, and would keep other rows in a further order of ties",
+    note: "may find other rows on a real server, because not all orders of rows with equal sort \
+        keys are checked; add a unique column to the ORDER BY",
+};
+
+pub(crate) static LARGE_JOIN: KnownDifference = KnownDifference {
+    name: "Joins of three or more tables",
+    description: "The simulator orders such a join by the kinds of access, not by costs, and tries no \
+        other order.",
+    condition: "it locks rows in such a join, the order is not fixed, and the first table is not \
+        read by a unique key",
+    note: "may lock other rows on a real server, because only one order of a join of three or more \
+        tables is checked; STRAIGHT_JOIN fixes the order",
+};
+
+pub(crate) static SUBQUERY_FIRST: KnownDifference = KnownDifference {
+    name: "Semijoins that start with the subquery",
+    description: "The simulator reads all rows of the subquery before it looks up the first one, \
+        whereas the server alternates. The locks are the same, but not their order.",
+    condition: "it has such a plan and locks the rows of both tables, and the subquery is not a \
+        lookup by a unique key",
+    note: "may lock the rows of the subquery and of the outer table in another order on a real \
+        server, so a deadlock can be missed",
+};
+
+pub(crate) static LOCKING_DERIVED_TABLE: KnownDifference = KnownDifference {
+    name: "Joins with a locking derived table (MySQL)",
+    description: "At READ COMMITTED, the server can materialize the derived table of \
+        `UPDATE t JOIN (SELECT .. FOR UPDATE)` before it holds a row of `t`, although `t` comes \
+        first in the join.",
+    condition: "it is such a write below REPEATABLE READ, and the derived table does not come first",
+    note: "may lock the rows of the derived table earlier on a real server, so a deadlock can be \
+        missed",
+};
+
+pub(crate) static UNCORRELATED_EXISTS: KnownDifference = KnownDifference {
+    name: "Uncorrelated `EXISTS` (MySQL)",
+    description: "An `UPDATE` or `DELETE` by a unique key locks its row on the server even if the \
+        `EXISTS` in its `WHERE` clause is false. The simulator tests the `EXISTS` first.",
+    condition: "it is such a write",
+    note: "may lock a row on a real server even if the EXISTS condition is false, so a deadlock can \
+        be missed",
+};
+
+pub(crate) static SEMIJOIN_KEEPS_LOCKS: KnownDifference = KnownDifference {
+    name: "Semijoins at READ COMMITTED (MariaDB 11.8)",
+    description: "On the server, `UPDATE .. WHERE c IN (SELECT ..)` can keep locks on rows that do \
+        not match. The simulator releases them.",
+    condition: "it is such an update below REPEATABLE READ, and not one by a unique key",
+    note: "may keep locks on rows that do not match on a real server, so a deadlock can be missed",
+};
+
+pub(crate) static ORDER_OF_ASSIGNMENTS: KnownDifference = KnownDifference {
+    name: "Order of assignments (MySQL, MariaDB 11.8)",
+    description: "`UPDATE p SET n = n + 1, k = n WHERE id IN (SELECT a FROM q)` assigns the old `n` \
+        to `k` on the server, which converts the subquery to a join, and the new `n` in the \
+        simulator.",
+    condition: "it is such an update, and reads a column after assigning to it",
+    note: "may read the old value of an assigned column on a real server, which runs the subquery \
+        as a join; put that assignment last",
+};
+
+pub(crate) static EXCHANGED_KEYS: KnownDifference = KnownDifference {
+    name: "Writes of one row",
+    description: "A statement can be preempted before it writes a row, but not between the index \
+        records of that row. Two updates that exchange their unique keys can deadlock on the \
+        server, and both fail with 1062 in the simulator.",
+    condition: "it fails on a unique key that another failing update tries to give up",
+    note: "may deadlock on a real server while two rows exchange a unique key, which is not checked",
+};
+
+pub(crate) static DEADLOCK_VICTIM: KnownDifference = KnownDifference {
+    name: "Deadlock victims",
+    description: "A transaction's weight counts lock structures as if each index were one page. On \
+        larger tables the server may choose another victim.",
+    condition: "it completes a deadlock on a table of more than 100 rows",
+    note: "can deadlock on a large table, where a real server may roll back another transaction",
+};
+
+pub(crate) static TIME_OF_DETECTION: KnownDifference = KnownDifference {
+    name: "Time of detection (MySQL)",
+    description: "The server tracks the blocker whose lock structure is newest, and the simulator \
+        the one whose lock is newest. It may detect the same deadlock earlier or later.",
+    condition: "it completes a deadlock in which a transaction waits for the granted locks of \
+        several others",
+    note: "can deadlock among three or more transactions, which a real server may detect earlier \
+        or later",
+};
+
+pub(crate) static AUTO_INC_DEADLOCK: KnownDifference = KnownDifference {
+    name: "AUTO-INC lock (MariaDB)",
+    description: "If a deadlock's victim was only queued for this lock, the server can miss the \
+        cycle that remains, and its members wait for their timeout. The simulator detects it.",
+    condition: "it completes a deadlock of three or more transactions whose victim waits for this \
+        lock",
+    note: "can deadlock on the AUTO-INC lock, where a real server may wait for the lock timeout \
+        instead",
+};
+
+pub(crate) static IN_PLACE_DDL: KnownDifference = KnownDifference {
+    name: "In-place schema changes",
+    description: "The server releases its exclusive metadata lock while it builds an index or \
+        rebuilds a table in place. Other statements can run in between, and the change may have to \
+        wait again. In the simulator it is one step, once it has its locks.",
+    condition: "it adds an index, or rebuilds the table, without copying it",
+    note: "may let other sessions use the table before finishing on a real server, and then wait \
+        for them, which is not checked",
+};
+
+pub(crate) static NEW_FOREIGN_KEY: KnownDifference = KnownDifference {
+    name: "Adding a foreign key",
+    description: "On the server, this can deadlock with a waiting `LOCK TABLES` of the parent \
+        (MySQL), or with a transaction that writes to both tables (MariaDB). In the simulator it \
+        waits.",
+    condition: "it adds a foreign key to an existing table",
+    note: "may deadlock on a real server with a session that locks the parent table, which is not \
+        checked",
+};

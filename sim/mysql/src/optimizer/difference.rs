@@ -1,0 +1,125 @@
+//! Finds the [known differences](crate::difference) that apply to the plan of a locking statement.
+
+use rowlock_model::Isolation;
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPlan, JoinMethod, Purpose, SourcePlan};
+use rowlock_sql_mysql_sqlite::plan::expr::Expr;
+use rowlock_sql_mysql_sqlite::plan::query::{
+    Body, Conjunct, CteBody, KeyOp, RangeEntry, RangeKind, Source,
+};
+
+use super::access_path::prerequisites;
+use super::join_order::{simple_subquery, stored_tables};
+use crate::difference::{
+    LARGE_JOIN, LOCKING_DERIVED_TABLE, ORDER_OF_ASSIGNMENTS, SEMIJOIN_KEEPS_LOCKS, SUBQUERY_FIRST,
+    UNCORRELATED_EXISTS,
+};
+use crate::exec::handler::Handler;
+use crate::flavor::Server;
+
+impl Handler<'_> {
+    /// Records the known differences that apply to a source which locks rows under the plan `chosen`.
+    pub(crate) fn record_plan_differences(&mut self, plan: &SourcePlan<'_>, chosen: &AccessPlan) {
+        match &plan.source.range[..] {
+            _ if chosen.impossible => {}
+            [entry] if plan.source.filter.iter().any(|c| c.has_subquery) => {
+                self.record_subquery_differences(plan, entry, chosen);
+            }
+            [] | [_] => {}
+            _ => self.record_join_differences(plan, chosen),
+        }
+    }
+
+    fn record_join_differences(&mut self, plan: &SourcePlan<'_>, chosen: &AccessPlan) {
+        let range = &plan.source.range;
+        let is_open = || {
+            let after = prerequisites(plan).0;
+            after.iter().filter(|entries| **entries == 0).count() > 1
+        };
+        if stored_tables(plan.source).count() > 2
+            && !is_unique_lookup(&range[chosen.order[0]])
+            && is_open()
+        {
+            self.store.differences.record(&LARGE_JOIN);
+        }
+        if self.store.flavor.server == Server::MySql97
+            && self.store.session(self.session).level <= Isolation::ReadCommitted
+            && plan.purposes.iter().any(|p| *p != Purpose::Read)
+            && !is_unique_lookup(&range[chosen.order[0]])
+            && (chosen.order[1..].iter()).any(|at| is_locking_derived_table(plan, &range[*at]))
+        {
+            self.store.differences.record(&LOCKING_DERIVED_TABLE);
+        }
+    }
+
+    fn record_subquery_differences(
+        &mut self,
+        plan: &SourcePlan<'_>,
+        entry: &RangeEntry,
+        chosen: &AccessPlan,
+    ) {
+        let (server, info) = (self.store.flavor.server, self.info);
+        let level = self.store.session(self.session).level;
+        let differences = &mut self.store.differences;
+        if let Some((at, _, select)) = simple_subquery(plan.source)
+            && chosen.method != JoinMethod::SubqueryPerRow
+            && chosen.access[0].conditions.contains(&at)
+            && !is_unique_lookup(&select.source.range[0])
+            && (locks_rows(&select.source)
+                || info.takes_shared_locks(level, info.writes, plan.read_context.in_set))
+        {
+            differences.record(&SUBQUERY_FIRST);
+        }
+        // A write becomes a join only without `ORDER BY` and `LIMIT`.
+        if plan.purposes[0] == Purpose::Read || !plan.order.is_empty() || plan.limit.is_some() {
+            return;
+        }
+        let is_uncorrelated_exists =
+            |c: &Conjunct| c.uses == 0 && matches!(c.expr, Expr::Exists(_));
+        if server == Server::MySql97
+            && is_unique_lookup(entry)
+            && plan.source.filter.iter().any(is_uncorrelated_exists)
+        {
+            differences.record(&UNCORRELATED_EXISTS);
+        }
+        if plan.purposes[0] != Purpose::Update || simple_subquery(plan.source).is_none() {
+            return;
+        }
+        if server == Server::MariaDb118
+            && level <= Isolation::ReadCommitted
+            && !is_unique_lookup(entry)
+        {
+            differences.record(&SEMIJOIN_KEEPS_LOCKS);
+        }
+        if server != Server::MariaDb1011 && info.reads_assigned_column {
+            differences.record(&ORDER_OF_ASSIGNMENTS);
+        }
+    }
+}
+
+/// Returns whether constants fix all columns of a unique key of the entry.
+fn is_unique_lookup(entry: &RangeEntry) -> bool {
+    let RangeKind::Table(table) = &entry.kind else {
+        return false;
+    };
+    let is_fixed = |column: usize| {
+        let mut conditions = entry.conditions.iter();
+        conditions.any(|c| c.column == Some(column) && c.op == KeyOp::Eq && c.constant)
+    };
+    let mut unique = table.indexes.iter().filter(|index| index.unique);
+    unique.any(|index| (index.keys.iter()).all(|key| key.column().is_some_and(is_fixed)))
+}
+
+fn locks_rows(source: &Source) -> bool {
+    source.range.iter().any(|entry| entry.lock.is_some())
+}
+
+fn is_locking_derived_table(plan: &SourcePlan<'_>, entry: &RangeEntry) -> bool {
+    let RangeKind::Cte(id) = entry.kind else {
+        return false;
+    };
+    plan.with.iter().any(|cte| {
+        cte.id == id
+            && matches!(&cte.body, CteBody::Query(query)
+                if matches!(&query.body, Body::Select(select) if locks_rows(&select.source)))
+    })
+}

@@ -1,0 +1,293 @@
+//! Checks that each known difference is announced where it applies and nowhere else, and generates
+//! the list in `docs/compatibility.md`.
+
+use std::fmt::Write as _;
+use std::path::Path;
+
+use expect_test::expect_file;
+use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::difference::KnownDifference;
+use rowlock_explorer::{Explorer, Worker};
+use rowlock_model::plan::PlanMode;
+use rowlock_model::schedule::Granularity;
+use rowlock_model::verdict::Verdict;
+use rowlock_model::{DbError, Session as _};
+use rowlock_mysql::MySql;
+use rowlock_mysql::flavor::Flavor;
+use rowlock_postgres::Postgres;
+
+const SETUP: &str = "
+    CREATE TABLE job (id int PRIMARY KEY, state varchar(9), prio int, token int UNIQUE, team int);
+    CREATE TABLE team (id int PRIMARY KEY, n int);
+    CREATE TABLE visit (n int);
+    INSERT INTO job VALUES (1, 'new', 0, 1, 1), (2, 'new', 0, 2, 1), (3, 'old', 0, 3, 2);
+    INSERT INTO team VALUES (1, 0), (2, 0);
+    UPDATE team SET n = 1;";
+
+/// The name of a difference, or nothing if none applies; further setup; and the statements of each
+/// process, separated by semicolons. A statement that the note must name begins with `!`.
+type Case = (&'static str, &'static str, &'static [&'static str]);
+
+const WRITE: &str = "UPDATE job SET prio = 0 WHERE id = 1";
+const FIRST_NEW: &str = "SELECT id FROM job WHERE state = 'new' LIMIT 1";
+
+#[rustfmt::skip]
+const POSTGRES: &[Case] = &[
+    ("Reuse of space", "", &["!SELECT id FROM job WHERE state = 'new' LIMIT 1", WRITE]),
+    ("Reuse of space", "", &["!SELECT id FROM job OFFSET 1", "DELETE FROM job WHERE id = 3"]),
+    ("Reuse of space", "", &["!SELECT 1 FROM job LIMIT 2 FOR UPDATE", WRITE]),
+    ("Reuse of space", "", &["!DELETE FROM job WHERE id = (SELECT id FROM job LIMIT 1)"]),
+    ("Reuse of space", "", &["!SELECT j.id FROM job j JOIN team t ON t.id = team LIMIT 1", WRITE]),
+    ("Reuse of space", "CREATE VIEW v AS SELECT id FROM job", &["!SELECT * FROM v LIMIT 1", WRITE]),
+    (
+        "Reuse of space",
+        "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT id FROM job LIMIT 1'",
+        &["!SELECT f()", WRITE],
+    ),
+    (
+        "Reuse of space",
+        "CREATE TABLE p (k int) PARTITION BY RANGE (k);
+         CREATE TABLE p1 PARTITION OF p FOR VALUES FROM (0) TO (9);
+         INSERT INTO p VALUES (1), (2)",
+        &["!SELECT k FROM p LIMIT 1", "DELETE FROM p WHERE k = 2"],
+    ),
+    ("", "", &[FIRST_NEW, "INSERT INTO job VALUES (4, 'new')", "UPDATE team SET n = 2"]),
+    ("", "", &["SELECT id FROM team LIMIT 1", WRITE]),
+    ("", "", &["SELECT * FROM job WHERE token = (SELECT max(n) FROM team) LIMIT 1", WRITE]),
+    ("", "", &["SELECT * FROM job WHERE state = 'old' LIMIT 1", WRITE]),
+    ("", "", &["SELECT * FROM job LIMIT 21; SELECT 1 FROM job LIMIT 1", WRITE]),
+    ("", "", &["SELECT EXISTS (SELECT id FROM job LIMIT 1)", WRITE]),
+    ("", "", &["SELECT id FROM job ORDER BY prio, id LIMIT 1 FOR UPDATE SKIP LOCKED", WRITE]),
+    ("", "", &["SELECT * FROM team t LEFT JOIN job j ON t.id = team WHERE token = 1 LIMIT 1", WRITE]),
+    ("Order of ties", "", &["!SELECT id FROM job ORDER BY prio LIMIT 1"]),
+    ("", "", &["SELECT id FROM job ORDER BY state LIMIT 1; SELECT id FROM job ORDER BY prio LIMIT 3"]),
+    (
+        "Stopped clock",
+        "CREATE TABLE log (at timestamptz)",
+        &["!INSERT INTO log SELECT clock_timestamp() FROM generate_series(1, 13)"],
+    ),
+    (
+        "Locks of a failed statement",
+        "",
+        &["!SELECT id FROM job FOR UPDATE NOWAIT", "UPDATE job SET token = 2 WHERE id = 1"],
+    ),
+    ("", "", &["SELECT id FROM job FOR UPDATE NOWAIT", "INSERT INTO job VALUES (1)"]),
+    (
+        "Concurrent build of a unique index",
+        "",
+        &[
+            "!CREATE UNIQUE INDEX CONCURRENTLY i ON team (n) WHERE id > 1",
+            "BEGIN; INSERT INTO team VALUES (3, 3); COMMIT",
+            "BEGIN; INSERT INTO team VALUES (4, 1); COMMIT",
+        ],
+    ),
+    ("Privileges during a schema change", "", &["!GRANT ALL ON job TO PUBLIC", "ALTER TABLE job ADD c int"]),
+    ("", "", &["GRANT ALL ON team TO PUBLIC", "ALTER TABLE job ADD c int"]),
+];
+
+const READ_COMMITTED: &str = "SET GLOBAL transaction_isolation = 'READ-COMMITTED'";
+const ONE_THEN_TWO: &str =
+    "BEGIN; UPDATE team SET n = 2 WHERE id = 1; !DELETE FROM team WHERE id = 2; ROLLBACK";
+const TWO_THEN_ONE: &str =
+    "BEGIN; UPDATE team SET n = 2 WHERE id = 2; !DELETE FROM team WHERE id = 1; ROLLBACK";
+
+#[rustfmt::skip]
+const MYSQL: &[Case] = &[
+    ("Order of ties", "", &["!SELECT id FROM job ORDER BY prio LIMIT 1"]),
+    ("Order of ties", "", &["!DELETE FROM job ORDER BY prio LIMIT 1"]),
+    ("", "", &["SELECT id FROM job ORDER BY state LIMIT 1; SELECT id FROM job ORDER BY prio LIMIT 3"]),
+    ("", "", &[FIRST_NEW, WRITE]),
+    ("Joins of three or more tables", "", &["!SELECT 1 FROM job, team a, team b FOR UPDATE"]),
+    ("", "", &["SELECT 1 FROM job, team a, team b"]),
+    ("", "", &["SELECT 1 FROM job STRAIGHT_JOIN team a STRAIGHT_JOIN team b FOR UPDATE"]),
+    ("", "", &["SELECT 1 FROM job j, team a, team b WHERE j.id = 1 AND a.id = team AND b.id = prio FOR UPDATE"]),
+    (
+        "Semijoins that start with the subquery",
+        "INSERT INTO job (id) VALUES (4), (5), (6), (7), (8), (9), (10), (11), (12)",
+        &["!DELETE FROM job WHERE id IN (SELECT id FROM team)"],
+    ),
+    (
+        "Joins with a locking derived table (MySQL)",
+        READ_COMMITTED,
+        &["!UPDATE team t STRAIGHT_JOIN (SELECT id FROM job LIMIT 2 FOR UPDATE) j ON j.id = t.id SET n = 2"],
+    ),
+    ("", "", &["UPDATE team t STRAIGHT_JOIN (SELECT id FROM job LIMIT 2 FOR UPDATE) j ON j.id = t.id SET n = 2"]),
+    (
+        "Uncorrelated `EXISTS` (MySQL)",
+        "",
+        &["!DELETE FROM job WHERE id = 1 AND EXISTS (SELECT 1 FROM team WHERE n = 9)"],
+    ),
+    ("", "", &["DELETE FROM job WHERE id = 1 AND EXISTS (SELECT 1 FROM team WHERE n = prio)"]),
+    (
+        "Order of assignments (MySQL, MariaDB 11.8)",
+        "",
+        &["!UPDATE job SET prio = 7, token = prio WHERE team IN (SELECT n FROM team WHERE id = 1)"],
+    ),
+    ("", "", &["UPDATE job SET token = prio, prio = 7 WHERE team IN (SELECT n FROM team WHERE id = 1)"]),
+    (
+        "Writes of one row",
+        "",
+        &["!UPDATE job SET token = 2 WHERE id = 1", "!UPDATE job SET token = 1 WHERE id = 2"],
+    ),
+    ("", "", &["UPDATE job SET token = 9 WHERE id = 1", "UPDATE job SET token = 9 WHERE id = 2"]),
+    (
+        "Deadlock victims",
+        "INSERT INTO team WITH RECURSIVE s (i) AS (SELECT 3 UNION ALL SELECT i + 1 FROM s WHERE i < 101)
+         SELECT i, 0 FROM s",
+        &[ONE_THEN_TWO, TWO_THEN_ONE],
+    ),
+    ("", "", &[ONE_THEN_TWO, TWO_THEN_ONE]),
+    (
+        "Time of detection (MySQL)",
+        "",
+        &[
+            "BEGIN; SELECT n FROM team WHERE id = 1 FOR SHARE; !DELETE FROM team WHERE id = 1; ROLLBACK",
+            "BEGIN; SELECT n FROM team WHERE id = 1 FOR SHARE; DELETE FROM team WHERE id = 1; ROLLBACK",
+            "BEGIN; SELECT n FROM team WHERE id = 1 FOR SHARE; ROLLBACK",
+        ],
+    ),
+    ("In-place schema changes", "", &["!CREATE INDEX i ON job (prio)", WRITE]),
+    ("", "", &["ALTER TABLE job ADD c int", WRITE]),
+    ("Adding a foreign key", "", &["!ALTER TABLE job ADD FOREIGN KEY (team) REFERENCES team (id)"]),
+];
+
+#[rustfmt::skip]
+const MARIADB: &[Case] = &[
+    (
+        "Semijoins at READ COMMITTED (MariaDB 11.8)",
+        READ_COMMITTED,
+        &["!UPDATE job SET prio = 1 WHERE team IN (SELECT n FROM team)"],
+    ),
+    ("", "", &["UPDATE job SET prio = 1 WHERE team IN (SELECT n FROM team)"]),
+    (
+        "AUTO-INC lock (MariaDB)",
+        "CREATE TABLE log (id int AUTO_INCREMENT PRIMARY KEY, v int)",
+        &[
+            "BEGIN; UPDATE team SET n = 2 WHERE id = 2; !INSERT INTO log (v) VALUES (7); COMMIT",
+            "INSERT INTO log (v) SELECT id FROM team",
+            "INSERT INTO log (v) VALUES (8)",
+        ],
+    ),
+];
+
+/// Checks that a case gets the note of its difference and of no other.
+fn check(server: BoxedEngine, known: &[&KnownDifference], (name, setup, processes): &Case) {
+    let mut explorer = Explorer::from_boxed(server)
+        .setup(SETUP)
+        .never(
+            "a limit in a property",
+            "SELECT id FROM job LIMIT 1 OFFSET 99",
+        )
+        .allow_no_contention()
+        .granularity(Granularity::Statement)
+        .plans(PlanMode::Default);
+    if !setup.is_empty() {
+        explorer = explorer.setup(*setup);
+    }
+    for (number, &script) in processes.iter().enumerate() {
+        let work = move |mut worker: Worker| async move {
+            let mut session = worker.session();
+            if number == 0 {
+                // A check in which no write succeeds is vacuous.
+                session.execute("INSERT INTO visit VALUES (1)", &[]).await?;
+            }
+            for sql in script.split("; ") {
+                // Several conditions need a statement that fails.
+                session.batch_execute(sql.trim_start_matches('!')).await?;
+            }
+            Ok::<(), DbError>(())
+        };
+        explorer = explorer.process(&format!("p{number}"), work);
+    }
+    let found = explorer
+        .run()
+        .unwrap_or_else(|e| panic!("{processes:?}: {e}"));
+    assert_eq!(found.verdict, Verdict::Holds, "{processes:?}: {found}");
+    let notes: Vec<String> = found.notes.iter().map(ToString::to_string).collect();
+    for difference in known {
+        let note = notes.iter().find(|note| note.ends_with(difference.note));
+        let applies = difference.name == *name;
+        assert_eq!(
+            note.is_some(),
+            applies,
+            "{}: {processes:?}: {found}",
+            difference.name
+        );
+        let statements = processes.iter().flat_map(|script| script.split("; "));
+        for sql in statements.filter_map(|sql| sql.strip_prefix('!')) {
+            let start = sql[..sql.len().min(50)].trim_end();
+            assert!(
+                note.is_none_or(|note| note.contains(start)),
+                "{sql}: {found}"
+            );
+        }
+    }
+}
+
+fn assert_all_tested<'c>(
+    known: &[&KnownDifference],
+    cases: impl Iterator<Item = &'c Case> + Clone,
+) {
+    for difference in known {
+        let is_tested = cases.clone().any(|case| case.0 == difference.name);
+        assert!(is_tested, "`{}` has no test", difference.name);
+    }
+}
+
+#[test]
+fn postgres_announces_its_differences_where_they_apply() {
+    let known = rowlock_postgres::KNOWN_DIFFERENCES;
+    for case in POSTGRES {
+        check(Box::new(Postgres::default()), known, case);
+    }
+    assert_all_tested(known, POSTGRES.iter());
+}
+
+#[test]
+fn innodb_announces_its_differences_where_they_apply() {
+    let known = rowlock_mysql::KNOWN_DIFFERENCES;
+    for (flavor, cases) in [(Flavor::MYSQL, MYSQL), (Flavor::MARIADB_11_8, MARIADB)] {
+        for case in cases {
+            check(Box::new(MySql::new(flavor)), known, case);
+        }
+    }
+    assert_all_tested(known, MYSQL.iter().chain(MARIADB));
+}
+
+/// Appends a list item, wrapped at 100 columns.
+fn write_item(out: &mut String, text: &str) {
+    let mut line = "-".to_owned();
+    for word in text.split(' ') {
+        if line.len() + 1 + word.len() > 100 {
+            writeln!(out, "{line}").unwrap();
+            " ".clone_into(&mut line);
+        }
+        line.extend([" ", word]);
+    }
+    writeln!(out, "{line}").unwrap();
+}
+
+#[test]
+fn the_documentation_lists_the_announced_differences() {
+    const BEGIN: &str = "<!-- generated by sim/tests/known_differences.rs -->\n";
+    const END: &str = "<!-- end of generated text -->";
+    let mut list = String::new();
+    for (server, known) in [
+        ("PostgreSQL", rowlock_postgres::KNOWN_DIFFERENCES),
+        ("MySQL and MariaDB", rowlock_mysql::KNOWN_DIFFERENCES),
+    ] {
+        writeln!(list, "\n### Announced on {server}\n").unwrap();
+        for each in known {
+            let item = format!(
+                "**{}.** {} A statement gets the note if {}.",
+                each.name, each.description, each.condition
+            );
+            write_item(&mut list, &item);
+        }
+    }
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compatibility.md");
+    let page = std::fs::read_to_string(&path).expect("the page exists");
+    let (before, rest) = page.split_once(BEGIN).expect("the list has a beginning");
+    let (_, after) = rest.split_once(END).expect("the list has an end");
+    expect_file![path].assert_eq(&format!("{before}{BEGIN}{list}\n{END}{after}"));
+}
