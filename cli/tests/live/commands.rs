@@ -16,7 +16,8 @@ type TestResult = Result<(), Failed>;
 /// A named test.
 type Test = (&'static str, fn() -> TestResult);
 
-const TESTS: [Test; 2] = [
+const TESTS: [Test; 3] = [
+    ("pauses_for_foreign_keys", pauses_for_foreign_keys),
     (
         "rejects_non_disposable_database",
         rejects_non_disposable_database,
@@ -117,6 +118,18 @@ pub(crate) fn json_results(
     expect_exit(output, code)?;
     let lines = std::str::from_utf8(&output.stdout)?.lines().skip(1);
     Ok(lines.map(serde_json::from_str).collect::<Result<_, _>>()?)
+}
+
+/// Free rounds are no substitute: they would hardly ever give the results of these schedules.
+fn pauses_for_foreign_keys() -> TestResult {
+    let file = "cli/tests/live/foreign-keys.toml";
+    let output = rowlock(&["replay", file, "--on", "postgres", "--rounds", "1"]);
+    expect_exit(&output, 0)?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    match text.contains("3 schedules, 3 confirmed") && !text.contains("reproduced") {
+        true => Ok(()),
+        false => Err(text.into()),
+    }
 }
 
 fn rejects_non_disposable_database() -> TestResult {

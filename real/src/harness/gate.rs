@@ -6,7 +6,7 @@
 //!
 //! | Point | PostgreSQL | MySQL and MariaDB |
 //! | --- | --- | --- |
-//! | Before a row lock | A view that filters the table's rows through the gate | A trigger after the first row that is updated or deleted |
+//! | Before a row lock | A view that filters the table's rows through the gate, and [triggers](foreign_key_gate) for foreign keys | A trigger after the first row that is updated or deleted |
 //! | Before an insert | A `BEFORE INSERT` trigger | A `BEFORE INSERT` trigger |
 //! | Before changing a locked row | | `BEFORE UPDATE` and `BEFORE DELETE` triggers |
 //!
@@ -23,7 +23,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Dialect, QueryResult, Session, Value};
 use rowlock_scenarios::harness::{HarnessError, Paused};
 
-use super::with_context;
+use super::{foreign_key_gate, with_context};
 use crate::session::LiveSession;
 
 /// The maximum time that a session may take to leave a gate that was opened.
@@ -134,6 +134,7 @@ impl Gates {
         points.dedup_by_key(|point| counted_name(dialect, point));
         if dialect == Dialect::Postgres {
             gates.run_script(POSTGRES_FUNCTIONS).await?;
+            gates.run_script(foreign_key_gate::FUNCTIONS).await?;
         }
         for (number, point) in points.into_iter().enumerate() {
             match dialect {
@@ -152,7 +153,14 @@ impl Gates {
         let table = Value::text(table(Dialect::Postgres, point));
         let name = Value::text(counted_name(Dialect::Postgres, point));
         let scripts = match point.kind {
-            PointKind::Row => self.query(POSTGRES_VIEW, &[table]).await?,
+            PointKind::Row => {
+                let args = [table];
+                let triggers = self.query(foreign_key_gate::TRIGGERS, &args).await?;
+                for script in triggers.rows.iter().filter_map(|row| row[0].as_str()) {
+                    self.run_script(script).await?;
+                }
+                self.query(POSTGRES_VIEW, &args).await?
+            }
             _ => self.query(POSTGRES_TRIGGER, &[table, name]).await?,
         };
         for script in scripts.rows.iter().filter_map(|row| row[0].as_str()) {

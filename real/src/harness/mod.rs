@@ -4,6 +4,7 @@
 //! statement is sent, [`settle`](Harness::settle) waits until every busy session has either responded
 //! or is reported as blocked. A slow statement that is not blocked is awaited.
 
+mod foreign_key_gate;
 pub(crate) mod free;
 pub(crate) mod gate;
 pub(crate) mod mysql;

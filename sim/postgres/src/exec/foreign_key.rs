@@ -280,7 +280,7 @@ impl Exec<'_> {
                 if keys.is_empty() {
                     continue;
                 }
-                keys.sort_by(|a, b| (a.0.id, &a.1.name).cmp(&(b.0.id, &b.1.name)));
+                keys.sort_by_key(|(_, key)| key.creation_order);
                 let map = column_map(&parent, table);
                 let queued = QueuedEvent {
                     event: queued.event.for_ancestor(map.as_deref()),

@@ -333,8 +333,8 @@ impl Schema {
         tables.any(|table| table.foreign_keys.iter().any(refers))
     }
 
-    /// Returns the foreign keys that reference a table, with their referencing tables, in creation
-    /// order. Keys inherited from a partitioned table are omitted.
+    /// Returns the foreign keys that reference a table, with their referencing tables. Keys
+    /// inherited from a partitioned table are omitted.
     pub(crate) fn references(
         &self,
         parent: RelId,

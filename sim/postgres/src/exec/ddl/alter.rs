@@ -105,7 +105,7 @@ impl Exec<'_> {
             }
             AlterTable::AddCheck(check) => self.add_check(&mut table, check)?,
             AlterTable::AddForeignKey(key) => {
-                let key = resolve_foreign_key(&table, key);
+                let key = resolve_foreign_key(&self.schema, &table, key);
                 if key.validated {
                     self.validate_foreign_key(&table, &key)?;
                 }

@@ -499,7 +499,13 @@ fn index_shape(table: RelId, index: &Index) -> IndexSpec {
 }
 
 /// Builds the catalog entry of a foreign key, with the IDs of the referenced table and index.
-pub(super) fn resolve_foreign_key(table: &Table, key: &NewForeignKey) -> ForeignKey {
+pub(super) fn resolve_foreign_key(
+    schema: &Schema,
+    table: &Table,
+    key: &NewForeignKey,
+) -> ForeignKey {
+    let tables = schema.tables.values().map(Arc::as_ref).chain([table]);
+    let earlier = tables.flat_map(|table| &table.foreign_keys);
     let (parent, indexes) = match &key.parent {
         Some(parent) if parent.id != table.id => (parent.id, &parent.indexes),
         _ => (table.id, &table.indexes),
@@ -517,5 +523,6 @@ pub(super) fn resolve_foreign_key(table: &Table, key: &NewForeignKey) -> Foreign
         match_full: key.match_full,
         validated: key.validated,
         inherited: key.inherited,
+        creation_order: earlier.map(|key| key.creation_order + 1).max().unwrap_or(0),
     }
 }

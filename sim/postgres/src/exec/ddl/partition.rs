@@ -63,7 +63,7 @@ impl Exec<'_> {
                 existing.inherited = true;
                 continue;
             }
-            let key = resolve_foreign_key(&table, key);
+            let key = resolve_foreign_key(&self.schema, &table, key);
             table.foreign_keys.push(key.clone());
             added.push(key);
         }

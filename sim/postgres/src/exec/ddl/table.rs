@@ -76,7 +76,7 @@ impl Exec<'_> {
             self.record_private_lock(Tag::Relation(index.id), LockMode::AccessExclusive);
         }
         for key in foreign_keys {
-            let key = resolve_foreign_key(&table, key);
+            let key = resolve_foreign_key(&self.schema, &table, key);
             table.foreign_keys.push(key);
         }
         let table = Arc::new(table);

@@ -281,6 +281,9 @@ pub struct ForeignKey {
     pub validated: bool,
     /// Whether this partition inherits the foreign key from its partitioned table.
     pub inherited: bool,
+    /// Greater than that of every foreign key that existed when this one was created. The actions of
+    /// the keys that reference one row run in this order.
+    pub creation_order: u32,
 }
 
 /// When a trigger fires.
