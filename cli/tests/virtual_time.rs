@@ -159,6 +159,17 @@ fn alarms_interval_timers_and_timerfds_are_virtual() {
 }
 
 #[test]
+fn only_the_posix_timer_of_ruby_can_be_created() {
+    // The system call is `timer_create`, and the signals are `SIGALRM` and `SIGVTALRM`.
+    let creates = r#"perl -e 'open($events, ">&=", $ENV{ROWLOCK_EVENT_FD});
+        @results = map { syscall(222, 1, $event = pack("qix52", 0, $_), $id = "x" x 4) } 14, 26;
+        print $events "created @results\n"'"#;
+    let script = format!("{creates}; {}", shell_command("UPDATE counter SET n = 1"));
+    let checked = check_alone(&script, "created * *", &[]);
+    assert_reports(&checked, 1, &["(report created -1 0)"]);
+}
+
+#[test]
 fn a_crash_can_come_between_a_reply_and_an_event() {
     let worker =
         shell_command("UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; poll 20; report done");

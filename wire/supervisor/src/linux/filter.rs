@@ -13,13 +13,15 @@ use super::identity::TAKES_PID;
 use super::time::{Timeout, UNAVAILABLE, WAITS};
 use crate::Environment;
 
-const TIME: [i64; 9] = [
+const TIME: [i64; 11] = [
     libc::SYS_clock_gettime,
     libc::SYS_gettimeofday,
     libc::SYS_time,
     libc::SYS_alarm,
     libc::SYS_setitimer,
     libc::SYS_getitimer,
+    libc::SYS_timer_create,
+    libc::SYS_timer_settime,
     libc::SYS_timerfd_create,
     libc::SYS_timerfd_settime,
     libc::SYS_timerfd_gettime,

@@ -56,11 +56,21 @@ pub(super) const WAITS: [(i64, Timeout, i32); 12] = [
 ];
 
 /// The calls that fail with `ENOSYS`, so that a program falls back to one that is emulated.
-pub(super) const UNAVAILABLE: [i64; 3] = [
-    libc::SYS_io_uring_setup,
-    libc::SYS_timer_create,
-    libc::SYS_futex_waitv,
-];
+pub(super) const UNAVAILABLE: [i64; 2] = [libc::SYS_io_uring_setup, libc::SYS_futex_waitv];
+
+/// The offset of `sigev_signo` in `struct sigevent`.
+const SIGEV_SIGNO_OFFSET: u64 = 8;
+
+/// Answers `timer_create`, which is as good as [unavailable](UNAVAILABLE). The exception is a timer
+/// for `SIGVTALRM`, with which Ruby repeats wake-ups that may have been lost. Ruby runs without it,
+/// but prints a warning, so this timer is created and never armed.
+pub(super) fn create_timer(call: &Call) -> nix::Result<Answer> {
+    let signal = (call.memory()).read(call.args[1].wrapping_add(SIGEV_SIGNO_OFFSET));
+    match signal.map(i32::from_ne_bytes) {
+        Ok(libc::SIGVTALRM) => Ok(Answer::Proceed),
+        _ => Err(Errno::ENOSYS),
+    }
+}
 
 /// A timed wait in progress.
 #[derive(Clone, Copy, Debug)]

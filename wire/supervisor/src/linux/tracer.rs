@@ -22,7 +22,7 @@ use super::identity::TAKES_PID;
 use super::listeners::numbered_entries;
 use super::lock;
 use super::memory::Memory;
-use super::time::{Clock, UNAVAILABLE, Wait};
+use super::time::{Clock, UNAVAILABLE, Wait, create_timer};
 use super::turns::{Scheduling, Turn};
 use crate::{Config, NetworkUse, sys};
 
@@ -312,6 +312,8 @@ impl State {
             | libc::SYS_getitimer
             | libc::SYS_timerfd_settime
             | libc::SYS_timerfd_gettime => self.use_timer(call),
+            libc::SYS_timer_create => create_timer(call),
+            libc::SYS_timer_settime => Ok(Answer::Return(0)),
             libc::SYS_timerfd_create => self.create_timerfd(call),
             libc::SYS_getrandom => self.fill_random(call.tid, call.args[0], call.args[1]),
             libc::SYS_read => self.read_device(call),
