@@ -1,6 +1,10 @@
 """Checks programs that require TLS."""
 
+import os
+import ssl
+
 import psycopg
+import pymysql
 import pytest
 from test_explorer import INCREMENT, LOST_UPDATE, SCHEMA, two
 
@@ -44,3 +48,17 @@ def test_a_driver_with_default_settings_does_not_use_tls(rowlock):
             connection.execute(INCREMENT)
 
     two(rowlock, worker).assert_holds()
+
+
+def test_a_client_of_mysql_requires_tls(rowlock):
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+
+    def worker():
+        host, port = os.environ["MYSQL_HOST"], int(os.environ["MYSQL_PORT"])
+        options = {"user": "root", "password": "any", "autocommit": True, "ssl": context}
+        with pymysql.connect(host=host, port=port, **options) as connection:
+            connection.cursor().execute(INCREMENT)
+
+    rowlock.on("sim:mysql").setup("CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)")
+    rowlock.process(worker, count=2).at_end(*LOST_UPDATE).assert_holds()

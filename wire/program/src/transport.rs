@@ -1,8 +1,8 @@
 //! Removes TLS from a connection, so that the simulator and the proxy see only plain bytes.
 //!
 //! A client of PostgreSQL asks for TLS with an `SSLRequest`, or begins with the handshake (PostgreSQL
-//! manual, "SSL Session Encryption"). A server of MySQL would have to offer TLS first, and every
-//! client that merely prefers it would then pay for a handshake in each run.
+//! manual, "SSL Session Encryption"). A server of MySQL offers it in its greeting, and the client
+//! accepts with an `SSLRequest` ("Connection Phase" in MySQL's documentation of the protocol).
 
 #[cfg(feature = "tls")]
 mod tls;
@@ -47,13 +47,12 @@ impl Transport for Plain {
 }
 
 impl WireProtocol {
-    /// Returns the transport for a new connection. With the Cargo feature `tls`, that of PostgreSQL
-    /// accepts a request for TLS. Otherwise the request is passed on, for the server to decline.
+    /// Returns the transport for a new connection. With the Cargo feature `tls`, it accepts a
+    /// request for TLS. Otherwise the request is passed on, for the server to decline.
     pub fn transport(self) -> Box<dyn Transport> {
         #[cfg(feature = "tls")]
-        if self == WireProtocol::Postgres {
-            return Box::<tls::OptionalTls>::default();
-        }
+        return Box::new(tls::OptionalTls::new(self));
+        #[cfg(not(feature = "tls"))]
         Box::<Plain>::default()
     }
 }

@@ -1,4 +1,4 @@
-//! PostgreSQL's negotiation of TLS, with a self-signed certificate that exists only in memory.
+//! The negotiation of TLS, with a self-signed certificate that exists only in memory.
 
 use std::error::Error;
 use std::io::{Read, Write};
@@ -8,12 +8,20 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection};
 
 use super::Transport;
+use crate::WireProtocol;
 
 const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x2f];
 const GSS_REQUEST: [u8; 8] = [0, 0, 0, 8, 0x04, 0xd2, 0x16, 0x30];
 
 /// The first byte of a TLS handshake. No startup packet is long enough to begin with it.
 const HANDSHAKE_RECORD: u8 = 0x16;
+
+/// The header of MySQL's `SSLRequest`: a length of 32, which no login has, and the sequence number 1.
+const MYSQL_REQUEST_HEADER: [u8; 4] = [32, 0, 0, 1];
+const MYSQL_REQUEST_BYTES: usize = 36;
+
+/// `CLIENT_SSL`, in the second byte of MySQL's capability flags.
+const MYSQL_TLS_FLAG: u8 = 0x08;
 
 /// `None` if no key could be generated, in which case TLS is declined.
 static CONFIG: LazyLock<Option<Arc<ServerConfig>>> = LazyLock::new(|| configure().ok());
@@ -41,6 +49,8 @@ fn start_session() -> Option<Box<ServerConnection>> {
 
 #[derive(Debug)]
 enum Phase {
+    /// A server of MySQL has yet to send its greeting.
+    Greeting,
     /// The client has not chosen yet. These bytes may be the beginning of a request.
     Negotiating(Vec<u8>),
     Plain,
@@ -50,23 +60,40 @@ enum Phase {
 /// A transport that uses TLS if the client asks for it.
 #[derive(Debug)]
 pub(super) struct OptionalTls {
+    protocol: WireProtocol,
     phase: Phase,
     /// The output that is not encrypted.
     output: Vec<u8>,
 }
 
-impl Default for OptionalTls {
-    fn default() -> OptionalTls {
+impl OptionalTls {
+    pub(super) fn new(protocol: WireProtocol) -> OptionalTls {
         OptionalTls {
-            phase: Phase::Negotiating(Vec::new()),
+            protocol,
+            phase: match protocol {
+                WireProtocol::Postgres => Phase::Negotiating(Vec::new()),
+                WireProtocol::MySql => Phase::Greeting,
+            },
             output: Vec::new(),
         }
     }
-}
 
-impl OptionalTls {
-    /// Processes the first bytes of a connection, like [`Transport::receive`].
-    fn negotiate(&mut self, bytes: Vec<u8>, plain: &mut Vec<u8>) -> bool {
+    /// Processes the first bytes from a client of MySQL, like [`Transport::receive`]. The server
+    /// numbers its reply after the login that follows, so it does not miss the request.
+    fn negotiate_mysql(&mut self, bytes: Vec<u8>, plain: &mut Vec<u8>) -> bool {
+        let may_be_request = bytes.iter().zip(&MYSQL_REQUEST_HEADER).all(|(a, b)| a == b);
+        if may_be_request && bytes.len() < MYSQL_REQUEST_BYTES {
+            self.phase = Phase::Negotiating(bytes);
+            return false;
+        }
+        let session = may_be_request.then(start_session).flatten();
+        let start = session.as_ref().map_or(0, |_| MYSQL_REQUEST_BYTES);
+        self.phase = session.map_or(Phase::Plain, Phase::Encrypted);
+        self.receive(&bytes[start..], plain)
+    }
+
+    /// Processes the first bytes from a client of PostgreSQL, like [`Transport::receive`].
+    fn negotiate_postgres(&mut self, bytes: Vec<u8>, plain: &mut Vec<u8>) -> bool {
         if bytes.len() < SSL_REQUEST.len() && SSL_REQUEST.starts_with(&bytes) {
             self.phase = Phase::Negotiating(bytes);
             return false;
@@ -87,6 +114,18 @@ impl OptionalTls {
         }
         self.receive(&bytes, plain)
     }
+}
+
+/// Adds `CLIENT_SSL` to a packet if it is MySQL's greeting, and not an error.
+fn offer_tls(packet: &mut [u8]) -> Option<()> {
+    // The header is followed by the protocol's version, and the server's as a string.
+    let [_, _, _, 0, 10, rest @ ..] = packet else {
+        return None;
+    };
+    let end = rest.iter().position(|byte| *byte == 0)?;
+    // The connection ID, the first part of the scramble and a filler precede the flags.
+    *rest.get_mut(end + 1 + 4 + 8 + 1 + 1)? |= MYSQL_TLS_FLAG;
+    Some(())
 }
 
 fn decrypt(session: &mut ServerConnection, mut bytes: &[u8], plain: &mut Vec<u8>) -> bool {
@@ -110,9 +149,12 @@ impl Transport for OptionalTls {
         match &mut self.phase {
             Phase::Negotiating(start) => {
                 let bytes = [&std::mem::take(start), bytes].concat();
-                self.negotiate(bytes, plain)
+                match self.protocol {
+                    WireProtocol::Postgres => self.negotiate_postgres(bytes, plain),
+                    WireProtocol::MySql => self.negotiate_mysql(bytes, plain),
+                }
             }
-            Phase::Plain => {
+            Phase::Greeting | Phase::Plain => {
                 plain.extend_from_slice(bytes);
                 false
             }
@@ -124,7 +166,14 @@ impl Transport for OptionalTls {
         match &mut self.phase {
             // The buffer has no limit, so this cannot fail.
             Phase::Encrypted(session) => drop(session.writer().write_all(plain)),
-            Phase::Negotiating(_) | Phase::Plain => self.output.extend_from_slice(plain),
+            Phase::Greeting if !plain.is_empty() => {
+                self.output.extend_from_slice(plain);
+                let offer = CONFIG.as_ref().and_then(|_| offer_tls(&mut self.output));
+                self.phase = offer.map_or(Phase::Plain, |()| Phase::Negotiating(Vec::new()));
+            }
+            Phase::Greeting | Phase::Negotiating(_) | Phase::Plain => {
+                self.output.extend_from_slice(plain);
+            }
         }
     }
 
