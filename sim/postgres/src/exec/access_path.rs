@@ -305,7 +305,7 @@ impl Exec<'_> {
         for condition in keys {
             let operand = match condition.op {
                 KeyOp::IsNull => Value::Null,
-                _ => self.evaluate(&condition.operand, bound, outer)?,
+                _ => self.key_operand(index, condition, bound, outer)?,
             };
             if operand.is_null() && condition.op != KeyOp::IsNull {
                 // Nothing can match, so the server does not read the index.

@@ -3,9 +3,10 @@
 use rowlock_engine::clock;
 use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::{Column, Exclusion, Index, Table};
+use rowlock_sql_postgres::plan::catalog::{Column, Exclusion, Index, IndexKey, Table};
 use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::types::key::normalize;
 
 use super::WRITE_COST_BYTES;
 use super::bound::{BoundRow, OuterScope};
@@ -108,6 +109,16 @@ impl Exec<'_> {
         outer.with_scope(&bound, |scope| Ok(expr::eval(e, scope, self)?.into_owned()))
     }
 
+    /// Computes one column of an index key, in the form that the index stores.
+    pub(super) fn key_value(
+        &mut self,
+        key: &IndexKey,
+        row: &Row,
+        outer: OuterScope<'_>,
+    ) -> Result<Value, Stop> {
+        Ok(normalize(self.eval_on_row(&key.expr, row, outer)?, key.ty))
+    }
+
     /// Computes the key of a row in an index. Returns `None` if a partial index excludes the row.
     pub(super) fn index_key(
         &mut self,
@@ -123,11 +134,11 @@ impl Exec<'_> {
             }
         }
         if let [key] = &index.keys[..] {
-            return Ok(Some([self.eval_on_row(&key.expr, row, outer)?].into()));
+            return Ok(Some([self.key_value(key, row, outer)?].into()));
         }
         let mut values = Vec::with_capacity(index.keys.len());
         for key in &index.keys {
-            values.push(self.eval_on_row(&key.expr, row, outer)?);
+            values.push(self.key_value(key, row, outer)?);
         }
         Ok(Some(values.into()))
     }
@@ -250,7 +261,7 @@ pub(super) fn failing_row(table: &Table, row: &[Value]) -> String {
     row_text.join(", ")
 }
 
-/// Returns the key of a row as messages show it: a `citext` column is not folded.
+/// Returns the key of a row as messages show it: its columns are not normalized.
 pub(super) fn written_key(index: &Index, key: &[Value], row: &[Value]) -> Vec<Value> {
     let parts = index.keys.iter().zip(key);
     let written = parts.map(|(part, value)| part.column.map_or(value, |at| &row[at]));

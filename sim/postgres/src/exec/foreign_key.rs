@@ -22,6 +22,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{ForeignKey, Index, Table, Trigger};
 use rowlock_sql_postgres::plan::column_map;
+use rowlock_sql_postgres::plan::types::key::normalize;
 
 use super::constraint::{format_key, output_text};
 use super::partition::{Leaf, to_ancestor_row};
@@ -452,7 +453,7 @@ impl Exec<'_> {
             return Ok(());
         }
         let parent = self.table(key.parent);
-        if self.lock_parent(&parent, key, &values)? {
+        if self.lock_parent(&parent, key, &search_key(table, &key.columns, &values))? {
             return Ok(());
         }
         let columns = format_columns(table, &key.columns);
@@ -484,7 +485,7 @@ impl Exec<'_> {
                 let mut prefix = Vec::new();
                 for index_key in &index.keys {
                     match columns.iter().position(|c| Some(*c) == index_key.column) {
-                        Some(at) => prefix.push(values[at].clone()),
+                        Some(at) => prefix.push(normalize(values[at].clone(), index_key.ty)),
                         None => break,
                     }
                 }
@@ -599,10 +600,14 @@ impl Exec<'_> {
         values: &[Value],
     ) -> bool {
         let row = self.store.row(version);
-        columns
-            .iter()
-            .zip(values)
-            .all(|(c, v)| super::order::equal(&row[*c], v))
+        let table = self.schema.tables.get(&self.store.version(version).table);
+        columns.iter().zip(values).all(|(c, v)| {
+            super::order::equal(&row[*c], v)
+                || table.is_some_and(|table| {
+                    let stored = |v: &Value| normalize(v.clone(), table.columns[*c].declared.ty);
+                    super::order::equal(&stored(&row[*c]), &stored(v))
+                })
+        })
     }
 
     /// Returns the snapshot of a REPEATABLE READ transaction, at the current command ID.
@@ -682,7 +687,14 @@ fn is_created_by(session: SessionId, birth: &Creation) -> bool {
     matches!(birth, Creation::InProgress { owner, .. } if owner.session == session)
 }
 
-pub(super) fn same_key(columns: &[usize], old: &[Value], new: &[Value]) -> bool {
+/// Returns the values of these columns in the form in which they are looked up in another table.
+pub(super) fn search_key(table: &Table, columns: &[usize], values: &[Value]) -> Vec<Value> {
+    let pairs = columns.iter().zip(values);
+    let value = |(c, v): (&usize, &Value)| normalize(v.clone(), table.columns[*c].declared.ty);
+    pairs.map(value).collect()
+}
+
+fn same_key(columns: &[usize], old: &[Value], new: &[Value]) -> bool {
     columns.iter().all(|c| {
         super::order::equal(&old[*c], &new[*c]) || (old[*c].is_null() && new[*c].is_null())
     })

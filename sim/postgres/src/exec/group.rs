@@ -13,6 +13,7 @@ use rowlock_sql_postgres::plan::query::{Access, Grouping, RangeKind, Select};
 
 use super::bound::{BoundRow, OuterScope};
 use super::order::{GroupKey, RowComparator};
+use super::quicksort::quicksort;
 use super::{Exec, Flow, Stop};
 use crate::RelId;
 
@@ -294,12 +295,13 @@ impl Exec<'_> {
         let partition: Vec<expr::Expr> = window.partition.iter().map(|(e, _)| e.clone()).collect();
         let mut keyed = Vec::with_capacity(lines.len());
         for line in std::mem::take(lines) {
-            let partition = GroupKey(self.eval_on_intermediate(&partition, &line, outer)?);
+            let partition = self.eval_on_intermediate(&partition, &line, outer)?;
+            let partition = GroupKey::of(&partition, window.partition.iter().map(|(_, ty)| *ty));
             let keys = self.eval_on_intermediate(&window.order, &line, outer)?;
             keyed.push((partition, keys, line));
         }
         let order = self.order(&window.sort);
-        interrupt::sort_by(&mut keyed, &|a, b| {
+        quicksort(&mut keyed, &|a, b| {
             a.0.cmp(&b.0).then_with(|| order.compare(&a.1, &b.1))
         })?;
         let mut from = 0;

@@ -48,6 +48,7 @@ mod order;
 mod partition;
 mod planner;
 mod probe;
+mod quicksort;
 mod referential_action;
 mod routine;
 mod run;
@@ -152,6 +153,8 @@ pub(super) struct Exec<'e> {
     statement_fired: Vec<(RelId, trigger::TriggerOp)>,
     /// Whether this runs the work that was deferred to the end of the transaction.
     runs_deferred: bool,
+    /// The tables whose triggers are running.
+    triggering: Vec<RelId>,
     /// The rows that the statement has changed, for triggers with transition tables.
     changed: Vec<trigger::TransitionRows>,
     /// Partitions that the running statement has routed rows to.
@@ -212,6 +215,7 @@ impl<'e> Exec<'e> {
             blocks: Vec::new(),
             statement_fired: Vec::new(),
             runs_deferred: false,
+            triggering: Vec::new(),
             changed: Vec::new(),
             routed: partition::Routing::default(),
             tuple_fraction: 0.0,

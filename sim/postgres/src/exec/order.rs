@@ -7,7 +7,7 @@ use rowlock_model::Value;
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, EnumType};
 use rowlock_sql_postgres::plan::expr::{Comparison, compare};
 use rowlock_sql_postgres::plan::query::{Query, SortKey};
-use rowlock_sql_postgres::plan::types::{Type, citext};
+use rowlock_sql_postgres::plan::types::{Type, key};
 
 use super::Exec;
 use crate::compare_values;
@@ -25,7 +25,7 @@ struct Key {
     nulls_first: bool,
     /// The enum definition, if the key is an enum.
     labels: Option<Arc<EnumType>>,
-    /// How values are compared, if they are composite, `citext`, or arrays of those.
+    /// How values are compared, if their representation does not give their order.
     fields: Option<Comparison>,
 }
 
@@ -101,8 +101,7 @@ impl Exec<'_> {
                     Type::Enum(id) => self.schema().enum_by_id(id),
                     _ => None,
                 },
-                fields: matches!(key.by, Comparison::Row(_) | Comparison::Citext)
-                    .then(|| key.by.clone()),
+                fields: (key.by != Comparison::Plain).then(|| key.by.clone()),
             })
             .collect();
         RowComparator { keys }
@@ -117,7 +116,11 @@ impl GroupKey {
     /// Builds the key of the leading values of a row, which have these types.
     pub(super) fn of(row: &[Value], types: impl IntoIterator<Item = Type>) -> GroupKey {
         let fields = row.iter().zip(types);
-        GroupKey(fields.map(|(v, ty)| citext::fold_value(v, ty)).collect())
+        GroupKey(
+            fields
+                .map(|(v, ty)| key::normalize(v.clone(), ty))
+                .collect(),
+        )
     }
 
     /// Builds the key of the output columns of a row.

@@ -9,6 +9,7 @@ use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
 use rowlock_sql_postgres::plan::partition::Bound as PartitionBound;
 use rowlock_sql_postgres::plan::query::RangeEntry;
+use rowlock_sql_postgres::plan::types::key::normalize;
 use rowlock_sql_postgres::plan::write::Assignment;
 use rowlock_sql_postgres::plan::{column_map, descendants};
 
@@ -221,7 +222,10 @@ impl Exec<'_> {
         };
         let mut keys = Vec::with_capacity(partitioning.keys.len());
         for key in &partitioning.keys {
-            keys.push(self.eval_on_row(&key.expr, row, EMPTY_SCOPE)?);
+            keys.push(normalize(
+                self.eval_on_row(&key.expr, row, EMPTY_SCOPE)?,
+                key.ty,
+            ));
         }
         Ok(keys)
     }

@@ -7,10 +7,12 @@ use rowlock_engine::interrupt;
 use rowlock_model::{DbError, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{ForeignKey, ReferentialAction, Table, Timing};
 use rowlock_sql_postgres::plan::descendants;
+use rowlock_sql_postgres::plan::types::convert::{Conversion, convert};
+use rowlock_sql_postgres::plan::types::key::normalize;
 use rowlock_sql_postgres::plan::write::Assignment;
 
 use super::bound::OuterScope;
-use super::foreign_key::{QueuedEvent, RowEvent, format_columns, format_values, same_key};
+use super::foreign_key::{QueuedEvent, RowEvent, format_columns, format_values, search_key};
 use super::partition::Leaf;
 use super::trigger::TriggerOp;
 use super::write::RowWriteResult;
@@ -36,35 +38,53 @@ impl Exec<'_> {
             return Ok(());
         }
         let action = match new {
-            Some(new) if same_key(&key.parent_columns, old, new) => return Ok(()),
+            // A key that is equal but looks different, such as 1.0 and 1.00, has changed.
+            Some(new) if key.parent_columns.iter().all(|c| old[*c] == new[*c]) => return Ok(()),
             Some(_) => key.on_update,
             None => key.on_delete,
         };
+        let parent = self.table(key.parent);
+        let sought = search_key(&parent, &key.parent_columns, &old_values);
         match action {
             ReferentialAction::NoAction
                 if self.is_deferred(&key.name, key.deferrable, key.deferred) =>
             {
-                self.defer(child, &key.name, queued)
+                // If the table references itself, an update would be taken for that of a child.
+                let mut removal = queued.clone();
+                removal.event = RowEvent::Delete(Row::clone(old));
+                self.defer(child, &key.name, &removal)
             }
             ReferentialAction::NoAction => self.no_action(child, key, old, parent_leaf),
             ReferentialAction::Restrict => {
                 self.restrict(child, key, &old_values, parent_leaf, action)
             }
             ReferentialAction::Cascade => match new {
-                None => self.cascade_delete(child, key, &old_values),
+                None => self.cascade_delete(child, key, &sought),
                 Some(new) => {
-                    let set = key
-                        .columns
-                        .iter()
-                        .zip(&key.parent_columns)
-                        .map(|(c, p)| (*c, new[*p].clone()))
-                        .collect();
-                    self.set_children(child, key, &old_values, set)
+                    let mut set = Vec::with_capacity(key.columns.len());
+                    for (c, p) in key.columns.iter().zip(&key.parent_columns) {
+                        let to = child.columns[*c].declared;
+                        let conversion = Conversion {
+                            from: parent.columns[*p].declared.ty,
+                            to: to.ty,
+                            modifier: to.modifier,
+                            explicit: false,
+                            labels: None,
+                        };
+                        // The server converts the value only if there is a child to store it in.
+                        let value = convert(&new[*p], conversion).map_err(|_| {
+                            let feature =
+                                "a cascading key that does not fit the referencing column";
+                            DbError::unsupported(feature, None)
+                        })?;
+                        set.push((*c, value));
+                    }
+                    self.set_children(child, key, &sought, set)
                 }
             },
             ReferentialAction::SetNull => {
                 let set = key.columns.iter().map(|c| (*c, Value::Null)).collect();
-                self.set_children(child, key, &old_values, set)
+                self.set_children(child, key, &sought, set)
             }
             ReferentialAction::SetDefault => {
                 let outer = OuterScope {
@@ -79,7 +99,7 @@ impl Exec<'_> {
                     };
                     set.push((*c, value));
                 }
-                self.set_children(child, key, &old_values, set)?;
+                self.set_children(child, key, &sought, set)?;
                 self.no_action(child, key, old, parent_leaf)
             }
         }
@@ -118,11 +138,13 @@ impl Exec<'_> {
         parent_leaf: RelId,
         action: ReferentialAction,
     ) -> Result<(), Stop> {
-        let leaves = self.lock_child_leaves(child, key, values, LockMode::RowShare)?;
+        let parent = self.table(key.parent);
+        let sought = &search_key(&parent, &key.parent_columns, values);
+        let leaves = self.lock_child_leaves(child, key, sought, LockMode::RowShare)?;
         let found = self.nested(true, |exec| {
             for (leaf, columns) in &leaves {
-                let candidates = exec.candidate_children(&leaf.table, columns, values)?;
-                if exec.lock_matching(&candidates, columns, values)? {
+                let candidates = exec.candidate_children(&leaf.table, columns, sought)?;
+                if exec.lock_matching(&candidates, columns, sought)? {
                     return Ok(true);
                 }
             }
@@ -131,7 +153,6 @@ impl Exec<'_> {
         if !found {
             return Ok(());
         }
-        let parent = self.table(key.parent);
         let columns = format_columns(&parent, &key.parent_columns);
         let formatted = format_values(&parent, &key.parent_columns, values);
         // A foreign key that references a partitioned table has one constraint per partition.
@@ -197,7 +218,7 @@ impl Exec<'_> {
             .iter()
             .map_while(|k| {
                 let at = columns.iter().position(|c| Some(*c) == k.column)?;
-                Some(values[at].clone())
+                Some(normalize(values[at].clone(), k.ty))
             })
             .collect();
         let was_order_independent = self.store.begin_order_sensitive();

@@ -22,6 +22,7 @@ use rowlock_sql_postgres::plan::query::{
     Access, Body, Conjunct, CteBody, From, Join, KeyCondition, KeyOp, Query, RangeEntry, RangeKind,
     Source,
 };
+use rowlock_sql_postgres::plan::types::key::normalize;
 
 use super::access_path::SemiJoinStrategy;
 use super::bound::{BoundRow, OuterScope};
@@ -818,7 +819,7 @@ impl Exec<'_> {
             let rows = self.subquery_rows(plan, &scope)?;
             let mut values: Vec<Value> = rows
                 .iter()
-                .map(|row| row[0].clone())
+                .map(|row| normalize(row[0].clone(), index.keys[0].ty))
                 .filter(|v| !v.is_null())
                 .collect();
             values.sort_by(compare_values);

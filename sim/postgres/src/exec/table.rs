@@ -9,6 +9,7 @@ use rowlock_sql_postgres::plan::catalog::{Index, IndexMethod, RelationId, Sequen
 use rowlock_sql_postgres::plan::expr::{Scope, SystemColumn};
 use rowlock_sql_postgres::plan::query::{KeyCondition, KeyOp};
 use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::types::key::normalize;
 
 use super::bound::{BoundRow, OuterScope};
 use super::partition::to_ancestor_row;
@@ -166,7 +167,7 @@ impl Exec<'_> {
             }
             match condition.op {
                 KeyOp::Eq => {
-                    let value = self.evaluate(&condition.operand, bound, outer)?;
+                    let value = self.key_operand(index, condition, bound, outer)?;
                     if value.is_null() {
                         return Ok(IndexMatches::default());
                     }
@@ -174,7 +175,7 @@ impl Exec<'_> {
                 }
                 KeyOp::IsNull => prefix.push(Value::Null),
                 KeyOp::Any => {
-                    match self.evaluate(&condition.operand, bound, outer)? {
+                    match self.key_operand(index, condition, bound, outer)? {
                         Value::Array(items) => any_values = Some(items),
                         _ => return Ok(IndexMatches::default()),
                     }
@@ -227,6 +228,18 @@ impl Exec<'_> {
         })
     }
 
+    /// Evaluates the operand of an index condition, in the form that the index stores.
+    pub(super) fn key_operand(
+        &mut self,
+        index: &Index,
+        condition: &KeyCondition,
+        bound: &[BoundRow],
+        outer: OuterScope<'_>,
+    ) -> Result<Value, Stop> {
+        let operand = self.evaluate(&condition.operand, bound, outer)?;
+        Ok(normalize(operand, index.keys[condition.key].ty))
+    }
+
     /// Searches a GIN index for the versions whose arrays contain all elements given in the
     /// conditions.
     fn gin_rows(
@@ -238,7 +251,7 @@ impl Exec<'_> {
     ) -> Result<IndexMatches, Stop> {
         let mut target: Vec<Value> = Vec::new();
         for condition in keys {
-            match self.evaluate(&condition.operand, bound, outer)? {
+            match self.key_operand(index, condition, bound, outer)? {
                 Value::Array(items) => target.extend(items.iter().cloned()),
                 _ => return Ok(IndexMatches::default()),
             }
@@ -396,7 +409,7 @@ impl Exec<'_> {
                 KeyOp::Eq if !done => std::cmp::Ordering::is_eq,
                 KeyOp::Eq | KeyOp::Any | KeyOp::IsNull | KeyOp::Contains => continue,
             };
-            let operand = self.evaluate(&condition.operand, bound, outer)?;
+            let operand = self.key_operand(index, condition, bound, outer)?;
             if operand.is_null() {
                 // Nothing can match, so the server does not read the index.
                 return Ok(Vec::new());
@@ -405,7 +418,7 @@ impl Exec<'_> {
             let mut retained = Vec::new();
             for version in found {
                 let row = Row::clone(self.store.row(version));
-                let key = self.eval_on_row(&index.keys[condition.key].expr, &row, outer)?;
+                let key = self.key_value(&index.keys[condition.key], &row, outer)?;
                 if !key.is_null() && target(compare_values(&key, &operand)) {
                     retained.push(version);
                 }

@@ -255,7 +255,16 @@ pub(crate) mod name {
 
     /// A key of a unique index, committed or not.
     pub(crate) fn key(index: super::RelId, key: &[rowlock_model::Value]) -> u64 {
-        of(15, (index, key))
+        use rowlock_model::Value;
+        let is_unique = |value: &Value| matches!(value, Value::Int(_) | Value::Text(_));
+        if key.iter().all(is_unique) {
+            return of(15, (index, key));
+        }
+        let key: Vec<Value> = key
+            .iter()
+            .map(crate::storage::order::representative)
+            .collect();
+        of(15, (index, &key[..]))
     }
 
     /// A heavyweight lock: its holders and its queue.

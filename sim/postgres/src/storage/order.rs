@@ -52,6 +52,24 @@ pub fn compare_values(a: &Value, b: &Value) -> Ordering {
     }
 }
 
+/// Returns the same value for all values that [`compare_values`] considers equal.
+pub(crate) fn representative(value: &Value) -> Value {
+    match value {
+        Value::Decimal(number) => match i64::try_from(*number) {
+            Ok(integer) if number.fract().is_zero() => Value::Int(integer),
+            _ => Value::Decimal(number.normalize()),
+        },
+        Value::Float(number) if number.fract() == 0.0 => Value::Int(*number as i64),
+        Value::Interval {
+            months,
+            days,
+            micros,
+        } => Value::Int(interval_span(*months, *days, *micros) as i64),
+        Value::Array(items) => Value::Array(items.iter().map(representative).collect()),
+        other => other.clone(),
+    }
+}
+
 #[inline]
 fn compare_bytes(a: &[u8], b: &[u8]) -> Ordering {
     interrupt::charge(a.len().min(b.len()));
@@ -121,6 +139,21 @@ mod tests {
         );
         assert_eq!(compare_keys(&null, &two, &[(true, true)]), Ordering::Less);
         assert_eq!(compare_keys(&[], &two, &[(true, true)]), Ordering::Equal);
+    }
+
+    #[test]
+    fn equal_keys_have_one_footprint_name() {
+        let name = |value| {
+            crate::storage::object::name::key(
+                rowlock_sql_postgres::plan::catalog::RelationId(1),
+                &[value],
+            )
+        };
+        let decimal = |digits, scale| Value::Decimal(rust_decimal::Decimal::new(digits, scale));
+        assert_eq!(name(decimal(15, 1)), name(decimal(150, 2)));
+        assert_eq!(name(decimal(20, 1)), name(Value::Int(2)));
+        assert_eq!(name(Value::Float(-0.0)), name(Value::Float(0.0)));
+        assert_ne!(name(decimal(15, 1)), name(Value::Int(1)));
     }
 
     #[test]

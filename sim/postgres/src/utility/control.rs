@@ -519,7 +519,11 @@ impl Postgres {
             self.store.release_level(session);
             self.store.release_catalog(session, level);
             let state = self.store.session_mut(session);
-            state.savepoints.pop();
+            if let (Some(savepoint), Some(transaction)) =
+                (state.savepoints.pop(), &mut state.transaction)
+            {
+                transaction.modes.read_only = savepoint.read_only;
+            }
             state.settings.release();
             for deferred in Rc::make_mut(&mut state.deferred) {
                 deferred.level = deferred.level.min(level - 1);

@@ -6,11 +6,12 @@ use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Check, Column, ForeignKey, IndexKey, Sequence, Table};
 use rowlock_sql_postgres::plan::ddl::AlterTable;
 use rowlock_sql_postgres::plan::expr;
-use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
+use super::column::{check_new_constraint, check_nullable};
 use super::{EMPTY_SCOPE, resolve_foreign_key};
 use crate::exec::bound::BoundRow;
 use crate::exec::constraint::output_text;
+use crate::exec::foreign_key::search_key;
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::{Edit, NewName};
 use crate::{RelId, errors};
@@ -67,6 +68,14 @@ impl Exec<'_> {
     pub(super) fn alter_table(&mut self, id: RelId, actions: &[AlterTable]) -> Result<(), Stop> {
         for action in actions {
             let table = Table::clone(&self.table(id));
+            if let AlterTable::DropColumn { .. }
+            | AlterTable::SetType { .. }
+            | AlterTable::RenameColumn { .. }
+            | AlterTable::RenameTable { .. } = action
+            {
+                self.check_no_dependent_view(&table, "this change to a table")?;
+            }
+            check_new_constraint(&table, action)?;
             self.alter(table, action)?;
         }
         if actions.iter().any(requires_rewrite) {
@@ -80,20 +89,15 @@ impl Exec<'_> {
     }
 
     fn alter(&mut self, mut table: Table, action: &AlterTable) -> Result<(), Stop> {
-        if let AlterTable::DropColumn { .. }
-        | AlterTable::SetType { .. }
-        | AlterTable::RenameColumn { .. }
-        | AlterTable::RenameTable { .. } = action
-        {
-            self.check_no_dependent_view(&table, "this change to a table")?;
-        }
         match action {
             AlterTable::AddColumn {
                 column,
                 sequence,
                 if_not_exists,
             } => return self.add_column(table, column, sequence.as_ref(), *if_not_exists),
-            AlterTable::DropColumn { column, .. } => self.drop_column(&mut table, *column)?,
+            AlterTable::DropColumn { column, cascade } => {
+                self.drop_column(&mut table, *column, *cascade)?
+            }
             AlterTable::AddIndex(index) => {
                 self.check_relation_exists(&table.schema, &index.name, false)?;
                 self.add_index(&mut table, index)?;
@@ -148,6 +152,7 @@ impl Exec<'_> {
                 if *not_null {
                     self.set_not_null(&mut table, *column)?;
                 } else {
+                    check_nullable(&table, *column)?;
                     table.columns[*column].not_null = false;
                     table
                         .checks
@@ -173,6 +178,7 @@ impl Exec<'_> {
                         self.check_unique(&table, index)?;
                     }
                 }
+                self.retype_identity(&table, *column, declared.ty);
                 table.columns[*column].declared = *declared;
                 table.columns[*column].default = default.clone();
             }
@@ -302,33 +308,6 @@ impl Exec<'_> {
         Ok(())
     }
 
-    fn drop_column(&mut self, table: &mut Table, column: usize) -> Result<(), Stop> {
-        let name = Arc::clone(&table.columns[column].name);
-        table.unmodeled.retain(|object| match object.kind {
-            ObjectKind::Generated => object.name != name,
-            _ => object.columns != [Arc::clone(&name)],
-        });
-        // The server drops the checks that read the column.
-        let reads =
-            |check: &Check| crate::exec::walk::columns_of_row(&check.expr).contains(&column);
-        table.checks.retain(|check| !reads(check));
-        table.columns[column].dropped = true;
-        table.columns[column].not_null = false;
-        table.columns[column].default = None;
-        table.columns[column].name = format!("........pg.dropped.{}........", column + 1).into();
-        let gone: Vec<Arc<str>> = table
-            .indexes
-            .iter()
-            .filter(|i| i.keys.iter().any(|k| k.column == Some(column)))
-            .map(|i| Arc::clone(&i.name))
-            .collect();
-        for name in gone {
-            self.drop_index(table, &name)?;
-        }
-        table.foreign_keys.retain(|k| !k.columns.contains(&column));
-        Ok(())
-    }
-
     /// Replaces the value of a column in every row.
     fn set_type(
         &mut self,
@@ -423,20 +402,25 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         let mut parents = Vec::new();
         for leaf in self.leaves(&self.table(key.parent)) {
-            for (version, row) in self.live_rows(leaf.table.id) {
-                parents.push((version, leaf.to_ancestor_row(&row)));
+            for (_, row) in self.live_rows(leaf.table.id) {
+                let columns = leaf.to_leaf_columns(&key.parent_columns);
+                let values: Vec<Value> = columns.iter().map(|c| row[*c].clone()).collect();
+                parents.push(search_key(&leaf.table, &columns, &values));
             }
         }
         for (_, row) in self.live_rows(table.id) {
-            let values: Vec<&Value> = key.columns.iter().map(|c| &row[*c]).collect();
-            if values.iter().any(|v| v.is_null()) {
+            let values: Vec<Value> = key.columns.iter().map(|c| row[*c].clone()).collect();
+            let nulls = values.iter().filter(|v| v.is_null()).count();
+            if key.match_full && nulls > 0 && nulls < values.len() {
+                return Err(errors::foreign_key_mixed_nulls(&table.name, &key.name).into());
+            }
+            if nulls > 0 {
                 continue;
             }
-            let found = parents.iter().any(|(_, parent)| {
-                key.parent_columns
-                    .iter()
-                    .zip(&values)
-                    .all(|(c, v)| crate::exec::order::equal(&parent[*c], v))
+            let sought = search_key(table, &key.columns, &values);
+            let found = parents.iter().any(|parent| {
+                let mut pairs = parent.iter().zip(&sought);
+                pairs.all(|(a, b)| crate::exec::order::equal(a, b))
             });
             if !found {
                 let columns: Vec<&str> = key

@@ -4,6 +4,7 @@
 //! are made exactly once. Catalog entries are replaced as a whole; see [`crate::storage::catalog`].
 
 mod alter;
+mod column;
 mod index;
 mod locks;
 mod object;
@@ -282,8 +283,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Returns 55006 if a cursor of the session is reading the table or a check of its rows is
-    /// deferred (`CheckTableNotInUse`).
+    /// Returns 55006 if a cursor of the session is reading the table, one of its triggers is
+    /// running, or a check of its rows is deferred (`CheckTableNotInUse`).
     fn check_not_in_use(&self, ddl: &Ddl) -> Result<(), DbError> {
         // The server treats these as separate statement types.
         let is_separate_statement = |action: &AlterTable| {
@@ -297,9 +298,20 @@ impl Exec<'_> {
                     | AlterTable::AddUnmodeled(_)
             )
         };
+        let affected: Vec<Arc<Table>>;
         let (command, tables) = match ddl {
             Ddl::AlterTable { table, actions } if !actions.iter().any(is_separate_statement) => {
-                ("ALTER TABLE", std::slice::from_ref(table))
+                // Dropping a foreign key removes its triggers from the referenced table.
+                let is_dropped = |key: &&ForeignKey| {
+                    actions.iter().any(|action| match action {
+                        AlterTable::DropConstraint { name, .. } => *name == key.name,
+                        _ => false,
+                    })
+                };
+                let parents = table.foreign_keys.iter().filter(is_dropped);
+                let parents = parents.filter_map(|key| self.schema.tables.get(&key.parent));
+                affected = [table].into_iter().chain(parents).cloned().collect();
+                ("ALTER TABLE", &affected[..])
             }
             Ddl::CreateIndex { table, .. } => ("CREATE INDEX", std::slice::from_ref(table)),
             Ddl::DropTables { tables, .. } => ("DROP TABLE", &tables[..]),
@@ -319,7 +331,9 @@ impl Exec<'_> {
                 let feature = format!("{command} during another transaction's GRANT or REVOKE");
                 return Err(DbError::unsupported(feature, None));
             }
-            let reason = if state.cursors.values().any(|cursor| cursor.reads(table.id)) {
+            let reason = if self.triggering.contains(&table.id)
+                || state.cursors.values().any(|cursor| cursor.reads(table.id))
+            {
                 "is being used by active queries in this session"
             } else if state.deferred.iter().any(|check| check.changed == table.id) {
                 "has pending trigger events"

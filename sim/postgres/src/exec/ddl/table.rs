@@ -287,7 +287,10 @@ impl Exec<'_> {
         let tables = &tables;
         let ids: Vec<RelId> = tables.iter().map(|t| t.id).collect();
         for table in tables {
-            let dependents = self.referencing_keys(table.id, |_| true, &ids);
+            let mut dependents = self.referencing_keys(table.id, |_| true, &ids);
+            for ancestor in self.ancestors(table.id) {
+                dependents.extend(self.referencing_keys(ancestor.id, |_| true, &ids));
+            }
             if let Some((child, _)) = dependents.first() {
                 return Err(DbError::postgres(
                     "0A000",

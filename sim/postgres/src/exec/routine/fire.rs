@@ -32,6 +32,7 @@ impl Exec<'_> {
                 panic!("the journal has {other:?} where a trigger fires")
             }
         };
+        self.triggering.push(firing.table.id);
         let row = self.with_search_path(&routine, |exec| {
             let mut frame = Frame::new(&routine, Vec::new());
             frame.state.slots.extend(trigger_variables(firing));
@@ -41,7 +42,9 @@ impl Exec<'_> {
                 .extend(exec.transition_table_slots(firing));
             exec.exec_function_body(&mut frame, block)?;
             exec.trigger_result(&frame, firing)
-        })?;
+        });
+        self.triggering.pop();
+        let row = row?;
         self.close_frame(&start, FrameResult::Row(row.clone()));
         Ok(row)
     }

@@ -38,13 +38,24 @@ impl Exec<'_> {
             }
             RaiseKind::Options => {}
         }
-        let (mut detail, mut constraint) = (None, None);
+        let (mut detail, mut constraint) = (None::<String>, None::<String>);
         for (option, value) in &raise.options {
             let Some(text) = self.text_or_null(frame, value)? else {
                 return Err(
                     DbError::postgres("22004", "RAISE statement option cannot be null").into(),
                 );
             };
+            let repeated = match option {
+                RaiseOption::Message => message.is_some().then_some("MESSAGE"),
+                RaiseOption::Detail => detail.is_some().then_some("DETAIL"),
+                RaiseOption::Constraint => constraint.is_some().then_some("CONSTRAINT"),
+                RaiseOption::Code => code.is_some().then_some("ERRCODE"),
+                RaiseOption::Hint | RaiseOption::Object => None,
+            };
+            if let Some(name) = repeated {
+                let message = format!("RAISE option already specified: {name}");
+                return Err(DbError::postgres("42601", message).into());
+            }
             match option {
                 RaiseOption::Message => message = Some(text),
                 RaiseOption::Detail => detail = Some(text),

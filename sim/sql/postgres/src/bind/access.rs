@@ -199,7 +199,7 @@ pub(crate) fn key_conditions(
         for conjunct in conditions.iter().filter(|c| !c.volatile) {
             if let Some((op, operand)) = match_key(&conjunct.expr, &key_expr)
                 && supports_op(index.method, op)
-                && (key.class.is_none()
+                && (key.is_ordered()
                     || !matches!(op, KeyOp::Lt | KeyOp::Le | KeyOp::Gt | KeyOp::Ge))
             {
                 let uses = walk::entries_used(operand);

@@ -93,7 +93,6 @@ impl Binder<'_> {
             self.resolve_param_type(&mut typed);
             args.push(typed);
         }
-        self.reject_outer_aggregate(&args, call.at)?;
         let (mut function, args, ty) = self.aggregate_function(call, args)?;
         if let AggregateFunction::JsonAgg { rows: of_rows, .. } = &mut function {
             *of_rows |= rows;
@@ -106,6 +105,9 @@ impl Binder<'_> {
             }
             None => None,
         };
+        if call.over.is_none() {
+            self.reject_outer_aggregate(args.iter().map(|arg| &arg.expr).chain(&filter), call.at)?;
+        }
         let mut sort = Vec::new();
         let mut order = Vec::new();
         for key in &call.order {
@@ -141,10 +143,14 @@ impl Binder<'_> {
 
     /// Rejects an aggregate that references only outer columns. It would belong to the outer query,
     /// which is not modeled.
-    fn reject_outer_aggregate(&self, args: &[Typed], at: usize) -> Result<(), DbError> {
+    fn reject_outer_aggregate<'e>(
+        &self,
+        inputs: impl Iterator<Item = &'e Expr>,
+        at: usize,
+    ) -> Result<(), DbError> {
         let (mut uses_own_level, mut outer) = (false, false);
-        for arg in args {
-            walk::expr(&mut arg.expr.clone(), 0, &mut |e, depth| {
+        for input in inputs {
+            walk::expr(&mut input.clone(), 0, &mut |e, depth| {
                 if let Expr::Column { level, .. } = e {
                     uses_own_level |= *level == depth;
                     outer |= *level > depth;
@@ -212,7 +218,7 @@ impl Binder<'_> {
             let (name, value) = (self.resolve_unknown(name)?, self.resolve_unknown(value)?);
             let at = name.at;
             let name = Expr::Call {
-                function: Function::Output(name.ty),
+                function: Function::JsonKey(name.ty),
                 args: vec![name.expr],
             };
             let name = Typed::new(name, Type::Text, at);
@@ -324,6 +330,18 @@ impl Binder<'_> {
         else {
             return unsupported("named windows and window frames", call.at);
         };
+        if call.distinct || !call.order.is_empty() {
+            let clause = if call.distinct {
+                "DISTINCT"
+            } else {
+                "aggregate ORDER BY"
+            };
+            let message = format!("{clause} is not implemented for window functions");
+            return error("0A000", message, call.at);
+        }
+        if call.filter.is_some() && !is_aggregate(&call.name) {
+            return unsupported(format!("FILTER with {}", call.name), call.at);
+        }
         let (function, ty) = match call.name.as_str() {
             "row_number" => (WindowFunction::RowNumber, Type::Int8),
             "rank" => (WindowFunction::Rank, Type::Int8),
@@ -345,8 +363,8 @@ impl Binder<'_> {
         for tree in partition_by {
             let typed = self.expr(tree)?;
             let typed = self.resolve_unknown(typed)?;
-            let by = self.comparison(typed.ty);
-            partition.push((crate::plan::types::citext::fold(typed.expr, typed.ty), by));
+            super::select::require_equality(typed.ty, typed.at)?;
+            partition.push((typed.expr, typed.ty));
         }
         let mut sort = Vec::new();
         let mut order = Vec::new();
@@ -379,7 +397,7 @@ impl Binder<'_> {
             "nth_value" => args.len() == 2,
             _ => args.len() == 1,
         };
-        if !fits || call.distinct || call.star || !call.order.is_empty() {
+        if !fits || call.star {
             return unsupported(format!("this call of {name}"), call.at);
         }
         let mut args = args.into_iter();
@@ -638,6 +656,7 @@ fn is_functionally_dependent(kind: Option<&RangeKind>, entry: u32, keys: &[Expr]
     let table: &Table = table;
     table.indexes.iter().any(|index| {
         index.primary
+            && !index.deferrable
             && index.keys.iter().all(|key| {
                 keys.iter().any(|k| {
                     matches!(k, Expr::Column { level: 0, entry: e, column }

@@ -12,7 +12,6 @@ use super::{Binder, BoundStatement, ident, reject_if, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::plan::catalog::{Identity, Relation, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
-use crate::plan::types::Type;
 
 /// Returns the lock mode that an action takes on its table (manual, `ALTER TABLE`).
 fn required_lock(operation: &AlterTableOperation) -> TableLockMode {
@@ -215,6 +214,7 @@ impl Binder<'_> {
         let mut new = NewTable::new((*table).clone());
         let mut actions = Vec::with_capacity(operations.len());
         for operation in operations {
+            self.check_partitioned_constraint(&new.table, operation, *only)?;
             self.check_hierarchy(&new.table, operation, *only, at)?;
             let renames = matches!(operation, AlterTableOperation::RenameTable { .. });
             reject_if(
@@ -499,10 +499,7 @@ impl Binder<'_> {
     ) -> Result<AlterTable, DbError> {
         let definition = &new.table.columns[column];
         let ty = definition.declared.ty;
-        if !matches!(ty, Type::Int2 | Type::Int4 | Type::Int8) {
-            let message = "identity column type must be smallint, integer, or bigint";
-            return Err(DbError::postgres("22023", message));
-        }
+        super::table::check_identity_type(ty)?;
         let problem = match definition {
             c if !c.not_null => Some("must be declared NOT NULL before identity can be added"),
             c if c.identity.is_some() => Some("is already an identity column"),
@@ -531,6 +528,21 @@ impl Binder<'_> {
         op: &AlterColumnOperation,
         at: usize,
     ) -> Result<AlterTable, DbError> {
+        let definition = &table.columns[column];
+        if let AlterColumnOperation::SetDefault { .. } | AlterColumnOperation::DropDefault = op
+            && (definition.identity.is_some() || definition.generated.is_some())
+        {
+            let kind = if definition.identity.is_some() {
+                "an identity"
+            } else {
+                "a generated"
+            };
+            let message = format!(
+                "column \"{}\" of relation \"{}\" is {kind} column",
+                definition.name, table.name
+            );
+            return Err(DbError::postgres("42601", message));
+        }
         Ok(match op {
             AlterColumnOperation::SetNotNull => AlterTable::SetNotNull {
                 column,

@@ -41,6 +41,8 @@ impl Binder<'_> {
             Type::Char => Comparison::Char,
             Type::Citext => Comparison::Citext,
             Type::Jsonb => Comparison::Jsonb,
+            Type::Range(element) => Comparison::Range(*element),
+            Type::Tid => Comparison::Tid,
             Type::Array(element) => self.comparison(*element),
             Type::Row(row) => {
                 let fields = row.fields().map(|(_, ty)| (ty, self.comparison(ty)));

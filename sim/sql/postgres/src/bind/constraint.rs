@@ -12,13 +12,18 @@ use crate::parse::control::TableLockMode;
 use crate::parse::newer::{NOT_NULL_MARKER, marked};
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{
-    Check, Index, IndexKey, IndexMethod, ReferentialAction, RelationId, Table,
+    Check, Column, Index, IndexKey, IndexMethod, ReferentialAction, RelationId, Table,
 };
 use crate::plan::ddl::NewForeignKey;
 use crate::plan::expr::Expr;
+use crate::plan::qualified::generated_name;
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{Type, citext};
+use crate::plan::unmodeled::ObjectKind;
 use crate::plan::walk;
+
+/// Unmodeled types that have no implicit cast to or from a modeled one.
+const ISOLATED_TYPES: [&str; 6] = ["inet", "cidr", "macaddr", "macaddr8", "money", "tsvector"];
 
 impl Binder<'_> {
     /// Adds a table constraint, or records it if it cannot be modeled.
@@ -92,22 +97,21 @@ impl Binder<'_> {
         for column in &spec.include {
             include.push(self.key_column(new, &KeyColumn::Named(column.clone(), self.begin))?);
         }
-        let base = if spec.primary {
-            format!("{}_pkey", new.table.name)
+        let (columns, label) = if spec.primary {
+            (String::new(), "pkey")
         } else {
-            let names: Vec<&str> = keys
-                .iter()
-                .filter_map(|k| k.column)
-                .map(|c| &*new.table.columns[c].name)
-                .collect();
-            format!("{}_{}_key", new.table.name, names.join("_"))
+            let columns = keys.iter().filter_map(|k| k.column);
+            (
+                column_names(&new.table, columns.chain(include.iter().copied())),
+                "key",
+            )
         };
         let name = match spec.name {
             Some(name) => {
                 new.used_names.push(name.clone());
                 name
             }
-            None => self.choose_name(new, &base),
+            None => self.choose_name(new, &columns, label),
         };
         new.table.indexes.push(Index {
             options: Vec::new(),
@@ -172,16 +176,13 @@ impl Binder<'_> {
             }
             true
         });
-        let base = match columns.as_slice() {
-            [one] => format!(
-                "{}_{}_check",
-                new.table.name, new.table.columns[*one as usize].name
-            ),
-            _ => format!("{}_check", new.table.name),
+        let column = match columns.as_slice() {
+            [one] => column_names(&new.table, [*one as usize]),
+            _ => String::new(),
         };
         let name = match name.or(own_name.as_ref().map(ident)) {
             Some(name) => name,
-            None => self.choose_name(new, &base),
+            None => self.choose_name(new, &column, "check"),
         };
         let deparsed = self.deparse_over(&new.table, expr, Type::Bool, &condition);
         new.table.checks.push(Check {
@@ -257,44 +258,42 @@ impl Binder<'_> {
             "a foreign key to an unmodeled table",
             at,
         )?;
+        let names = column_names(&new.table, own_constraints.iter().copied());
+        let name = name.or(own_name.as_ref().map(ident));
+        let shown = name
+            .clone()
+            .unwrap_or_else(|| generated_name(&new.table.name, &names, "fkey"));
+        let referenced = referenced_columns(target, referred_columns);
+        if referenced.len() == own_constraints.len() {
+            for (child, parent) in own_constraints.iter().zip(referenced) {
+                self.check_comparable(&shown, &new.table.columns[*child], &target.columns[parent])?;
+            }
+        }
         let (parent_columns, parent_index) =
             self.parent_key(target, referred_columns, own_constraints.len())?;
-        let base = {
-            let names: Vec<&str> = own_constraints
-                .iter()
-                .map(|c| &*new.table.columns[*c].name)
-                .collect();
-            format!("{}_{}_fkey", new.table.name, names.join("_"))
-        };
-        let name = name.or(own_name.as_ref().map(ident));
+        if target.indexes[parent_index].deferrable {
+            let kind = if referred_columns.is_empty() {
+                "primary key"
+            } else {
+                "unique constraint"
+            };
+            let message = format!(
+                "cannot use a deferrable {kind} for referenced table \"{}\"",
+                target.name
+            );
+            return Err(DbError::postgres("55000", message));
+        }
         for (child, parent) in own_constraints.iter().zip(&parent_columns) {
             let (a, b) = (&new.table.columns[*child], &target.columns[*parent]);
             self.depend_on_column(&new.table, a);
             self.depend_on_column(target, b);
             let is_caseless = [a, b].iter().any(|c| citext::is_caseless(c.declared.ty));
             reject_if(is_caseless, "a foreign key on a citext column", at)?;
-            let comparable = a.declared.ty == b.declared.ty
-                || can_coerce(a.declared.ty, b.declared.ty, Context::Implicit)
-                || can_coerce(b.declared.ty, a.declared.ty, Context::Implicit);
-            if !comparable {
-                let display_name = name.clone().unwrap_or(base);
-                return Err(DbError::postgres(
-                    "42804",
-                    format!("foreign key constraint \"{display_name}\" cannot be implemented"),
-                )
-                .with_detail(format!(
-                    "Key columns \"{}\" and \"{}\" are of incompatible types: {} and {}.",
-                    a.name,
-                    b.name,
-                    self.type_name(a.declared.ty),
-                    self.type_name(b.declared.ty)
-                )));
-            }
         }
         let (deferrable, deferred) = deferral(characteristics.as_ref(), at)?;
         let name = match name {
             Some(name) => name,
-            None => self.choose_name(new, &base),
+            None => self.choose_name(new, &names, "fkey"),
         };
         new.foreign_keys.push(NewForeignKey {
             name: name.into(),
@@ -311,6 +310,41 @@ impl Binder<'_> {
             inherited: false,
         });
         Ok(())
+    }
+
+    /// Returns 42804 if the foreign key `name` certainly cannot compare these columns. The types
+    /// must share an operator family, or the referencing one must convert implicitly.
+    fn check_comparable(&self, name: &str, child: &Column, parent: &Column) -> Result<(), DbError> {
+        let (a, b) = (child.declared.ty, parent.declared.ty);
+        let is_isolated = |c: &Column| {
+            c.unmodeled_type
+                .as_deref()
+                .is_some_and(|ty| ISOLATED_TYPES.contains(&ty))
+        };
+        let is_comparable = match (&child.unmodeled, &parent.unmodeled) {
+            (None, None) => {
+                let is_lossy =
+                    matches!(a, Type::Numeric | Type::Float4 | Type::Float8) && b != Type::Float4;
+                a == b
+                    || can_coerce(a, b, Context::Implicit)
+                    || (can_coerce(b, a, Context::Implicit) && !is_lossy)
+            }
+            (Some(_), Some(_)) => true,
+            _ => !is_isolated(child) && !is_isolated(parent),
+        };
+        if is_comparable {
+            return Ok(());
+        }
+        let [a, b] = [child, parent].map(|column| match &column.unmodeled_type {
+            Some(ty) => ty.to_string(),
+            None => self.type_name(column.declared.ty),
+        });
+        let detail = format!(
+            "Key columns \"{}\" and \"{}\" are of incompatible types: {a} and {b}.",
+            child.name, parent.name
+        );
+        let message = format!("foreign key constraint \"{name}\" cannot be implemented");
+        Err(DbError::postgres("42804", message).with_detail(detail))
     }
 
     /// Returns the referenced columns and the unique index on exactly those columns.
@@ -364,7 +398,7 @@ impl Binder<'_> {
                 "number of referencing and referenced columns for foreign key disagree",
             ));
         }
-        let index = parent.indexes.iter().position(|i| {
+        let matching = parent.indexes.iter().enumerate().filter(|(_, i)| {
             i.unique
                 && i.predicate.is_none()
                 && i.keys.len() == columns.len()
@@ -372,7 +406,10 @@ impl Binder<'_> {
                     .iter()
                     .all(|k| k.column.is_some_and(|c| columns.contains(&c)))
         });
-        match index {
+        match matching
+            .min_by_key(|(_, index)| index.deferrable)
+            .map(|(at, _)| at)
+        {
             Some(index) => Ok((columns, index)),
             None => Err(DbError::postgres(
                 "42830",
@@ -491,6 +528,41 @@ impl KeySpec {
         }
         self
     }
+}
+
+/// Returns the columns that a foreign key references, as far as they are known: those in `names`,
+/// or else those of the primary key, which need not be modeled.
+fn referenced_columns(parent: &Table, names: &[ast::Ident]) -> Vec<usize> {
+    if !names.is_empty() {
+        return names
+            .iter()
+            .filter_map(|name| parent.column(&ident(name)))
+            .collect();
+    }
+    if let Some(index) = parent.indexes.iter().find(|index| index.primary) {
+        return index.keys.iter().filter_map(|key| key.column).collect();
+    }
+    let mut keys = parent
+        .unmodeled
+        .iter()
+        .filter(|o| o.kind == ObjectKind::Constraint && o.leading.is_some());
+    match (keys.next(), keys.next()) {
+        (Some(key), None) => key
+            .columns
+            .iter()
+            .filter_map(|name| parent.column(name))
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+/// Joins the names of columns as they appear in a generated name.
+fn column_names(table: &Table, columns: impl IntoIterator<Item = usize>) -> String {
+    let names: Vec<&str> = columns
+        .into_iter()
+        .map(|c| &*table.columns[c].name)
+        .collect();
+    names.join("_")
 }
 
 fn index_key(column: usize, ty: Type) -> IndexKey {

@@ -211,6 +211,7 @@ impl<'c> Binder<'c> {
             is_correlated: false,
         });
         let mut next = self.arm(right)?;
+        super::recursion::check_term(&mut next, id, name, at)?;
         let is_correlated = self.is_correlated(&first, reads) || self.is_correlated(&next, reads);
         if let Some(visible) = self.ctes.last_mut() {
             visible.is_correlated = is_correlated;
@@ -245,6 +246,17 @@ impl<'c> Binder<'c> {
                     ),
                     at,
                 );
+            }
+            if let Some(declared) = first.column_modifier(i)
+                && next.computes_column(i)
+                && next.column_modifier(i) != Some(declared)
+            {
+                let message = format!(
+                    "recursive query \"{name}\" column {} has type {}{declared} in non-recursive term but type {1} overall",
+                    i + 1,
+                    self.type_name(column.ty),
+                );
+                return error("42804", message, at);
             }
         }
         Ok(Cte {
@@ -281,6 +293,12 @@ impl<'c> Binder<'c> {
             "clauses after a data-modifying statement",
             self.begin,
         )?;
+        if matches!(*query.body, SetExpr::Merge(_))
+            && query.with.as_ref().is_some_and(|w| w.recursive)
+        {
+            let message = "WITH RECURSIVE is not supported for MERGE statement";
+            return Err(DbError::postgres("42601", message));
+        }
         self.with_ctes(|this| {
             // The WITH clause belongs to the statement's own query level.
             let with = this.in_level(Level::new(ExprContext::Targets), |this| {

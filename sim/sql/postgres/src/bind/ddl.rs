@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_model::DbError;
 use sqlparser::ast;
 
+use super::dependents::Dependent;
 use super::from::{name_offset, undefined_relation};
 use super::table::bare_column;
 use super::{Binder, BoundStatement, error, ident, reject_if, unsupported};
@@ -96,6 +97,9 @@ impl Binder<'_> {
                     }
                     _ => return unsupported("this kind of type", at),
                 };
+                for label in labels {
+                    super::retype::check_label(&label.value)?;
+                }
                 let ddl = Ddl::CreateEnum(EnumType {
                     id: EnumId(0),
                     uncommitted: Vec::new(),
@@ -222,12 +226,34 @@ impl Binder<'_> {
         };
         let min = min.unwrap_or(if increment > 0 { 1 } else { least });
         let max = max.unwrap_or(if increment > 0 { greatest } else { -1 });
+        let start = start.unwrap_or(if increment > 0 { min } else { max });
+        let out_of_range = |bound: &str, value: i64| {
+            format!("{bound} ({value}) is out of range for sequence data type {ty}")
+        };
+        let problem = match () {
+            () if !(least..=greatest).contains(&max) => Some(out_of_range("MAXVALUE", max)),
+            () if !(least..=greatest).contains(&min) => Some(out_of_range("MINVALUE", min)),
+            () if min >= max => Some(format!(
+                "MINVALUE ({min}) must be less than MAXVALUE ({max})"
+            )),
+            () if start < min => Some(format!(
+                "START value ({start}) cannot be less than MINVALUE ({min})"
+            )),
+            () if start > max => Some(format!(
+                "START value ({start}) cannot be greater than MAXVALUE ({max})"
+            )),
+            () if cache < 1 => Some(format!("CACHE ({cache}) must be greater than zero")),
+            () => None,
+        };
+        if let Some(message) = problem {
+            return Err(DbError::postgres("22023", message));
+        }
         Ok(Sequence {
             id: RelationId(0),
             schema: Arc::clone(schema),
             name: name.into(),
             ty,
-            start: start.unwrap_or(if increment > 0 { min } else { max }),
+            start,
             increment,
             min,
             max,
@@ -281,7 +307,8 @@ impl Binder<'_> {
                 ));
             }
         }
-        Ok(match kind {
+        let dependents = self.dependents(&found)?;
+        let (ddl, tag) = match kind {
             ast::ObjectType::Table | ast::ObjectType::View | ast::ObjectType::MaterializedView => {
                 let tag = match kind {
                     ast::ObjectType::Table => "DROP TABLE",
@@ -293,7 +320,7 @@ impl Binder<'_> {
                     missing,
                     cascade,
                 };
-                bound_ddl(ddl, tag)
+                (ddl, tag)
             }
             ast::ObjectType::Type if !found.tables.is_empty() => {
                 reject_if(
@@ -306,9 +333,9 @@ impl Binder<'_> {
                     missing,
                     cascade,
                 };
-                bound_ddl(ddl, "DROP TYPE")
+                (ddl, "DROP TYPE")
             }
-            ast::ObjectType::Index => bound_ddl(
+            ast::ObjectType::Index => (
                 Ddl::DropIndexes {
                     indexes: found.indexes,
                     missing,
@@ -316,21 +343,42 @@ impl Binder<'_> {
                 },
                 "DROP INDEX",
             ),
-            ast::ObjectType::Sequence => bound_ddl(
+            ast::ObjectType::Sequence => (
                 Ddl::DropSequences {
                     sequences: found.sequences,
                     missing,
                 },
                 "DROP SEQUENCE",
             ),
-            _ => bound_ddl(
+            _ => (
                 Ddl::DropEnums {
                     enums: found.enums,
                     missing,
                 },
                 "DROP TYPE",
             ),
-        })
+        };
+        Ok(bound_ddl(
+            self.drop_with_dependents(ddl, dependents, cascade)?,
+            tag,
+        ))
+    }
+
+    /// Returns what depends on the dropped types, sequences and indexes. The executor finds the
+    /// dependents of tables.
+    fn dependents(&self, dropped: &DropTargets) -> Result<Vec<Dependent>, DbError> {
+        let composites = dropped.tables.iter().filter(|table| table.is_type);
+        let types = composites.map(|table| Type::Row(table.row_type()));
+        let types = types.chain(dropped.enums.iter().map(|labels| Type::Enum(labels.id)));
+        let mut found: Vec<Dependent> = types.flat_map(|ty| self.type_dependents(ty)).collect();
+        found.retain(|dependent| dropped.tables.iter().all(|t| t.id != dependent.table.id));
+        for sequence in &dropped.sequences {
+            found.extend(self.sequence_dependents(sequence)?);
+        }
+        for (table, name) in &dropped.indexes {
+            found.extend(self.index_dependents(table, name));
+        }
+        Ok(found)
     }
 
     fn drop_schemas(
@@ -471,6 +519,12 @@ impl Binder<'_> {
         } in table_names
         {
             let table = self.existing_table(name)?;
+            if *only && table.partitioned.is_some() {
+                return Err(DbError::postgres(
+                    "42809",
+                    "cannot truncate only a partitioned table",
+                ));
+            }
             let has_children = super::inherit::descendants(self.catalog, &table).len() > 1;
             reject_if(
                 *only && has_children,
@@ -506,10 +560,18 @@ impl Binder<'_> {
                 .iter()
                 .flat_map(|t| super::descendants(self.catalog, t));
             let ids: Vec<RelationId> = members.map(|table| table.id).collect();
+            // A foreign key to a partitioned table references each of its partitions.
+            let is_truncated = |id: RelationId| {
+                ids.contains(&id)
+                    || self.catalog.table(id).is_some_and(|parent| {
+                        let mut partitions = super::descendants(self.catalog, &parent).into_iter();
+                        parent.partitioned.is_some() && partitions.any(|t| ids.contains(&t.id))
+                    })
+            };
             let mut added = self.catalog.all_tables();
             added.retain(|table| {
                 let mut keys = table.foreign_keys.iter();
-                !ids.contains(&table.id) && keys.any(|key| ids.contains(&key.parent))
+                !ids.contains(&table.id) && keys.any(|key| is_truncated(key.parent))
             });
             if added.is_empty() {
                 return;

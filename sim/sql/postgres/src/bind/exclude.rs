@@ -69,8 +69,7 @@ impl Binder<'_> {
             Some(name) => ident(name),
             None => {
                 let display_name: Vec<&str> = keys.iter().map(|(name, ..)| &**name).collect();
-                let base = format!("{}_{}_excl", new.table.name, display_name.join("_"));
-                self.choose_name(new, &base)
+                self.choose_name(new, &display_name.join("_"), "excl")
             }
         };
         new.table.exclusions.push(Exclusion {

@@ -349,7 +349,23 @@ impl Binder<'_> {
                 let typed = self.expr(inner)?;
                 self.negate(typed, at)
             }
-            UnaryOperator::Plus => self.expr(inner),
+            UnaryOperator::Plus => {
+                let typed = self.expr(inner)?;
+                match typed.ty {
+                    Type::Int2
+                    | Type::Int4
+                    | Type::Int8
+                    | Type::Numeric
+                    | Type::Float4
+                    | Type::Float8 => Ok(typed),
+                    Type::Unknown => self.require_type(typed, Type::Float8, "+"),
+                    ty => error(
+                        "42883",
+                        format!("operator does not exist: + {}", self.type_name(ty)),
+                        at,
+                    ),
+                }
+            }
             UnaryOperator::BitwiseNot => {
                 let typed = self.expr(inner)?;
                 match typed.ty {

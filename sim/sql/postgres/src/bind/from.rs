@@ -90,10 +90,26 @@ impl Binder<'_> {
             // A LATERAL right side can reference the left side.
             let outside = self.level().names.clone();
             self.level().names = outside.clone().join(names.clone());
+            let known = self.level().column_refs.len();
             let right = self.table_factor(relation);
             self.level().names = outside;
             let (right, right_names) = right?;
             let (kind, constraint) = join_kind(join_operator, self.begin)?;
+            let level = self.level();
+            let mut references = level.column_refs[known..].iter();
+            if matches!(kind, Join::Right | Join::Full)
+                && let Some((entry, _, at)) =
+                    references.find(|r| names.tables.contains(&(r.0 as usize)))
+            {
+                let alias = &level.range[*entry as usize].alias;
+                let message =
+                    format!("invalid reference to FROM-clause entry for table \"{alias}\"");
+                let detail =
+                    "The combining JOIN type must be INNER or LEFT for a LATERAL reference.";
+                return Err(DbError::postgres("42P10", message)
+                    .with_detail(detail)
+                    .at(*at));
+            }
             let (on, joined_names) = self.join_constraint(kind, constraint, names, right_names)?;
             names = joined_names;
             from = From::Join {

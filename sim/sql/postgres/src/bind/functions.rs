@@ -62,6 +62,7 @@ fn text_functions(name: &str) -> Vec<Candidate> {
         "char_length" | "character_length" => vec![pure(&[Text], Int4, F::Length)],
         "octet_length" => vec![
             pure(&[Text], Int4, F::OctetLength),
+            pure(&[Type::Char], Int4, F::OctetLength),
             pure(&[Bytea], Int4, F::ByteLength),
         ],
         "substring" => vec![

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, PostgresVersion};
 use sqlparser::ast::{AlterColumnOperation, AlterTableOperation, TableConstraint};
 
 use super::inherit::column_map;
@@ -122,6 +122,34 @@ impl Binder<'_> {
                 let mut attached = child.indexes.iter().filter(|i| i.parent == Some(index.id));
                 attached.any(|own| self.is_complete(child, own))
             })
+    }
+
+    /// Rejects a foreign key on a partitioned table that would not hold for all of its rows.
+    pub(super) fn check_partitioned_constraint(
+        &self,
+        table: &Table,
+        operation: &AlterTableOperation,
+        only: bool,
+    ) -> Result<(), DbError> {
+        let AlterTableOperation::AddConstraint {
+            constraint: TableConstraint::ForeignKey(key),
+            not_valid,
+        } = operation
+        else {
+            return Ok(());
+        };
+        let action = match () {
+            () if table.partitioned.is_none() => return Ok(()),
+            () if only => "use ONLY for",
+            () if *not_valid && !self.is_at_least(PostgresVersion::V18) => "add NOT VALID",
+            () => return Ok(()),
+        };
+        let message = format!(
+            "cannot {action} foreign key on partitioned table \"{}\" referencing relation \"{}\"",
+            table.name,
+            super::table::last_ident(&key.foreign_table)
+        );
+        Err(DbError::postgres("42809", message))
     }
 
     /// Rejects an action whose effect on the parents or children of a table is not modeled.

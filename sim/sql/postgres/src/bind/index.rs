@@ -104,8 +104,7 @@ impl Binder<'_> {
             Some(name) => self.split_name(name, at)?.1,
             None => {
                 let mut new = NewTable::new((*table).clone());
-                let base = format!("{}_{}_idx", table.name, parts.join("_"));
-                self.choose_name(&mut new, &base)
+                self.choose_name(&mut new, &parts.join("_"), "idx")
             }
         };
         let index = Index {

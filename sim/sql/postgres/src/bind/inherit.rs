@@ -11,10 +11,12 @@ use super::access::{self, NoHost};
 use crate::plan::catalog::{Catalog, Table};
 use crate::plan::cost::{OrderKey, UNKNOWN_VALUE, build_access_paths};
 use crate::plan::expr::{Compare, Comparison, Expr, Scope, compare, eval};
-use crate::plan::partition::{Bound, Partitioning};
+use crate::plan::partition::{Bound, PartitionKey};
 use crate::plan::query::{
     Conjunct, From, KeyCondition, KeyOp, Member, RangeKind, RescanCandidate, Source,
 };
+use crate::plan::types::Type;
+use crate::plan::types::key::{is_indexed_in_order, normalize};
 use crate::plan::walk;
 
 /// Maps each column of a table to its position in a descendant, by name. Returns `None` if the
@@ -92,7 +94,7 @@ impl Binder<'_> {
                 continue;
             }
             let conditions = access::conditions(source, i);
-            let tables = self.prune_members(&table, i as u32, &conditions);
+            let tables = self.prune_members(&table, &table, i as u32, &conditions);
             if let [only] = &tables[..]
                 && only.id == table.id
             {
@@ -117,9 +119,11 @@ impl Binder<'_> {
         }
     }
 
-    /// Returns a table and those of its descendants that may contain rows matching the conditions.
+    /// Returns a table and those of its descendants that may contain rows matching the conditions,
+    /// which refer to the columns of its ancestor `root`.
     fn prune_members(
         &mut self,
+        root: &Table,
         table: &Arc<Table>,
         entry: u32,
         conditions: &[Conjunct],
@@ -128,7 +132,11 @@ impl Binder<'_> {
             return descendants(self.catalog, table);
         };
         let mut all = vec![Arc::clone(table)];
-        let keys = self.pruning_conditions(partitioning, entry, conditions);
+        let mut key = partitioning.keys[0].clone();
+        if let Some(map) = column_map(table, root) {
+            super::partition::remap_columns(&mut key.expr, &map);
+        }
+        let keys = self.pruning_conditions(&key, entry, conditions);
         let children = self.catalog.children(table.id);
         let others: Vec<&Bound> = children
             .iter()
@@ -140,7 +148,7 @@ impl Binder<'_> {
                 None => true,
             };
             if may_contain {
-                all.extend(self.prune_members(child, entry, conditions));
+                all.extend(self.prune_members(root, child, entry, conditions));
             }
         }
         all
@@ -148,22 +156,22 @@ impl Binder<'_> {
 }
 
 impl Binder<'_> {
-    /// Returns the conditions on the first partition key whose operands are constant for the
+    /// Returns the conditions on a partition key whose operands are constant for the
     /// statement and known at plan time.
     fn pruning_conditions(
         &mut self,
-        partitioning: &Partitioning,
+        key: &PartitionKey,
         entry: u32,
         conditions: &[Conjunct],
     ) -> Vec<(KeyOp, Value)> {
-        let Some(key) = partitioning.keys.first() else {
-            return Vec::new();
-        };
+        let is_ordered = is_indexed_in_order(key.ty) && !matches!(key.ty, Type::Enum(_));
         let found: Vec<KeyCondition> = access::conditions_on(&key.expr, entry, conditions);
         let mut translated = Vec::with_capacity(found.len());
         for condition in found {
-            if let Some(value) = self.constant_value(&condition.operand) {
-                translated.push((condition.op, value));
+            if (is_ordered || matches!(condition.op, KeyOp::Eq | KeyOp::Any | KeyOp::IsNull))
+                && let Some(value) = self.constant_value(&condition.operand)
+            {
+                translated.push((condition.op, normalize(value, key.ty)));
             }
         }
         translated

@@ -57,7 +57,7 @@ impl Binder<'_> {
             let typed = self.any_operand(arg.clone())?;
             parts.push(if i % 2 == 0 {
                 Expr::Call {
-                    function: Function::Output(typed.ty),
+                    function: Function::JsonKey(typed.ty),
                     args: vec![typed.expr],
                 }
             } else {

@@ -40,6 +40,7 @@ mod datatype;
 mod ddl;
 mod deparse;
 mod depend;
+mod dependents;
 mod exclude;
 mod expr;
 mod from;
@@ -60,6 +61,7 @@ mod predicate;
 mod pull_up;
 mod query;
 mod record;
+mod recursion;
 mod returning;
 mod retype;
 mod routine;
@@ -74,6 +76,7 @@ mod trigger;
 pub mod variables;
 mod version;
 mod view;
+mod window_order;
 mod write;
 
 pub(crate) use datatype::array_of;
@@ -215,6 +218,9 @@ fn bind_once(statement: &Statement, binder: &mut Binder<'_>) -> Result<Plan, Pla
         StatementKind::Data(tree) => binder.bind_or_record(|this| this.statement(tree)),
         StatementKind::Schema(ddl) => binder.bind_or_record(|this| this.schema_statement(ddl)),
         StatementKind::Do(block) => {
+            block
+                .body
+                .check_returns(crate::parse::plpgsql::ResultKind::Void)?;
             let (kind, columns, tag) = binder.do_block(block);
             return Ok(binder.finish(kind, columns, tag)?);
         }

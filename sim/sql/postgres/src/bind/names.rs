@@ -259,6 +259,14 @@ impl Binder<'_> {
         {
             return unsupported(format!("RETURNING {table}, which is also a variable"), at);
         }
+        let is_rival = |other: &usize| *other != entry && *level.range[*other].alias == *table;
+        if level.returning.is_none() && level.names.tables.iter().any(is_rival) {
+            return error(
+                "42P09",
+                format!("table reference \"{table}\" is ambiguous"),
+                at,
+            );
+        }
         let columns = &level.range[entry].columns;
         let dropped = |i: usize| match &level.range[entry].kind {
             RangeKind::Table(t) => t.columns[i].dropped,

@@ -11,12 +11,13 @@ use super::inherit::column_map;
 use super::names::{ExprContext, Level};
 use super::table::NewTable;
 use super::{Binder, error, ident, reject_if, start_offset, unsupported};
-use crate::plan::catalog::{Index, RelationId, Table};
+use crate::plan::catalog::{Index, RelationId, TEMPORARY, Table};
 use crate::plan::ddl::{AlterTable, NewForeignKey};
 use crate::plan::expr::{Expr, Scope, eval};
 use crate::plan::partition::{Bound, PartitionKey, Partitioning, RangeDatum, Strategy};
-use crate::plan::types::Type;
 use crate::plan::types::coerce::Context;
+use crate::plan::types::key::{is_indexed_in_order, normalize};
+use crate::plan::types::{DeclaredType, Type};
 
 impl Binder<'_> {
     /// Copies the columns and constraints that a new table inherits.
@@ -54,7 +55,11 @@ impl Binder<'_> {
                 if new.table.column(&column.name).is_some() {
                     return unsupported("columns of the same name from several parents", at);
                 }
-                new.table.columns.push(column.clone());
+                let mut column = column.clone();
+                if column.identity.take().is_some() {
+                    (column.default, column.sequence) = (None, None);
+                }
+                new.table.columns.push(column);
             }
             let map: Vec<usize> = parent
                 .columns
@@ -124,12 +129,19 @@ impl Binder<'_> {
             };
             let is_opaque = column.is_some_and(|c| table.columns[c].unmodeled.is_some());
             let is_caseless = crate::plan::types::citext::is_caseless(typed.ty);
-            reject_if(is_opaque || is_caseless, "a partition key of this type", at)?;
+            let is_unordered = strategy == Strategy::Range
+                && (matches!(typed.ty, Type::Enum(_)) || !is_indexed_in_order(typed.ty));
+            reject_if(
+                is_opaque || is_caseless || is_unordered,
+                "a partition key of this type",
+                at,
+            )?;
             if column.is_some_and(|c| table.columns[c].generated.is_some()) {
                 return error("42P17", "cannot use generated column in partition key", at);
             }
             keys.push(PartitionKey {
                 ty: typed.ty,
+                modifier: typed.modifier,
                 expr: typed.expr,
                 column,
                 text: match tree {
@@ -211,6 +223,7 @@ impl Binder<'_> {
         for column in parent.columns.iter().filter(|c| !c.dropped) {
             new.table.columns.push(column.clone());
         }
+        check_persistence(&parent, &new.table, at)?;
         let map: Vec<usize> = parent
             .columns
             .iter()
@@ -262,13 +275,12 @@ impl Binder<'_> {
             .iter()
             .map(|k| k.column.map_or("expr", |c| &*new.table.columns[c].name))
             .collect();
-        let base = if index.primary {
-            format!("{}_pkey", new.table.name)
-        } else {
-            let suffix = if index.constraint { "key" } else { "idx" };
-            format!("{}_{}_{suffix}", new.table.name, names.join("_"))
+        let (columns, label) = match (index.primary, index.constraint) {
+            (true, _) => (String::new(), "pkey"),
+            (false, true) => (names.join("_"), "key"),
+            (false, false) => (names.join("_"), "idx"),
         };
-        index.name = self.choose_name(new, &base).into();
+        index.name = self.choose_name(new, &columns, label).into();
         index
     }
 
@@ -429,6 +441,18 @@ impl Binder<'_> {
                 }
             });
         }
+        for pair in edges.windows(2).filter(|pair| pair[0] != pair[1]) {
+            let name = match pair[0] {
+                RangeDatum::Min => "MINVALUE",
+                RangeDatum::Max => "MAXVALUE",
+                RangeDatum::Value(_) => continue,
+            };
+            return error(
+                "42804",
+                format!("every bound following {name} must also be {name}"),
+                at,
+            );
+        }
         Ok(edges)
     }
 
@@ -437,7 +461,9 @@ impl Binder<'_> {
         let typed = self.in_level(Level::new(ExprContext::Clause("partition bound")), |this| {
             this.expr(tree)
         })?;
-        let Some(typed) = self.coerce(typed, key.ty, Context::Assignment)? else {
+        let (ty, modifier) = (key.ty, key.modifier);
+        let Some(typed) = self.coerce(typed, DeclaredType { ty, modifier }, Context::Assignment)?
+        else {
             return error(
                 "42804",
                 format!(
@@ -448,7 +474,8 @@ impl Binder<'_> {
                 at,
             );
         };
-        Ok(eval(&typed.expr, &Scope::empty(&[]), &mut NoHost)?.into_owned())
+        let value = eval(&typed.expr, &Scope::empty(&[]), &mut NoHost)?.into_owned();
+        Ok(normalize(value, ty))
     }
 
     /// Binds `ATTACH PARTITION`.
@@ -544,6 +571,7 @@ impl Binder<'_> {
         if parent.triggers.iter().any(|t| t.each_row) {
             return unsupported("row triggers on partitioned tables", at);
         }
+        self.check_attachable(parent, &table, at)?;
         let bound = self.partition_bound(parent, &table.name, Some(bound), at)?;
         let map = match column_map(parent, &table) {
             Some(map) => map.to_vec(),
@@ -581,6 +609,62 @@ impl Binder<'_> {
         })
     }
 
+    /// Checks that the constraints and triggers of a table allow it to become a partition.
+    fn check_attachable(
+        &self,
+        parent: &Table,
+        table: &Arc<Table>,
+        at: usize,
+    ) -> Result<(), DbError> {
+        check_persistence(parent, table, at)?;
+        for check in &parent.checks {
+            let mut expr = check.expr.clone();
+            if let Some(map) = column_map(parent, table) {
+                remap_columns(&mut expr, &map);
+            }
+            if table
+                .checks
+                .iter()
+                .any(|own| own.name == check.name && own.expr != expr)
+            {
+                let message = format!(
+                    "child table \"{}\" has different definition for check constraint \"{}\"",
+                    table.name, check.name
+                );
+                return Err(DbError::postgres("42804", message));
+            }
+        }
+        let members = super::descendants(self.catalog, table);
+        let mut keys = parent.foreign_keys.iter();
+        let is_referenced = keys.any(|key| members.iter().any(|member| member.id == key.parent));
+        reject_if(
+            is_referenced,
+            "attaching a table that its new parent references",
+            at,
+        )?;
+        for trigger in &table.triggers {
+            if trigger.each_row && (trigger.old_table.is_some() || trigger.new_table.is_some()) {
+                let message = format!(
+                    "trigger \"{}\" prevents table \"{}\" from becoming a partition",
+                    trigger.name, table.name
+                );
+                return Err(DbError::postgres("0A000", message));
+            }
+            if parent
+                .unmodeled
+                .iter()
+                .any(|o| o.is_row_trigger && o.name == trigger.name)
+            {
+                return Err(super::trigger::duplicate_trigger(
+                    &trigger.name,
+                    table,
+                    "already exists",
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Binds `DETACH PARTITION`.
     pub(super) fn detach(
         &mut self,
@@ -609,6 +693,17 @@ impl Binder<'_> {
         }
         Ok(AlterTable::Detach { partition: table })
     }
+}
+
+/// Rejects a temporary partition of a permanent table, and the reverse.
+fn check_persistence(parent: &Table, partition: &Table, at: usize) -> Result<(), DbError> {
+    let is_temporary = |table: &Table| table.schema.starts_with(TEMPORARY);
+    let differs = is_temporary(parent) != is_temporary(partition);
+    reject_if(
+        differs,
+        "temporary and permanent tables in one partition tree",
+        at,
+    )
 }
 
 /// Renumbers the column references of an expression over a table's row according to `map`.

@@ -209,6 +209,15 @@ impl<'c> Binder<'c> {
             *slot = Some(typed.expr);
         }
         query.with_ties = tail.with_ties;
+        if tail.with_ties
+            && tail
+                .locks
+                .iter()
+                .any(|lock| lock.wait_policy == crate::plan::query::LockWaitPolicy::Skip)
+        {
+            let message = "SKIP LOCKED and WITH TIES options cannot be used together";
+            return Err(DbError::postgres("42601", message));
+        }
         if tail.with_ties && query.sort.is_empty() {
             return error(
                 "42601",
@@ -280,6 +289,8 @@ impl<'c> Binder<'c> {
         for row in rows {
             let mut typed = Vec::with_capacity(row.content.len());
             for tree in &row.content {
+                let is_star = matches!(tree, ast::Expr::QualifiedWildcard(..));
+                reject_if(is_star, "* in VALUES", start_offset(tree, self.begin))?;
                 typed.push(self.in_context(ExprContext::Clause("VALUES"), |this| this.expr(tree))?);
             }
             if bound
@@ -401,6 +412,9 @@ impl<'c> Binder<'c> {
                     );
                 }
             };
+            if !(all && op == SetOp::Union) {
+                super::select::require_equality(ty, column_offset(left, i).unwrap_or(self.begin))?;
+            }
             for (query, arm) in [(&mut left_query, left), (&mut right_query, right)] {
                 let at = column_offset(arm, i).unwrap_or(self.begin);
                 convert_column(query, i, ty.into(), at, self)?;

@@ -244,6 +244,7 @@ impl Binder<'_> {
         }
         let mut object = Unmodeled::new(outline.kind, name, &description, reason);
         object.events = outline.events;
+        object.is_row_trigger = outline.is_row_trigger;
         let is_column = |word: &&Arc<str>| table.is_some_and(|t| t.column(word).is_some());
         object.columns = outline.words.iter().filter(is_column).cloned().collect();
         object.leading = outline.leading.iter().find(is_column).cloned();

@@ -14,6 +14,17 @@ use crate::plan::types::coerce::Context;
 use crate::plan::types::{DeclaredType, Modifier, Type};
 use crate::plan::walk;
 
+/// Returns 42602 if an enum label is longer than a name.
+pub(super) fn check_label(label: &str) -> Result<(), DbError> {
+    match crate::plan::qualified::truncate(label) == label {
+        true => Ok(()),
+        false => Err(DbError::postgres(
+            "42602",
+            format!("invalid enum label \"{label}\""),
+        )),
+    }
+}
+
 impl Binder<'_> {
     /// Binds `ALTER TYPE .. ADD VALUE` and `ALTER TYPE .. RENAME TO` of an enum type.
     pub(super) fn alter_type(&mut self, alter: &ast::AlterType) -> Result<BoundStatement, DbError> {
@@ -49,6 +60,7 @@ impl Binder<'_> {
             Some(ast::AlterTypeAddValuePosition::Before(label)) => Some(label_position(label)?),
             Some(ast::AlterTypeAddValuePosition::After(label)) => Some(label_position(label)? + 1),
         };
+        check_label(&new.value.value)?;
         let label = new.value.value.as_str().into();
         let if_not_exists = new.if_not_exists;
         let ddl = Ddl::AddLabel {
@@ -76,6 +88,9 @@ impl Binder<'_> {
             "changing the type of a generated column",
             at,
         )?;
+        if definition.identity.is_some() {
+            super::table::check_identity_type(declared.ty)?;
+        }
         self.depend_on_column(table, definition);
         reject_if(
             definition.domain.is_some(),

@@ -65,6 +65,7 @@ impl Binder<'_> {
             source: "".into(),
             body: Body::Sql(Arc::default()),
         };
+        check_polymorphic_result(create)?;
         for arg in create.args.iter().flatten() {
             self.argument(&mut routine, arg, at)?;
         }
@@ -231,13 +232,6 @@ impl Binder<'_> {
                 }
             }
         };
-        let polymorphic = |arg: &Argument| !matches!(arg.ty, ArgumentType::Declared(_));
-        if let Returns::Value(ty) = routine.returns
-            && !matches!(ty, ArgumentType::Declared(_))
-            && !routine.args.iter().any(polymorphic)
-        {
-            return error("42P13", "cannot determine result data type", at);
-        }
         Ok(())
     }
 
@@ -265,7 +259,7 @@ impl Binder<'_> {
         )
     }
 
-    /// Binds the body. Returns the error of an SQL body that names a missing object.
+    /// Binds the body. Returns the error that `check_function_bodies` would report.
     fn function_body(
         &mut self,
         routine: &mut Routine,
@@ -297,7 +291,14 @@ impl Binder<'_> {
             None => e,
         };
         routine.body = match language.as_str() {
-            "plpgsql" => Body::Plpgsql(Arc::new(plpgsql::parse(text).map_err(relocate)?)),
+            "plpgsql" => {
+                let block = plpgsql::parse(text).map_err(relocate)?;
+                body_error = block.check_returns(self.result_kind(routine)).err();
+                if body_error.is_none() && !self.catalog.is_loading() {
+                    body_error = block.check_syntax().err();
+                }
+                Body::Plpgsql(Arc::new(block))
+            }
             "sql" if routine.is_trigger() => {
                 return error("42P13", "SQL functions cannot return type trigger", at);
             }
@@ -319,6 +320,17 @@ impl Binder<'_> {
             }
         };
         Ok(body_error)
+    }
+
+    fn result_kind(&self, routine: &Routine) -> plpgsql::ResultKind {
+        let has_outputs = !routine.outputs.is_empty();
+        match routine.returns {
+            Returns::Rows(_) => plpgsql::ResultKind::Set { has_outputs },
+            Returns::Void if self.is_procedure() => plpgsql::ResultKind::Procedure,
+            Returns::Void => plpgsql::ResultKind::Void,
+            _ if has_outputs => plpgsql::ResultKind::Outputs,
+            _ => plpgsql::ResultKind::Value,
+        }
     }
 
     /// Analyzes the statements of an SQL function, as the server does when it creates the function.
@@ -664,6 +676,36 @@ pub fn argument_variables(routine: &Routine, types: &[Type]) -> Variables {
         columns_first: true,
         numbered: types.len(),
     }
+}
+
+/// Returns 42P13 if the arguments do not determine a polymorphic result type (manual, "Polymorphic
+/// Types").
+fn check_polymorphic_result(create: &ast::CreateFunction) -> Result<(), DbError> {
+    // Whether a type belongs to the `anycompatible` family, and whether it is a range.
+    let classify = |ty: &DataType| match ty.to_string().to_ascii_lowercase().as_str() {
+        "anyelement" | "anyarray" | "anynonarray" | "anyenum" => Some((false, false)),
+        "anyrange" | "anymultirange" => Some((false, true)),
+        "anycompatible" | "anycompatiblearray" | "anycompatiblenonarray" => Some((true, false)),
+        "anycompatiblerange" | "anycompatiblemultirange" => Some((true, true)),
+        _ => None,
+    };
+    let args = create.args.iter().flatten();
+    let (outputs, inputs): (Vec<_>, Vec<_>) =
+        args.partition(|arg| arg.mode == Some(ast::ArgMode::Out));
+    let declared = create.return_type.iter().map(|result| match result {
+        ast::FunctionReturnType::DataType(ty) | ast::FunctionReturnType::SetOf(ty) => ty,
+    });
+    let results = declared.chain(outputs.iter().map(|arg| &arg.data_type));
+    for (family, needs_range) in results.filter_map(classify) {
+        let mut inputs = inputs.iter().filter_map(|arg| classify(&arg.data_type));
+        if !inputs.any(|(other, is_range)| other == family && (is_range || !needs_range)) {
+            return Err(DbError::postgres(
+                "42P13",
+                "cannot determine result data type",
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the content of a string literal and its start offset.

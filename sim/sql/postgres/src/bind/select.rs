@@ -108,7 +108,11 @@ impl Binder<'_> {
             access_paths: None,
             rescan: None,
         };
-        let windows = std::mem::take(&mut level.windows);
+        let mut windows = std::mem::take(&mut level.windows);
+        if windows.len() > 1 {
+            let keys = sort.iter().map(|key| exprs[key.target].clone()).collect();
+            super::window_order::sort_windows(&mut windows, &mut exprs, keys);
+        }
         let streams = grouping.is_none() && windows.is_empty() && distinct == Distinct::No;
         let order: Vec<OrderKey> = sort
             .iter()
@@ -217,7 +221,7 @@ impl Binder<'_> {
         let ast::Expr::Function(f) = tree else {
             return self.expr(tree);
         };
-        if !self.is_scalar_srf(&f.name) {
+        if !self.is_scalar_srf(&f.name) || f.over.is_some() || f.filter.is_some() {
             return self.expr(tree);
         }
         let at = start_offset(tree, self.begin);
@@ -435,6 +439,7 @@ impl Binder<'_> {
                 Some(i) => targets.list[i].clone(),
                 None => self.group_key(tree, targets)?,
             };
+            require_equality(key.ty, start_offset(tree, self.begin))?;
             self.check_group_key(&key.expr, start_offset(tree, self.begin))?;
             if keys.iter().all(|(other, _)| *other != key.expr) {
                 keys.push((key.expr, key.ty));
@@ -567,16 +572,7 @@ impl Binder<'_> {
                     );
                 }
                 for typed in &targets.list[..visible] {
-                    if matches!(typed.ty, Type::Json | Type::Xid) {
-                        return error(
-                            "42883",
-                            format!(
-                                "could not identify an equality operator for type {}",
-                                typed.ty.name()
-                            ),
-                            typed.at,
-                        );
-                    }
+                    require_equality(typed.ty, typed.at)?;
                 }
                 Ok(Distinct::All)
             }
@@ -637,6 +633,15 @@ impl Binder<'_> {
             ),
         ))
     }
+}
+
+/// Returns 42883 if the values of a type cannot be grouped.
+pub(super) fn require_equality(ty: Type, at: usize) -> Result<(), DbError> {
+    if matches!(ty, Type::Json | Type::Array(Type::Json)) {
+        let message = format!("could not identify an equality operator for type {ty}");
+        return error("42883", message, at);
+    }
+    Ok(())
 }
 
 /// Splits a condition at its top-level ANDs.

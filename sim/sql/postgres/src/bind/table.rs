@@ -15,7 +15,7 @@ use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Column, Identity, OnCommit, RelationId, Sequence, TEMPORARY, Table};
 use crate::plan::ddl::{Ddl, NewForeignKey};
 use crate::plan::expr::{Expr, HostFunction, Volatility};
-use crate::plan::qualified::{full_name, quote_identifier};
+use crate::plan::qualified::{full_name, generated_name, quote_identifier};
 use crate::plan::types::coerce::Context;
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
@@ -196,10 +196,14 @@ impl Binder<'_> {
             "column names with AS",
             self.begin,
         )?;
-        for column in &query.columns {
-            new.table
-                .columns
-                .push(bare_column(&column.name, column.ty.into()));
+        for (i, column) in query.columns.iter().enumerate() {
+            if new.table.column(&column.name).is_some() {
+                let message = format!("column \"{}\" specified more than once", column.name);
+                return Err(DbError::postgres("42701", message));
+            }
+            let (ty, modifier) = (column.ty, query.column_modifier(i));
+            let declared = DeclaredType { ty, modifier };
+            new.table.columns.push(bare_column(&column.name, declared));
         }
         Ok(query)
     }
@@ -225,6 +229,10 @@ impl Binder<'_> {
                 at,
             );
         }
+        if ["tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"].contains(&&*folded) {
+            let message = format!("column name \"{folded}\" conflicts with a system column name");
+            return Err(DbError::postgres("42701", message));
+        }
         let serial = match data_type.to_string().to_ascii_lowercase().as_str() {
             "serial" | "serial4" => Some(Type::Int4),
             "bigserial" | "serial8" => Some(Type::Int8),
@@ -237,6 +245,7 @@ impl Binder<'_> {
             None => self.typed_column(&folded, data_type, at)?,
         };
         new.table.columns.push(column);
+        check_option_conflicts(def, serial.is_some(), &new.table.name)?;
         if let Some(ty) = serial {
             self.add_owned_sequence(new, index, ty, &[])?;
         }
@@ -262,10 +271,11 @@ impl Binder<'_> {
         }
         match self.attempt(|this| this.data_type(ty, at))? {
             Ok(declared) => column.declared = declared,
-            Err(_) => make_opaque(
-                &mut column,
-                &format!("the type {}", ty.to_string().to_lowercase()),
-            ),
+            Err(_) => {
+                let name = ty.to_string().to_lowercase();
+                make_opaque(&mut column, &format!("the type {name}"));
+                column.unmodeled_type = Some(name.into());
+            }
         }
         Ok(column)
     }
@@ -315,6 +325,9 @@ impl Binder<'_> {
                             return unsupported("this generated column", at);
                         }
                     };
+                    if new.table.columns[index].unmodeled.is_none() {
+                        check_identity_type(declared.ty)?;
+                    }
                     let options = sequence_options.as_deref().unwrap_or_default();
                     self.add_owned_sequence(new, index, declared.ty, options)?;
                     new.table.columns[index].identity = Some(identity);
@@ -343,11 +356,10 @@ impl Binder<'_> {
         ty: Type,
         options: &[ast::SequenceOptions],
     ) -> Result<(), DbError> {
-        let column_name = &new.table.columns[column].name;
-        let base = format!("{}_{column_name}_seq", new.table.name);
+        let column_name = &Arc::clone(&new.table.columns[column].name);
         let name = match crate::parse::schema::sequence_name(self.statement_text(), column_name) {
             Some(name) => name.to_string(),
-            None => self.choose_name(new, &base),
+            None => self.choose_name(new, column_name, "seq"),
         };
         let mut sequence = self.sequence(&new.table.schema, &name, ty, options)?;
         sequence.owner = Some((RelationId(0), column));
@@ -395,6 +407,7 @@ impl Binder<'_> {
                     .at(at),
                     _ => e,
                 })?;
+                reject_subqueries(&typed, "DEFAULT expression")?;
                 let ty = typed.ty;
                 match this.coerce(typed, column.declared, Context::Assignment)? {
                     Some(typed) => Ok(typed.expr),
@@ -504,22 +517,35 @@ impl Binder<'_> {
             let at = this.begin;
             let (_, names) = this.table_item(&table, &table.name.clone(), None, at)?;
             this.level().names = names;
-            this.expr(tree)
+            let mut typed = this.expr(tree)?;
+            reject_subqueries(&typed, description.trim_end_matches('s'))?;
+            let mut reads_system_column = false;
+            walk::expr(&mut typed.expr, 0, &mut |e, _| {
+                reads_system_column |= matches!(e, Expr::System { .. });
+                true
+            });
+            reject_if(
+                reads_system_column,
+                &format!("system columns in {description}"),
+                typed.at,
+            )?;
+            Ok(typed)
         })
     }
 
-    /// Chooses and reserves an unused name, appending a number to `base` if necessary.
-    pub(super) fn choose_name(&self, new: &mut NewTable, base: &str) -> String {
+    /// Chooses and reserves an unused name for an object of the table. `columns` names its columns,
+    /// and a number is appended to `label` if necessary.
+    pub(super) fn choose_name(&self, new: &mut NewTable, columns: &str, label: &str) -> String {
         let taken = |name: &str| {
             let schema = Some(&*new.table.schema);
             new.used_names.iter().any(|t| t == name)
                 || self.catalog.relation(schema, name).is_some()
         };
-        let mut name = base.to_owned();
+        let mut name = generated_name(&new.table.name, columns, label);
         let mut number = 0;
         while taken(&name) {
             number += 1;
-            name = format!("{base}{number}");
+            name = generated_name(&new.table.name, columns, &format!("{label}{number}"));
         }
         new.used_names.push(name.clone());
         name
@@ -537,6 +563,69 @@ impl Binder<'_> {
     }
 }
 
+/// Returns 0A000 if an expression that is stored in the catalog contains a subquery.
+pub(super) fn reject_subqueries(typed: &super::Typed, place: &str) -> Result<(), DbError> {
+    let mut found = false;
+    walk::expr(&mut typed.expr.clone(), 0, &mut |e, _| {
+        found |= matches!(
+            e,
+            Expr::Subquery(_) | Expr::Exists(_) | Expr::ArraySubquery(_) | Expr::AnyOfRows { .. }
+        );
+        !found
+    });
+    match found {
+        true => error("0A000", format!("cannot use subquery in {place}"), typed.at),
+        false => Ok(()),
+    }
+}
+
+/// Returns 22023 unless an identity column can have this type.
+pub(super) fn check_identity_type(ty: Type) -> Result<(), DbError> {
+    if !matches!(ty, Type::Int2 | Type::Int4 | Type::Int8) {
+        let message = "identity column type must be smallint, integer, or bigint";
+        return Err(DbError::postgres("22023", message));
+    }
+    Ok(())
+}
+
+/// Returns 42601 if the options of a column contradict each other.
+fn check_option_conflicts(
+    def: &ast::ColumnDef,
+    is_serial: bool,
+    table: &str,
+) -> Result<(), DbError> {
+    let (mut defaults, mut identities, mut expressions) = (u32::from(is_serial), 0_u32, 0_u32);
+    let (mut null, mut not_null) = (false, is_serial);
+    for each in &def.options {
+        match &each.option {
+            ColumnOption::Null => null = true,
+            ColumnOption::NotNull => not_null = true,
+            ColumnOption::Default(_) => defaults += 1,
+            ColumnOption::Generated {
+                generation_expr: Some(_),
+                ..
+            } => expressions += 1,
+            ColumnOption::Generated { .. } => identities += 1,
+            _ => {}
+        }
+    }
+    let problem = match (defaults, identities, expressions) {
+        (2.., _, _) => "multiple default values specified",
+        (_, 2.., _) => "multiple identity specifications",
+        (_, _, 2..) => "multiple generation clauses specified",
+        (1, 1, _) => "both default and identity specified",
+        (1, _, 1) => "both default and generation expression specified",
+        (_, 1, 1) => "both identity and generation expression specified",
+        _ if null && (not_null || identities > 0) => "conflicting NULL/NOT NULL declarations",
+        _ => return Ok(()),
+    };
+    let message = format!(
+        "{problem} for column \"{}\" of table \"{table}\"",
+        ident(&def.name)
+    );
+    error("42601", message, start_of(def.name.span))
+}
+
 pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
     Column {
         name: name.into(),
@@ -552,6 +641,7 @@ pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
         dropped: false,
         domain: None,
         unmodeled: None,
+        unmodeled_type: None,
     }
 }
 

@@ -1,5 +1,6 @@
 //! Binds `CREATE TRIGGER` and `DROP TRIGGER`.
 
+use std::mem::discriminant;
 use std::sync::Arc;
 
 use rowlock_model::DbError;
@@ -33,9 +34,22 @@ fn referencing(
     if create.referencing.is_empty() {
         return Ok(());
     }
-    let in_hierarchy = table.partitioned.is_some() || !table.parents.is_empty();
-    reject_if(in_hierarchy, "transition tables of partitioned tables", at)?;
     let reject = |code: &str, message: &str| Err(DbError::postgres(code, message));
+    if trigger.each_row && table.partitioned.is_some() {
+        return reject(
+            "0A000",
+            &format!("\"{}\" is a partitioned table", table.name),
+        );
+    }
+    if trigger.each_row && !table.parents.is_empty() {
+        let kind = if table.partition.is_some() {
+            "partitions"
+        } else {
+            "inheritance children"
+        };
+        let message = format!("ROW triggers with transition tables are not supported on {kind}");
+        return reject("0A000", &message);
+    }
     if trigger.timing != Timing::After {
         return reject(
             "42P17",
@@ -72,7 +86,8 @@ fn referencing(
             ast::TriggerReferencingType::OldTable => trigger.old_table = name,
         }
     }
-    Ok(())
+    let in_hierarchy = table.partitioned.is_some() || !table.parents.is_empty();
+    reject_if(in_hierarchy, "transition tables of partitioned tables", at)
 }
 
 /// Checks a trigger on a view, which is either `INSTEAD OF` each row or fires once per statement.
@@ -83,12 +98,21 @@ fn check_view_trigger(
     at: usize,
 ) -> Result<(), DbError> {
     let is_instead = trigger.timing == Timing::InsteadOf;
-    if trigger.each_row && !is_instead {
+    let forbidden = match () {
+        () if trigger.each_row && !is_instead => {
+            Some("Views cannot have row-level BEFORE or AFTER triggers.")
+        }
+        () if trigger.truncate => Some("Views cannot have TRUNCATE triggers."),
+        () if !create.referencing.is_empty() => {
+            Some("Triggers on views cannot have transition tables.")
+        }
+        () => None,
+    };
+    if let Some(detail) = forbidden {
         let error = DbError::postgres("42809", format!("\"{}\" is a view", view.name));
-        return Err(error.with_detail("Views cannot have row-level BEFORE or AFTER triggers."));
+        return Err(error.with_detail(detail));
     }
-    let is_plain = !trigger.truncate && !create.is_constraint && create.referencing.is_empty();
-    reject_if(!is_plain, "this trigger on a view", at)?;
+    reject_if(create.is_constraint, "this trigger on a view", at)?;
     let message = match () {
         () if !is_instead => return Ok(()),
         () if !trigger.each_row => "INSTEAD OF triggers must be FOR EACH ROW",
@@ -97,6 +121,15 @@ fn check_view_trigger(
         () => return Ok(()),
     };
     Err(DbError::postgres("0A000", message))
+}
+
+/// Returns 42710 for a trigger whose name is taken.
+pub(super) fn duplicate_trigger(name: &str, table: &Table, problem: &str) -> DbError {
+    let message = format!(
+        "trigger \"{name}\" for relation \"{}\" {problem}",
+        table.name
+    );
+    DbError::postgres("42710", message)
 }
 
 impl Binder<'_> {
@@ -135,11 +168,6 @@ impl Binder<'_> {
                     | ast::TriggerObjectKind::ForEach(ast::TriggerObject::Row)
             )
         );
-        reject_if(
-            each_row && table.partitioned.is_some(),
-            "row triggers on partitioned tables",
-            at,
-        )?;
         let timing = match create.period {
             Some(ast::TriggerPeriod::Before) => Timing::Before,
             Some(ast::TriggerPeriod::After) => Timing::After,
@@ -185,21 +213,40 @@ impl Binder<'_> {
         if let Some(condition) = &create.condition {
             trigger.when = Some(self.trigger_condition(&mut trigger, &table, condition, at)?);
         }
-        let taken = table.triggers.iter().any(|t| t.name == trigger.name);
-        if taken && !create.or_replace {
-            return Err(DbError::postgres(
-                "42710",
-                format!(
-                    "trigger \"{}\" for relation \"{}\" already exists",
-                    trigger.name, table.name
-                ),
+        let is_cloned = self.inherits_trigger(&table, &trigger.name);
+        if is_cloned && create.or_replace {
+            return Err(duplicate_trigger(
+                &trigger.name,
+                &table,
+                "is an internal or a child trigger",
             ));
         }
+        let taken = is_cloned || table.triggers.iter().any(|t| t.name == trigger.name);
+        if taken && !create.or_replace {
+            return Err(duplicate_trigger(&trigger.name, &table, "already exists"));
+        }
+        reject_if(
+            each_row && table.partitioned.is_some(),
+            "row triggers on partitioned tables",
+            at,
+        )?;
         let actions = vec![AlterTable::AddTrigger(trigger)];
         Ok(bound_ddl(
             Ddl::AlterTable { table, actions },
             "CREATE TRIGGER",
         ))
+    }
+
+    /// Returns whether a partition has a copy of a row trigger of one of its ancestors.
+    fn inherits_trigger(&self, table: &Table, name: &str) -> bool {
+        let parent = table.parents.first().filter(|_| table.partition.is_some());
+        parent
+            .and_then(|id| self.catalog.table(*id))
+            .is_some_and(|parent| {
+                let mut objects = parent.unmodeled.iter();
+                objects.any(|o| o.is_row_trigger && *o.name == *name)
+                    || self.inherits_trigger(&parent, name)
+            })
     }
 
     fn trigger_function(
@@ -240,7 +287,13 @@ impl Binder<'_> {
         events: &[ast::TriggerEvent],
         at: usize,
     ) -> Result<(), DbError> {
-        for event in events {
+        for (i, event) in events.iter().enumerate() {
+            if events[..i]
+                .iter()
+                .any(|other| discriminant(other) == discriminant(event))
+            {
+                return error("42601", "duplicate trigger events specified", at);
+            }
             match event {
                 ast::TriggerEvent::Insert => trigger.insert = true,
                 ast::TriggerEvent::Delete => trigger.delete = true,
@@ -257,6 +310,10 @@ impl Binder<'_> {
                     for column in columns {
                         let name = ident(column);
                         match table.column(&name) {
+                            Some(column) if trigger.columns.contains(&column) => {
+                                let message = format!("column \"{name}\" specified more than once");
+                                return Err(DbError::postgres("42701", message));
+                            }
                             Some(column) => trigger.columns.push(column),
                             None => {
                                 return Err(DbError::postgres(
@@ -283,7 +340,7 @@ impl Binder<'_> {
         condition: &ast::Expr,
         at: usize,
     ) -> Result<Expr, DbError> {
-        let expr = self.in_level(
+        let mut expr = self.in_level(
             Level::new(ExprContext::Clause("trigger WHEN conditions")),
             |this| {
                 let (_, old) = this.table_item(table, "old", None, at)?;
@@ -291,11 +348,21 @@ impl Binder<'_> {
                 // Columns of either row must be qualified.
                 this.level().names.tables = old.tables.into_iter().chain(new.tables).collect();
                 let typed = this.expr(condition)?;
+                super::table::reject_subqueries(&typed, "trigger WHEN condition")?;
                 let expr = this.condition(typed, "WHEN")?;
                 trigger.deparsed = this.deparse(condition, crate::plan::types::Type::Bool, &expr);
                 Ok(expr)
             },
         )?;
+        let mut reads_new_system_column = false;
+        crate::plan::walk::expr(&mut expr, 0, &mut |e, _| {
+            reads_new_system_column |= matches!(e, Expr::System { entry: 1, .. });
+            true
+        });
+        if reads_new_system_column && trigger.timing == Timing::Before {
+            let message = "BEFORE trigger's WHEN condition cannot reference NEW system columns";
+            return Err(DbError::postgres("0A000", message));
+        }
         let used = crate::plan::walk::entries_used(&expr);
         let reject = |message: &str| Err(DbError::postgres("42P17", message));
         if !trigger.each_row && used != 0 {

@@ -119,8 +119,8 @@ impl Binder<'_> {
         let mut existing = table.checks.iter().filter_map(Check::not_null_column);
         let is_second = table.columns[column].not_null || existing.any(|other| other == column);
         reject_if(is_second, "a second NOT NULL constraint on a column", at)?;
-        let base = format!("{}_{}_not_null", table.name, table.columns[column].name);
-        let name = name.unwrap_or_else(|| self.choose_name(new, &base));
+        let column_name = table.columns[column].name.clone();
+        let name = name.unwrap_or_else(|| self.choose_name(new, &column_name, "not_null"));
         new.table.checks.push(Check {
             name: name.into(),
             expr: Expr::IsNull {

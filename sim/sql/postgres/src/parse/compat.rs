@@ -106,6 +106,26 @@ pub(super) fn alter_attributes_as_columns(tokens: &mut [TokenWithSpan]) {
     }
 }
 
+/// Rewrites the operator `ISNULL` as `IS NULL`. `sqlparser` would take it for an alias.
+pub(super) fn expand_isnull(tokens: &mut Vec<TokenWithSpan>) {
+    let is_significant = |t: &&TokenWithSpan| !matches!(t.token, Token::Whitespace(_));
+    for i in (1..tokens.len()).rev() {
+        if !is_keyword(&tokens[i].token, "ISNULL") {
+            continue;
+        }
+        let before = tokens[..i].iter().rfind(is_significant);
+        let after = tokens[i + 1..].iter().find(is_significant);
+        let is_name = before.is_none_or(|t| t.token == Token::Period || is_keyword(&t.token, "AS"))
+            || after.is_some_and(|t| t.token == Token::LParen);
+        if !is_name {
+            let span = tokens[i].span;
+            let words =
+                ["IS", "NULL"].map(|word| TokenWithSpan::new(Token::make_keyword(word), span));
+            tokens.splice(i..=i, words);
+        }
+    }
+}
+
 /// Rewrites the star in `(row).*` as a quoted name, because `sqlparser` does not accept it there.
 pub(super) fn quote_row_stars(tokens: &mut [TokenWithSpan]) {
     for i in 2..tokens.len() {

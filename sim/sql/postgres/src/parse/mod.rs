@@ -255,6 +255,7 @@ fn parse_data(
     depth: &mut u32,
 ) -> Result<StatementKind, DbError> {
     tokens::rewrite_table_command(&mut tokens);
+    compat::expand_isnull(&mut tokens);
     let start = tokens.first().map_or(0, |t| start_of(t.span));
     let error_at = |token: Option<&TokenWithSpan>| match token {
         Some(t) if t.token != Token::EOF => syntax_error_near(text, t),

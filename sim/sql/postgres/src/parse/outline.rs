@@ -43,6 +43,8 @@ pub struct Outline {
     pub replaces: bool,
     /// The operations that the object reacts to.
     pub events: Events,
+    /// Whether the object is a trigger that fires for each row.
+    pub is_row_trigger: bool,
     /// All words of the definition, which include the columns that the object reads.
     pub words: Vec<Arc<str>>,
     /// The first word of an index's key list.
@@ -119,6 +121,7 @@ pub fn outline(text: &str) -> Option<Outline> {
         is_conditional: false,
         replaces: false,
         events: Events::default(),
+        is_row_trigger: false,
         words: Vec::new(),
         leading: None,
         references: Vec::new(),
@@ -202,7 +205,11 @@ impl Outline {
                 let has_columns = tokens.peek() == Some(&Token::LParen);
                 return (has_columns && !contains(tokens, &["INHERITS", "SELECT"])).then_some(());
             }
-            ObjectKind::Trigger => self.events_until(tokens, "ON")?,
+            ObjectKind::Trigger => {
+                self.events_until(tokens, "ON")?;
+                self.is_row_trigger =
+                    contains(tokens, &["ROW"]) && !contains(tokens, &["STATEMENT"]);
+            }
             ObjectKind::Rule if tokens.eat_words(&["AS", "ON", "SELECT"]) => return None,
             ObjectKind::Rule => self.events_until(tokens, "TO")?,
             ObjectKind::Index | ObjectKind::Policy => {
@@ -233,6 +240,13 @@ impl Outline {
     fn events_until(&mut self, tokens: &mut Tokens<'_>, end: &str) -> Option<()> {
         while !tokens.eat_word(end) {
             let token = tokens.peek()?;
+            // Only `UPDATE` has a column list.
+            let has_no_columns = ["INSERT", "DELETE", "TRUNCATE"]
+                .iter()
+                .any(|w| is_keyword(token, w));
+            if has_no_columns && tokens.word_at(1).as_deref() == Some("OF") {
+                return None;
+            }
             self.events.insert |= is_keyword(token, "INSERT");
             self.events.update |= is_keyword(token, "UPDATE");
             self.events.delete |= is_keyword(token, "DELETE");

@@ -191,6 +191,10 @@ fn comment(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> 
             true => None,
             false => Some(CommentTarget::Constraint(written(&relation(tokens)?), name)),
         }
+    } else if tokens.eat_word("TRIGGER") {
+        let name = tokens.name()?;
+        tokens.expect_word("ON")?;
+        Some(CommentTarget::Trigger(written(&relation(tokens)?), name))
     } else {
         let kind = match tokens.eat_word("SEQUENCE") {
             true => Some(ObjectKind::Relation),

@@ -70,6 +70,9 @@ pub fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, DbError> {
             start: to_byte_location(token.span.start),
             end: to_byte_location(token.span.end),
         };
+        if let Token::Word(Word { value, .. }) = &mut token.token {
+            value.truncate(crate::plan::qualified::truncate(value).len());
+        }
     }
     Ok(tokens)
 }

@@ -14,7 +14,7 @@ use crate::plan::partition::{Bound, Partitioning};
 use crate::plan::qualified::PUBLIC;
 use crate::plan::routine::{Routine, RoutineId};
 use crate::plan::types::composite::RowType;
-use crate::plan::types::{DeclaredType, EnumId, Type, citext};
+use crate::plan::types::{DeclaredType, EnumId, Type, citext, key};
 use crate::plan::unmodeled::{ObjectKind, Unmodeled};
 
 /// The alias by which a session refers to its own temporary schema.
@@ -59,6 +59,8 @@ pub struct Column {
     /// The reason why the column's values are not modeled, such as its type. They are stored as
     /// text, and a statement that reads or writes one is unsupported.
     pub unmodeled: Option<Arc<str>>,
+    /// The name of its type, if that is the reason.
+    pub unmodeled_type: Option<Arc<str>>,
 }
 
 /// A domain: a type with constraints (manual, 8.18 "Domain Types").
@@ -150,6 +152,11 @@ pub struct IndexKey {
 }
 
 impl IndexKey {
+    /// Returns whether a B-tree keeps this key in the order of the comparison operators.
+    pub fn is_ordered(&self) -> bool {
+        self.class.is_none() && key::is_indexed_in_order(self.ty)
+    }
+
     /// Returns the `expr` of a key that is the column at this position.
     pub fn column_expr(column: usize, ty: Type) -> Expr {
         let column = Expr::Column {
@@ -197,7 +204,7 @@ impl Index {
     /// Returns whether a scan returns rows in the order of `ORDER BY`. The pattern operator classes
     /// have ordering operators of their own (manual, 11.10 "Operator Classes").
     pub fn is_ordered(&self) -> bool {
-        self.method == IndexMethod::BTree && self.keys.iter().all(|key| key.class.is_none())
+        self.method == IndexMethod::BTree && self.keys.iter().all(IndexKey::is_ordered)
     }
 }
 

@@ -429,4 +429,6 @@ pub enum CommentTarget {
     Schema(String),
     /// A table, and the unquoted name of one of its constraints.
     Constraint(String, String),
+    /// A table, and the unquoted name of one of its triggers.
+    Trigger(String, String),
 }

@@ -7,7 +7,7 @@ use rowlock_model::Value;
 
 use crate::plan::expr::compare::order;
 use crate::plan::expr::{Comparison, Expr};
-use crate::plan::types::Type;
+use crate::plan::types::{Modifier, Type};
 
 /// How a table is partitioned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub struct PartitionKey {
     pub text: std::sync::Arc<str>,
     /// The key's type.
     pub ty: Type,
+    /// The modifier of that type.
+    pub modifier: Option<Modifier>,
 }
 
 /// `PARTITION BY`.

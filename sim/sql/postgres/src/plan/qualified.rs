@@ -5,6 +5,31 @@ use crate::plan::catalog::{Catalog, Relation, RelationId};
 /// The default schema for user objects.
 pub const PUBLIC: &str = "public";
 
+/// The maximum length of a name, in bytes (manual, "Identifiers and Key Words").
+const MAX_NAME_BYTES: usize = 63;
+
+/// Truncates a name to the length that the server keeps.
+pub fn truncate(name: &str) -> &str {
+    clip(name, MAX_NAME_BYTES)
+}
+
+fn clip(name: &str, bytes: usize) -> &str {
+    let end = (0..=bytes.min(name.len())).rfind(|at| name.is_char_boundary(*at));
+    &name[..end.unwrap_or(0)]
+}
+
+/// Generates a name such as `job_queue_key` from a table name, optional column names and a label.
+/// If it would be too long, the longer of the first two parts is shortened (`makeObjectName`).
+pub(crate) fn generated_name(table: &str, columns: &str, label: &str) -> String {
+    let separator = if columns.is_empty() { "" } else { "_" };
+    let room = MAX_NAME_BYTES - label.len() - 1 - separator.len();
+    let of_columns = columns
+        .len()
+        .min(room.saturating_sub(table.len()).max(room / 2));
+    let (table, columns) = (clip(table, room - of_columns), clip(columns, of_columns));
+    format!("{table}{separator}{columns}_{label}")
+}
+
 /// Splits a name into its optional schema and its bare name. Unquoted parts are folded to lower
 /// case.
 pub fn split(text: &str) -> (Option<String>, String) {
@@ -23,6 +48,9 @@ pub fn split(text: &str) -> (Option<String>, String) {
             _ if in_quotes => parts[part].push(c),
             _ => parts[part].extend(c.to_lowercase()),
         }
+    }
+    for part in &mut parts {
+        part.truncate(truncate(part).len());
     }
     let name = parts.pop().unwrap_or_default();
     (parts.pop(), name)

@@ -53,6 +53,38 @@ pub struct Query {
 }
 
 impl Query {
+    /// Returns the type modifier of an output column that is a stored column or a cast.
+    pub fn column_modifier(&self, column: usize) -> Option<crate::plan::types::Modifier> {
+        let Body::Select(select) = &self.body else {
+            return None;
+        };
+        match &select.targets[column] {
+            Expr::Cast { modifier, .. } => *modifier,
+            Expr::Column {
+                level: 0,
+                entry,
+                column: at,
+            } => {
+                let (entry, at) = (&select.source.range[*entry as usize], *at as usize);
+                match &entry.kind {
+                    // A cast that changes no value leaves no trace in the plan.
+                    _ if entry.columns[at].ty != self.columns[column].ty => None,
+                    RangeKind::Table(table) => table.columns[at].declared.modifier,
+                    RangeKind::Subquery(query) => query.column_modifier(at),
+                    _ => None,
+                }
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns whether an output column is the result of a cast, an operator or a function, so that
+    /// it has no modifier other than that of [`column_modifier`](Self::column_modifier).
+    pub fn computes_column(&self, column: usize) -> bool {
+        matches!(&self.body, Body::Select(select)
+            if matches!(select.targets[column], Expr::Cast { .. } | Expr::Call { .. }))
+    }
+
     /// Returns whether the query or a subquery in its `FROM` clause locks rows.
     pub fn locks_rows(&self) -> bool {
         !self.locks.is_empty() || self.subqueries().any(Query::locks_rows)

@@ -99,6 +99,8 @@ pub struct Unmodeled {
     pub reason: Arc<str>,
     /// The operations on its table that depend on it.
     pub events: Events,
+    /// Whether it is a trigger that fires for each row, which the partitions of its table inherit.
+    pub is_row_trigger: bool,
     /// A superset of the columns that it reads. An update depends on the object only if it may
     /// change one of them. Empty means all columns.
     pub columns: Vec<Arc<str>>,
@@ -117,6 +119,7 @@ impl Unmodeled {
             description: description.into(),
             reason: reason.into(),
             events: Events::default(),
+            is_row_trigger: false,
             columns: Vec::new(),
             leading: None,
             references: Vec::new(),

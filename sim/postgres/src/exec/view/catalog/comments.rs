@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass};
-use rowlock_sql_postgres::plan::catalog::RelationId;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, RelationId, Table};
 use rowlock_sql_postgres::plan::ddl::CommentTarget;
 use rowlock_sql_postgres::plan::types::RegKind;
+use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
 
 use super::functions::{reg_input, regclass_input};
 use super::tables::PG_CLASS;
@@ -52,11 +53,40 @@ fn resolve(schema: &Schema, target: &CommentTarget) -> Result<ObjectAddress, DbE
                 .flat_map(|t| objects::constraints(schema, t));
             match all.find(|constraint| *constraint.name == **name) {
                 Some(constraint) => (PG_CONSTRAINT, constraint.oid),
-                // It may be an unmodeled constraint whose generated name is not known.
-                None => return unknown(format!("the constraint {name}")),
+                None => return missing(schema, table, "constraint", name),
             }
         }
+        CommentTarget::Trigger(table, name) => {
+            let table = schema
+                .tables
+                .get(&RelationId(regclass_input(schema, table)?));
+            return match table.is_some_and(|t| t.triggers.iter().any(|own| *own.name == **name)) {
+                true => unknown(format!("the trigger {name}")),
+                false => missing(schema, table, "trigger", name),
+            };
+        }
     })
+}
+
+/// Returns the error for a constraint or trigger that a table is not known to have. It may still be
+/// an unmodeled or inherited one, or a named `NOT NULL` constraint in a dump.
+fn missing<T>(
+    schema: &Schema,
+    table: Option<&Arc<Table>>,
+    kind: &str,
+    name: &str,
+) -> Result<T, DbError> {
+    let may_be_it = |o: &Arc<Unmodeled>| *o.name == *name || o.kind != ObjectKind::Trigger;
+    match table.filter(|t| t.partition.is_none() && !t.unmodeled.iter().any(may_be_it)) {
+        Some(table) if !schema.is_loading() => {
+            let message = format!(
+                "{kind} \"{name}\" for table \"{}\" does not exist",
+                table.name
+            );
+            Err(DbError::postgres("42704", message))
+        }
+        _ => unknown(format!("the {kind} {name}")),
+    }
 }
 
 /// Returns whether an object has not been dropped.

@@ -8,8 +8,9 @@
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::VirtualTable;
-use rowlock_sql_postgres::plan::expr::{Compare, Expr};
+use rowlock_sql_postgres::plan::catalog::{RelationId, VirtualTable};
+use rowlock_sql_postgres::plan::expr::{Compare, Expr, HostFunction};
+use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 use rowlock_sql_postgres::plan::{is_system_relation, oid};
 
@@ -57,6 +58,10 @@ fn rows_named(schema: &Schema, catalog: &str, column: &str, name: &str) -> Vec<K
         ("pg_type", "typname") if is_catalog() => return in_pg_catalog("typnamespace"),
         ("pg_type", "typname") => objects::unmodeled(schema, ObjectKind::Type).any(|n| n == name),
         ("pg_proc", "proname") => return function_rows(schema, name),
+        ("pg_trigger", "tgrelid") => {
+            let oid = super::functions::regclass_input(schema, name);
+            return oid.map_or(Vec::new(), |oid| trigger_rows(schema, oid));
+        }
         ("pg_roles", "rolname") => name.starts_with("pg_"),
         ("pg_database", "datname") => matches!(name, "template0" | "template1"),
         ("pg_collation", "collname") => COLLATIONS.iter().all(|(_, n, _)| *n != name),
@@ -70,6 +75,32 @@ fn rows_named(schema: &Schema, catalog: &str, column: &str, name: &str) -> Vec<K
         _ => false,
     };
     is_omitted.then(Vec::new).into_iter().collect()
+}
+
+/// Returns the triggers of a table that implement its foreign keys, or that are copies of the
+/// triggers of a partitioned table.
+fn trigger_rows(schema: &Schema, oid: u32) -> Vec<KnownValues> {
+    let row = |name: &str, is_internal| {
+        vec![
+            ("tgname", Value::text(name)),
+            ("tgisinternal", Value::Bool(is_internal)),
+        ]
+    };
+    let mut rows = Vec::new();
+    let mut next = schema.tables.get(&RelationId(oid));
+    while let Some(table) = next {
+        if !table.foreign_keys.is_empty() || schema.has_referencing_keys(table.id) {
+            rows.push(row("RI_ConstraintTrigger_a_16384", true));
+        }
+        let copied = table
+            .unmodeled
+            .iter()
+            .filter(|o| o.is_row_trigger && table.id.0 != oid);
+        rows.extend(copied.map(|trigger| row(&trigger.name, false)));
+        let parent = table.parents.first().filter(|_| table.partition.is_some());
+        next = parent.and_then(|id| schema.tables.get(id));
+    }
+    rows
 }
 
 fn function_rows(schema: &Schema, name: &str) -> Vec<KnownValues> {
@@ -96,6 +127,7 @@ fn rows_with_oid(schema: &Schema, catalog: &str, column: &str, oid: u32) -> Vec<
         ("pg_class", "oid") | ("pg_attribute", "attrelid") | ("pg_index", "indrelid") => {
             name_of(oid).is_some()
         }
+        ("pg_trigger", "tgrelid") => return trigger_rows(schema, oid),
         ("pg_constraint", "contypid") => schema
             .domains
             .iter()
@@ -133,6 +165,10 @@ fn selection(condition: &Expr) -> Option<(usize, &Expr)> {
     orders.into_iter().find_map(|(key, operand)| {
         let key = match key {
             Expr::Cast { expr, .. } => &**expr,
+            Expr::Host {
+                function: HostFunction::RelationName,
+                args,
+            } => args.first()?,
             other => other,
         };
         match key {
@@ -166,8 +202,10 @@ impl Exec<'_> {
                     _ => Vec::new(),
                 };
                 for known in rows {
-                    let key = (column, value.clone());
-                    let known: Vec<(&str, Value)> = [known, vec![key]].concat();
+                    // A `regclass` operand is a name, which the column cannot hold.
+                    let is_stored = view.columns[at].1 != Type::Oid || value.as_int().is_some();
+                    let key = is_stored.then(|| (column, value.clone()));
+                    let known: Vec<(&str, Value)> = known.into_iter().chain(key).collect();
                     if self.may_select(view, &known, outer)? {
                         let feature = format!("the row of {catalog} with {column} = {value}");
                         return Err(DbError::unsupported(feature, None).into());

@@ -7,8 +7,10 @@ use std::sync::Arc;
 
 use sqlparser::ast::DataType;
 
+mod check;
 mod parse;
 
+pub use check::ResultKind;
 pub use parse::parse;
 
 /// An embedded SQL statement. An expression is stored as `SELECT expression`.

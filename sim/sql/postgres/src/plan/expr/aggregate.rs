@@ -143,7 +143,11 @@ fn transition(state: &mut State, aggregate: &Aggregate, args: &[Value]) -> Resul
             let Value::Float(x) = first else {
                 panic!("a float aggregate got {first:?}")
             };
-            *sum = Some(sum.unwrap_or(0.0) + x);
+            let total = sum.map_or(*x, |sum| sum + x);
+            *sum = Some(match aggregate.ty {
+                Type::Float4 => f64::from(total as f32),
+                _ => total,
+            });
             *n += 1;
         }
         State::Interval(sum) => {

@@ -7,7 +7,7 @@ use rowlock_model::Value;
 
 use super::{Compare, Comparison};
 use crate::plan::types::datetime::interval_span;
-use crate::plan::types::{Type, composite, json};
+use crate::plan::types::{Type, composite, json, range};
 
 impl Compare {
     /// Returns whether an ordering satisfies the operator.
@@ -67,6 +67,11 @@ pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
                 Comparison::Plain => x.cmp(y),
                 Comparison::Citext => x.to_lowercase().cmp(&y.to_lowercase()),
                 Comparison::Row(fields) => order_rows(x, y, fields),
+                Comparison::Range(element) => range::order(x, y, *element),
+                Comparison::Tid => {
+                    let (x, y) = (x.split(','), y.split(','));
+                    x.map(|n| (n.len(), n)).cmp(y.map(|n| (n.len(), n)))
+                }
                 Comparison::Jsonb if x == y => Ordering::Equal,
                 Comparison::Jsonb => match (json::parse(x), json::parse(y)) {
                     (Some(x), Some(y)) => x.order(&y),

@@ -4,12 +4,12 @@ use rowlock_engine::{calendar, clock};
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 
-use crate::plan::types::datetime::{DAY, INFINITY};
+use crate::plan::types::datetime::{DAY, INFINITY, calendar_year};
 
 /// The modeled patterns. A pattern appears before any pattern that is a prefix of it.
-const PATTERNS: [&str; 22] = [
+const PATTERNS: [&str; 24] = [
     "YYYY", "HH24", "HH12", "Month", "MONTH", "month", "DDD", "Mon", "MON", "mon", "Day", "DAY",
-    "day", "Dy", "DY", "dy", "HH", "MM", "MI", "SS", "MS", "US",
+    "day", "Dy", "DY", "dy", "HH", "MM", "MI", "SSSSS", "SSSS", "SS", "MS", "US",
 ];
 
 /// Implements `to_char(timestamp, pattern)`. A `timestamptz` is formatted in UTC, the time zone of
@@ -22,7 +22,7 @@ pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
         panic!("to_char got {value:?}");
     };
     if pattern.is_empty() || *timestamp == INFINITY || *timestamp == i64::MIN {
-        return Ok(Value::text(""));
+        return Ok(Value::Null);
     }
     clock::mark_observed();
     let mut output = String::new();
@@ -30,6 +30,9 @@ pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
     while let Some(c) = rest.chars().next() {
         if let Some(quoted) = rest.strip_prefix('"') {
             let end = quoted.find('"').unwrap_or(quoted.len());
+            if quoted[..end].contains('\\') {
+                return Err(DbError::unsupported("to_char with a backslash", None));
+            }
             output.push_str(&quoted[..end]);
             rest = quoted.get(end + 1..).unwrap_or("");
             continue;
@@ -87,7 +90,7 @@ fn format_field(pattern: &str, timestamp: i64) -> String {
     let month_name = calendar::month_name(month);
     let day_name = calendar::weekday_name(epoch_day(timestamp));
     match pattern {
-        "YYYY" => format!("{year:04}"),
+        "YYYY" => format!("{:04}", calendar_year(year).abs()),
         "MM" => format!("{month:02}"),
         "DDD" => {
             let before = (1..month).map(|m| i64::from(days_in(year, m))).sum::<i64>();
@@ -99,6 +102,7 @@ fn format_field(pattern: &str, timestamp: i64) -> String {
         "HH24" => format!("{hour:02}"),
         "HH12" | "HH" => format!("{:02}", (hour + 11) % 12 + 1),
         "MI" => format!("{:02}", seconds / 60 % 60),
+        "SSSS" | "SSSSS" => seconds.to_string(),
         "SS" => format!("{:02}", seconds % 60),
         "MS" => format!("{:03}", fraction / 1000),
         "US" => format!("{fraction:06}"),

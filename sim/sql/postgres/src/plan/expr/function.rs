@@ -215,6 +215,8 @@ pub enum Function {
     ToJson(Type),
     /// `to_json` of a value of this type.
     JsonOutput(Type),
+    /// The text of a value of this type as the key of a JSON object.
+    JsonKey(Type),
     /// `jsonb_build_object`, over keys and values that are already converted to JSON.
     JsonbBuildObject,
     JsonbArrayLength,
@@ -381,6 +383,7 @@ impl Function {
             | F::JsonTypeOf
             | F::ToJson(_)
             | F::JsonOutput(_)
+            | F::JsonKey(_)
             | F::JsonbBuildObject
             | F::JsonbArrayLength
             | F::JsonPath(..)
@@ -461,7 +464,7 @@ impl Function {
                 separator => Value::text(join_non_null(string(separator), &args[1..])),
             },
             F::Lower => crate::plan::types::citext::lower(args[0]),
-            F::Upper => Value::text(string(args[0]).to_uppercase()),
+            F::Upper => Value::text(text::upper(string(args[0]))),
             F::InitCap => Value::text(text::init_cap(string(args[0]))),
             F::Length => Value::Int(string(args[0]).chars().count() as i64),
             F::OctetLength => Value::Int(string(args[0]).len() as i64),

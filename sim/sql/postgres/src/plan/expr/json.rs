@@ -42,6 +42,11 @@ fn evaluate(function: Function, args: &[&Value]) -> Result<Value, DbError> {
             let step = PathElement::Name(string(args[1]));
             extracted_value(descend(string(args[0]), ty, &step)?, as_text)
         }
+        // A `jsonb` scalar is stored as an array of one element.
+        F::JsonElement(as_text, Type::Jsonb) if !string(args[0]).starts_with(['[', '{']) => {
+            let is_selected = matches!(int(args[1]), 0 | -1);
+            extracted_value(is_selected.then(|| string(args[0]).to_owned()), as_text)
+        }
         F::JsonElement(as_text, ty) => {
             let step = PathElement::Position(int(args[1]));
             extracted_value(descend(string(args[0]), ty, &step)?, as_text)
@@ -50,7 +55,13 @@ fn evaluate(function: Function, args: &[&Value]) -> Result<Value, DbError> {
         F::JsonbConcat => {
             Value::text(concat(parse_value(args[0])?, parse_value(args[1])?).to_string())
         }
-        F::JsonbContains => Value::Bool(contains(&parse_value(args[0])?, &parse_value(args[1])?)),
+        F::JsonbContains => Value::Bool(match (parse_value(args[0])?, parse_value(args[1])?) {
+            // Only at the top level does an array contain a scalar.
+            (whole @ Json::Array(_), part) if part.is_scalar() => {
+                contains(&whole, &Json::Array(vec![part]))
+            }
+            (whole, part) => contains(&whole, &part),
+        }),
         F::JsonbHasKey => Value::Bool(has_key(&parse_value(args[0])?, string(args[1]))),
         F::JsonbHasAny | F::JsonbHasAll => {
             let whole = parse_value(args[0])?;
@@ -146,13 +157,9 @@ fn evaluate(function: Function, args: &[&Value]) -> Result<Value, DbError> {
             )?;
             Value::text(whole.to_string())
         }
-        F::JsonStripNulls(ty) => {
-            let stripped = strip_nulls(parse_value(args[0])?);
-            match ty {
-                Type::Json => Value::text(compact(&stripped)),
-                _ => Value::text(stripped.to_string()),
-            }
-        }
+        F::JsonStripNulls(Type::Json) => Value::text(strip_null_members(string(args[0]))),
+        F::JsonStripNulls(_) => Value::text(strip_nulls(parse_value(args[0])?).to_string()),
+        F::JsonKey(ty) => Value::text(key_text(args[0], ty)?),
         other => panic!("{other:?} is not a JSON function"),
     })
 }
@@ -201,9 +208,10 @@ pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>
             false => vec![row.fields().map(|_| Value::Null).collect()],
         });
     }
-    let objects = match (parse_value(value)?, set) {
-        (Json::Array(objects), true) => objects,
-        (object @ Json::Object(_), false) => vec![object],
+    let whole = parse_value(value)?;
+    let objects = match (&whole, set) {
+        (Json::Array(_), true) => members(value, &whole, false),
+        (Json::Object(_), false) => vec![(None, string(value).to_owned())],
         _ => {
             return Err(DbError::unsupported(
                 "converting this JSON value to rows",
@@ -212,9 +220,10 @@ pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>
         }
     };
     let mut records = Vec::with_capacity(objects.len());
-    for object in objects {
+    for (_, object) in objects {
         interrupt::reserve(row.fields().count() * size_of::<Value>())?;
-        let Json::Object(members) = object else {
+        let is_object = object.trim_start().starts_with('{');
+        let Some(members) = json::members(&object).filter(|_| is_object) else {
             return Err(DbError::unsupported(
                 "converting this JSON value to rows",
                 None,
@@ -222,19 +231,27 @@ pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>
         };
         let mut fields = Vec::new();
         for (name, ty) in row.fields() {
-            let found = members.iter().find(|(key, _)| key == name);
-            fields.push(match (found.map(|(_, value)| value), ty) {
+            let found = members
+                .iter()
+                .rfind(|(key, _)| key.as_deref() == Some(name));
+            // A `json` member keeps its text.
+            let source = found.map_or("null", |(_, source)| *source);
+            fields.push(match (json::parse(source), ty) {
                 (None | Some(Json::Null), _) => Value::Null,
-                (Some(value), Type::Json | Type::Jsonb) => Value::text(value.to_string()),
+                (_, Type::Json | Type::Jsonb) => input::parse(source, ty)?,
                 (Some(Json::Array(_)), Type::Array(_)) => {
                     return Err(DbError::unsupported(
                         "converting a JSON array to an SQL array",
                         None,
                     ));
                 }
-                (Some(Json::String(text)), Type::Enum(_)) => Value::text(text.as_str()),
-                (Some(Json::String(text)), _) => input::parse(text, ty)?,
-                (Some(value), _) => input::parse(&value.to_string(), ty)?,
+                (Some(Json::Object(_)), Type::Row(_)) => {
+                    let feature = "converting a nested JSON object to a row";
+                    return Err(DbError::unsupported(feature, None));
+                }
+                (Some(Json::String(text)), Type::Enum(_)) => Value::text(text),
+                (Some(Json::String(text)), _) => input::parse(&text, ty)?,
+                _ => input::parse(source, ty)?,
             });
         }
         records.push(fields);
@@ -432,6 +449,19 @@ fn json_text(value: &Value) -> &str {
     }
 }
 
+/// Converts a value to the key of an object.
+fn key_text(value: &Value, ty: Type) -> Result<String, DbError> {
+    if let Type::Json | Type::Jsonb | Type::Array(_) | Type::Row(_) | Type::Record = ty {
+        let message = "key value must be scalar, not array, composite, or json";
+        return Err(invalid_parameter(message));
+    }
+    Ok(match to_json(value, ty) {
+        Json::String(text) => text,
+        Json::Number(_) => output::text(value, ty),
+        other => other.to_string(),
+    })
+}
+
 /// Returns the key of the pair at position `pair` as a JSON string.
 fn pair_name(name: &Value, pair: usize) -> Result<Json, DbError> {
     match name {
@@ -603,22 +633,26 @@ fn strip_nulls(json: Json) -> Json {
     }
 }
 
-/// Serializes JSON without whitespace.
-fn compact(json: &Json) -> String {
-    match json {
-        Json::Array(items) => {
-            let items: Vec<String> = items.iter().map(compact).collect();
-            format!("[{}]", items.join(","))
-        }
-        Json::Object(fields) => {
-            let fields: Vec<String> = fields
-                .iter()
-                .map(|(k, v)| format!("{}:{}", Json::String(k.clone()), compact(v)))
-                .collect();
-            format!("{{{}}}", fields.join(","))
-        }
-        other => other.to_string(),
-    }
+/// Like [`strip_nulls`] for `json`, which keeps its numbers, its duplicate keys and their order.
+fn strip_null_members(text: &str) -> String {
+    let text = text.trim();
+    let Some(members) = json::members(text) else {
+        return match json::parse(text) {
+            Some(string @ Json::String(_)) => string.to_string(),
+            _ => text.to_owned(),
+        };
+    };
+    let kept = members.into_iter().filter_map(|(key, value)| match key {
+        Some(_) if value.trim() == "null" => None,
+        Some(key) => Some(format!(
+            "{}:{}",
+            Json::String(key),
+            strip_null_members(value)
+        )),
+        None => Some(strip_null_members(value)),
+    });
+    let inside = kept.collect::<Vec<_>>().join(",");
+    format!("{}{inside}{}", &text[..1], &text[text.len() - 1..])
 }
 
 /// Formats a value as `json`, for `to_json` and the functions built on it. Arrays have no
@@ -636,6 +670,7 @@ fn json_output(value: &Value, ty: Type) -> String {
             });
             format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
         }
+        (Value::Float(x), _) if x.is_finite() => output::text(value, ty),
         _ => to_json(value, ty).to_string(),
     }
 }
@@ -645,8 +680,11 @@ fn to_json(value: &Value, ty: Type) -> Json {
     match (value, ty) {
         (Value::Null, _) => Json::Null,
         (Value::Bool(b), _) => Json::Bool(*b),
-        (Value::Int(_) | Value::Decimal(_) | Value::Float(_), _) => {
-            Json::Number(output::text(value, ty))
+        (Value::Int(_), Type::Oid | Type::Xid | Type::Xid8) => Json::String(value.to_string()),
+        (Value::Int(_) | Value::Decimal(_), _) => Json::Number(output::text(value, ty)),
+        (Value::Float(_), _) => {
+            let text = output::text(value, ty);
+            json::parse(&text).unwrap_or(Json::String(text))
         }
         (Value::Text(s), Type::Json | Type::Jsonb) => {
             json::parse(s).unwrap_or_else(|| Json::String(s.to_string()))
@@ -659,8 +697,7 @@ fn to_json(value: &Value, ty: Type) -> Json {
         }
         (Value::Timestamp(_) | Value::TimestampTz(_), _) => {
             let text = output::text(value, ty).replacen(' ', "T", 1);
-            let zone = if ty == Type::TimestampTz { ":00" } else { "" };
-            Json::String(format!("{text}{zone}"))
+            Json::String(text.replace("+00", "+00:00"))
         }
         _ => Json::String(output::text(value, ty)),
     }
@@ -676,10 +713,6 @@ fn contains(whole: &Json, part: &Json) -> bool {
         (Json::Array(a), Json::Array(b)) => b.iter().all(|v| {
             interrupt::may_continue(size_of_val(&a[..])) && a.iter().any(|w| contains(w, v))
         }),
-        (
-            Json::Array(a),
-            scalar @ (Json::String(_) | Json::Number(_) | Json::Bool(_) | Json::Null),
-        ) => a.contains(scalar),
-        (a, b) => a == b,
+        (a, b) => a.order(b).is_eq(),
     }
 }

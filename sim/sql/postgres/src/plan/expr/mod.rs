@@ -237,13 +237,17 @@ pub enum Comparison {
     Char,
     /// An enum: by the position of the label.
     Enum(Arc<EnumType>),
-    /// `jsonb`: equality of the canonical text only.
+    /// `jsonb`: by structure, with numbers compared by value.
     Jsonb,
     /// A composite value: by its fields, which have these types. NULL fields are equal to each
     /// other and sort last (manual, "Composite Type Comparison").
     Row(Arc<Vec<(Type, Comparison)>>),
     /// `citext`: by the lowercase form.
     Citext,
+    /// A range of this element type: by the lower bound, then by the upper bound.
+    Range(Type),
+    /// `tid`: by the page, then by the item.
+    Tid,
 }
 
 /// The system columns that are modeled.
@@ -336,7 +340,7 @@ pub struct Window {
     /// The window function.
     pub function: WindowFunction,
     /// `PARTITION BY`.
-    pub partition: Vec<(Expr, Comparison)>,
+    pub partition: Vec<(Expr, Type)>,
     /// `ORDER BY`: keys over `order` by position.
     pub sort: Vec<SortKey>,
     /// The expressions that `sort` refers to.

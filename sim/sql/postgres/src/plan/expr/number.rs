@@ -7,7 +7,8 @@ use super::Function;
 use super::function::{Arithmetic, BitOp, Rounding};
 use crate::plan::types::Type;
 use crate::plan::types::number::{
-    add, checked, divide, division_by_zero, multiply, out_of_range, remainder, round_decimal,
+    add, check_float, checked, divide, division_by_zero, multiply, out_of_range, remainder,
+    round_decimal,
 };
 
 /// Evaluates a numeric function.
@@ -53,7 +54,13 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
                     "zero raised to a negative power is undefined",
                 ));
             }
-            check_overflow(a.powf(*b), a.is_finite() && b.is_finite()).map(Value::Float)
+            if *a < 0.0 && b.is_finite() && b.fract() != 0.0 {
+                let message =
+                    "a negative number raised to a non-integer power yields a complex result";
+                return Err(DbError::postgres("2201F", message));
+            }
+            let is_finite = a.is_finite() && b.is_finite();
+            check_float(a.powf(*b), is_finite, is_finite && *a != 0.0).map(Value::Float)
         }
         (Function::SquareRoot, [Value::Float(a)]) if *a < 0.0 => Err(DbError::postgres(
             "2201F",
@@ -61,7 +68,7 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
         )),
         (Function::SquareRoot, [Value::Float(a)]) => Ok(Value::Float(a.sqrt())),
         (Function::Exp, [Value::Float(a)]) => {
-            check_overflow(a.exp(), a.is_finite()).map(Value::Float)
+            check_float(a.exp(), a.is_finite(), a.is_finite()).map(Value::Float)
         }
         (Function::Ln, [Value::Float(a)]) if *a <= 0.0 => Err(DbError::postgres(
             "2201E",
@@ -132,7 +139,7 @@ fn float(op: Arithmetic, a: f64, b: f64, ty: Type) -> Result<f64, DbError> {
         Arithmetic::Add => a + b,
         Arithmetic::Subtract => a - b,
         Arithmetic::Multiply => a * b,
-        Arithmetic::Divide if b == 0.0 => return Err(division_by_zero()),
+        Arithmetic::Divide if b == 0.0 && !a.is_nan() => return Err(division_by_zero()),
         Arithmetic::Divide => a / b,
         Arithmetic::Modulo => return Err(out_of_range(ty)),
     };
@@ -141,15 +148,13 @@ fn float(op: Arithmetic, a: f64, b: f64, ty: Type) -> Result<f64, DbError> {
     } else {
         result
     };
-    check_overflow(result, a.is_finite() && b.is_finite())
-}
-
-/// Raises an overflow error if finite operands produced an infinite result.
-fn check_overflow(result: f64, operands_finite: bool) -> Result<f64, DbError> {
-    if result.is_infinite() && operands_finite {
-        return Err(DbError::postgres("22003", "value out of range: overflow"));
-    }
-    Ok(result)
+    let is_finite = a.is_finite() && b.is_finite();
+    let is_product = matches!(op, Arithmetic::Multiply | Arithmetic::Divide);
+    check_float(
+        result,
+        is_finite,
+        is_finite && is_product && a != 0.0 && b != 0.0,
+    )
 }
 
 fn bits(op: BitOp, a: i64, b: i64, ty: Type) -> i64 {

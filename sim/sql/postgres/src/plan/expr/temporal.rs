@@ -9,8 +9,8 @@ use super::Function;
 use super::function::Arithmetic;
 use crate::plan::types::Type;
 use crate::plan::types::datetime::{
-    self, DAY, INFINITY, add_interval, checked_date, days_in_month, difference, scale_interval,
-    truncate,
+    self, DAY, INFINITY, add_interval, calendar_year, checked_date, days_in_month, difference,
+    scale_interval, truncate,
 };
 
 const SECOND: i64 = 1_000_000;
@@ -181,12 +181,12 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
         }),
         (F::JustifyInterval, [a]) => {
             let (m, d, u) = interval_parts(a);
-            let days = i64::from(d) + u / DAY;
-            let months = i64::from(m) + days / 30;
+            let span = datetime::interval_span(m, d, u);
+            let days = span / i128::from(DAY);
             interval((
-                i32::try_from(months).map_err(|_| overflow())?,
+                i32::try_from(days / 30).map_err(|_| overflow())?,
                 (days % 30) as i32,
-                u % DAY,
+                (span % i128::from(DAY)) as i64,
             ))
         }
         (function, args) => panic!("{function:?} got {args:?}"),
@@ -218,6 +218,7 @@ fn to_timestamp(seconds: f64) -> Result<Value, DbError> {
 fn make_interval(args: &[&Value]) -> Result<Value, DbError> {
     let number = |i: usize| args.get(i).and_then(|v| v.as_int()).unwrap_or(0);
     let seconds = match args.get(6) {
+        Some(Value::Float(x)) if !x.is_finite() => return Err(overflow()),
         Some(Value::Float(x)) => (x * 1e6).round_ties_even() as i64,
         _ => 0,
     };
@@ -232,14 +233,16 @@ fn make_interval(args: &[&Value]) -> Result<Value, DbError> {
 }
 
 fn make_date(y: i64, m: i64, d: i64) -> Result<Value, DbError> {
-    let fits = (1..=12).contains(&m) && d >= 1 && d <= i64::from(days_in_month(y, m as u32));
+    let year = if y < 0 { y + 1 } else { y };
+    let fits =
+        y != 0 && (1..=12).contains(&m) && d >= 1 && d <= i64::from(days_in_month(year, m as u32));
     if !fits {
         return Err(DbError::postgres(
             "22008",
             format!("date field value out of range: {y}-{m:02}-{d:02}"),
         ));
     }
-    checked_date(civil::days(y, m as u32, d as u32))
+    checked_date(civil::days(year, m as u32, d as u32))
 }
 
 /// Builds a decimal with `scale` fractional digits.
@@ -285,13 +288,13 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
     Ok(match lower.as_str() {
         "epoch" if is_date => whole(day * 86_400),
         "epoch" => scaled(t, 6),
-        "year" => whole(y),
+        "year" => whole(calendar_year(y)),
         "month" => whole(i64::from(m)),
         "day" => whole(i64::from(d)),
         "quarter" => whole(i64::from((m - 1) / 3 + 1)),
         "decade" => whole(y.div_euclid(10)),
-        "century" => whole((y + 99).div_euclid(100)),
-        "millennium" => whole((y + 999).div_euclid(1000)),
+        "century" => whole(calendar_year((y + 99).div_euclid(100))),
+        "millennium" => whole(calendar_year((y + 999).div_euclid(1000))),
         "dow" => whole((day + 4).rem_euclid(7)),
         "isodow" => whole((day + 3).rem_euclid(7) + 1),
         "doy" => whole(day - civil::days(y, 1, 1) + 1),
@@ -302,7 +305,7 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
             if lower == "week" {
                 whole((thursday - civil::days(year, 1, 1)) / 7 + 1)
             } else {
-                whole(year)
+                whole(calendar_year(year))
             }
         }
         "timezone" | "timezone_hour" | "timezone_minute" if ty == Type::TimestampTz => whole(0),

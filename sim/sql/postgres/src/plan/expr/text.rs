@@ -128,11 +128,20 @@ pub(super) fn character(code: i64) -> Result<String, DbError> {
         })
 }
 
+/// `upper`. The server maps one character at a time, so `ß` does not become `SS`.
+pub(super) fn upper(s: &str) -> String {
+    let upper = |c: char| match c.to_uppercase() {
+        mut mapped if mapped.len() == 1 => mapped.next().unwrap_or(c),
+        _ => c,
+    };
+    s.chars().map(upper).collect()
+}
+
 /// `quote_literal`.
 pub(super) fn quote_literal(s: &str) -> String {
     let doubled = s.replace('\'', "''");
     if s.contains('\\') {
-        format!(" E'{}'", doubled.replace('\\', "\\\\"))
+        format!("E'{}'", doubled.replace('\\', "\\\\"))
     } else {
         format!("'{doubled}'")
     }
@@ -157,16 +166,15 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
         while let Some(d) = chars.next_if(char::is_ascii_digit) {
             number.push(d);
         }
-        let kind = chars
-            .next()
-            .ok_or_else(|| DbError::postgres("22023", "unterminated format() type specifier"))?;
+        let unterminated = || DbError::postgres("22023", "unterminated format() type specifier");
+        let kind = chars.next().ok_or_else(unterminated)?;
         let kind = if kind == '$' {
             next = number.parse().map_err(|_| too_few_arguments())?;
             if next == 0 {
                 let message = "format specifies argument 0, but arguments are numbered from 1";
                 return Err(DbError::postgres("22023", message));
             }
-            chars.next().unwrap_or('s')
+            chars.next().ok_or_else(unterminated)?
         } else if number.is_empty() {
             kind
         } else {
@@ -188,7 +196,7 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
                     "null values cannot be formatted as an SQL identifier",
                 ));
             }
-            ('L', Some(text)) => out.push_str(quote_literal(text).trim_start()),
+            ('L', Some(text)) => out.push_str(&quote_literal(text)),
             ('L', None) => out.push_str("NULL"),
             (other, _) => {
                 return Err(DbError::postgres(

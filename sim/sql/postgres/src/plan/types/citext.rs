@@ -23,19 +23,6 @@ pub fn lower(value: &Value) -> Value {
     }
 }
 
-/// Returns the form of a value of type `ty` in which equal values are identical.
-pub fn fold_value(value: &Value, ty: Type) -> Value {
-    match ty {
-        _ if is_caseless(ty) => lower(value),
-        Type::Row(row) if !value.is_null() && row.fields().any(|(_, ty)| is_caseless(ty)) => {
-            let values = row.values(value);
-            let fields = values.iter().zip(row.fields());
-            row.value(fields.map(|(v, (_, ty))| fold_value(v, ty)).collect())
-        }
-        _ => value.clone(),
-    }
-}
-
 /// Applies `lower` to an expression if its type `ty` is case-insensitive.
 pub fn fold(expr: Expr, ty: Type) -> Expr {
     match expr {

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use rowlock_engine::{clock, interrupt};
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
-use rust_decimal::prelude::ToPrimitive;
 
 use super::json::{self, Json};
 use super::{Modifier, Type, bits, coerce, datetime, input, number, output};
@@ -59,6 +58,7 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
     let (from, to) = (conversion.from, conversion.to);
     Ok(match (value, to) {
         (Value::Text(s), _) if is_text(from) && !is_text(to) => from_text(s, conversion)?,
+        (Value::Text(s), Type::Name) if from != Type::Char => input::parse(s, to)?,
         (Value::Text(s), Type::Text | Type::Varchar | Type::Name | Type::Citext)
             if from == Type::Char =>
         {
@@ -104,9 +104,12 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
         (Value::Float(x), Type::Int2 | Type::Int4 | Type::Int8) => {
             Value::Int(number::float_to_int(*x, to)?)
         }
-        (Value::Float(x), Type::Float4) => Value::Float(f64::from(*x as f32)),
+        (Value::Float(x), Type::Float4) => {
+            let narrow = f64::from(*x as f32);
+            Value::Float(number::check_float(narrow, x.is_finite(), *x != 0.0)?)
+        }
         (Value::Float(x), Type::Float8) => Value::Float(*x),
-        (Value::Float(x), Type::Numeric) => Value::Decimal(number::float_to_decimal(*x)?),
+        (Value::Float(x), Type::Numeric) => Value::Decimal(number::float_to_decimal(*x, from)?),
         (Value::Date(d), Type::Timestamp) => Value::Timestamp(datetime::from_date(*d)?),
         (Value::Date(d), Type::TimestampTz) => Value::TimestampTz(datetime::from_date(*d)?),
         (Value::Timestamp(t), Type::TimestampTz) => Value::TimestampTz(*t),
@@ -119,6 +122,11 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
                 t.div_euclid(datetime::DAY) as i32
             }
         }),
+        (
+            Value::Timestamp(datetime::INFINITY | i64::MIN)
+            | Value::TimestampTz(datetime::INFINITY | i64::MIN),
+            Type::Time,
+        ) => Value::Null,
         (Value::Timestamp(t) | Value::TimestampTz(t), Type::Time) => {
             clock::mark_observed();
             Value::Time(t.rem_euclid(datetime::DAY))
@@ -282,9 +290,10 @@ fn fit_text(s: Arc<str>, ty: Type, length: usize, explicit: bool) -> Result<Valu
 
 fn fit_decimal(d: &Decimal, precision: u32, scale: u32) -> Result<Decimal, DbError> {
     let rounded = number::round_decimal(d, scale);
-    let limit = precision.saturating_sub(scale);
-    let whole = rounded.trunc().abs().to_u128().unwrap_or(u128::MAX);
-    if limit < 29 && whole >= 10u128.pow(limit) {
+    let limit = i64::from(precision) - i64::from(scale);
+    // The number of digits before the point, or minus that of the zeros after it.
+    let digits = rounded.mantissa().unsigned_abs().checked_ilog10();
+    if digits.is_some_and(|digits| i64::from(digits) + 1 - i64::from(rounded.scale()) > limit) {
         return Err(DbError::postgres("22003", "numeric field overflow").with_detail(format!(
             "A field with precision {precision}, scale {scale} must round to an absolute value less than {}.",
             if limit == 0 { "1".to_owned() } else { format!("10^{limit}") }
@@ -295,10 +304,15 @@ fn fit_decimal(d: &Decimal, precision: u32, scale: u32) -> Result<Decimal, DbErr
 
 /// Rounds a timestamp with [`fit_fraction`]. The direction of rounding depends on absolute time.
 fn fit_timestamp(micros: i64, digits: u32) -> i64 {
+    // The server rounds ties away from its own epoch, 2000-01-01.
+    const EPOCH: i64 = 10_957 * datetime::DAY;
     if digits < 6 {
         clock::mark_observed();
     }
-    fit_fraction(micros, digits)
+    match micros {
+        datetime::INFINITY | i64::MIN => micros,
+        _ => fit_fraction(micros - EPOCH, digits) + EPOCH,
+    }
 }
 
 fn fit_fraction(micros: i64, digits: u32) -> i64 {

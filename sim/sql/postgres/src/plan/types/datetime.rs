@@ -191,12 +191,14 @@ fn read_date(s: &str) -> Option<(Option<i64>, &str)> {
         return None;
     }
     let (y, m, d) = (year.parse().ok()?, month.parse().ok()?, day.parse().ok()?);
-    let number = if y <= i64::from(i32::MAX) && (1..=12).contains(&m) && (1..=31).contains(&d) {
-        let number = civil::days(y, m, d);
-        (civil::from_days(number) == (y, m, d)).then_some(number)
-    } else {
-        None
-    };
+    let number =
+        if (1..=i64::from(i32::MAX)).contains(&y) && (1..=12).contains(&m) && (1..=31).contains(&d)
+        {
+            let number = civil::days(y, m, d);
+            (civil::from_days(number) == (y, m, d)).then_some(number)
+        } else {
+            None
+        };
     Some((number, rest))
 }
 
@@ -324,24 +326,36 @@ struct IntervalBuilder {
 impl IntervalBuilder {
     /// Adds `number` of a unit. Fractional months spill into days (30 per month), and fractional
     /// days into time.
-    fn add(&mut self, number: f64, (months, days, micros): (i64, i64, i64)) {
-        // Large enough to be out of range in any unit, and small enough to add up.
-        let number = number.clamp(-1e19, 1e19);
-        let (whole, fraction) = (number.trunc(), number.fract());
-        if micros != 0 {
-            self.micros += whole as i128 * i128::from(micros)
-                + (fraction * micros as f64).round_ties_even() as i128;
-        } else if days != 0 {
-            self.days += whole as i128 * i128::from(days);
-            self.add_days(fraction * days as f64);
-        } else {
-            let total = number * months as f64;
-            self.months += total.trunc() as i128;
-            // Years and longer keep only whole months.
-            if months == 1 {
-                self.add_days(total.fract() * 30.0);
+    /// Returns `None` if `number` is invalid.
+    fn add(&mut self, number: &str, (months, days, micros): (i64, i64, i64)) -> Option<()> {
+        number.parse::<f64>().ok()?;
+        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
+        let sign: i32 = if whole.starts_with('-') { -1 } else { 1 };
+        let whole = match whole.trim_start_matches(['+', '-']) {
+            "" => 0,
+            // The largest value is out of range in any unit, and small enough to add up.
+            digits if digits.bytes().all(|b| b.is_ascii_digit()) => {
+                digits.parse().unwrap_or(u64::MAX)
             }
+            _ => return None,
+        };
+        let whole = i128::from(sign) * i128::from(whole);
+        let fraction = f64::from(sign) * format!("0.{fraction}").parse::<f64>().ok()?;
+        if micros != 0 {
+            self.micros +=
+                whole * i128::from(micros) + (fraction * micros as f64).round_ties_even() as i128;
+        } else if days != 0 {
+            self.days += whole * i128::from(days);
+            self.add_days(fraction * days as f64);
+        } else if months == 1 {
+            self.months += whole;
+            self.add_days(fraction * 30.0);
+        } else {
+            // Years and longer keep only whole months.
+            let rest = (fraction * months as f64).round_ties_even();
+            self.months += whole * i128::from(months) + rest as i128;
         }
+        Some(())
     }
 
     fn add_days(&mut self, days: f64) {
@@ -390,35 +404,44 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
     if words.is_empty() {
         return Err(bad());
     }
-    let mut i = 0;
-    while i < words.len() {
-        let word = &words[i];
-        if word == "@" {
-            i += 1;
-        } else if word.contains(':') {
+    let mut words = words.iter().filter(|word| *word != "@").peekable();
+    // The units so far, each of which may occur once.
+    let mut seen = Vec::new();
+    while let Some(word) = words.next() {
+        let known = seen.len();
+        if word.contains(':') {
             sum.micros += parse_interval_time(word).ok_or_else(bad)?;
-            i += 1;
+            seen.extend(["hour", "minute", "second", "ms", "us"].map(unit));
         } else {
-            let number: f64 = word.parse().map_err(|_| bad())?;
-            let named = words.get(i + 1).and_then(|name| unit(name));
-            match (named, words.get(i + 1)) {
-                (Some(unit), _) => {
-                    sum.add(number, unit);
-                    i += 2;
-                }
+            let named = match words.peek() {
                 // A bare number means days if a time follows, and the declared field if it comes
                 // last.
-                (None, Some(next)) if next.contains(':') => {
-                    sum.add(number, (0, 1, 0));
-                    i += 1;
-                }
-                (None, None) => {
-                    sum.add(number, unit(field).ok_or_else(bad)?);
-                    i += 1;
-                }
-                _ => return Err(bad()),
+                Some(next) if next.contains(':') => unit("day"),
+                Some(_) => words.next().and_then(|name| unit(name)),
+                None => unit(field),
+            };
+            named.and_then(|unit| sum.add(word, unit)).ok_or_else(bad)?;
+            seen.push(named);
+            if named == unit("second") && word.contains('.') {
+                seen.extend(["ms", "us"].map(unit));
             }
         }
+        if seen[known..]
+            .iter()
+            .any(|unit| seen[..known].contains(unit))
+        {
+            return Err(bad());
+        }
+    }
+    // The fields below the declared one are discarded.
+    match unit(field) {
+        Some((0, 0, micros)) if micros > SECOND => sum.micros -= sum.micros % i128::from(micros),
+        Some((0, 1, _)) => sum.micros = 0,
+        Some((months @ 1.., ..)) => {
+            (sum.months, sum.days, sum.micros) =
+                (sum.months - sum.months % i128::from(months), 0, 0);
+        }
+        _ => {}
     }
     if ago {
         sum = IntervalBuilder {
@@ -444,7 +467,7 @@ fn parse_iso_interval(mut rest: &str) -> Option<IntervalBuilder> {
             (name @ ("y" | "w" | "d"), false) | (name @ ("h" | "m" | "s"), true) => name,
             _ => return None,
         };
-        sum.add(number.parse().ok()?, unit(name)?);
+        sum.add(number, unit(name)?)?;
         rest = &tail[1..];
         if rest.is_empty() {
             return Some(sum);
@@ -577,6 +600,11 @@ pub fn series(values: &[Value]) -> Result<Vec<Value>, DbError> {
     Ok(series)
 }
 
+/// Converts an astronomical year to the server's numbering, in which 1 BC is -1 and not 0.
+pub fn calendar_year(year: i64) -> i64 {
+    if year > 0 { year } else { year - 1 }
+}
+
 /// Returns the number of days in a month.
 pub fn days_in_month(year: i64, month: u32) -> u32 {
     let next = if month == 12 {
@@ -622,7 +650,7 @@ pub fn scale_interval(
         || m.abs() > f64::from(i32::MAX)
         || !d.is_finite()
         || d.abs() > f64::from(i32::MAX)
-        || (micros as f64 * factor).abs() > i64::MAX as f64
+        || (micros as f64 * factor).abs() >= i64::MAX as f64
     {
         return Err(overflow());
     }
@@ -637,7 +665,7 @@ pub fn scale_interval(
     }
     Ok(Value::Interval {
         months: whole_months as i32,
-        days: (whole_days + extra_days) as i32,
+        days: i32::try_from((whole_days + extra_days) as i64).map_err(|_| overflow())?,
         micros: (micros as f64 * factor + seconds * 1e6).round_ties_even() as i64,
     })
 }

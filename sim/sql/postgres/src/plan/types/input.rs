@@ -32,7 +32,7 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         Type::Text | Type::Varchar | Type::Char | Type::Citext | Type::Unknown | Type::Record => {
             Value::text(text)
         }
-        Type::Name => Value::text(clip_name(text)),
+        Type::Name => Value::text(crate::plan::qualified::truncate(text)),
         Type::Bytea => Value::Bytes(bytes(text)?.into()),
         Type::Date | Type::Time | Type::Timestamp | Type::TimestampTz => datetime::parse(text, ty)?,
         Type::Interval => datetime::parse_interval(text, "second")?,
@@ -135,17 +135,19 @@ fn float(text: &str, ty: Type) -> Result<f64, DbError> {
         return Err(invalid(ty, text));
     }
     let value: f64 = lower.parse().map_err(|_| invalid(ty, text))?;
-    if value.is_infinite() && !named {
+    let value = match ty {
+        Type::Float4 => lower.parse::<f32>().map_or(value, f64::from),
+        _ => value,
+    };
+    let mantissa = lower.split('e').next().unwrap_or_default();
+    let underflows = value == 0.0 && mantissa.contains(|c: char| matches!(c, '1'..='9'));
+    if (value.is_infinite() && !named) || underflows {
         return Err(DbError::postgres(
             "22003",
             format!("\"{text}\" is out of range for type {}", ty.name()),
         ));
     }
-    Ok(if ty == Type::Float4 {
-        f64::from(value as f32)
-    } else {
-        value
-    })
+    Ok(value)
 }
 
 /// Parses a `numeric`, preserving its scale.
@@ -194,15 +196,6 @@ pub fn decimal(text: &str) -> Result<Decimal, DbError> {
         value = -value;
     }
     Decimal::try_from_i128_with_scale(value, scale as u32).map_err(|_| number::too_wide())
-}
-
-/// Truncates a name to 63 bytes.
-fn clip_name(text: &str) -> &str {
-    let mut end = text.len().min(63);
-    while !text.is_char_boundary(end) {
-        end -= 1;
-    }
-    &text[..end]
 }
 
 fn bytes(text: &str) -> Result<Vec<u8>, DbError> {
@@ -256,7 +249,11 @@ fn uuid(text: &str) -> Option<String> {
         .filter(|c| *c != '-')
         .collect::<String>()
         .to_ascii_lowercase();
-    if hex.len() != 32 || !hex.bytes().all(|b| b.is_ascii_hexdigit()) {
+    // A hyphen may follow any group of four digits.
+    let is_grouped = inner
+        .split('-')
+        .all(|group| !group.is_empty() && group.len() % 4 == 0);
+    if !is_grouped || hex.len() != 32 || !hex.bytes().all(|b| b.is_ascii_hexdigit()) {
         return None;
     }
     Some(format!(

@@ -175,6 +175,23 @@ impl Json {
         }
     }
 
+    /// Returns whether this is neither an array nor an object.
+    pub fn is_scalar(&self) -> bool {
+        !matches!(self, Json::Array(_) | Json::Object(_))
+    }
+
+    /// Removes the trailing zeros from the fraction of every number.
+    pub fn trim_scales(&mut self) {
+        match self {
+            Json::Number(text) if text.contains('.') => {
+                text.truncate(text.trim_end_matches('0').trim_end_matches('.').len());
+            }
+            Json::Array(items) => items.iter_mut().for_each(Json::trim_scales),
+            Json::Object(fields) => fields.iter_mut().for_each(|(_, value)| value.trim_scales()),
+            _ => {}
+        }
+    }
+
     /// Returns whether any string or key contains a NUL character, which `jsonb` cannot store.
     pub fn contains_nul(&self) -> bool {
         match self {

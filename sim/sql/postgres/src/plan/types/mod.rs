@@ -10,6 +10,7 @@ pub mod convert;
 pub mod datetime;
 pub mod input;
 pub mod json;
+pub mod key;
 pub mod number;
 pub mod output;
 pub mod range;
@@ -135,6 +136,16 @@ pub enum Modifier {
     },
     /// The number of fractional digits of a second.
     Fraction(u32),
+}
+
+/// Formats the modifier as it follows a type name, such as `(10,2)`.
+impl fmt::Display for Modifier {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Modifier::Length(n) | Modifier::Fraction(n) => write!(f, "({n})"),
+            Modifier::Decimal { precision, scale } => write!(f, "({precision},{scale})"),
+        }
+    }
 }
 
 /// A type with its optional modifier, as declared for a column.

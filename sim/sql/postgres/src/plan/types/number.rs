@@ -75,15 +75,30 @@ pub fn float_to_int(value: f64, ty: Type) -> Result<i64, DbError> {
     checked(Some(rounded as i64), ty)
 }
 
-/// Converts a float to `numeric`, keeping 15 significant digits.
+/// Checks the result of a floating-point operation, whose exact value `is_finite` or `is_nonzero`.
+///
+/// # Errors
+/// Returns 22003 on overflow or underflow.
+pub fn check_float(result: f64, is_finite: bool, is_nonzero: bool) -> Result<f64, DbError> {
+    if result.is_infinite() && is_finite {
+        return Err(DbError::postgres("22003", "value out of range: overflow"));
+    }
+    if result == 0.0 && is_nonzero {
+        return Err(DbError::postgres("22003", "value out of range: underflow"));
+    }
+    Ok(result)
+}
+
+/// Converts a float to `numeric`, keeping 15 significant digits, or 6 of a `real`.
 ///
 /// # Errors
 /// Returns `unsupported` for infinity, NaN or too many digits.
-pub fn float_to_decimal(value: f64) -> Result<Decimal, DbError> {
+pub fn float_to_decimal(value: f64, ty: Type) -> Result<Decimal, DbError> {
     if !value.is_finite() {
         return Err(DbError::unsupported("infinite or NaN numeric values", None));
     }
-    let text = format!("{value:.14e}");
+    let fraction = if ty == Type::Float4 { 5 } else { 14 };
+    let text = format!("{value:.fraction$e}");
     let parsed = Decimal::from_scientific(&text).map_err(|_| too_wide())?;
     Ok(parsed.normalize())
 }

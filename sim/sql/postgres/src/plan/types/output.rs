@@ -8,7 +8,7 @@ use rowlock_model::Value;
 use rowlock_model::value::civil;
 
 use super::Type;
-use super::datetime::{DAY, INFINITY};
+use super::datetime::{DAY, INFINITY, calendar_year};
 
 thread_local! {
     /// Thread-local because output functions have no reference to the session.
@@ -42,6 +42,7 @@ pub fn text(value: &Value, ty: Type) -> String {
         Value::Timestamp(t) | Value::TimestampTz(t) => timestamp(*t, ty),
         Value::Date(i32::MAX) => "infinity".to_owned(),
         Value::Date(i32::MIN) => "-infinity".to_owned(),
+        Value::Date(day) => with_era(i64::from(*day), ""),
         Value::Interval {
             months,
             days,
@@ -63,17 +64,19 @@ fn timestamp(micros: i64, ty: Type) -> String {
         i64::MIN => "-infinity".to_owned(),
         _ => {
             clock::mark_observed();
-            let mut out = format!(
-                "{} {}",
-                civil::date(micros.div_euclid(DAY)),
-                civil::time(micros.rem_euclid(DAY))
-            );
-            if ty != Type::Timestamp {
-                out.push_str("+00");
-            }
-            out
+            let zone = if ty == Type::Timestamp { "" } else { "+00" };
+            let time = format!(" {}{zone}", civil::time(micros.rem_euclid(DAY)));
+            with_era(micros.div_euclid(DAY), &time)
         }
     }
+}
+
+/// Formats a day number as a date, followed by `time` and, before the year 1, by `BC`.
+fn with_era(day: i64, time: &str) -> String {
+    let (year, month, day) = civil::from_days(day);
+    let era = if year > 0 { "" } else { " BC" };
+    let year = calendar_year(year).abs();
+    format!("{year:04}-{month:02}-{day:02}{time}{era}")
 }
 
 /// Formats an interval in `IntervalStyle = postgres`, such as `1 year 2 mons -3 days +04:05:06`.

@@ -214,6 +214,17 @@ fn read(text: &str, element: Type) -> Range {
     })
 }
 
+/// Orders two ranges by their lower bounds, then by their upper bounds. The empty range is first.
+pub fn order(a: &str, b: &str, element: Type) -> std::cmp::Ordering {
+    let key = |text| {
+        read(text, element).map(|span| {
+            let lower = (span.lower, !span.inclusive.0);
+            (lower, span.upper.is_none(), span.upper, span.inclusive.1)
+        })
+    };
+    key(a).cmp(&key(b))
+}
+
 /// `&&`.
 pub fn overlap(a: &str, b: &str, element: Type) -> bool {
     match (read(a, element), read(b, element)) {
