@@ -189,3 +189,55 @@ sometimes = [
     );
     assert_eq!(found.verdict, Verdict::Holds, "{:?}", found.counts);
 }
+
+/// Two statements that change different rows of one tenant. `ROWS` stands for the table's contents.
+const TWO_EQUALITIES: &str = "
+setup = '''
+CREATE TABLE seat (id INT PRIMARY KEY, tenant INT, member INT, visits INT, KEY (tenant), KEY (member));
+INSERT INTO seat VALUES ROWS;
+'''
+guarantees = ['no deadlock']
+
+[[process]]
+name = 'visitor'
+count = 2
+step = [{ sql = 'UPDATE seat SET visits = visits + 1 WHERE tenant = 7 AND member = :process.index' }]
+";
+
+#[test]
+fn an_index_intersection_deadlocks_in_one_order_of_its_indexes() {
+    let name = "intersection of indexes tenant and member on seat";
+    let rows = "(1, 7, 0, 0), (2, 7, 1, 0), (3, 7, 2, 0), (4, 8, 0, 0), (5, 8, 1, 0), (6, 8, 2, 0)";
+    // With more rows for each member, the server starts with `tenant`, which is harmless.
+    let more = format!("{rows}, (7, 9, 0, 0), (8, 9, 1, 0), (9, 9, 2, 0)");
+    for (rows, suffix) in [(rows, ""), (&more, ", starting with member")] {
+        let found = explore(Flavor::MYSQL, &TWO_EQUALITIES.replace("ROWS", rows));
+        assert_eq!(found.verdict, Verdict::Holds);
+        let [warning] = &found.plans.warnings[..] else {
+            panic!("{:?}", found.plans);
+        };
+        let plan = &warning.schedule.plans[0];
+        assert_eq!(plan.name(), format!("{name}{suffix}"));
+        assert_eq!(plan.is_forcible(), suffix.is_empty());
+    }
+}
+
+#[test]
+fn two_replaces_deadlock_only_if_the_table_has_a_delete_trigger() {
+    let scenario = |event: &str| {
+        format!(
+            "setup = '''
+            CREATE TABLE pref (id INT AUTO_INCREMENT PRIMARY KEY, name INT NOT NULL UNIQUE);
+            CREATE TRIGGER note AFTER {event} ON pref FOR EACH ROW SET @seen = 1;
+            INSERT INTO pref (name) VALUES (1);
+            '''
+            isolation = ['read committed']
+            guarantees = ['no deadlock']
+            process = [{{ name = 'w', count = 2, step = [{{ sql = 'REPLACE INTO pref VALUES (1, 1)' }}] }}]"
+        )
+    };
+    for flavor in [Flavor::MYSQL, Flavor::MARIADB_11_8] {
+        violation(explore(flavor, &scenario("DELETE")));
+        assert_eq!(explore(flavor, &scenario("UPDATE")).verdict, Verdict::Holds);
+    }
+}

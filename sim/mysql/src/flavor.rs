@@ -168,6 +168,12 @@ impl Flavor {
         self.is_mariadb()
     }
 
+    /// Returns whether the triggers and functions of `REPLACE` and `ON DUPLICATE KEY UPDATE` also
+    /// check for duplicate keys with exclusive locks.
+    pub fn programs_inherit_duplicate_handling(self) -> bool {
+        self.is_mariadb()
+    }
+
     /// Returns whether inserts with an unknown row count take the table's AUTO-INC lock
     /// (`innodb_autoinc_lock_mode` is 1 on MariaDB and 2 on MySQL).
     pub fn uses_auto_inc_lock(self) -> bool {

@@ -47,12 +47,15 @@ impl MySql {
         mut body: impl FnMut(&mut Executor<'_, Handler<'_>>) -> Result<T, Stop>,
     ) -> Result<T, Interrupt> {
         let dialect = self.store.flavor.dialect();
+        let handles_duplicates = info.handles_duplicates
+            || (self.store.flavor.programs_inherit_duplicate_handling()
+                && (journal.caller_context.as_ref()).is_some_and(|c| c.handles_duplicates));
         loop {
             if journal.program.is_some() {
                 self.finish_program(session, journal)?;
             }
-            if self.store.trx(session).handles_duplicates != info.handles_duplicates {
-                self.store.trx_mut(session).handles_duplicates = info.handles_duplicates;
+            if self.store.trx(session).handles_duplicates != handles_duplicates {
+                self.store.trx_mut(session).handles_duplicates = handles_duplicates;
             }
             let mut handler = Handler {
                 store: &mut self.store,
@@ -75,6 +78,7 @@ impl MySql {
                     info.writes,
                     !info.writes && !info.is_query,
                 ),
+                handles_duplicates,
                 is_autocommit_query: info.is_autocommit_query,
                 tables: tables
                     .direct

@@ -52,7 +52,8 @@ pub struct StatementInfo {
     pub is_delete: bool,
     /// Whether the statement is a query.
     pub is_query: bool,
-    /// Whether the statement replaces or updates rows with duplicate keys.
+    /// Whether the statement tells InnoDB that it replaces or updates rows with duplicate keys.
+    /// `REPLACE` does not if it has to fire delete triggers.
     pub handles_duplicates: bool,
     /// Whether this is `INSERT IGNORE` or `UPDATE IGNORE`.
     pub ignore: bool,
@@ -320,7 +321,9 @@ impl Handler<'_> {
         }
         let mut scanning = ScanState::new(plan);
         if !scan.access.merge_indexes.is_empty() {
-            scanning.merge_scans = self.index_merge_scans(scan)?;
+            scanning.merge = Some(Box::new(self.open_index_merge(scan)?));
+            scanning.plan.ranges.clear();
+            scanning.plan.constant = false;
             scanning.plan.is_range_access = true;
             scanning.plan.semi_consistent = false;
         }
@@ -330,17 +333,11 @@ impl Handler<'_> {
 
     fn scan_live(&mut self, number: usize, confirm: bool) -> Result<JournalEntry, Stop> {
         let scan = &mut self.journal.scans[number];
-        if !scan.merge_scans.is_empty()
-            && let Err(stop) = self.store.collect_merged_keys(self.session, scan)
-        {
-            let table = Arc::clone(&scan.plan.layout.table);
-            return Err(self.scan_error_to_stop(stop, &table));
-        }
-        let (plan, cursor) = (&scan.plan, &mut scan.cursor);
-        let found = if confirm {
-            self.store.scan_confirm(self.session, plan, cursor)
-        } else {
-            self.store.scan_next(self.session, plan, cursor)
+        let (plan, cursor) = (&mut scan.plan, &mut scan.cursor);
+        let found = match &mut scan.merge {
+            Some(merge) => self.store.merge_next(self.session, merge, plan, cursor),
+            None if confirm => self.store.scan_confirm(self.session, plan, cursor),
+            None => self.store.scan_next(self.session, plan, cursor),
         };
         if self.store.world.trace.traces_rows()
             && let Ok(Some(found)) = &found
@@ -420,7 +417,7 @@ fn is_value_or_null(bound: &ColumnPredicate) -> bool {
 }
 
 /// Returns the index conditions of a scan with their evaluated values.
-fn bounds(scan: &Scan<'_>) -> Vec<ColumnPredicate> {
+pub(crate) fn bounds(scan: &Scan<'_>) -> Vec<ColumnPredicate> {
     let conditions = scan.access.conditions.iter().zip(&scan.bounds);
     let bound = |(at, values): (&usize, &Vec<Value>)| {
         let condition = &scan.entry.conditions[*at];
@@ -577,7 +574,7 @@ impl Storage for Handler<'_> {
             JournalEntry::Inserted(_, _, None) => return Ok(InsertOutcome::Skipped),
             other => panic!("expected a row with generated values in the journal, found {other:?}"),
         };
-        let fires = or == Some(ConflictAction::Replace) && self.has_delete_triggers(table);
+        let fires = or == Some(ConflictAction::Replace) && self.store.has_delete_triggers(table);
         let entry = match fires {
             true => self.replace_with_triggers(table, &layout, &full),
             false => self.insert_journaled(&layout, &full, or, upserts),
@@ -712,9 +709,9 @@ impl Storage for Handler<'_> {
 
     fn must_collect_first(&self, table: &Table, access: &AccessPath, changed: &[usize]) -> bool {
         let layout = self.layout(table);
-        let index = layout.index_for(access.index);
-        let columns = &index.columns;
-        changed.iter().any(|column| columns.contains(column))
+        let indexes = access.merge_indexes.iter().chain([&access.index]);
+        let mut columns = indexes.flat_map(|index| &layout.index_for(*index).columns);
+        columns.any(|column| changed.contains(column))
     }
 
     fn fire_triggers(

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::key_gap;
 use rowlock_model::preemption::PointKind;
-use rowlock_model::{Row, Value};
+use rowlock_model::{Isolation, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, Table};
 use rowlock_sql_mysql_sqlite::exec::storage::{NewRow, Stop};
 use rowlock_sql_mysql_sqlite::exec::time_zone::shift_row;
@@ -22,7 +22,20 @@ use crate::storage::journal::JournalEntry;
 use crate::storage::key::{Key, Pos};
 use crate::storage::layout::TableLayout;
 use crate::storage::records::Record;
+use crate::storage::store::Store;
 use crate::storage::write::{WriteError, WriteProgress};
+
+impl Store {
+    /// Returns whether a table has delete triggers.
+    pub(crate) fn has_delete_triggers(&self, table: &Table) -> bool {
+        let fires = |before| {
+            let event = Event::Delete;
+            let firing = TriggerTiming { before, event };
+            !self.schema().triggers(&table.name, firing).is_empty()
+        };
+        fires(true) || fires(false)
+    }
+}
 
 impl Handler<'_> {
     /// Completes a new row with its generated values. Returns an entry with the code 2 (skipped) if
@@ -210,16 +223,6 @@ impl Handler<'_> {
         }
     }
 
-    /// Returns whether a table has delete triggers.
-    pub(crate) fn has_delete_triggers(&self, table: &Table) -> bool {
-        let fires = |before| {
-            let event = Event::Delete;
-            let firing = TriggerTiming { before, event };
-            !self.store.schema().triggers(&table.name, firing).is_empty()
-        };
-        fires(true) || fires(false)
-    }
-
     pub(crate) fn insert_live(
         &mut self,
         layout: &Rc<TableLayout>,
@@ -228,7 +231,7 @@ impl Handler<'_> {
         upserts: &[Upsert],
     ) -> Result<JournalEntry, Stop> {
         let replaces = or == Some(ConflictAction::Replace);
-        let check = if replaces || !upserts.is_empty() {
+        let check = if self.store.trx(self.session).handles_duplicates {
             Mode::X
         } else {
             Mode::S
@@ -275,6 +278,9 @@ impl Handler<'_> {
                     let declared = layout.indexes[at].declared;
                     let clause = upserts.iter().position(|u| u.target.handles(declared));
                     if let Some(clause) = clause {
+                        if check == Mode::S {
+                            self.upgrade_duplicate_lock(layout, at, &key, is_resumed)?;
+                        }
                         return self.upsert_conflict(layout, at, key, clause);
                     }
                     if or == Some(ConflictAction::Ignore) {
@@ -306,6 +312,50 @@ impl Handler<'_> {
         self.journal.progress.duplicate = Some((at, key.clone()));
         self.waiting = Some(WaitReason::Pause(point));
         Err(Stop::Wait)
+    }
+
+    /// Locks the record in index `at` exclusively, after a duplicate check has locked it in shared
+    /// mode. `key` is the key of its row. Another statement can get a shared lock in between.
+    fn upgrade_duplicate_lock(
+        &mut self,
+        layout: &TableLayout,
+        at: usize,
+        key: &Key,
+        is_resumed: bool,
+    ) -> Result<(), Stop> {
+        let index = &layout.indexes[at];
+        let mut records = self.store.records(index.id).iter();
+        let found = records.find(|(own, record)| {
+            !record.newest.deleted && record.row_key.as_ref().unwrap_or(own) == key
+        });
+        let Some(pos) = found.map(|(own, _)| Pos::Record(own.clone())) else {
+            return Ok(());
+        };
+        drop(records);
+        self.journal.progress.duplicate = Some((at, key.clone()));
+        if !is_resumed
+            && let Some(point) = self
+                .store
+                .point_before_upgrade(self.session, layout, index, &pos)
+        {
+            self.waiting = Some(WaitReason::Pause(point));
+            return Err(Stop::Wait);
+        }
+        let has_gap = at != 0
+            && self.store.trx(self.session).level > Isolation::ReadCommitted
+            && !self.store.flavor.unique_secondary_without_gap();
+        let kind = if has_gap {
+            LockKind::NextKey
+        } else {
+            LockKind::Record
+        };
+        let (session, wait) = (self.session, LockWaitPolicy::Wait);
+        let locked = self
+            .store
+            .lock_record(session, layout, index, &pos, Mode::X, kind, wait);
+        locked.map_err(|lock_error| self.lock_error_to_stop(lock_error))?;
+        self.journal.progress.duplicate = None;
+        Ok(())
     }
 
     /// Skips a row without a parent under `IGNORE`. Stops the statement for any other error.

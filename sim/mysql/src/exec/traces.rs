@@ -22,12 +22,11 @@ use crate::storage::store::Store;
 
 impl ScanState {
     /// Returns whether the scan has yet to reach a row with these values.
-    fn has_ahead(&self, row: &Row) -> bool {
+    pub(crate) fn has_ahead(&self, row: &Row) -> bool {
         let ScanState { plan, cursor, .. } = self;
         let key = plan.layout.key(plan.index_layout(), row);
-        if !self.merge_scans.is_empty() {
-            return self.merged_keys.contains(&key)
-                || self.merge_scans.iter().any(|part| part.has_ahead(row));
+        if (self.merge.as_ref()).is_some_and(|merge| merge.has_ahead(&key, row)) {
+            return true;
         }
         let has = |range: &KeyRange| !range.is_past(&key, false) && !range.is_past(&key, true);
         let [range, later @ ..] = &plan.ranges[cursor.range..] else {
@@ -59,19 +58,12 @@ impl ScanState {
     /// Encodes all state that [`has_ahead`](Self::has_ahead) depends on.
     fn position(&self) -> String {
         let ScanState { plan, cursor, .. } = self;
-        let parts: Vec<String> = self.merge_scans.iter().map(ScanState::position).collect();
+        let merge = self.merge.as_ref().map(|merge| {
+            let parts: Vec<String> = merge.parts.iter().map(ScanState::position).collect();
+            (&merge.method, parts)
+        });
         let left = &plan.ranges[cursor.range..];
-        format!(
-            "{:?}",
-            (
-                plan.index,
-                plan.reverse,
-                left,
-                &cursor.at,
-                &self.merged_keys,
-                parts
-            )
-        )
+        format!("{:?}", (plan.index, plan.reverse, left, &cursor.at, merge))
     }
 }
 
@@ -90,9 +82,13 @@ impl Handler<'_> {
         let plan = &to.plan;
         let table = plan.layout.table.id.0;
         let mut conditions = vec![condition];
-        if plan.lock.is_some() && !plan.lookup && !plan.is_clustered() {
+        let index = to
+            .merge
+            .as_ref()
+            .map_or(plan.index, |merge| merge.parts[0].plan.index);
+        if plan.lock.is_some() && !plan.lookup && index != 0 {
             // The scan read only index entries, not versions of their rows.
-            let (layout, index) = (Rc::clone(&plan.layout), plan.index);
+            let layout = Rc::clone(&plan.layout);
             let key = move |row: &Row| layout.key(&layout.indexes[index], row);
             let keys: Vec<Key> = read.iter().map(|row| key(to.row_image(row))).collect();
             conditions.push(ScanPredicate::new(&format!("{keys:?}"), move |row| {

@@ -11,6 +11,7 @@
 //! * before each position of a READ UNCOMMITTED scan, which has no read view,
 //! * between reading the clock and drawing `AUTO_INCREMENT` values,
 //! * before each row that it inserts, once the row has its `AUTO_INCREMENT` value,
+//! * between the shared and the exclusive lock that `REPLACE` takes on a table with delete triggers,
 //! * between locking a row and changing it, if the change affects index records or child rows,
 //! * before `GET_LOCK`,
 //! * before the next statement of a trigger, a routine or a multi-statement request,
@@ -131,6 +132,22 @@ impl Store {
         };
         cursor.pause_taken = PauseTaken::Row;
         Err(ScanStop::Paused(point))
+    }
+
+    /// Returns the point between the shared and the exclusive lock on a duplicate record, if the
+    /// statement pauses there.
+    pub(crate) fn point_before_upgrade(
+        &mut self,
+        session: SessionId,
+        layout: &TableLayout,
+        index: &IndexLayout,
+        pos: &Pos,
+    ) -> Option<PreemptionPoint> {
+        if !self.preemptor.is_armed() || self.holds_record_lock(session, index, pos, Mode::X) {
+            return None;
+        }
+        let name = self.position_name(layout, index, pos);
+        self.preemptor.reach(PointKind::Row, &name)
     }
 
     /// Returns the point before the commit of an autocommit statement if the statement pauses there.

@@ -23,11 +23,12 @@ use rowlock_sql_mysql_sqlite::plan::query::{
 };
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
+use super::index_merge::Merge;
 use super::join_order::{self, Semijoin};
 use super::range::{ColumnPredicate, KeyRange, like_prefix, ranges};
 use super::sargable::sargable_predicates;
 use super::switch::OptimizerSwitch;
-use super::{cost, impossible_where, index_merge};
+use super::{cost, impossible_where};
 use crate::flavor::Server;
 use crate::storage::layout::{IndexId, IndexLayout, TableLayout};
 use crate::storage::store::Store;
@@ -54,12 +55,14 @@ pub(crate) struct Candidate {
 }
 
 /// Decisions that are imposed on the optimizer, in addition to index hints.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Constraints {
     /// The entry to read first in a join of two tables.
     pub(super) first: Option<usize>,
     /// Whether a subquery that can be a semijoin runs before its table is read, or for each row.
     pub(super) subquery_first: Option<bool>,
+    /// An entry and the index merge that reads it, if it comes first in the join order.
+    pub(super) merge: Option<(usize, Merge)>,
     /// The optimizations that the session allows.
     pub(super) switch: OptimizerSwitch,
 }
@@ -80,7 +83,7 @@ enum AccessType {
 pub(super) fn choose(
     store: &Store,
     plan: &SourcePlan<'_>,
-    constraints: Constraints,
+    constraints: &Constraints,
     counted: &mut Vec<TableId>,
 ) -> AccessPlan {
     let range = &plan.source.range;
@@ -123,7 +126,13 @@ pub(super) fn choose(
             if let Some(mut chooser) = PathChooser::new(store, plan, next, bounds) {
                 chooser.wants_order = wants_order;
                 chooser.switch = constraints.switch;
-                let (path, in_order) = table_access(chooser, semijoin, counted);
+                let merge = constraints
+                    .merge
+                    .as_ref()
+                    .filter(|(of, _)| *of == next && first);
+                let merged = merge.and_then(|(_, merge)| chooser.merge_access(merge));
+                let usual = table_access(chooser, semijoin, counted);
+                let (path, in_order) = merged.map_or(usual, |path| (path, false));
                 access[next] = path;
                 sorted |= in_order && wants_order;
             }
@@ -499,19 +508,15 @@ impl<'a> PathChooser<'a> {
     fn access(&self, paths: &[Candidate]) -> (AccessPath, bool) {
         let best = self.cheapest(paths);
         let merge = match best {
-            None if !self.forced && self.switch.merges_indexes() => {
-                index_merge::index_merge_access(
-                    self.store,
-                    self.plan,
-                    self.entry,
-                    self.layout,
-                    self.row_count,
-                )
+            // `FORCE INDEX` rules out a full scan of the table, but not of a covering index.
+            None if self.switch.merges_indexes() => {
+                self.union_access(self.forced && !self.has_covering_index())
             }
             _ => None,
         };
-        // Only MariaDB 11.8 gives up an index merge to avoid a sort.
-        let keeps_merge = merge.is_some() && (self.server != Server::MariaDb118 || !self.reads);
+        // Without `FORCE INDEX`, only MariaDB 11.8 gives up an index merge to avoid a sort.
+        let keeps_merge =
+            merge.is_some() && !self.forced && (self.server != Server::MariaDb118 || !self.reads);
         if !keeps_merge && let Some(access) = self.ordered_access(best, paths) {
             return access;
         }

@@ -15,6 +15,7 @@ use rowlock_sql_mysql_sqlite::plan::query::{HintKind, IndexHint, KeyOp, RangeEnt
 use super::access_path::{self, Candidate, Constraints, PathChooser};
 use super::forcing::forcing;
 use super::impossible_where::satisfies;
+use super::index_merge::Merge;
 use super::join_order;
 use super::range::{ColumnPredicate, key_field_for};
 use super::registry::PlanRegistry;
@@ -97,7 +98,7 @@ pub(crate) fn choose(
         let in_use = store.plans.in_use();
         let chosen = match variations.iter().find(|v| Some(&*v.name) == in_use) {
             Some(variation) => variation.plan(store, plan, &mut counted),
-            None => access_path::choose(store, plan, execution.constraints(), &mut counted),
+            None => access_path::choose(store, plan, &execution.constraints(), &mut counted),
         };
         record_alternatives(store, plan, execution, &variations, &chosen);
         Ok::<_, Infallible>((chosen, counted))
@@ -202,7 +203,7 @@ impl Variation {
         let mut source = plan.source.clone();
         let hints = &mut source.range[self.entry].hints;
         let (kind, indexes) = match self.hint {
-            Hint::None => return access_path::choose(store, plan, self.constraints, counted),
+            Hint::None => return access_path::choose(store, plan, &self.constraints, counted),
             Hint::NoIndex => (HintKind::Use, Vec::new()),
             Hint::Index(index) => {
                 let chooser = join_order::standalone(store, plan, self.entry);
@@ -215,7 +216,7 @@ impl Variation {
             source: &source,
             ..*plan
         };
-        access_path::choose(store, &hinted, self.constraints, counted)
+        access_path::choose(store, &hinted, &self.constraints, counted)
     }
 }
 
@@ -242,14 +243,14 @@ fn variations(store: &Store, plan: &SourcePlan<'_>, execution: Execution) -> Vec
             constraints,
         });
     };
-    let usual = execution.constraints();
+    let usual = || execution.constraints();
     if execution.locks
         && let Some((at, condition, _)) = join_order::simple_subquery(plan.source)
     {
         let alias = &range[0].alias;
         let per_row = Constraints {
             subquery_first: Some(false),
-            ..usual
+            ..usual()
         };
         add(
             format!("subquery run for each row of {alias}"),
@@ -265,7 +266,7 @@ fn variations(store: &Store, plan: &SourcePlan<'_>, execution: Execution) -> Vec
         {
             let first = Constraints {
                 subquery_first: Some(true),
-                ..usual
+                ..usual()
             };
             add(
                 format!("subquery run before {alias} is read"),
@@ -280,7 +281,7 @@ fn variations(store: &Store, plan: &SourcePlan<'_>, execution: Execution) -> Vec
         if is_pair && let Some(hint) = hint_for_inner(store, plan, 1 - entry) {
             let constraints = Constraints {
                 first: Some(entry),
-                ..usual
+                ..usual()
             };
             add(
                 format!("{alias} first in the join"),
@@ -306,7 +307,13 @@ fn variations(store: &Store, plan: &SourcePlan<'_>, execution: Execution) -> Vec
                 }
                 Hint::NoIndex | Hint::None => format!("full scan of {alias}"),
             };
-            add(name, entry, hint, usual);
+            add(name, entry, hint, usual());
+        }
+        let merges = execution.locks.then(|| chooser.plausible_merges());
+        for merge in merges.into_iter().flatten() {
+            let name = chooser.merge_name(&merge);
+            let merge = Some((entry, merge));
+            add(name, entry, Hint::None, Constraints { merge, ..usual() });
         }
     }
     found
@@ -337,29 +344,11 @@ impl PathChooser<'_> {
     /// Returns a hint for each access path that the server chooses for some contents of the table.
     fn plausible_hints(&self) -> Vec<Hint> {
         let paths = self.candidates();
-        if paths
-            .iter()
-            .any(|path| path.unique || self.looks_up_unique_keys(path))
-        {
+        if self.reads_by_unique_key(&paths) {
             return Vec::new();
         }
         let is_ordered = |path: &Candidate| self.wants_order && self.provides_order(path);
-        // An index loses to one that evaluates more conditions, or the same ones in sort order.
-        let is_inferior = |path: &Candidate| {
-            paths.iter().any(|other| {
-                let includes = path.conditions.iter().all(|c| other.conditions.contains(c));
-                let narrower = other.conditions.len() > path.conditions.len();
-                includes
-                    && match (is_ordered(path), is_ordered(other)) {
-                        (true, false) => false,
-                        (false, true) => narrower || self.reads,
-                        _ => narrower,
-                    }
-            })
-        };
-        let useful = paths
-            .iter()
-            .filter(|path| !is_inferior(path) && !self.uses_subquery(path));
+        let useful = paths.iter().filter(|path| self.is_useful(path, &paths));
         let mut hints: Vec<Hint> = useful.map(|path| Hint::Index(path.index)).collect();
         let in_order = |index: &usize| self.wants_order && self.in_order(*index, 0).is_some();
         let ordered: Vec<usize> = self.allowed.iter().copied().filter(in_order).collect();
@@ -386,6 +375,76 @@ impl PathChooser<'_> {
         }
         hints.dedup();
         hints
+    }
+
+    /// Returns the index merges that the server chooses for some contents of the table.
+    fn plausible_merges(&self) -> Vec<Merge> {
+        let paths = self.candidates();
+        if self.reads_by_unique_key(&paths) {
+            return Vec::new();
+        }
+        let mut merges = Vec::from_iter(self.may_merge_indexes().then_some(Merge::Union));
+        // An index adds nothing to another that evaluates all of its conditions.
+        let is_redundant = |path: &Candidate| {
+            paths.iter().any(|other| {
+                path.conditions.iter().all(|c| other.conditions.contains(c))
+                    && (other.conditions.len() > path.conditions.len()
+                        || (other.index < path.index && self.can_intersect(other)))
+            })
+        };
+        let usable = |path: &&Candidate| self.can_intersect(path) && !is_redundant(path);
+        let all: Vec<usize> = paths.iter().filter(usable).map(|path| path.index).collect();
+        for (at, one) in all.iter().enumerate() {
+            for other in &all[at + 1..] {
+                merges.extend([None, Some(*one), Some(*other)].map(|first| {
+                    let indexes = vec![*one, *other];
+                    Merge::Intersection { indexes, first }
+                }));
+            }
+        }
+        if all.len() > 2 {
+            merges.push(Merge::Intersection {
+                indexes: all,
+                first: None,
+            });
+        }
+        merges
+    }
+
+    fn merge_name(&self, merge: &Merge) -> String {
+        let alias = &self.range.alias;
+        let Merge::Intersection { indexes, first } = merge else {
+            return format!("index union on {alias}");
+        };
+        let name = |index: &usize| &*self.layout.indexes[*index].name;
+        let names = indexes.iter().map(name).collect::<Vec<_>>().join(" and ");
+        let start = first.map(|first| format!(", starting with {}", name(&first)));
+        format!(
+            "intersection of indexes {names} on {alias}{}",
+            start.unwrap_or_default()
+        )
+    }
+
+    /// Returns whether one of the paths reads values of a unique key, which no other plan improves on.
+    fn reads_by_unique_key(&self, paths: &[Candidate]) -> bool {
+        (paths.iter()).any(|path| path.unique || self.looks_up_unique_keys(path))
+    }
+
+    /// Returns whether a path is the best of `paths` for some contents of the table. An index loses
+    /// to one that evaluates more conditions, or the same ones in sort order.
+    fn is_useful(&self, path: &Candidate, paths: &[Candidate]) -> bool {
+        let is_ordered = |path: &Candidate| self.wants_order && self.provides_order(path);
+        let is_inferior = paths.iter().any(|other| {
+            let includes = path.conditions.iter().all(|c| other.conditions.contains(c));
+            let narrower = other.conditions.len() > path.conditions.len();
+            includes
+                && match (is_ordered(path), is_ordered(other)) {
+                    (true, false) => false,
+                    (false, true) => narrower || self.reads,
+                    _ => narrower,
+                }
+        });
+        !is_inferior && !self.uses_subquery(path)
     }
 
     /// Returns whether the table may be read by an index merge, which the server gives up if its

@@ -6,6 +6,7 @@ use rowlock_sql_mysql_sqlite::parse::lex::{Token, TokenKind, tokenize};
 use rowlock_sql_mysql_sqlite::plan::query::{HintKind, RangeEntry};
 
 use super::alternatives::{Execution, Hint, Variation};
+use super::index_merge::Merge;
 use super::join_order;
 use super::registry::Forcing;
 use crate::flavor::Server;
@@ -31,6 +32,9 @@ pub(super) fn forcing(
         || (!entry.hints.is_empty() && has_hint_comment(sql, &tokenize(sql, dialect).0))
     {
         return None;
+    }
+    if let Some((_, merge)) = &variation.constraints.merge {
+        return force_merge(store, plan, sql, merge);
     }
     let index = match variation.hint {
         Hint::Index(index) => {
@@ -66,6 +70,43 @@ pub(super) fn forcing(
         (Server::MariaDb1011, _, [Purpose::Delete]) | (_, Some(_), _) => None,
         _ => Some(Forcing::Edit(end, end, table_hint)),
     }
+}
+
+/// Returns what forces an index merge on the only table of a source. No hint fixes the order of the
+/// indexes in an intersection, and MariaDB has no hint for a merge.
+fn force_merge(store: &Store, plan: &SourcePlan<'_>, sql: &str, merge: &Merge) -> Option<Forcing> {
+    let [entry] = &plan.source.range[..] else {
+        return None;
+    };
+    if matches!(merge, Merge::Intersection { first: Some(_), .. }) {
+        return None;
+    }
+    let chooser = join_order::standalone(store, plan, 0)?;
+    let merged = chooser.merge_access(merge)?.merge_indexes;
+    let indexes = chooser.layout.indexes.iter();
+    let indexes = indexes.filter(|index| merged.contains(&index.declared));
+    let names: Vec<String> = indexes.map(|index| quoted(&index.name)).collect();
+    let names = names.join(", ");
+    if store.flavor.server == Server::MySql97 {
+        // In spite of the hint, a query with a `LIMIT` can scan an index instead of using a union.
+        if *merge == Merge::Union && chooser.reads && plan.limit.is_some() {
+            return None;
+        }
+        let alias = quoted(&entry.alias);
+        return hint_comment(sql, plan, &format!("INDEX_MERGE({alias} {names})"));
+    }
+    // `FORCE INDEX` leads to a union if none of its indexes is of any use alone.
+    let is_merged = |index: usize| merged.contains(&chooser.layout.indexes[index].declared);
+    let leaves_union = *merge == Merge::Union
+        && !chooser.wants_order
+        && !chooser.has_covering_index()
+        && !chooser
+            .candidates()
+            .iter()
+            .any(|path| is_merged(path.index))
+        && plan.purposes != [Purpose::Delete];
+    let end = entry.end.filter(|_| leaves_union)?;
+    Some(Forcing::Edit(end, end, format!(" FORCE INDEX ({names})")))
 }
 
 /// Adds optimizer hints to the outermost query block of a MySQL request with a single statement.

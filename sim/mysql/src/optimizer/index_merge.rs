@@ -1,72 +1,143 @@
-//! Index merge access (`index_merge` in `EXPLAIN`), which finds the rows for the branches of an
-//! `OR` through different indexes.
-//!
-//! Each index is scanned to the end of its ranges to collect row keys. The rows are then read once
-//! each, in clustered index order. This locks records and gaps in all of these indexes, but only
-//! the records of the rows themselves.
+//! Plans index merge access (`index_merge` in `EXPLAIN`). A *union* finds the rows for the branches
+//! of an `OR` through different indexes, and an *intersection* the rows that satisfy equalities on
+//! several indexes. `storage/index_merge.rs` runs both.
+
+use std::cmp::Reverse;
 
 use rowlock_model::Value;
-use rowlock_model::schedule::SessionId;
-use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, Purpose, Scan, SourcePlan, Stop};
-use rowlock_sql_mysql_sqlite::plan::query::{ArmCondition, KeyCondition, KeyOp, RangeKind};
+use rowlock_sql_mysql_sqlite::exec::storage::{AccessPath, Purpose, Scan, Stop};
+use rowlock_sql_mysql_sqlite::plan::query::{ArmCondition, KeyCondition, KeyOp};
 
-use super::access_path::{candidates, is_covered};
+use super::access_path::{Candidate, PathChooser, candidates};
 use super::cost;
 use super::range::{ColumnPredicate, KeyRange};
 use super::sargable::is_index_compatible;
-use crate::exec::handler::Handler;
+use crate::exec::handler::{self, Handler};
+use crate::flavor::Server;
 use crate::lock::LockWaitPolicy;
+use crate::storage::index_merge::{IndexMerge, Intersection, MergeMethod, Union};
 use crate::storage::journal::ScanState;
-use crate::storage::layout::{IndexLayout, TableLayout};
-use crate::storage::scan::{ScanPlan, ScanStop};
-use crate::storage::store::Store;
+use crate::storage::scan::ScanPlan;
 
-/// Returns the index merge access path for an entry, if the server would choose it.
-pub(crate) fn index_merge_access(
-    store: &Store,
-    plan: &SourcePlan<'_>,
-    entry: usize,
-    layout: &TableLayout,
-    all: usize,
-) -> Option<AccessPath> {
-    let range = &plan.source.range[entry];
-    let RangeKind::Table(table) = &range.kind else {
-        return None;
-    };
-    let reads = plan.purposes[entry] == Purpose::Read;
-    let scan_of_condition = |(at, condition): (usize, &KeyCondition)| {
-        let values = plan.constants.get(entry)?.get(at)?.clone()?;
-        let mut merged = Vec::new();
-        let mut parts = Vec::new();
-        let fits = |part: &ArmCondition| {
-            let column = &table.columns[part.column];
-            is_index_compatible(part.op, part.by, &column.ty, column.collation)
+/// An index merge that is used whatever its cost. Indexes are positions in the table layout.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Merge {
+    /// The union for the first `OR` that allows one.
+    Union,
+    /// An intersection.
+    Intersection {
+        indexes: Vec<usize>,
+        /// The index that is read first, or `None` for the server's choice on the current rows.
+        first: Option<usize>,
+    },
+}
+
+impl PathChooser<'_> {
+    /// Returns the access path for a merge, if the conditions allow it.
+    pub(super) fn merge_access(&self, merge: &Merge) -> Option<AccessPath> {
+        match merge {
+            Merge::Union => self.union_access(true),
+            Merge::Intersection { indexes, first } => self.intersection_access(indexes, *first),
+        }
+    }
+
+    /// Returns the access path for a union, if there is one and it is forced or cheap enough.
+    pub(super) fn union_access(&self, is_forced: bool) -> Option<AccessPath> {
+        let (layout, range) = (self.layout, self.range);
+        let scan_of_condition = |(at, condition): (usize, &KeyCondition)| {
+            let values = self.plan.constants.get(self.entry)?.get(at)?.clone()?;
+            let mut merged = Vec::new();
+            let mut parts = Vec::new();
+            let fits = |part: &ArmCondition| {
+                let column = &layout.table.columns[part.column];
+                is_index_compatible(part.op, part.by, &column.ty, column.collation)
+            };
+            if !condition.union.iter().flatten().all(fits) {
+                return None;
+            }
+            for arm in &condition.union {
+                let bounds = arm_bounds(at, arm, &values);
+                let paths = candidates(self.store, layout, range, &bounds, self.reads);
+                let best = paths.iter().min_by_key(|path| (path.rows, path.index))?;
+                merged.push(layout.indexes[best.index].declared);
+                parts.push((best.index == 0, best.rows as u64));
+            }
+            let covered = self.has_covering_index();
+            let is_cheap =
+                cost::prefers_index_merge(self.server, &parts, self.row_count as u64, covered);
+            let several = merged.iter().any(|index| *index != merged[0]);
+            (several && (is_forced || is_cheap)).then_some(AccessPath {
+                conditions: vec![at],
+                merge_indexes: merged,
+                index: layout.clustered().declared,
+                ..AccessPath::full_scan()
+            })
         };
-        if !condition.union.iter().flatten().all(fits) {
+        let conditions = range.conditions.iter().enumerate();
+        let mut unions = conditions.filter(|(_, condition)| condition.op == KeyOp::Union);
+        unions.find_map(scan_of_condition)
+    }
+
+    /// Returns whether a query can read all its columns from one of the allowed indexes.
+    pub(super) fn has_covering_index(&self) -> bool {
+        self.reads && self.allowed.iter().any(|index| self.covers(*index))
+    }
+
+    /// Returns whether a path can be part of an intersection, which needs its rows in the order of
+    /// their clustered keys.
+    pub(super) fn can_intersect(&self, path: &Candidate) -> bool {
+        let index = &self.layout.indexes[path.index];
+        // Only MySQL keeps that property if the range extends to the clustered key.
+        let is_plain =
+            self.server == Server::MySql97 || path.conditions.len() == index.declared_columns;
+        self.switch.intersects_indexes()
+            && self.plan.purposes != [Purpose::Delete]
+            && path.index != 0
+            && path.estimate.is_some_and(|estimate| estimate.ranges == 1)
+            && path.equalities >= index.declared_columns
+            && is_plain
+            && !index.has_prefix()
+            && !index.descending.contains(&true)
+    }
+
+    fn intersection_access(&self, indexes: &[usize], first: Option<usize>) -> Option<AccessPath> {
+        let mut paths = self.candidates();
+        paths.retain(|path| indexes.contains(&path.index) && self.can_intersect(path));
+        if paths.len() < indexes.len() {
             return None;
         }
-        for arm in &condition.union {
-            let bounds = arm_bounds(at, arm, &values);
-            let paths = candidates(store, layout, range, &bounds, reads);
-            let best = paths.iter().min_by_key(|path| (path.rows, path.index))?;
-            merged.push(layout.indexes[best.index].declared);
-            parts.push((best.index == 0, best.rows as u64));
-        }
-        let covers = |index: &IndexLayout| is_covered(layout, index, range);
-        let covered = reads && layout.indexes.iter().any(covers);
-        let several = merged.iter().any(|index| *index != merged[0]);
-        let merges =
-            several && cost::prefers_index_merge(store.flavor.server, &parts, all as u64, covered);
-        merges.then_some(AccessPath {
-            conditions: vec![at],
-            merge_indexes: merged,
-            index: layout.clustered().declared,
+        let mut access = AccessPath {
+            index: self.layout.clustered().declared,
             ..AccessPath::full_scan()
-        })
-    };
-    let conditions = range.conditions.iter().enumerate();
-    let mut unions = conditions.filter(|(_, condition)| condition.op == KeyOp::Union);
-    unions.find_map(scan_of_condition)
+        };
+        // The next index is the one that adds the most columns, and then the one with the fewest rows.
+        let mut missing = self.range.used_columns;
+        let mut unread = self.range.used_columns;
+        let columns = |columns: &[usize]| {
+            let tracked = columns.iter().filter(|column| **column < 63);
+            tracked.fold(0u64, |all, column| all | 1 << column)
+        };
+        let declared = |path: &Candidate| {
+            let index = &self.layout.indexes[path.index];
+            columns(&index.columns[..index.declared_columns])
+        };
+        while let Some(at) = (0..paths.len()).min_by_key(|at| {
+            let path = &paths[*at];
+            let added = (declared(path) & missing).count_ones();
+            (Some(path.index) != first, Reverse(added), path.rows)
+        }) {
+            let path = paths.remove(at);
+            let index = &self.layout.indexes[path.index];
+            missing &= !declared(&path);
+            unread &= !columns(&index.columns);
+            access.merge_indexes.push(index.declared);
+            access.conditions.extend(path.conditions);
+        }
+        access.conditions.sort_unstable();
+        access.conditions.dedup();
+        access.lookup = !self.reads || unread != 0;
+        Some(access)
+    }
 }
 
 /// Returns the comparisons of one `OR` branch with their values.
@@ -81,69 +152,58 @@ fn arm_bounds(condition: usize, arm: &[ArmCondition], values: &[Value]) -> Vec<C
     arm.iter().map(bound).collect()
 }
 
-/// Returns whether a scan finds rows in the order of their clustered keys.
-fn is_in_row_order(plan: &ScanPlan) -> bool {
-    let columns = plan.layout.indexes[plan.index].declared_columns;
-    plan.index == 0 || matches!(&plan.ranges[..], [KeyRange::Exact(key)] if key.len() >= columns)
+/// Returns whether the scans of a union find rows in the order of their clustered keys.
+fn are_in_row_order(plans: &[ScanPlan]) -> bool {
+    plans.iter().all(|plan| {
+        let index = plan.index_layout();
+        // The server reads the branches that use the same index in one scan of several ranges.
+        let is_alone = plans.iter().filter(|p| p.index == plan.index).count() == 1;
+        let is_one_key = matches!(&plan.ranges[..], [KeyRange::Exact(key)] if key.len() >= index.declared_columns);
+        plan.is_clustered() || (is_alone && is_one_key)
+    })
 }
 
 impl Handler<'_> {
     /// Builds the index scans that make up an index merge.
-    pub(crate) fn index_merge_scans(&mut self, scan: &Scan<'_>) -> Result<Vec<ScanState>, Stop> {
-        let mut parts = Vec::new();
-        let [at] = scan.access.conditions[..] else {
-            return Ok(parts);
-        };
+    pub(crate) fn open_index_merge(&mut self, scan: &Scan<'_>) -> Result<IndexMerge, Stop> {
+        let at = scan.access.conditions[0];
         let arms = &scan.entry.conditions[at].union;
-        for (arm, index) in arms.iter().zip(&scan.access.merge_indexes) {
+        let mut plans = Vec::new();
+        for (number, index) in scan.access.merge_indexes.iter().enumerate() {
             let access = AccessPath {
                 index: *index,
                 lookup: false,
                 ..AccessPath::full_scan()
             };
-            let mut plan = self.scan_plan(scan, &access, &arm_bounds(at, arm, &scan.bounds[0]))?;
+            let bounds = match arms.get(number) {
+                Some(arm) => arm_bounds(at, arm, &scan.bounds[0]),
+                None => handler::bounds(scan),
+            };
+            let mut plan = self.scan_plan(scan, &access, &bounds)?;
             plan.is_range_access = true;
             plan.constant = false;
             plan.semi_consistent = false;
-            parts.push(ScanState::new(plan));
+            plans.push(plan);
         }
-        // A union of scans in clustered key order (`Using union` in `EXPLAIN`) runs on copies of the
-        // table handle, which lose `SKIP LOCKED` and, on MySQL, `NOWAIT` (observed on the servers).
-        if parts.iter().all(|part| is_in_row_order(&part.plan)) {
+        let method = if arms.is_empty() {
+            MergeMethod::Intersection(Intersection::default())
+        } else if are_in_row_order(&plans) {
+            MergeMethod::Union(Union::default())
+        } else {
+            MergeMethod::SortUnion(Vec::new())
+        };
+        // Scans that run side by side use copies of the table handle, which lose `SKIP LOCKED` and,
+        // on MySQL, `NOWAIT` (observed on the servers). If no rows are looked up, the first scan uses
+        // the handle itself.
+        if !matches!(method, MergeMethod::SortUnion(_)) {
             let keeps_nowait = self.store.flavor.is_mariadb();
-            for plan in parts.iter_mut().map(|part| &mut part.plan) {
+            for plan in plans.iter_mut().skip(usize::from(!scan.access.lookup)) {
                 if !(keeps_nowait && plan.wait_policy == LockWaitPolicy::Fail) {
                     plan.wait_policy = LockWaitPolicy::Wait;
                 }
             }
         }
-        Ok(parts)
-    }
-}
-
-impl Store {
-    /// Runs the index scans of an index merge to completion, then sets the scan's ranges to the row
-    /// keys found.
-    ///
-    /// # Errors
-    /// Same as [`scan_next`](Store::scan_next). Calling it again resumes where it waited.
-    pub(crate) fn collect_merged_keys(
-        &mut self,
-        session: SessionId,
-        scan: &mut ScanState,
-    ) -> Result<(), ScanStop> {
-        while let Some(part) = scan.merge_scans.first_mut() {
-            match self.scan_next(session, &part.plan, &mut part.cursor)? {
-                Some(found) => scan.merged_keys.push(found.key),
-                None => {
-                    scan.merge_scans.remove(0);
-                }
-            }
-        }
-        scan.merged_keys.sort();
-        scan.merged_keys.dedup();
-        let rows = std::mem::take(&mut scan.merged_keys).into_iter();
-        scan.plan.ranges = rows.map(|key| KeyRange::Exact(key.0.to_vec())).collect();
-        Ok(())
+        let parts = plans.into_iter().map(ScanState::new).collect();
+        Ok(IndexMerge { parts, method })
     }
 }

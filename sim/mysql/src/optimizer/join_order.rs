@@ -54,8 +54,10 @@ struct Side {
     derived: bool,
     /// Whether `FORCE INDEX` rules out a scan in favor of `lookup` if it is the inner side.
     needs_lookup: bool,
-    /// Whether it is read through `ref` access that needs no sort.
-    ordered: bool,
+    /// Whether it is read through `ref` access.
+    by_equality: bool,
+    /// The number of rows that its access path reads.
+    examined: f64,
 }
 
 /// The estimates for one join order.
@@ -180,12 +182,8 @@ fn table_side(chooser: &PathChooser<'_>, join_columns: &[usize]) -> Option<Side>
         lookup,
         derived: false,
         needs_lookup: chooser.forced && best.is_none() && lookup.is_some(),
-        ordered: best.is_some_and(|path| path.by_equality)
-            && chooser
-                .plan
-                .order
-                .iter()
-                .all(|key| key.reads_only(chooser.entry)),
+        by_equality: best.is_some_and(|path| path.by_equality),
+        examined: best.map_or(all as f64, |path| path.rows as f64),
     })
 }
 
@@ -222,7 +220,8 @@ fn side(store: &Store, plan: &SourcePlan<'_>, entry: usize) -> Option<Side> {
         lookup: None,
         derived: true,
         needs_lookup: false,
-        ordered: false,
+        by_equality: false,
+        examined: 2.0,
     })
 }
 
@@ -255,23 +254,55 @@ pub(super) fn choose_pair(
         });
     }
     let server = store.flavor.server;
+    // A sort counts only if the sort keys belong to one table. It is assumed to be avoidable if that
+    // table comes first, and is read by equality or only in part.
+    let is_sorted_by = |entry: &usize| plan.order.iter().all(|key| key.reads_only(*entry));
+    let sorted_entry = (0..2).find(is_sorted_by).filter(|_| !plan.order.is_empty());
+    let avoids_sort = |first: usize| {
+        let side = &sides[first];
+        let stops_early = plan.limit.is_some_and(|limit| (limit as f64) < side.rows);
+        sorted_entry == Some(first) && (side.by_equality || stops_early)
+    };
     let estimate = |first: usize| {
         let mut estimate = sides[first].join(server, &sides[1 - first]);
-        if !plan.order.is_empty() && !sides[first].ordered {
+        if sorted_entry.is_some() && !avoids_sort(first) {
             estimate.cost += cost::sort_cost(server) * estimate.rows;
         }
         estimate
     };
-    // The search starts with the smaller table, which wins a tie.
-    let smaller = usize::from(sides[1].all < sides[0].all);
-    let first = match estimate(1 - smaller).cost + 1.0 < estimate(smaller).cost {
-        true => 1 - smaller,
-        false => smaller,
+    let tried = first_tried(server, &sides);
+    let (one, other) = (&sides[tried], &sides[1 - tried]);
+    // The second order is not costed if it starts with a table that is neither smaller nor cheaper
+    // (`optimizer_prune_level`), unless the first table could be looked up instead of read.
+    let is_pruned = (one.lookup.is_none() || one.rows < 2.0)
+        && !one.derived
+        && one.rows <= other.rows
+        && one.cost(server) <= other.cost(server)
+        && !(server == Server::MySql97 && avoids_sort(1 - tried));
+    // On MySQL, a hash join loses a tie.
+    let is_cheaper = |new: Estimate, best: Estimate| {
+        let wins_tie = server == Server::MySql97 && best.scans_inner && !new.scans_inner;
+        new.cost + if wins_tie { -1.0 } else { 1.0 } < best.cost
+    };
+    let first = match !is_pruned && is_cheaper(estimate(1 - tried), estimate(tried)) {
+        true => 1 - tried,
+        false => tried,
     };
     Some(Pair {
         first,
         scans_inner: estimate(first).scans_inner,
     })
+}
+
+/// Returns the entry with which the search for a join order starts.
+fn first_tried(server: Server, sides: &[Side; 2]) -> usize {
+    let rank = |side: &Side| match server {
+        // A table that can be looked up comes after one that cannot.
+        Server::MySql97 => (side.lookup.is_some() || side.derived, side.examined),
+        Server::MariaDb1011 | Server::MariaDb118 => (false, side.read),
+    };
+    let [left, right] = sides.each_ref().map(|side| (rank(side), side.all));
+    usize::from(right < left)
 }
 
 /// Returns the stored tables in the `FROM` clause of a source.
@@ -342,7 +373,7 @@ fn subquery_side(store: &Store, plan: &SourcePlan<'_>, select: &Select) -> Optio
 pub(super) fn choose_semijoin(
     store: &Store,
     plan: &SourcePlan<'_>,
-    constraints: Constraints,
+    constraints: &Constraints,
     counted: &mut Vec<TableId>,
 ) -> Option<Semijoin> {
     let (at, condition, select) = simple_subquery(plan.source)?;

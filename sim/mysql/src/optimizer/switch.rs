@@ -8,8 +8,9 @@ use crate::session::state::Settings;
 const VARIABLE: &str = "optimizer_switch";
 
 /// The modeled flags. All are on by default.
-const FLAGS: [&str; 4] = [
+const FLAGS: [&str; 5] = [
     "index_merge",
+    "index_merge_intersection",
     "materialization",
     "prefer_ordering_index",
     "semijoin",
@@ -61,6 +62,11 @@ impl OptimizerSwitch {
     /// Returns whether index merge access is allowed.
     pub(crate) fn merges_indexes(self) -> bool {
         self.is_on("index_merge")
+    }
+
+    /// Returns whether an index merge may be an intersection.
+    pub(crate) fn intersects_indexes(self) -> bool {
+        self.merges_indexes() && self.is_on("index_merge_intersection")
     }
 
     /// Returns whether an index that provides the order may replace one that evaluates conditions.

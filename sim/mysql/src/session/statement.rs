@@ -301,11 +301,17 @@ impl MySql {
             self.store.schema().check_unmodeled_relatives(&plan)?;
             let program_locks = self.program_locks(session, &plan);
             let foreign_key_locks = self.store.foreign_key_locks(&plan);
-            Ok(Rc::new(PlannedStatement {
+            let mut planned = PlannedStatement {
                 program_locks,
                 foreign_key_locks,
                 ..PlannedStatement::new(plan, dialect)
-            }))
+            };
+            if let PlanKind::Insert(insert) = &planned.plan.kind
+                && insert.or == Some(ConflictAction::Replace)
+            {
+                planned.info.handles_duplicates = !self.store.has_delete_triggers(&insert.table);
+            }
+            Ok(Rc::new(planned))
         });
         // After an interrupt, the lists of locks may be incomplete.
         interrupt::check()?;

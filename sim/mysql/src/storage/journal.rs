@@ -16,6 +16,7 @@ use rowlock_model::{DbError, QueryResult, Row, Value};
 use rowlock_sql_mysql_sqlite::exec::storage::{AccessPlan, Stop};
 use rowlock_sql_mysql_sqlite::plan::program::{Locals, ProgramKind};
 
+use super::index_merge::IndexMerge;
 use super::key::Key;
 use super::scan::{Cursor, ScanPlan, ScannedRow};
 use super::write::WriteProgress;
@@ -51,10 +52,8 @@ pub struct ScanState {
     pub plan: ScanPlan,
     /// The current position.
     pub cursor: Cursor,
-    /// For an index merge, the scans of other indexes that run first to find the rows.
-    pub merge_scans: Vec<ScanState>,
-    /// The row keys that those scans have found.
-    pub merged_keys: Vec<Key>,
+    /// For an index merge, the scans of other indexes that find the rows to read.
+    pub merge: Option<Box<IndexMerge>>,
     /// The state of the scan when it was last traced. Between steps, this equals the current state.
     pub traced: Option<Rc<ScanState>>,
     /// The rows returned so far, including hidden keys. Only recorded while tracing.
@@ -67,8 +66,7 @@ impl ScanState {
         ScanState {
             plan,
             cursor: Cursor::default(),
-            merge_scans: Vec::new(),
-            merged_keys: Vec::new(),
+            merge: None,
             traced: None,
             returned_rows: Vec::new(),
         }
@@ -76,9 +74,9 @@ impl ScanState {
 
     fn digest(&self, digest: &mut Digest) {
         self.cursor.digest(digest);
-        self.merged_keys.hash(digest);
-        for part in &self.merge_scans {
-            part.digest(digest);
+        if let Some(merge) = &self.merge {
+            self.plan.ranges.hash(digest);
+            merge.digest(digest);
         }
     }
 }

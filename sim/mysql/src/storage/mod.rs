@@ -2,6 +2,7 @@
 
 pub mod catalog;
 pub mod foreign_key;
+pub mod index_merge;
 pub mod journal;
 pub mod key;
 pub mod layout;

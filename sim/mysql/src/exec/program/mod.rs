@@ -83,6 +83,8 @@ impl StoredProgram {
 pub struct CallerContext {
     /// Whether the invoking statement takes shared locks on the rows that it reads.
     pub takes_shared_locks: bool,
+    /// Whether the invoking statement checks for duplicate keys with exclusive locks.
+    pub handles_duplicates: bool,
     /// Whether the invoking statement is a plain query that runs as its own transaction.
     pub is_autocommit_query: bool,
     /// The tables that the invoking statement uses, which its programs may not modify.

@@ -176,7 +176,8 @@ pub struct AccessPath {
     /// Whether the sort order relies on the clustered key columns appended to the index.
     pub uses_index_extension: bool,
     /// For an index merge: the index for each disjunct of the only condition in `conditions`
-    /// ([`KeyCondition::union`](crate::plan::query::KeyCondition::union)). Empty otherwise.
+    /// ([`KeyCondition::union`](crate::plan::query::KeyCondition::union)), or else the indexes to
+    /// intersect, in the order in which they are read. Empty for any other path.
     pub merge_indexes: Vec<Option<usize>>,
 }
 
