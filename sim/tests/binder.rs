@@ -306,3 +306,38 @@ fn programs_of_known_bugs_bind() {
         }
     }
 }
+
+/// PostgreSQL 15 accepts each of these statements.
+#[test]
+fn valid_sql_that_is_not_modeled_is_unsupported() {
+    let statements = [
+        "SELECT jsonb_build_array(VARIADIC '{a}'::text[])",
+        "SELECT sum(1) OVER (ROWS CURRENT ROW EXCLUDE TIES)",
+        "WITH RECURSIVE t AS (SELECT 0 x UNION SELECT x FROM t) CYCLE x SET c USING p SELECT * FROM t",
+        "WITH RECURSIVE a AS (SELECT * FROM b), b AS (SELECT 1) SELECT * FROM a",
+        "SELECT 'a' LIKE ALL (ARRAY['a%'])",
+        "SELECT (VALUES (1))",
+        "SELECT normalize('a', NFKC)",
+        "SELECT (ROW(1, 2)).f1",
+        "SELECT lag(1, 1, 0.5) OVER ()",
+        "SELECT '[0:1]={1,2}'::int[]",
+        "SELECT interval '1-2'",
+        "SELECT date 'January 8, 99 BC'",
+        "DO $$ #variable_conflict use_column BEGIN END $$",
+    ];
+    for statement in statements {
+        let error = plan(statement, &Schema::default()).expect_err(statement);
+        assert_eq!(error.class, ErrorClass::Unsupported, "{statement}: {error}");
+    }
+    for expression in [
+        "format('%-3s', 'a')",
+        "extract(julian FROM date '2020-01-01')",
+    ] {
+        let error = evaluate(expression).expect_err(expression);
+        assert_eq!(
+            error.class,
+            ErrorClass::Unsupported,
+            "{expression}: {error}"
+        );
+    }
+}

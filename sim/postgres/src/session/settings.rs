@@ -342,7 +342,9 @@ impl Settings {
         } else if name == "session_authorization" {
             self.other.remove("role");
         } else {
-            self.show(&name)?;
+            if !name.contains('.') {
+                self.show(&name)?;
+            }
             match start.other.get(name.as_str()) {
                 Some(value) => self.store(&name, value),
                 // Once set, a custom setting stays defined, with an empty value.

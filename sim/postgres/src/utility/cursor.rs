@@ -109,7 +109,17 @@ impl Postgres {
             ));
         }
         let scroll = scroll.or_else(|| supports_backward_scan(plan).then_some(true));
-        let result = self.run_bound(session, attempt, |_, _| bound)?;
+        let is_lazy = self.store.session(session).block != BlockState::Idle;
+        let result = match self.run_bound(session, attempt, |_, _| bound) {
+            // The server raises an error in a row only when that row is fetched.
+            Err(Interrupt::Error(e))
+                if is_lazy && matches!(e.code.get(..2), Some("21" | "22" | "P0")) =>
+            {
+                let feature = "a cursor whose query fails";
+                return Err(super::control::unsupported_statement(feature, parsed));
+            }
+            result => result?,
+        };
         let level = (self.store.xact(session).levels.len() - 1) as u8;
         let cursor = Cursor {
             columns: result.columns,

@@ -422,7 +422,19 @@ impl Binder<'_> {
             _ => {
                 let offset = Box::new(integer(self)?);
                 let default = match args.next() {
-                    Some(typed) => self.require_type(typed, ty, name)?.expr,
+                    Some(typed) => match self.coerce(
+                        typed,
+                        ty,
+                        crate::plan::types::coerce::Context::Implicit,
+                    )? {
+                        Some(typed) => typed.expr,
+                        None => {
+                            return unsupported(
+                                format!("{name} with a default of another type"),
+                                call.at,
+                            );
+                        }
+                    },
                     None => Expr::Const(rowlock_model::Value::Null),
                 };
                 WindowFunction::LeadLag {

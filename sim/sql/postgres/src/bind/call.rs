@@ -17,7 +17,26 @@ use crate::parse::tokens::start_of;
 use crate::plan::expr::{Compare, Expr, Function, HostFunction};
 use crate::plan::query::SubqueryKind;
 use crate::plan::types::coerce::Context;
-use crate::plan::types::{RegKind, Type};
+use crate::plan::types::{DeclaredType, Modifier, RegKind, Type};
+
+/// Keywords that `sqlparser` takes for the name of a function if a parenthesis follows them.
+const SYNTACTIC_FORMS: [&str; 15] = [
+    "all",
+    "any",
+    "current_time",
+    "grouping",
+    "normalize",
+    "some",
+    "values",
+    "variadic",
+    "xmlconcat",
+    "xmlelement",
+    "xmlforest",
+    "xmlparse",
+    "xmlpi",
+    "xmlroot",
+    "xmlserialize",
+];
 
 /// A destructured function call.
 pub(super) struct Call<'a> {
@@ -155,12 +174,21 @@ impl Binder<'_> {
         if call.schema.is_some() {
             return self.user_call(&call);
         }
+        let is_quoted = f
+            .name
+            .0
+            .iter()
+            .any(|p| p.as_ident().is_some_and(|i| i.quote_style.is_some()));
+        if SYNTACTIC_FORMS.contains(&call.name.as_str()) && !is_quoted {
+            return unsupported(format!("this use of {}", call.name.to_uppercase()), call.at);
+        }
         let is_any_value = call.name == "any_value" && self.has_newer_function(&call.name);
         if super::aggregate::is_aggregate(&call.name) || is_any_value || call.over.is_some() {
             return self.aggregate_call(&call);
         }
         if !call.is_plain() {
             if call.star {
+                self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, &call.name);
                 return error(
                     "42809",
                     format!(
@@ -192,6 +220,12 @@ impl Binder<'_> {
             }
             "merge_action" if call.args.is_empty() && self.has_newer_function(&call.name) => {
                 return self.merge_action_call(call.at);
+            }
+            "current_timestamp" | "localtimestamp" | "localtime" if !is_quoted => {
+                return self.rounded_time(&call);
+            }
+            "row_to_json" if call.args.len() == 2 => {
+                return unsupported("row_to_json with line feeds", call.at);
             }
             "pg_typeof" => return self.pg_typeof(&call),
             "make_interval" if call.names.iter().any(Option::is_some) => {
@@ -303,13 +337,14 @@ impl Binder<'_> {
                 if schema == Some("information_schema") && name.starts_with("_pg_") {
                     return unsupported(format!("the function {full}"), at);
                 }
-                if is_plain
-                    && (builtins::has_function(name, &types)
-                        || self.has_newer_function(name)
-                        || (candidates.is_empty() && is_unmodeled_builtin(name)))
-                    && self.catalog.routines(None, name).is_empty()
-                {
+                let may_be_newer = (self.has_newer_function(name)
+                    || (candidates.is_empty() && is_unmodeled_builtin(name)))
+                    && self.catalog.routines(None, name).is_empty();
+                if is_plain && (builtins::has_function(name, &types) || may_be_newer) {
                     return unsupported(format!("the function {name}"), at);
+                }
+                if matches!(types[..], [Type::Row(row)] if row.fields().any(|(f, _)| f == name)) {
+                    return unsupported("a field in functional notation", at);
                 }
                 error("42883", format!("function {signature} does not exist"), at)
             }
@@ -353,6 +388,35 @@ impl Binder<'_> {
         match self.coerce(now, target, Context::Explicit)? {
             Some(typed) => Ok(typed),
             None => unsupported("this function", at),
+        }
+    }
+
+    /// Binds a call such as `current_timestamp(3)`, which rounds the seconds to that many digits.
+    fn rounded_time(&mut self, call: &Call<'_>) -> Result<Typed, DbError> {
+        let digits = match call.args[..] {
+            [
+                ast::Expr::Value(ast::ValueWithSpan {
+                    value: ast::Value::Number(digits, _),
+                    ..
+                }),
+            ] => digits.parse::<u32>().ok(),
+            _ => None,
+        };
+        let Some(digits) = digits else {
+            let (near, at) = match call.args.first() {
+                Some(arg) => (arg.to_string(), start_offset(*arg, call.at)),
+                None => (")".to_owned(), call.at),
+            };
+            return error("42601", format!("syntax error at or near \"{near}\""), at);
+        };
+        let exact = self.keyword_function(call)?;
+        let declared = DeclaredType {
+            ty: exact.ty,
+            modifier: Some(Modifier::Fraction(digits.min(6))),
+        };
+        match self.coerce(exact, declared, Context::Explicit)? {
+            Some(rounded) => Ok(rounded),
+            None => unsupported("this function", call.at),
         }
     }
 

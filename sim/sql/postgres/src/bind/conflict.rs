@@ -11,6 +11,7 @@ use crate::parse::arbiter;
 use crate::plan::catalog::{Index, Table};
 use crate::plan::expr::Expr;
 use crate::plan::query::{OutputColumn, RangeKind};
+use crate::plan::unmodeled::ObjectKind;
 use crate::plan::write::{ConflictAction, OnConflict};
 
 impl Binder<'_> {
@@ -127,6 +128,14 @@ impl Binder<'_> {
                         at,
                     ),
                     Some(i) => Ok(vec![i]),
+                    // The server may have chosen this name for a constraint that is not modeled.
+                    None if let Some(object) = table
+                        .unmodeled
+                        .iter()
+                        .find(|o| o.kind == ObjectKind::Constraint) =>
+                    {
+                        unsupported(object, at)
+                    }
                     None => Err(DbError::postgres(
                         "42704",
                         format!(

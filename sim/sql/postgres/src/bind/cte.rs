@@ -44,6 +44,9 @@ impl<'c> Binder<'c> {
                     at,
                 );
             }
+            let mut later = cte_tables[i + 1..].iter().map(|c| ident(&c.alias.name));
+            let refers_ahead = *recursive && later.any(|n| count_references(&cte.query, &n) > 0);
+            reject_if(refers_ahead, "a reference to a later WITH query", at)?;
             if let Some(cte) = self.cte(cte, &name, *recursive, whole)? {
                 list.push(cte);
             }
@@ -180,6 +183,9 @@ impl<'c> Binder<'c> {
             right,
         } = &*query.body
         else {
+            // The reference may be to an inner query of the same name.
+            let is_nested = query.with.is_some() || matches!(*query.body, SetExpr::Query(_));
+            reject_if(is_nested, "this form of a recursive query", at)?;
             return error(
                 "42P19",
                 format!(

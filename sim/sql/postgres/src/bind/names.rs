@@ -10,6 +10,7 @@ use super::{Binder, Typed, error, ident, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::expr::{Aggregate, Expr, SystemColumn, Window};
 use crate::plan::query::{OutputColumn, RangeEntry, RangeKind};
+use crate::plan::routine::{ArgumentType, Routine};
 use crate::plan::types::{DeclaredType, Modifier, Type};
 
 /// The part of a query in which an expression appears. It determines whether aggregates are
@@ -300,6 +301,10 @@ impl Binder<'_> {
         }
         if let Some(catalog) = partial_catalog_name(&self.levels[index].range[entry]) {
             return unsupported(format!("this column of {catalog}"), at);
+        }
+        let takes_row = |routine: &Arc<Routine>| matches!(&routine.args[..], [only] if !matches!(only.ty, ArgumentType::Declared(d) if !matches!(d.ty, Type::Row(_))));
+        if self.catalog.routines(None, &column).iter().any(takes_row) {
+            return unsupported("a function in attribute notation", at);
         }
         error(
             "42703",

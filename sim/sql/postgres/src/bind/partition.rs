@@ -323,6 +323,9 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<Bound, DbError> {
         let Some(partitioning) = &parent.partitioned else {
+            if parent.is_unmodeled() {
+                return unsupported("a partition of an unmodeled table", at);
+            }
             return Err(DbError::postgres(
                 "42809",
                 format!("\"{}\" is not partitioned", parent.name),

@@ -383,6 +383,12 @@ impl Binder<'_> {
                 _ => mismatch("Final statement must return exactly one column.".to_owned()),
             },
             Returns::Row(columns) | Returns::Rows(columns) => {
+                if let [one] = returned
+                    && matches!(one.ty, Type::Row(_) | Type::Record)
+                    && !matches!(&columns[..], [only] if matches!(only.ty, Type::Row(_)))
+                {
+                    return unsupported("an SQL function that selects its whole result row", 0);
+                }
                 match returned.len().cmp(&columns.len()) {
                     Ordering::Equal => Ok(()),
                     Ordering::Less => {

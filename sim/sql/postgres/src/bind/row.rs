@@ -70,6 +70,11 @@ pub(super) fn star_operand(tree: &ast::Expr) -> Option<&ast::Expr> {
 pub(super) fn field(row: Typed, name: &str, at: usize) -> Result<Typed, DbError> {
     let Type::Row(ty) = row.ty else {
         if row.ty == Type::Record {
+            // The fields of a row constructor are named `f1`, `f2` and so forth.
+            let number = name.strip_prefix('f').and_then(|n| n.parse::<usize>().ok());
+            if !matches!(&row.expr, Expr::Record(all) if number.is_none_or(|n| n > all.len())) {
+                return unsupported("a field of an anonymous record", at);
+            }
             let message = format!("could not identify column \"{name}\" in record data type");
             return error("42703", message, at);
         }

@@ -71,7 +71,10 @@ pub(super) fn candidates(name: &str) -> Vec<Candidate> {
         "has_schema_privilege" => (INQUIRY, privilege(ObjectClass::Namespace)),
         "has_database_privilege" => (INQUIRY, privilege(ObjectClass::Database)),
         "pg_has_role" => (INQUIRY, privilege(ObjectClass::Role)),
-        "pg_get_viewdef" => (PRETTY, (Text, F::Unmodeled("pg_get_viewdef"))),
+        "pg_get_viewdef" => (
+            &[&[Oid], &[Oid, Bool], &[Text], &[Text, Bool]],
+            (Text, F::Unmodeled("pg_get_viewdef")),
+        ),
         "pg_get_ruledef" => (PRETTY, (Text, F::Unmodeled("pg_get_ruledef"))),
         "pg_get_functiondef" => (BY_OID, (Text, F::Unmodeled("pg_get_functiondef"))),
         "pg_get_statisticsobjdef_columns" => (

@@ -222,7 +222,17 @@ impl Binder<'_> {
         } = def;
         let at = start_of(name.span);
         let folded = ident(name);
+        // `sqlparser` takes `LIKE` for a name unless it comes first.
+        let is_like = folded == "like" && name.quote_style.is_none();
+        reject_if(is_like, "LIKE among column definitions", at)?;
         if new.table.column(&folded).is_some() {
+            let mut parents = new
+                .table
+                .parents
+                .iter()
+                .filter_map(|id| self.catalog.table(*id));
+            let is_inherited = parents.any(|parent| parent.column(&folded).is_some());
+            reject_if(is_inherited, "merging a column with an inherited one", at)?;
             return error(
                 "42701",
                 format!("column \"{folded}\" specified more than once"),

@@ -4,10 +4,36 @@
 use rowlock_model::DbError;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
-use super::tokens::{is_keyword, start_of};
+use super::newer;
+use super::tokens::{end_of, is_keyword, start_of};
 
 /// Reserved words with which no statement ends, unless they are used as a name.
 const NEED_CONTINUATION: [&str; 4] = ["FROM", "WHERE", "ON", "INTO"];
+
+/// Replaces a syntax error by `unsupported`, for a statement that the server's grammar accepts.
+pub(super) fn classify_grammatical(
+    error: DbError,
+    text: &str,
+    statement: &[TokenWithSpan],
+) -> DbError {
+    let Some(at) = error
+        .position
+        .filter(|_| error.message.starts_with("syntax error"))
+    else {
+        return error;
+    };
+    let token = significant(statement).find(|t| at < end_of(t.span));
+    // The grammar covers neither the body of `DO` nor the differences between versions.
+    if token.is_some_and(|t| start_of(t.span) < at) || newer::has_unmodeled_syntax(statement) {
+        return error;
+    }
+    let Some(token) = token.or_else(|| significant(statement).next_back()) else {
+        return error;
+    };
+    let start = start_of(token.span);
+    let source = text.get(start..end_of(token.span)).unwrap_or_default();
+    DbError::unsupported(format!("the syntax at or near \"{source}\""), Some(start))
+}
 
 /// Marks a syntax error at a token of `statement` as a parser failure, unless the statement is
 /// certainly invalid.

@@ -7,7 +7,8 @@
 //! them.
 //!
 //! `sqlparser` accepts more than PostgreSQL does. [`crate::plan::bind()`] rejects any syntax tree
-//! that it cannot translate.
+//! that it cannot translate. It also accepts less, so a statement gets a syntax error only if
+//! PostgreSQL's grammar rejects it too (`grammar`).
 
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ mod compat;
 pub mod control;
 mod dialect;
 mod doubt;
+mod grammar;
 pub mod like;
 pub mod locks;
 pub mod newer;
@@ -103,7 +105,7 @@ pub fn parse(text: &str) -> Result<Vec<Statement>, DbError> {
             outline.is_some_and(|outline| outline.verb != outline::Verb::Fill)
         };
         let mut depth = 0;
-        let kind = match parse_one(&text, part, next, &mut depth) {
+        let kind = match parse_checked(&text, part, next, &mut depth) {
             Err(error) if error.class == ErrorClass::Unsupported && is_recordable() => {
                 StatementKind::Schema(Box::new(schema::SchemaStatement::Unparsed(error)))
             }
@@ -146,6 +148,27 @@ const UNKNOWN_TO_PARSER: &[&str] = &[
     "TEXT",
     "TRIGGER",
 ];
+
+/// Like [`parse_one`], but consults the server's grammar if the statement does not parse. Its names
+/// may be keywords of other databases, or it may have syntax that is not modeled.
+fn parse_checked(
+    text: &Arc<str>,
+    part: &[TokenWithSpan],
+    next: Option<&TokenWithSpan>,
+    depth: &mut u32,
+) -> Result<StatementKind, DbError> {
+    let mut result = parse_one(text, part, next, depth);
+    if result.is_ok() && !grammar::has_misleading_word(part) {
+        return result;
+    }
+    let Some(quoted) = grammar::quote_names(text, part) else {
+        return result;
+    };
+    if quoted != part {
+        result = parse_one(text, &quoted, next, depth);
+    }
+    result.map_err(|error| doubt::classify_grammatical(error, text, part))
+}
 
 /// Parses one statement, and raises `depth` to that of its syntax tree.
 fn parse_one(

@@ -186,6 +186,18 @@ pub fn refine_error(error: DbError, text: &str, version: PostgresVersion) -> DbE
     let started =
         |tokens: &&[TokenWithSpan]| tokens.first().is_some_and(|t| start_of(t.span) <= position);
     let statement = statements.rev().find(started).unwrap_or_default();
+    find_unmodeled(statement, version).unwrap_or(error)
+}
+
+/// Returns whether it depends on the version if a statement is unsupported or invalid.
+pub(super) fn has_unmodeled_syntax(statement: &[TokenWithSpan]) -> bool {
+    let mut tokens = statement.to_vec();
+    tokens.retain(|t| !matches!(t.token, Token::Whitespace(_)));
+    // The grammar that accepted the statement has nothing of later versions.
+    find_unmodeled(&tokens, PostgresVersion::V17).is_some()
+}
+
+fn find_unmodeled(statement: &[TokenWithSpan], version: PostgresVersion) -> Option<DbError> {
     let matches = |token: &TokenWithSpan, pattern: &&str| match *pattern {
         "_" => true,
         "(" => token.token == Token::LParen,
@@ -195,8 +207,8 @@ pub fn refine_error(error: DbError, text: &str, version: PostgresVersion) -> DbE
     for (_, pattern, feature) in UNMODELED.iter().filter(|(since, ..)| *since <= version) {
         let mut windows = statement.windows(pattern.len());
         if let Some(found) = windows.find(|w| w.iter().zip(*pattern).all(|(t, p)| matches(t, p))) {
-            return DbError::unsupported(feature, Some(start_of(found[0].span)));
+            return Some(DbError::unsupported(feature, Some(start_of(found[0].span))));
         }
     }
-    error
+    None
 }

@@ -6,6 +6,7 @@
 
 use rowlock_engine::interrupt;
 use rowlock_model::DbError;
+use sqlparser::ast::DollarQuotedString;
 use sqlparser::dialect::PostgreSqlDialect;
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan, Tokenizer, Word};
@@ -309,7 +310,11 @@ impl<'t> Tokens<'t> {
     /// Consumes a string literal.
     pub(super) fn string(&mut self) -> Result<String, DbError> {
         match self.peek() {
-            Some(Token::SingleQuotedString(s) | Token::EscapedStringLiteral(s)) => {
+            Some(
+                Token::SingleQuotedString(s)
+                | Token::EscapedStringLiteral(s)
+                | Token::DollarQuotedString(DollarQuotedString { value: s, .. }),
+            ) => {
                 self.advance();
                 Ok(s.clone())
             }

@@ -29,6 +29,9 @@ fn parse_body(text: &str) -> Result<Block, DbError> {
         tokens: Tokens::new(text, &all, None),
         cursors: Vec::new(),
     };
+    if reader.tokens.peek() == Some(&Token::Sharp) {
+        return reader.unsupported("a compiler option of plpgsql");
+    }
     let label = reader.label()?;
     let block = reader.block(label)?;
     reader.tokens.eat(&Token::SemiColon);
@@ -393,6 +396,9 @@ impl BodyParser<'_> {
             }
             "FOREACH" => {
                 let target = self.target()?;
+                if self.tokens.peek() == Some(&Token::Comma) {
+                    return self.unsupported("FOREACH with several targets");
+                }
                 if self.tokens.peek_word().as_deref() == Some("SLICE") {
                     return self.unsupported("SLICE");
                 }
@@ -712,7 +718,11 @@ impl BodyParser<'_> {
         let at = self.tokens.position();
         match self.tokens.peek() {
             Some(Token::SemiColon) if level.is_empty() => raise.kind = RaiseKind::Reraise,
-            Some(Token::SingleQuotedString(_) | Token::EscapedStringLiteral(_)) => {
+            Some(
+                Token::SingleQuotedString(_)
+                | Token::EscapedStringLiteral(_)
+                | Token::DollarQuotedString(_),
+            ) => {
                 let format = self.tokens.string()?;
                 while self.tokens.eat(&Token::Comma) {
                     raise.values.push(self.expression(&Terminators {

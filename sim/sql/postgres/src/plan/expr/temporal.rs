@@ -250,13 +250,18 @@ fn scaled(value: i64, scale: u32) -> Decimal {
     Decimal::from_i128_with_scale(i128::from(value), scale)
 }
 
+/// The fields of `extract` (manual, "Date/Time Functions and Operators"). Not every type has all.
+const FIELDS: &str = "century day decade dow doy epoch hour isodow isoyear julian microsecond \
+    millennium millisecond minute month quarter second timezone timezone_hour timezone_minute week year";
+
 fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
     let lower = datetime::unit_name(field);
-    let unknown = || {
-        DbError::postgres(
+    let unknown = || match FIELDS.split_whitespace().any(|known| known == lower) {
+        true => DbError::unsupported(format!("the field {lower} of type {}", ty.name()), None),
+        false => DbError::postgres(
             "22023",
             format!("unit \"{lower}\" not recognized for type {}", ty.name()),
-        )
+        ),
     };
     if let Value::Interval {
         months,

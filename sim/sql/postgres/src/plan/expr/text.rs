@@ -180,6 +180,9 @@ pub(super) fn format(args: &[&Value]) -> Result<Value, DbError> {
         } else {
             return Err(DbError::unsupported("a width in format()", None));
         };
+        if matches!(kind, '-' | '*' | '0'..='9') {
+            return Err(DbError::unsupported("a width in format()", None));
+        }
         if kind == '%' {
             out.push('%');
             continue;

@@ -102,8 +102,16 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         clock::mark_observed();
     }
     let parts = parse_parts(&lower, text, ty).map_err(|error| {
-        // The server accepts many more formats, all of which have at least four digits.
-        match &*error.code == "22007" && lower.bytes().filter(u8::is_ascii_digit).count() >= 4 {
+        // The server accepts many more formats. They have four digits, two numbers or a special word.
+        let mut words = lower.split_whitespace();
+        let is_plausible = lower.bytes().filter(u8::is_ascii_digit).count() >= 4
+            || lower
+                .split(|c: char| !c.is_ascii_digit())
+                .filter(|n| !n.is_empty())
+                .count()
+                >= 2
+            || words.any(|word| ["today", "tomorrow", "yesterday", "allballs"].contains(&word));
+        match &*error.code == "22007" && is_plausible {
             true => DbError::unsupported(format!("the date/time format of '{text}'"), None),
             false => error,
         }
@@ -393,6 +401,18 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
     }
     if lower.trim_start_matches(['+', '-']) == "infinity" {
         return Err(DbError::unsupported("infinite intervals", None));
+    }
+    let is_years_and_months = |word: &str| {
+        let parts = word.trim_start_matches(['+', '-']).split_once('-');
+        parts.is_some_and(|(years, months)| {
+            years.parse::<u32>().is_ok() && months.parse::<u32>().is_ok()
+        })
+    };
+    if lower.split_whitespace().any(is_years_and_months) {
+        return Err(DbError::unsupported(
+            "an interval in the form years-months",
+            None,
+        ));
     }
     let bad = || invalid(Type::Interval, text);
     let mut sum = IntervalBuilder::default();

@@ -277,6 +277,25 @@ fn tid(text: &str) -> Option<String> {
 /// Parses a one-dimensional array literal such as `{1,2,NULL,"a b"}`.
 fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
     let bad = || DbError::postgres("22P02", format!("malformed array literal: \"{text}\""));
+    if let Some((bounds, items)) = text.trim().split_once("]=")
+        && let Some(bounds) = bounds.strip_prefix('[')
+        && !items.contains('=')
+    {
+        let (lower, upper) = bounds.split_once(':').unwrap_or(("1", bounds));
+        let count = match array(items, ty, element)? {
+            Value::Array(items) => items.len(),
+            _ => 0,
+        };
+        let (lower, upper) = (lower.parse::<i64>(), upper.parse::<i64>());
+        let length = lower
+            .ok()
+            .zip(upper.ok())
+            .map(|(l, u)| i128::from(u) - i128::from(l) + 1);
+        return match length.is_some_and(|length| length <= 0 || length == count as i128) {
+            true => Err(DbError::unsupported("an array with explicit bounds", None)),
+            false => Err(bad()),
+        };
+    }
     let inner = text
         .trim()
         .strip_prefix('{')
