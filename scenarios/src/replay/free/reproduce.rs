@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::Outcome;
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::guarantee::Guarantee;
 use rowlock_model::schedule::{Choice, Statement};
 
 use super::FreeHarness;
@@ -57,6 +58,8 @@ enum Goal {
     /// The query returns a row after all processes have finished.
     AtEnd(Arc<str>),
     Events(EventMonitor),
+    /// The server aborts a statement to break a deadlock. Its choice of the victim depends on timing.
+    Deadlock,
     Outcomes,
 }
 
@@ -139,6 +142,10 @@ pub fn reproduce(
             Goal::Never(sql) => violates_invariant(&mut round, sql)?,
             Goal::AtEnd(sql) => round.run()? == RoundEnd::Finished && has_rows(&mut round, sql)?,
             Goal::Events(monitor) => violates_count(&mut round, monitor)?,
+            Goal::Deadlock => {
+                round.run()?;
+                round.has_deadlocked
+            }
             Goal::Outcomes => has_recorded_outcomes(&mut round, script)?,
         };
         harness.close_all()?;
@@ -156,18 +163,7 @@ fn scripted(file: &ScheduleFile, case: &Case) -> Option<(Vec<Client>, Goal)> {
     if !is_origin(case, file) || events.iter().any(|event| needs_control(event.choice)) {
         return None;
     }
-    let property = case.properties.iter().find(|p| p.name == file.property)?;
-    let goal = match (&property.test, property.when) {
-        (_, When::Sometimes) => return None,
-        (Test::Sql(sql), When::Never) => Goal::Never(sql.text.clone()),
-        (Test::Sql(sql), When::AtEnd) => Goal::AtEnd(sql.text.clone()),
-        // These depend on the exact order of events, which a client cannot observe.
-        (Test::Event(test), _) if test.has_end || test.query.is_some() => return None,
-        (Test::Event(_), _) => {
-            let mut monitors = EventMonitor::for_case(case).into_iter();
-            Goal::Events(monitors.find(|monitor| *monitor.name() == file.property)?)
-        }
-    };
+    let goal = goal(file, case)?;
     let processes = case.processes.iter();
     let clients = processes.map(|process| Client::scripted(process, case.database));
     let mut clients: Vec<Client> = clients.collect::<Option<_>>()?;
@@ -179,6 +175,25 @@ fn scripted(file: &ScheduleFile, case: &Case) -> Option<(Vec<Client>, Goal)> {
         }
     }
     Some((clients, goal))
+}
+
+/// Returns the condition under which a round violates the property of `file`, if a client can
+/// evaluate it.
+fn goal(file: &ScheduleFile, case: &Case) -> Option<Goal> {
+    let Some(property) = case.properties.iter().find(|p| p.name == file.property) else {
+        return (*file.property == *Guarantee::NoDeadlock.name()).then_some(Goal::Deadlock);
+    };
+    Some(match (&property.test, property.when) {
+        (_, When::Sometimes) => return None,
+        (Test::Sql(sql), When::Never) => Goal::Never(sql.text.clone()),
+        (Test::Sql(sql), When::AtEnd) => Goal::AtEnd(sql.text.clone()),
+        // These depend on the exact order of events, which a client cannot observe.
+        (Test::Event(test), _) if test.has_end || test.query.is_some() => return None,
+        (Test::Event(_), _) => {
+            let mut monitors = EventMonitor::for_case(case).into_iter();
+            Goal::Events(monitors.find(|monitor| *monitor.name() == file.property)?)
+        }
+    })
 }
 
 /// Returns whether `case` has the setup, the processes and the statements of `file`. The scenario

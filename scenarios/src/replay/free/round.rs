@@ -127,6 +127,8 @@ pub struct Round<'a> {
     shared: Shared,
     /// The property events that the caller has not consumed, each with its process.
     pub(super) events: Vec<(usize, PropertyEvent)>,
+    /// Whether a statement has been the victim of a deadlock.
+    pub(super) has_deadlocked: bool,
     actions: usize,
     statements: usize,
     last_activity: Instant,
@@ -166,6 +168,7 @@ impl<'a> Round<'a> {
                 ..Shared::default()
             },
             events: Vec::new(),
+            has_deadlocked: false,
             actions: 0,
             statements: 0,
             last_activity: Instant::now(),
@@ -486,6 +489,9 @@ impl<'a> Round<'a> {
         let Some((process, session)) = found else {
             return Ok(());
         };
+        if let Outcome::Failed(error) = to_outcome(&completion.result) {
+            self.has_deadlocked |= error.class == ErrorClass::Deadlock;
+        }
         let slot = self.slot(process, session);
         slot.is_busy = false;
         let mut result = completion.result;
