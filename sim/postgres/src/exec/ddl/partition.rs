@@ -91,6 +91,20 @@ impl Exec<'_> {
         for key in &added {
             self.validate_foreign_key(&table, key)?;
         }
+        // The partitions of the new partition get the keys that it did not have.
+        let table = Arc::new(table);
+        for member in descendants(&*self.schema, &table).iter().skip(1) {
+            let map = column_map(&table, member);
+            let mut member = Table::clone(member);
+            for mut key in added.iter().cloned() {
+                if let Some(map) = &map {
+                    key.columns.iter_mut().for_each(|at| *at = map[*at]);
+                }
+                self.validate_foreign_key(&member, &key)?;
+                member.foreign_keys.push(key);
+            }
+            self.edit(Edit::Table(Arc::new(member)));
+        }
         Ok(())
     }
 
