@@ -16,7 +16,6 @@ use crate::plan::catalog::{
 };
 use crate::plan::ddl::NewForeignKey;
 use crate::plan::expr::Expr;
-use crate::plan::qualified::generated_name;
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{Type, citext};
 use crate::plan::unmodeled::ObjectKind;
@@ -262,7 +261,7 @@ impl Binder<'_> {
         let name = name.or(own_name.as_ref().map(ident));
         let shown = name
             .clone()
-            .unwrap_or_else(|| generated_name(&new.table.name, &names, "fkey"));
+            .unwrap_or_else(|| self.choose_name(&mut NewTable::clone(new), &names, "fkey"));
         let referenced = referenced_columns(target, referred_columns);
         if referenced.len() == own_constraints.len() {
             for (child, parent) in own_constraints.iter().zip(referenced) {

@@ -702,13 +702,28 @@ fn check_polymorphic_result(create: &ast::CreateFunction) -> Result<(), DbError>
         ast::FunctionReturnType::DataType(ty) | ast::FunctionReturnType::SetOf(ty) => ty,
     });
     let results = declared.chain(outputs.iter().map(|arg| &arg.data_type));
-    for (family, needs_range) in results.filter_map(classify) {
+    for result in results {
+        let Some((family, needs_range)) = classify(result) else {
+            continue;
+        };
         let mut inputs = inputs.iter().filter_map(|arg| classify(&arg.data_type));
         if !inputs.any(|(other, is_range)| other == family && (is_range || !needs_range)) {
-            return Err(DbError::postgres(
-                "42P13",
-                "cannot determine result data type",
-            ));
+            let needed = match (family, needs_range) {
+                (false, true) => "anyrange or anymultirange",
+                (true, true) => "anycompatiblerange or anycompatiblemultirange",
+                (false, false) => {
+                    "anyelement, anyarray, anynonarray, anyenum, anyrange, or anymultirange"
+                }
+                (true, false) => {
+                    "anycompatible, anycompatiblearray, anycompatiblenonarray, \
+                     anycompatiblerange, or anycompatiblemultirange"
+                }
+            };
+            let name = result.to_string().to_ascii_lowercase();
+            let detail =
+                format!("A result of type {name} requires at least one input of type {needed}.");
+            let error = DbError::postgres("42P13", "cannot determine result data type");
+            return Err(error.with_detail(detail));
         }
     }
     Ok(())
