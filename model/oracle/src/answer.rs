@@ -1,5 +1,6 @@
 //! What a process tells whoever started it.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, LazyLock};
 
 use regex::Regex;
@@ -16,6 +17,8 @@ pub struct Answer {
     pub text: Arc<str>,
     /// What it means.
     pub kind: AnswerKind,
+    /// The types of the exceptions whose stack traces a failed process has printed.
+    exceptions: BTreeSet<Arc<str>>,
 }
 
 /// The meaning of an [`Answer`].
@@ -42,6 +45,21 @@ static STACK_TRACE: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(pattern).expect("the pattern is valid")
 });
 
+/// The type of an exception in a stack trace of Python, Node.js or Java, Ruby, and PHP.
+static EXCEPTION: LazyLock<Regex> = LazyLock::new(|| {
+    let pattern = r#"(?xm)
+        ^\ \ File\ ".*\n (?:\ .*\n)* ([\w.<>]+) (?::|\r?$)
+        | ^(?:Exception\ in\ thread\ ".*"\ )? ([\w.$]+) (?:[:\ ].*)?\n\s+at\x20
+        | :\d+:in\ .*\(([\w:]+)\)\r?$
+        | (?:Uncaught|^Next)\ ([\w\\]+)"#;
+    Regex::new(pattern).expect("the pattern is valid")
+});
+
+fn exceptions(output: &str) -> BTreeSet<Arc<str>> {
+    let name = |found: regex::Captures<'_>| Some(found.iter().flatten().nth(1)?.as_str().into());
+    EXCEPTION.captures_iter(output).filter_map(name).collect()
+}
+
 impl Answer {
     /// Returns the answer of a process that has succeeded.
     pub fn success() -> Answer {
@@ -55,14 +73,16 @@ impl Answer {
     pub fn of_exit(status: Result<i32, &str>, output: &str, errors: &[Arc<str>]) -> Answer {
         let shows_error =
             || STACK_TRACE.is_match(output) || errors.iter().any(|error| output.contains(&**error));
+        let (kind, exceptions) = match status {
+            Ok(0) => (AnswerKind::Accepted, BTreeSet::new()),
+            Ok(1..126) if !shows_error() => (AnswerKind::Refused, BTreeSet::new()),
+            _ => (AnswerKind::Unhandled, exceptions(output)),
+        };
         Answer {
             request: None,
             text: status.map_or_else(Arc::from, |code| format!("exit status {code}").into()),
-            kind: match status {
-                Ok(0) => AnswerKind::Accepted,
-                Ok(1..126) if !shows_error() => AnswerKind::Refused,
-                _ => AnswerKind::Unhandled,
-            },
+            kind,
+            exceptions,
         }
     }
 
@@ -88,6 +108,25 @@ impl Answer {
                 Ok(400..500) => AnswerKind::Refused,
                 _ => AnswerKind::Unhandled,
             },
+            exceptions: BTreeSet::new(),
         }
+    }
+
+    /// Returns whether a process that always gives such answers is a mistake in the setup. A server
+    /// that refuses every request is not, because it has a verdict of its own.
+    pub fn is_failure(&self) -> bool {
+        match self.kind {
+            AnswerKind::Accepted => false,
+            AnswerKind::Refused => self.request.is_none(),
+            AnswerKind::Unhandled => true,
+        }
+    }
+
+    /// Returns whether two answers show the same error. One exception in common is enough, because a
+    /// program may raise it because of another one.
+    pub(crate) fn is_like(&self, other: &Answer) -> bool {
+        (&self.request, &self.text, self.kind) == (&other.request, &other.text, other.kind)
+            && (self.exceptions == other.exceptions
+                || !self.exceptions.is_disjoint(&other.exceptions))
     }
 }

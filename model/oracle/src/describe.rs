@@ -57,16 +57,20 @@ pub(crate) fn event(forms: &Canonicalizer<'_>, line: &Line, runs: [&[Line]; 2]) 
 /// is lower for numbers, which are usually the point.
 fn columns(forms: &Canonicalizer<'_>, line: &Line, others: &[&Line]) -> Vec<(u8, String)> {
     let differing = |other: &&Line| {
+        // The first column is nearly always the key.
+        let row = match (&line.cells[..], other.cells.first()) {
+            ([key, _, ..], Some(theirs)) if key.value == theirs.value => {
+                format!(" where {} = {}", key.column, show(key))
+            }
+            _ => String::new(),
+        };
         let pairs = line.cells.iter().zip(&other.cells);
         let pairs = pairs.filter(|(a, b)| forms.erased_cell(a) != forms.erased_cell(b));
         let describe = |(ours, theirs): (&Cell, &Cell)| {
             let is_number = matches!(&ours.atoms[..], [(_, atom)] if atom.number().is_some());
             let (table, column) = (&line.table, &ours.column);
-            let text = format!(
-                "{table}.{column} is {} instead of {}",
-                show(ours),
-                show(theirs)
-            );
+            let (ours, theirs) = (show(ours), show(theirs));
+            let text = format!("{table}.{column} is {ours} instead of {theirs}{row}");
             (if is_number { 0 } else { 2 }, text)
         };
         pairs.map(describe).collect::<Vec<_>>()

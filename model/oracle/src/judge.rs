@@ -6,6 +6,7 @@ use std::sync::Arc;
 use crate::form::{Anchors, Canonicalizer, Form, count};
 use crate::ignore::Ignored;
 use crate::lines::{Line, Splitter};
+use crate::shift::Shifts;
 use crate::volatility::{Sample, Volatility};
 use crate::{Answer, AnswerKind, Participant, Run, SerialRun, describe};
 
@@ -18,8 +19,8 @@ const TIME_TOLERANCE_MICROS: f64 = 2e6;
 pub enum Judgment {
     /// It has the outcome of a serial run, possibly after some processes have dropped out.
     Serial,
-    /// It has the outcome of a serial run, but more processes report success. Holds a sentence that
-    /// says so.
+    /// It has the outcome of a serial run, but more processes report success or have claimed a row.
+    /// Holds a sentence that says so.
     AcceptedTwice(String),
     /// It has another outcome. Holds a description of the difference.
     Race(String),
@@ -34,6 +35,7 @@ pub struct Oracle {
     processes: Vec<Vec<Participant>>,
     forms: Vec<Form>,
     volatility: Volatility,
+    shifts: Shifts,
     anchors: Anchors,
     /// The first start and the last end of the serial runs.
     period: (i64, i64),
@@ -83,9 +85,10 @@ impl Oracle {
         let sample = |serial: &SerialRun| Sample {
             order: serial.order.clone(),
             is_complete: serial.is_complete,
+            duration_micros: serial.run.end_micros - serial.run.start_micros,
             lines: splitter(&serial.run).changes(&serial.run),
         };
-        let samples: Vec<Sample> = serial.iter().map(sample).collect();
+        let mut samples: Vec<Sample> = serial.iter().map(sample).collect();
         // A setup that runs again for each run may generate values too.
         let mut starts: Vec<&Run> = runs().collect();
         starts.dedup_by(|a, b| Arc::ptr_eq(&a.initial, &b.initial) || a.initial == b.initial);
@@ -94,7 +97,11 @@ impl Oracle {
             lines.flat_map(|l| l.cells).flat_map(|c| c.atoms).collect()
         };
         let initial = starts.into_iter().map(atoms).reduce(|a, b| &a & &b);
-        let repeated = probe.map(|run| splitter(run).changes(run));
+        let mut repeated = probe.map(|run| splitter(run).changes(run));
+        let shifts = Shifts::learn(&samples, repeated.as_deref());
+        for lines in (samples.iter_mut().map(|s| &mut s.lines)).chain(&mut repeated) {
+            shifts.append_to(lines);
+        }
         let base = samples.iter().find(|sample| sample.is_complete);
         let pair = (base.zip(repeated.as_deref())).map(|(base, lines)| [&base.lines[..], lines]);
         let volatility = Volatility::learn(initial.unwrap_or_default(), &samples, pair);
@@ -112,6 +119,7 @@ impl Oracle {
             samples: samples.clone(),
             forms: Vec::new(),
             volatility,
+            shifts,
             anchors,
             period,
             is_stable: true,
@@ -150,7 +158,9 @@ impl Oracle {
             start_micros: run.start_micros,
         };
         let forms = self.canonicalizer((run.start_micros, run.end_micros));
-        (splitter.changes(run), forms)
+        let mut lines = splitter.changes(run);
+        self.shifts.append_to(&mut lines);
+        (lines, forms)
     }
 
     fn complete(&self) -> impl Iterator<Item = &[Line]> {
@@ -166,7 +176,9 @@ impl Oracle {
         let (complete, partial): (Vec<_>, Vec<_>) =
             equal.partition(|at| self.samples[*at].is_complete);
         if !complete.is_empty() {
-            return self.compare_answers(run, &complete);
+            let warning = (self.compare_answers(run, &complete))
+                .or_else(|| self.compare_writers(run, &lines, &complete));
+            return warning.map_or(Judgment::Serial, Judgment::AcceptedTwice);
         }
         match partial.iter().any(|at| self.others_drop_out(run, *at)) {
             true => Judgment::Serial,
@@ -196,14 +208,14 @@ impl Oracle {
         })
     }
 
-    /// Returns whether a process of this group also ends with an unhandled error in a serial run.
-    /// Such an error is then its answer.
-    pub fn fails_serially(&self, group: &str) -> bool {
-        let mut all = self
-            .processes
-            .iter()
-            .flat_map(|processes| answers(processes));
-        all.any(|(class, _, answer)| class.0 == group && answer.kind == AnswerKind::Unhandled)
+    /// Returns whether a process of this group has unhandled errors among its answers, and each of
+    /// them also occurs in a serial run. Such an error is then an answer like any other.
+    pub fn fails_serially(&self, group: &str, own: &[Answer]) -> bool {
+        let serial = || self.processes.iter().flat_map(|run| answers(run));
+        let is_serial =
+            |own: &Answer| serial().any(|(class, _, other)| class.0 == group && other.is_like(own));
+        let errors = || own.iter().filter(|own| own.kind == AnswerKind::Unhandled);
+        errors().next().is_some() && errors().all(is_serial)
     }
 
     /// Returns whether the processes that a partial serial run lacks can drop out of `run`.
@@ -233,24 +245,49 @@ impl Oracle {
         all.any(|(other, _, own)| other == class && own == answer)
     }
 
-    /// Compares the answers of a run with those of the complete serial runs that have its outcome.
-    fn compare_answers(&self, run: &Run, equal: &[usize]) -> Judgment {
+    /// Warns if more processes report success than in the serial runs with the same outcome.
+    fn compare_answers(&self, run: &Run, equal: &[usize]) -> Option<String> {
         let succeeds = |(class, _, answer): &(Class<'_>, &Participant, &Answer)| {
             answer.kind == AnswerKind::Accepted && self.answers_alone(*class, answer)
         };
         let successes = |processes: &[Participant]| answers(processes).filter(succeeds).count();
-        let most = equal.iter().map(|at| successes(&self.processes[*at])).max();
-        let (own, most) = (successes(&run.processes), most.unwrap_or(0));
-        let Some(((group, request), ..)) = answers(&run.processes).filter(succeeds).last() else {
-            return Judgment::Serial;
-        };
-        match own > most {
-            true => Judgment::AcceptedTwice(format!(
+        let each = equal.iter().map(|at| successes(&self.processes[*at]));
+        let (own, most) = (successes(&run.processes), each.max()?);
+        let ((group, request), ..) = answers(&run.processes).filter(succeeds).last()?;
+        (own > most).then(|| {
+            format!(
                 "`{}` can be accepted twice: {own} report success, but only {most} would if they \
                  ran one after another; unless it is idempotent, this is a bug",
                 request.unwrap_or(group)
-            )),
-            false => Judgment::Serial,
-        }
+            )
+        })
+    }
+
+    /// Warns if a process has replaced the token or the name with which another one claimed a row.
+    /// Renaming hides that, and a process that finds the row taken often reports success too.
+    fn compare_writers(&self, run: &Run, lines: &[Line], equal: &[usize]) -> Option<String> {
+        let has_written = |process: &&Participant| {
+            let is_accepted = |answer: &Answer| answer.kind == AnswerKind::Accepted;
+            process.writes > 0 && process.answers.iter().all(is_accepted)
+        };
+        let writers = |processes: &[Participant]| processes.iter().filter(has_written).count();
+        let each = equal.iter().map(|at| writers(&self.processes[*at]));
+        let (own, most) = (writers(&run.processes), each.max()?);
+        let is_update = |new: &&Line| {
+            new.sign > 0 && (lines.iter()).any(|old| old.sign < 0 && old.table == new.table)
+        };
+        let mut atoms = lines.iter().filter(is_update).flat_map(Line::atoms);
+        let (place, _) = atoms.find(|placed| self.volatility.is_token(placed))?;
+        // Workers that share some jobs are more writers too, but each leaves a row of its own.
+        let rows = lines
+            .iter()
+            .filter(|l| l.sign > 0 && l.table == place.table);
+        (own > most.max(rows.count())).then(|| {
+            format!(
+                "a row of {} can be claimed twice: {own} processes write to it and one value of \
+                 `{}` is lost, but only {most} would write if they ran one after another",
+                place.table, place.column
+            )
+        })
     }
 }

@@ -12,6 +12,7 @@ mod form;
 mod ignore;
 mod judge;
 mod lines;
+mod shift;
 pub mod tokens;
 mod volatility;
 

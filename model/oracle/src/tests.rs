@@ -234,3 +234,87 @@ fn an_exit_is_unhandled_if_it_shows_a_stack_trace_or_a_database_error() {
     assert_eq!(kind(1, "sold out at 10:30"), AnswerKind::Refused);
     assert_eq!(kind(139, ""), AnswerKind::Unhandled);
 }
+
+#[test]
+fn an_error_is_serial_only_if_a_serial_run_raises_the_same_exception() {
+    let python =
+        |name| format!("Traceback (most recent call last):\n  File \"a.py\"\n    f()\n{name}\n");
+    for [serial, other] in [
+        [
+            python("app.SoldOut"),
+            python("psycopg.errors.UniqueViolation: key\nDETAIL: x"),
+        ],
+        [
+            "Error: sold out\n    at f (a.js:1:1)\n",
+            "error: key\n    at g (b.js:1:1)\n",
+        ]
+        .map(String::from),
+        [
+            "a.rb:3:in `f': sold out (SoldOut)\n",
+            "b.rb:3:in `g': key (PG::UniqueViolation)\n",
+        ]
+        .map(String::from),
+        [
+            "Fatal error: Uncaught SoldOut: no",
+            "Fatal error: Uncaught PDOException: key",
+        ]
+        .map(String::from),
+    ] {
+        let exit = |output: &str| vec![Answer::of_exit(Ok(1), output, &[])];
+        let mut pair = Pair::new("t(n): 0").serial("t(n): 1", BOTH);
+        pair.serial[1].run.processes[1].answers = exit(&serial);
+        let oracle = Oracle::new(&pair.serial, None, &[]).unwrap();
+        assert!(oracle.fails_serially("app", &exit(&serial)), "{serial}");
+        assert!(!oracle.fails_serially("app", &exit(&other)), "{other}");
+        let chained = format!("{other}\n\n{serial}");
+        assert!(oracle.fails_serially("app", &exit(&chained)), "{chained}");
+    }
+}
+
+#[test]
+fn the_loss_of_a_short_interval_is_not_within_the_tolerance() {
+    let state = |seconds: i64| format!("plan(until): now+{}", DAY + seconds * 1_000_000);
+    let mut pair = (Pair::new(&state(0)).serial(&state(1), ONE)).serial(&state(2), BOTH);
+    assert_eq!(pair.judge(None, &state(2), BOTH), Judgment::Serial);
+    assert_eq!(
+        pair.judge(None, &state(1), BOTH),
+        race("the change of plan.until is 1 s instead of 2 s")
+    );
+    // Each process sleeps for a second, and then stores the time.
+    for (seconds, serial) in (0..).zip(&mut pair.serial) {
+        serial.run.end_micros += seconds * 1_000_000;
+    }
+    assert_eq!(pair.judge(None, &state(1), BOTH), Judgment::Serial);
+}
+
+#[test]
+fn a_token_that_replaces_another_is_a_warning() {
+    let token = |n| format!("0000000{n}-0000-4000-8000-000000000000");
+    let judge = |[initial, serial, concurrent]: [String; 3]| {
+        let pair = Pair::new(&initial).serial(&serial, ONE);
+        (pair.serial(&serial, &[(0, 1), (0, 0)])).judge(None, &concurrent, BOTH)
+    };
+    let one = |owner: String| format!("job(id,owner): 1,{owner}");
+    let judgment = judge(["-".into(), token(1), token(2)].map(one));
+    assert!(
+        matches!(judgment, Judgment::AcceptedTwice(_)),
+        "{judgment:?}"
+    );
+    let two = |[a, b]: [String; 2]| format!("job(id,owner): 1,{a}|2,{b}");
+    let shared = [
+        ["-".into(), "-".into()],
+        [token(1), token(2)],
+        [token(3), token(4)],
+    ];
+    assert_eq!(judge(shared.map(two)), Judgment::Serial);
+}
+
+#[test]
+fn a_difference_names_its_row() {
+    let state = |n| format!("t(id,n): 1,0|2,{n}");
+    let pair = (Pair::new(&state(0)).serial(&state(1), ONE)).serial(&state(2), BOTH);
+    assert_eq!(
+        pair.judge(None, &state(1), BOTH),
+        race("t.n is 1 instead of 2 where id = 2")
+    );
+}

@@ -122,9 +122,11 @@ impl<'a> Checks<'a> {
                 }
                 Observation::Failed(process, reason) => {
                     let label = Arc::clone(&run.members[process].label);
-                    if (self.baseline).fails_serially(&self.case.processes[process].group) {
+                    let (group, answers) =
+                        (&self.case.processes[process].group, run.answers(process)?);
+                    if self.baseline.fails_serially(group, &answers) {
                         self.excused = Some(label);
-                    } else if !is_answer(run, self.case, process)? {
+                    } else if !is_answer(self.case, process, &answers) {
                         self.report(FAILURE, format!("{label}: {reason}"));
                     }
                 }

@@ -259,7 +259,7 @@ pub(super) struct Baseline {
     pub(super) endless: Option<Arc<str>>,
     /// The groups of which a process fails in every order, each with its output.
     failing: Vec<(Arc<str>, String)>,
-    /// The groups of which some process ends without an unhandled error in some order.
+    /// The groups of which some process does not fail in some order.
     working: BTreeSet<Arc<str>>,
 }
 
@@ -335,7 +335,7 @@ impl SerialRuns<'_> {
             }
         }
         for process in serial.iter().flat_map(|serial| &serial.run.processes) {
-            if (process.answers.iter()).any(|answer| answer.kind != AnswerKind::Unhandled) {
+            if !process.answers.iter().all(Answer::is_failure) {
                 baseline.working.insert(Arc::clone(&process.group));
             }
         }
@@ -366,10 +366,10 @@ impl Baseline {
         (self.failing.iter()).find(|(group, _)| !self.working.contains(group))
     }
 
-    /// Returns whether a process of this group also fails without concurrency.
-    pub(super) fn fails_serially(&self, group: &str) -> bool {
+    /// Returns whether a process of this group also fails with these answers without concurrency.
+    pub(super) fn fails_serially(&self, group: &str, answers: &[Answer]) -> bool {
         match &self.oracle {
-            Some(oracle) => oracle.fails_serially(group),
+            Some(oracle) => oracle.fails_serially(group, answers),
             None => self.failing.iter().any(|(other, _)| **other == *group),
         }
     }
@@ -398,13 +398,8 @@ impl Baseline {
 }
 
 /// Returns whether the unsuccessful exit of a process is only its answer.
-pub(super) fn is_answer(
-    run: &mut Execution<'_>,
-    case: &Case,
-    process: usize,
-) -> Result<bool, Halt> {
-    let is_server = !case.processes[process].http_requests().is_empty();
-    Ok(case.guarantees.contains(&Guarantee::NoRace)
-        && !is_server
-        && (run.answers(process)?.iter()).all(|answer| answer.kind == AnswerKind::Refused))
+pub(super) fn is_answer(case: &Case, process: usize, answers: &[Answer]) -> bool {
+    case.guarantees.contains(&Guarantee::NoRace)
+        && case.processes[process].http_requests().is_empty()
+        && answers.iter().all(|a| a.kind == AnswerKind::Refused)
 }

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits};
-use rowlock_explorer::OnProgress;
+use rowlock_explorer::{OnProgress, output_tail};
 use rowlock_model::Guarantee;
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
@@ -18,9 +18,6 @@ use rowlock_wire::{ServeError, serve_command};
 
 use super::{CaseOutcome, ExploreOptions, check_on, internal_error, simulator};
 
-/// The number of lines of a failed setup command's output that are shown.
-const OUTPUT_LINES_SHOWN: usize = 20;
-
 /// Checks a case that has external programs on `db`, which is empty. The search is repeated if it
 /// shows that they need other seeds.
 pub(super) fn check_case(
@@ -30,24 +27,24 @@ pub(super) fn check_case(
     mut db: BoxedEngine,
     on_progress: &mut OnProgress<'_>,
 ) -> CaseOutcome {
-    let (mut seeds, began) = (Seeds::new(options.program_seed), Instant::now());
-    let mut remaining = options.clone();
+    let mut seeds = Seeds::new(options.program_seed);
+    // The limits apply to all searches together.
+    let _limits = limits::enforce(&options.limits);
+    let mut options = options.clone();
+    if let limit_ms @ 1.. = options.limits.time_ms {
+        options.programs.deadline = Some(Instant::now() + Duration::from_millis(limit_ms));
+    }
     loop {
-        let mut outcome = search(scenario, case, &remaining, db, &mut seeds, on_progress);
+        let mut outcome = search(scenario, case, &options, db, &mut seeds, on_progress);
         let CaseOutcome::Done(exploration, _) = &mut outcome else {
             return outcome;
         };
-        if let limit_ms @ 1.. = options.limits.time_ms {
-            let elapsed_ms = began.elapsed().as_millis() as u64;
-            remaining.limits.time_ms = limit_ms.saturating_sub(elapsed_ms).max(1);
-        }
-        let limits = limits_from_now(&remaining);
         let is_repeated = match &exploration.verdict {
             // A random choice can explain an outcome that no serial run with one seed has.
             Verdict::Violated(found) if found.property != Guarantee::NoRace.name() => false,
             Verdict::Unsupported(_) => false,
             verdict @ Verdict::Incomplete(_) if !verdict.is_clean_sample() => seeds.separate(),
-            _ => seeds.separate() || seeds.widen(&limits),
+            _ => seeds.separate() || seeds.widen(&options.programs),
         };
         if !is_repeated {
             exploration.counts.program_runs = seeds.runs();
@@ -78,9 +75,7 @@ fn search(
     }
     let mut start = StartTime::now();
     if let Some(command) = &case.setup_command {
-        let _limits = limits::enforce(&options.limits);
-        let limits = limits_from_now(options);
-        if let Err(outcome) = run_setup_command(path, command, case, &limits, &mut db) {
+        if let Err(outcome) = run_setup_command(path, command, case, &options.programs, &mut db) {
             return *outcome;
         }
         start = start.after_setup();
@@ -116,17 +111,8 @@ fn search(
     outcome
 }
 
-fn limits_from_now(options: &ExploreOptions) -> ProgramLimits {
-    let mut limits = options.programs.clone();
-    if options.limits.time_ms > 0 {
-        limits.deadline = Some(Instant::now() + Duration::from_millis(options.limits.time_ms));
-    }
-    limits
-}
-
 /// Returns one client for each group of identical programs.
 fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client> {
-    let limits = limits_from_now(options);
     let groups = case.processes.chunk_by(|a, b| a.group == b.group);
     groups
         .enumerate()
@@ -139,7 +125,7 @@ fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client
                     .serving(&external.requests)
                     .using(&external.services),
                 may_fail: external.may_fail,
-                limits: limits.clone(),
+                limits: options.programs.clone(),
                 supervision: external.supervision,
             }),
             Body::Steps(_) | Body::Actor { .. } => None,
@@ -198,9 +184,6 @@ fn run_setup_command(
         }
         return Ok(());
     }
-    let text = served.output;
-    let skipped = text.lines().count().saturating_sub(OUTPUT_LINES_SHOWN);
-    let tail = text.lines().skip(skipped).flat_map(|line| ["\n  ", line]);
-    let tail: String = tail.collect();
+    let tail = output_tail(&served.output);
     Err(invalid(format!("failed ({}){tail}", served.status)))
 }

@@ -52,7 +52,7 @@ mod state;
 pub mod toy;
 
 pub use coverage::DeclaredStep;
-pub use error::ExploreError;
+pub use error::{ExploreError, output_tail};
 pub use explorer::{DetailedExploration, Explorer};
 pub use program::{
     Control, Cutoff, ExternalProgram, Failure, ProcessResult, ProcessSpec, StepResult, Worker,

@@ -231,8 +231,9 @@ impl GlobalState {
             return false;
         };
         let group = &race.specs[self.config.actors[process].trie].name;
+        let is_serial = |o: &Oracle| o.fails_serially(group, &self.tally(process).answers);
         exit.kind != AnswerKind::Unhandled
-            || (race.oracle.as_ref()).map_or(race.shortfall.is_none(), |o| o.fails_serially(group))
+            || (race.oracle.as_ref()).map_or(race.shortfall.is_none(), is_serial)
     }
 
     /// Compares the outcome of a state in which all processes have ended with the serial ones.
@@ -240,10 +241,9 @@ impl GlobalState {
         if self.race.as_ref().is_none_or(|race| race.oracle.is_none()) {
             return Ok(());
         }
-        let tally = |process| self.tally(process);
-        let tallies: Vec<Tally> = (0..self.state.processes.len()).map(tally).collect();
-        let is_disturbed = tallies.iter().any(|tally| tally.is_disturbed);
-        if is_disturbed && tallies.iter().all(|tally| tally.events.is_empty()) {
+        let tallies = || (0..self.state.processes.len()).filter_map(|p| self.stored_tally(p));
+        let is_disturbed = tallies().any(|tally| tally.is_disturbed);
+        if is_disturbed && tallies().all(|tally| tally.events.is_empty()) {
             return Ok(());
         }
         let run = self.current_run()?;

@@ -11,10 +11,10 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass};
-use rowlock_oracle::{AnswerKind, Run, SerialRun};
+use rowlock_oracle::{Answer, Run, SerialRun};
 use rustc_hash::FxHashSet;
 
-use crate::error::ExploreError;
+use crate::error::{ExploreError, output_tail};
 use crate::program::ProcessSpec;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
@@ -33,8 +33,6 @@ const BRANCHES_MAX: usize = 200;
 
 /// The time by which the probe starts later, in microseconds.
 const PROBE_DELAY_MICROS: i64 = 1_000;
-
-const OUTPUT_LINES_SHOWN: usize = 20;
 
 /// A step of a serial run.
 #[derive(Clone, Copy, Debug)]
@@ -272,13 +270,9 @@ impl SerialRuns {
     /// Records whether a process has failed in a turn that has ended.
     fn note_answers(&mut self, global: &GlobalState, turn: &Turn) {
         let answers = global.tally(turn.process).answers;
-        // A server that refuses every request has a verdict of its own.
-        let is_failure = |answer: &rowlock_oracle::Answer| match answer.kind {
-            AnswerKind::Accepted => false,
-            AnswerKind::Refused => answer.request.is_none(),
-            AnswerKind::Unhandled => true,
-        };
-        let failure = answers.first().filter(|_| answers.iter().all(is_failure));
+        let failure = answers
+            .first()
+            .filter(|_| answers.iter().all(Answer::is_failure));
         let failure = failure.map(|answer| match &answer.request {
             Some(request) => (turn.clone(), format!("{request}: {}", answer.text).into()),
             None => (turn.clone(), Arc::clone(&answer.text)),
@@ -328,11 +322,8 @@ impl Turn {
             spec.name,
             self.likely_cause()
         );
-        let lines: Vec<&str> = self.output.lines().collect();
-        if !lines.is_empty() {
-            message += "\nits output:";
-            let tail = &lines[lines.len().saturating_sub(OUTPUT_LINES_SHOWN)..];
-            message.extend(tail.iter().flat_map(|line| ["\n  ", line]));
+        if !self.output.is_empty() {
+            message += &format!("\nits output:{}", output_tail(&self.output));
         }
         ExploreError::Setup(message)
     }

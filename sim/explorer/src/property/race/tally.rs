@@ -4,7 +4,7 @@
 //! order of the steps leaves no trace, and states merge as they do without the check.
 
 use rowlock_model::http;
-use rowlock_oracle::{Answer, Event};
+use rowlock_oracle::{Answer, AnswerKind, Event};
 
 use crate::state::global::{GlobalState, ProcessState};
 use crate::state::hash::digest_of;
@@ -15,18 +15,19 @@ pub(super) struct Tally {
     pub(super) answers: Vec<Answer>,
     /// See [`Participant::writes`](rowlock_oracle::Participant::writes).
     pub(super) writes: u32,
-    /// Whether the run has had a fault or a jump of the clock. Only calls to services then count.
+    /// Whether the run has had a fault or a jump of the clock. Only calls to services and
+    /// unhandled errors then count.
     pub(super) is_disturbed: bool,
 }
 
 impl GlobalState {
+    /// Returns the tally of a process, unless it has none yet.
+    pub(super) fn stored_tally(&self, process: usize) -> Option<&Tally> {
+        (self.race.as_ref()?.tallies).get(&self.state.processes[process].tally)
+    }
+
     pub(super) fn tally(&self, process: usize) -> Tally {
-        let digest = self.state.processes[process].tally;
-        let tally = self
-            .race
-            .as_ref()
-            .and_then(|race| race.tallies.get(&digest));
-        tally.cloned().unwrap_or_default()
+        self.stored_tally(process).cloned().unwrap_or_default()
     }
 
     fn update_tally(&mut self, process: usize, change: impl FnOnce(&mut Tally)) {
@@ -34,7 +35,8 @@ impl GlobalState {
         change(&mut new);
         if new.is_disturbed {
             new.events.retain(|event| event.is_call);
-            (new.answers, new.writes) = (Vec::new(), 0);
+            (new.answers).retain(|answer| answer.kind == AnswerKind::Unhandled);
+            new.writes = 0;
         }
         // A server's answers are its responses.
         if new.answers.iter().any(|answer| answer.request.is_some()) {
