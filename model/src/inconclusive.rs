@@ -121,6 +121,7 @@ impl SearchStage {
             SearchStage::Plan(PlanChoice::Statement(plan)) => {
                 write!(f, ", with the plan `{}`", plan.name)
             }
+            SearchStage::Plan(PlanChoice::Cached(_)) => f.write_str(", with a cached plan"),
             SearchStage::Plan(_) => f.write_str(", with a delayed purge"),
             SearchStage::AfterRuns(1) => f.write_str(", after 1 run"),
             SearchStage::AfterRuns(count) => write!(f, ", after {count} runs"),

@@ -27,6 +27,10 @@ pub enum PlanChoice {
     PurgeDuringWait,
     /// A statement uses another query plan.
     Statement(StatementPlan),
+    /// PostgreSQL has cached the statement with this text, and those of the PL/pgSQL functions that
+    /// it calls, so it locks their tables in another order. A replay forces this by first running
+    /// the statement in a transaction that it rolls back.
+    Cached(Arc<str>),
 }
 
 /// A plan other than the default one that the server may choose for a statement.
@@ -45,10 +49,10 @@ pub struct StatementPlan {
 }
 
 impl PlanChoice {
-    /// Returns the query plan, unless this concerns the purge.
+    /// Returns the query plan, if this is one.
     pub fn statement_plan(&self) -> Option<&StatementPlan> {
         match self {
-            PlanChoice::DelayedPurge | PlanChoice::PurgeDuringWait => None,
+            PlanChoice::DelayedPurge | PlanChoice::PurgeDuringWait | PlanChoice::Cached(_) => None,
             PlanChoice::Statement(plan) => Some(plan),
         }
     }
@@ -56,7 +60,10 @@ impl PlanChoice {
     /// Returns the text of the statement, unless this concerns the purge. Choices with equal results
     /// exclude each other.
     pub fn sql(&self) -> Option<&str> {
-        self.statement_plan().map(|plan| &*plan.sql)
+        match self {
+            PlanChoice::Cached(sql) => Some(sql),
+            other => other.statement_plan().map(|plan| &*plan.sql),
+        }
     }
 
     /// Returns the name by which reports and schedule files refer to the choice.
@@ -65,13 +72,14 @@ impl PlanChoice {
             PlanChoice::DelayedPurge => "delayed purge",
             PlanChoice::PurgeDuringWait => "purge during a wait",
             PlanChoice::Statement(plan) => &plan.name,
+            PlanChoice::Cached(_) => "cached plan",
         }
     }
 
     /// Returns whether a replay can make a real server take this choice.
     pub fn is_forcible(&self) -> bool {
         match self {
-            PlanChoice::DelayedPurge => true,
+            PlanChoice::DelayedPurge | PlanChoice::Cached(_) => true,
             PlanChoice::PurgeDuringWait => false,
             PlanChoice::Statement(plan) => plan.forcing.is_some(),
         }

@@ -45,6 +45,9 @@ pub(crate) trait DriverConnection: Send + 'static {
         )))
     }
 
+    /// Sends `sql` as a prepared statement that the server keeps, from now on.
+    fn keep_prepared(&mut self, _sql: &str) {}
+
     /// See [`Session::close`].
     fn close(self) -> impl Future<Output = Result<(), DbError>> + Send;
 }
@@ -70,6 +73,7 @@ enum Command {
     ),
     Batch(Arc<str>, oneshot::Sender<Result<BatchResult, DbError>>),
     TakeNotification(bool, oneshot::Sender<Result<QueryResult, DbError>>),
+    KeepPrepared(Arc<str>),
     Close(oneshot::Sender<Result<(), DbError>>),
 }
 
@@ -161,6 +165,11 @@ impl LiveSession {
         pending
     }
 
+    /// Makes the later executions of `sql` share one prepared statement.
+    pub(crate) fn keep_prepared(&self, sql: &str) {
+        let _ = self.commands.send(Command::KeepPrepared(sql.into()));
+    }
+
     /// Queues a batch, which is sent as soon as the session is idle.
     pub(crate) fn start_batch(&self, sql: &str) -> Pending<BatchResult> {
         let (sender, pending) = oneshot::channel();
@@ -183,6 +192,7 @@ async fn serve(mut connection: impl DriverConnection, mut queue: mpsc::Unbounded
             Command::TakeNotification(waits, sender) => {
                 let _ = sender.send(connection.take_notification(waits).await);
             }
+            Command::KeepPrepared(sql) => connection.keep_prepared(&sql),
             Command::Close(sender) => {
                 let _ = sender.send(connection.close().await);
                 return;

@@ -268,6 +268,10 @@ pub trait Plans {
     /// [`unforced_plans`](Self::unforced_plans).
     fn set_plans(&mut self, plans: &[PlanChoice]);
 
+    /// Announces a statement that the run is going to send, after [`set_plans`](Self::set_plans).
+    /// A live harness needs its arguments to force [`PlanChoice::Cached`].
+    fn announce(&mut self, _statement: &Statement) {}
+
     /// Returns the alternative plans of the statements that have run since the last reset, provided
     /// that [`set_plans`](Self::set_plans) was called before it. A live harness returns none.
     fn alternative_plans(&self) -> Vec<PlanChoice>;

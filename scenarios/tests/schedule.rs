@@ -297,7 +297,7 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
                 ],
             },
             schedule: Schedule {
-                plans: (0..events.len() % 6).map(|n| plan(n, &texts)).collect(),
+                plans: (0..events.len() % 7).map(|n| plan(n, &texts)).collect(),
                 events,
             },
         }
@@ -305,7 +305,7 @@ fn file() -> impl Strategy<Value = ScheduleFile> {
 }
 
 /// Builds a plan that cannot be forced, needs no forcing, or has every kind of forcing statement,
-/// or a timing of the purge.
+/// a timing of the purge, or a cached statement.
 fn plan(kind: usize, texts: &[Arc<str>]) -> PlanChoice {
     let text = |at: usize| texts[at].to_string();
     PlanChoice::Statement(StatementPlan {
@@ -316,6 +316,7 @@ fn plan(kind: usize, texts: &[Arc<str>]) -> PlanChoice {
             1 => Some(PlanForcing::default()),
             2 => return PlanChoice::DelayedPurge,
             3 => return PlanChoice::PurgeDuringWait,
+            4 => return PlanChoice::Cached(texts[0].clone()),
             _ => Some(PlanForcing {
                 setup: vec![text(0)],
                 before: vec![text(1), text(2)],

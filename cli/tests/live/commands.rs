@@ -16,13 +16,14 @@ type TestResult = Result<(), Failed>;
 /// A named test.
 type Test = (&'static str, fn() -> TestResult);
 
-const TESTS: [Test; 3] = [
+const TESTS: [Test; 4] = [
     ("pauses_for_foreign_keys", pauses_for_foreign_keys),
     (
         "rejects_non_disposable_database",
         rejects_non_disposable_database,
     ),
     ("starts_servers", starts_servers),
+    ("confirms_both_lock_orders", confirms_both_lock_orders),
 ];
 
 /// The databases on which every counterexample is replayed, with their names in commands and file
@@ -227,4 +228,18 @@ fn mirror_agrees(database: &str) -> TestResult {
 
 fn starts_servers() -> TestResult {
     expect_exit(&rowlock(&["servers", "--start"]), 0)
+}
+
+fn confirms_both_lock_orders() -> TestResult {
+    let file = "cli/tests/live/lock_order.toml";
+    let output = rowlock(&["check", file, "--confirm", "--format", "json"]);
+    expect_exit(&output, 0)?;
+    let text = String::from_utf8_lossy(&output.stdout);
+    let lines = text
+        .lines()
+        .flat_map(serde_json::from_str::<serde_json::Value>);
+    let confirmations = lines.filter(|line| line["type"] == "confirmation");
+    let verdicts: Vec<_> = confirmations.map(|line| line["verdict"].clone()).collect();
+    assert_eq!(verdicts, ["confirmed"; 3], "{text}");
+    Ok(())
 }

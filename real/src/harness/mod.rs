@@ -4,6 +4,7 @@
 //! statement is sent, [`settle`](Harness::settle) waits until every busy session has either responded
 //! or is reported as blocked. A slow statement that is not blocked is awaited.
 
+mod cached;
 mod foreign_key_gate;
 pub(crate) mod free;
 pub(crate) mod gate;
@@ -777,6 +778,11 @@ impl Waiters for LiveHarness {
 impl Plans for LiveHarness {
     fn set_plans(&mut self, plans: &[PlanChoice]) {
         self.plans.requested = plans.to_vec();
+        self.plans.cached.clear();
+    }
+
+    fn announce(&mut self, statement: &Statement) {
+        self.plans.announce(statement);
     }
 
     fn alternative_plans(&self) -> Vec<PlanChoice> {

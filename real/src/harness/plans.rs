@@ -1,7 +1,7 @@
 //! Forces the query plans of a schedule on a live server.
 //!
 //! The harness's sessions prepare and plan every statement anew, so no cached plan outlives the
-//! settings that produced it.
+//! settings that produced it. See [`super::cached`] for the exception.
 
 use std::collections::BTreeMap;
 
@@ -19,6 +19,8 @@ const IN_FAILED_TRANSACTION: &str = "25P02";
 #[derive(Debug, Default)]
 pub(super) struct ForcedPlans {
     pub(super) requested: Vec<PlanChoice>,
+    /// The statements of the run that every session must have cached.
+    pub(super) cached: Vec<Statement>,
     /// The requested plans whose statement was sent without forcing.
     pub(super) unforced: Vec<PlanChoice>,
     /// For each session, the statements that restore its settings. They are sent before its next
@@ -52,6 +54,12 @@ impl ForcedPlans {
         let mut before = self.pending_cleanup.remove(&session).unwrap_or_default();
         let mut rewritten = statement.clone();
         for choice in &self.requested {
+            if matches!(choice, PlanChoice::Cached(sql) if *sql == statement.sql)
+                && (is_pooled || self.cached.is_empty())
+                && !self.unforced.contains(choice)
+            {
+                self.unforced.push(choice.clone());
+            }
             let Some(plan) = choice.statement_plan() else {
                 continue;
             };
@@ -85,6 +93,10 @@ impl LiveHarness {
         session: SessionId,
         statement: &Statement,
     ) -> Result<Statement, HarnessError> {
+        // A closed gate would stop the statements that fill the caches.
+        if self.gates.is_none() {
+            self.cache_statements()?;
+        }
         let is_pooled = self.pooled().is_some();
         let (before, rewritten) = self.plans.rewrite(session, statement, is_pooled);
         for sql in before {

@@ -97,6 +97,8 @@ impl Pauses for LiveHarness {
                 self.runtime.block_on(server.connect(id, "rowlock keeper", None))
             })?;
             self.gates = Some(self.runtime.block_on(Gates::install(keeper, &gated))?);
+            // The gates have invalidated the cached plans, and none of them is closed yet.
+            self.cache_statements()?;
         }
         Ok(())
     }

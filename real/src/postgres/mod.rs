@@ -4,7 +4,7 @@ pub(crate) mod frontend;
 pub(crate) mod message;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::Path;
 use std::str::FromStr;
 use std::sync::Arc;
@@ -211,6 +211,7 @@ impl PostgresTarget {
             received: Vec::new(),
             is_abandoned: false,
             prepared: None,
+            kept: BTreeSet::new(),
             notifications: VecDeque::new(),
         })
     }
@@ -232,6 +233,8 @@ pub(crate) struct PostgresConn {
     /// The number in the name of each prepared statement, by its text and its argument types. If
     /// `None`, each statement is prepared for one execution.
     prepared: Option<BTreeMap<(String, Vec<u32>), usize>>,
+    /// If not empty, the only statements that `prepared` applies to.
+    kept: BTreeSet<String>,
     /// The channel and payload of each notification that the client has not taken, oldest first.
     notifications: VecDeque<(Arc<str>, Arc<str>)>,
 }
@@ -318,7 +321,8 @@ impl PostgresConn {
         let key = (sql.to_owned(), args.iter().map(encode::oid).collect());
         let (mut name, mut request) = (String::new(), Vec::new());
         let mut is_prepared = false;
-        if let Some(prepared) = &mut self.prepared {
+        let is_cached = self.kept.is_empty() || self.kept.contains(sql);
+        if let Some(prepared) = self.prepared.as_mut().filter(|_| is_cached) {
             is_prepared = prepared.contains_key(&key);
             if !is_prepared && prepared.len() == PREPARED_MAX {
                 prepared.clear();
@@ -336,7 +340,7 @@ impl PostgresConn {
         request.extend(frontend::execute("", &name, args, Format::Binary)?);
         request.extend(frontend::sync());
         let messages = self.exchange(&request, sql).await?;
-        if let Some(prepared) = &mut self.prepared
+        if let Some(prepared) = self.prepared.as_mut().filter(|_| is_cached)
             && messages.iter().any(|m| m.kind == message::PARSE_COMPLETE)
         {
             prepared.insert(key, prepared.len());
@@ -434,7 +438,7 @@ impl DriverConnection for PostgresConn {
         // Send multiple statements with the extended protocol so that the server rejects them. The
         // simple protocol would run them all.
         let is_single = sql_text::statements(sql, Dialect::Postgres).len() <= 1;
-        let (messages, format) = if args.is_empty() && is_single {
+        let (messages, format) = if args.is_empty() && is_single && !self.kept.contains(sql) {
             (self.request(sql).await?, Format::Text)
         } else {
             let mut messages = self.request_extended(sql, args).await?;
@@ -466,6 +470,11 @@ impl DriverConnection for PostgresConn {
             Some(error) if error.class == ErrorClass::ConnectionLost => Err(error),
             _ => Ok(batch),
         }
+    }
+
+    fn keep_prepared(&mut self, sql: &str) {
+        self.prepared.get_or_insert_default();
+        self.kept.insert(sql.to_owned());
     }
 
     async fn close(mut self) -> Result<(), DbError> {

@@ -230,6 +230,16 @@ fn run_with_plans(
 ) -> Result<Replay, ReplayError> {
     if let Some(planner) = harness.plans() {
         planner.set_plans(plans);
+        if let ReplaySource::File(file) = script {
+            for statement in file
+                .schedule
+                .events
+                .iter()
+                .flat_map(|event| &event.statement)
+            {
+                planner.announce(statement);
+            }
+        }
     }
     let (mut source, setup): (Box<dyn EventSource>, _) = match script {
         ReplaySource::Pinned(case, pinned) => {

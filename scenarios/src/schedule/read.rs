@@ -302,6 +302,10 @@ fn plan(
     let name = parse_prefix(line, cursor, |c| c.word())?;
     let forcing = cursor.take(", forced").then(PlanForcing::default);
     let sql = text(line, cursor, lines)?;
+    let cached = PlanChoice::Cached(sql.clone());
+    if cached.name() == &*name {
+        return Ok(cached);
+    }
     // The timing of the purge is written as the plan of an empty statement.
     let mut purges = [PlanChoice::DelayedPurge, PlanChoice::PurgeDuringWait].into_iter();
     let purge = purges.find(|purge| sql.is_empty() && purge.name() == &*name);

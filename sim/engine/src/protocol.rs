@@ -39,6 +39,8 @@ pub struct ExtendedStatement {
     pub action: ExtendedAction,
     /// Whether a `Sync` message follows, so that this step also ends the implicit transaction.
     pub syncs: bool,
+    /// Whether an earlier step has analyzed the statement that this one executes.
+    pub is_prepared: bool,
 }
 
 /// The operation of an [`ExtendedStatement`].

@@ -21,6 +21,7 @@ fn step(action: ExtendedAction, sql: &str, args: &[Value], syncs: bool) -> Clien
         parameter_types: Arc::default(),
         action,
         syncs,
+        is_prepared: false,
     };
     ClientRequest::Extended(statement, args.into())
 }
@@ -157,6 +158,7 @@ fn declared_types_are_honored() {
         parameter_types: [21].into(),
         action: ExtendedAction::Execute,
         syncs: true,
+        is_prepared: false,
     };
     let with = |n| ClientRequest::Extended(statement.clone(), [Value::Int(n), Value::Null].into());
     let reply = server.send(a, &with(2));
@@ -339,4 +341,24 @@ fn reused_sessions_start_fresh_and_draw_new_uuids() {
     );
     let refused = (0..256).find_map(|_| server.0.accept(None).err());
     assert_eq!(&*refused.unwrap().code, "53300");
+}
+
+/// The orders are those of the golden script `locks/cached_plans`.
+#[test]
+fn a_prepared_statement_locks_the_tables_of_with_last() {
+    let sql = "WITH w AS (SELECT id FROM early) SELECT 1 FROM w, late";
+    for is_prepared in [false, true] {
+        let (mut server, [a, b]) = Server::with_sessions();
+        let tables = "CREATE TABLE early (id int); CREATE TABLE late (id int)";
+        server.ok(a, &query(tables));
+        server.ok(a, &describe(sql));
+        server.ok(b, &query("BEGIN; LOCK TABLE early"));
+        let mut request = execute(sql, &[], true);
+        if let ClientRequest::Extended(statement, _) = &mut request {
+            statement.is_prepared = is_prepared;
+        }
+        assert!(matches!(server.submit(a, &request), Progress::Blocked));
+        let reply = server.send(b, &query("LOCK TABLE late NOWAIT"));
+        assert_eq!(reply.response.error().is_some(), is_prepared);
+    }
 }

@@ -359,6 +359,8 @@ fn step(action: ExtendedAction, sql: Arc<str>, args: Vec<Value>) -> ClientReques
         parameter_types: Arc::new([]),
         action,
         syncs: true,
+        // MySQL locks the tables of a prepared statement in the same order.
+        is_prepared: false,
     };
     ClientRequest::Extended(statement, args.into())
 }

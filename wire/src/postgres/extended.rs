@@ -83,6 +83,7 @@ impl Statement {
             parameter_types: Arc::clone(&self.declared_types),
             action,
             syncs,
+            is_prepared: self.description.is_some(),
         };
         ClientRequest::Extended(statement, args)
     }

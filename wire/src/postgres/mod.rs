@@ -460,6 +460,7 @@ fn untyped_request(
         parameter_types: Arc::new([]),
         action,
         syncs,
+        is_prepared: false,
     };
     ClientRequest::Extended(statement, args.into())
 }

@@ -7,6 +7,7 @@
 //! * `programs`: several sessions on one SQLite file, comparing every result and busy error.
 //! * `projects`: fixed SQL from real-world queues, locks and schedulers.
 //! * `plans`: the access paths that PostgreSQL's planner chooses.
+//! * `locks`: the relation locks of statements and their order, which must equal `pg_locks`.
 //! * `free_running`: the outcomes of concurrent programs, which the explorer must reach.
 //! * `regress`: files of PostgreSQL's regression suite, which `.ci/deep` fetches.
 //!
@@ -21,6 +22,7 @@
 mod expressions;
 mod free_running;
 mod grammar;
+mod locks;
 mod migrations;
 mod pair;
 mod plans;
@@ -261,6 +263,10 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
             }
         }
     }
+    let locks = Trial::test("differential::locks::postgres", || {
+        locks::compare(Server::Postgres)
+    });
+    trials.push(locks.with_ignored_flag(Server::Postgres.is_ignored(installed)));
     for server in PROJECT_SERVERS {
         let name = format!("projects::{}", server.name());
         let trial = Trial::test(

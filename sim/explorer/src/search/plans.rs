@@ -5,7 +5,8 @@
 //! plan is fixed for the whole run, so the cost is linear in the number of plans.
 //!
 //! InnoDB reports a delayed purge in the same way. It does not depend on the size of a table, so its
-//! search counts toward the verdict like the first one.
+//! search counts toward the verdict like the first one. So does a violation that needs PostgreSQL to
+//! have cached a statement.
 
 use std::ops::ControlFlow;
 
@@ -69,7 +70,13 @@ impl ActiveExploration {
         }
         let mut alternatives = self.global.db.alternative_plans();
         // Prefer a counterexample that can be confirmed on a real server.
-        alternatives.sort_by_key(|plan| (!plan.is_delayed_purge(), !plan.is_forcible()));
+        alternatives.sort_by_key(|plan| {
+            (
+                plan.statement_plan().is_some(),
+                !plan.is_delayed_purge(),
+                !plan.is_forcible(),
+            )
+        });
         let coverage = &mut exploration.plans;
         coverage.mode = mode;
         let mut stopped = None;
@@ -131,8 +138,9 @@ impl ActiveExploration {
                 }
                 Ok(Verdict::Violated(mut violation)) => {
                     coverage.explored += 1;
+                    let is_verdict = mode == PlanMode::All || matches!(plan, PlanChoice::Cached(_));
                     violation.schedule.plans = vec![plan];
-                    if mode == PlanMode::All {
+                    if is_verdict {
                         exploration.verdict = Verdict::Violated(violation);
                         exploration.notes.clear();
                         return Ok(());

@@ -30,6 +30,9 @@ impl Postgres {
         };
         self.store.plans.begin_request(sql);
         self.store.differences.begin_request(sql);
+        // A client of the wire protocol says itself which statements it prepares.
+        self.store.plans.may_be_prepared = matches!(work.request,
+            Request::Exec(id, _) if !matches!(self.extended.get(id.0 as usize), Some(Some(_))));
         let result = self.run_request(session, work);
         self.store.observations.attribute(match work.request {
             Request::Exec(id, _) => &self.texts[id.0 as usize],

@@ -471,11 +471,9 @@ impl Exec<'_> {
         key: &ForeignKey,
         values: &[Value],
     ) -> Result<bool, Stop> {
-        self.lock_with_indexes(parent.id, LockMode::RowShare)?;
+        self.lock_with_indexes(parent, LockMode::RowShare)?;
         let leaves = self.candidate_leaves(parent, &key.parent_columns, values)?;
-        for (leaf, _) in leaves.iter().filter(|(leaf, _)| leaf.table.id != parent.id) {
-            self.lock_with_indexes(leaf.table.id, LockMode::RowShare)?;
-        }
+        self.lock_partitions(parent, &leaves, LockMode::RowShare)?;
         // A partitioned table is searched under the latest snapshot.
         self.nested(parent.partitioned.is_some(), |exec| {
             for (leaf, columns) in &leaves {
@@ -664,16 +662,27 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Locks all indexes of a table, as planning a statement on it does.
-    pub(super) fn lock_indexes(&mut self, table: RelId, mode: LockMode) {
-        self.store
-            .record_lock_for_views(self.session, Tag::Indexes(table), mode);
+    /// Locks a table that a nested statement reads, and its indexes.
+    pub(super) fn lock_with_indexes(&mut self, table: &Table, mode: LockMode) -> Result<(), Stop> {
+        self.lock_relation(table.id, mode)?;
+        self.lock_indexes(table, mode);
+        Ok(())
     }
 
-    /// Locks a table that a nested statement reads, and its indexes.
-    pub(super) fn lock_with_indexes(&mut self, table: RelId, mode: LockMode) -> Result<(), Stop> {
-        self.lock_relation(table, mode)?;
-        self.lock_indexes(table, mode);
+    /// Locks the partitions of `root` that a nested statement reads, each after those above it.
+    pub(super) fn lock_partitions(
+        &mut self,
+        root: &Table,
+        leaves: &[(Leaf, Vec<usize>)],
+        mode: LockMode,
+    ) -> Result<(), Stop> {
+        for (leaf, _) in leaves.iter().filter(|(leaf, _)| leaf.table.id != root.id) {
+            let mut above = self.ancestors(leaf.table.id);
+            above.truncate(above.iter().position(|t| t.id == root.id).unwrap_or(0));
+            for table in above.iter().rev().chain([&leaf.table]) {
+                self.lock_with_indexes(table, mode)?;
+            }
+        }
         Ok(())
     }
 

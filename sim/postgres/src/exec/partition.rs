@@ -27,6 +27,8 @@ const EMPTY_SCOPE: OuterScope<'static> = OuterScope {
 /// What the running statement has learned from routing rows.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
+    /// The partitions whose constraints the statement has built.
+    pub(super) constraints: Vec<RelId>,
     /// The partitions that it has locked.
     locked: Vec<RelId>,
     /// For each partitioned table, the OIDs of its partitions when the first row arrived.
@@ -255,6 +257,7 @@ impl Exec<'_> {
         table: &Table,
         row: &Row,
     ) -> Result<(), Stop> {
+        self.lock_for_partition_constraint(table)?;
         if self.satisfies_partition(table, row)? {
             return Ok(());
         }

@@ -155,20 +155,28 @@ impl Exec<'_> {
         }
         let columns = format_columns(&parent, &key.parent_columns);
         let formatted = format_values(&parent, &key.parent_columns, values);
-        // A foreign key that references a partitioned table has one constraint per partition.
-        let partitions = descendants(&*self.schema, &parent);
-        let (table, name) = match partitions.iter().position(|t| t.id == parent_leaf) {
-            Some(n) if n > 0 => (
-                Arc::clone(&partitions[n].name),
-                format!("{}{n}", key.name).into(),
-            ),
-            _ => (Arc::clone(&parent.name), Arc::clone(&key.name)),
-        };
+        let table = Arc::clone(&self.table(parent_leaf).name);
+        let name = self.key_name_for(key, parent_leaf);
         let error = match (action, self.store.server_version >= PostgresVersion::V18) {
             (ReferentialAction::Restrict, true) => errors::restrict_violation,
             _ => errors::foreign_key_still_referenced,
         };
         Err(error(&table, &name, &columns, &formatted, &child.name).into())
+    }
+
+    /// Returns the name of the constraint that implements `key` for a table on its referenced side. A
+    /// key that references a partitioned table has one constraint per partition.
+    pub(super) fn key_name_for(&self, key: &ForeignKey, referenced: RelId) -> Arc<str> {
+        let partitions = descendants(&*self.schema, &self.table(key.parent));
+        let separator = if self.store.server_version >= PostgresVersion::V18 {
+            "_"
+        } else {
+            ""
+        };
+        match partitions.iter().position(|t| t.id == referenced) {
+            Some(n) if n > 0 => format!("{}{separator}{n}", key.name).into(),
+            _ => Arc::clone(&key.name),
+        }
     }
 
     /// Locks and returns the tables that can hold child rows.
@@ -179,11 +187,9 @@ impl Exec<'_> {
         values: &[Value],
         mode: LockMode,
     ) -> Result<Vec<(Leaf, Vec<usize>)>, Stop> {
-        self.lock_with_indexes(child.id, mode)?;
+        self.lock_with_indexes(child, mode)?;
         let leaves = self.candidate_leaves(child, &key.columns, values)?;
-        for (leaf, _) in leaves.iter().filter(|(leaf, _)| leaf.table.id != child.id) {
-            self.lock_with_indexes(leaf.table.id, mode)?;
-        }
+        self.lock_partitions(child, &leaves, mode)?;
         Ok(leaves)
     }
 

@@ -9,9 +9,9 @@ use rowlock_sql_postgres::plan::write::Write;
 use rowlock_sql_postgres::plan::{Plan, PlanKind};
 
 use super::bound::OuterScope;
-use super::{Exec, Flow, Stop};
+use super::{Exec, Flow, Preparation, Stop};
 use crate::Entry;
-use crate::utility::control::lock_mode;
+use crate::session::statement::Planned;
 
 /// The result of a statement.
 #[derive(Debug, Default)]
@@ -25,22 +25,21 @@ pub(crate) struct ExecResult {
 impl Exec<'_> {
     /// Executes a plan. Table locks are acquired before the snapshot is taken, so at READ COMMITTED
     /// the statement sees the changes that the lock holders committed while it waited.
-    pub(crate) fn run_plan(&mut self, plan: &Plan, params: &[Value]) -> Result<ExecResult, Stop> {
+    pub(crate) fn run_plan(
+        &mut self,
+        planned: &Planned,
+        params: &[Value],
+        preparation: Preparation<'_>,
+        has_waited: bool,
+    ) -> Result<ExecResult, Stop> {
+        let plan = &planned.plan;
         if !self.info.views.is_empty() {
             self.lock_views();
         }
-        for lock in &plan.locks {
-            self.check_materialized(lock)?;
-            self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
-        }
-        for lock in plan.locks.iter().filter(|lock| lock.locks_indexes) {
-            self.lock_indexes(lock.table.id, lock_mode(lock.mode));
-        }
+        self.lock_plan(planned, preparation, has_waited)?;
         if let PlanKind::Ddl(ddl) = &plan.kind {
             interrupt::reserve(super::DDL_COST_BYTES)?;
-            for (table, mode) in super::ddl::locks(ddl, &self.schema) {
-                self.lock_relation(table, mode)?;
-            }
+            self.begin_ddl(plan, ddl, has_waited)?;
         }
         self.take_snapshot(plan)?;
         let outer_ctx = OuterScope {

@@ -1,6 +1,6 @@
 //! The plans that statements are told to use, and the alternatives found so far.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_engine::discovery;
@@ -17,6 +17,12 @@ pub(crate) struct PlanChoices {
     chosen: Vec<(Arc<str>, Alternative)>,
     /// The alternatives of each statement text.
     found: BTreeMap<Arc<str>, BTreeMap<Alternative, Option<PlanForcing>>>,
+    /// The texts of the statements that every session has cached.
+    cached: Vec<Arc<str>>,
+    /// The texts of the statements for which that could make a difference.
+    found_cached: BTreeSet<Arc<str>>,
+    /// Whether the running request leaves open if a driver has prepared its statement.
+    pub(crate) may_be_prepared: bool,
     /// The text of the running request.
     sql: Option<Arc<str>>,
     /// The position in `chosen` of the running request's plan.
@@ -29,6 +35,10 @@ impl PlanChoices {
     pub(crate) fn new(plans: &[PlanChoice]) -> PlanChoices {
         let parse =
             |plan: &StatementPlan| Some((Arc::clone(&plan.sql), Alternative::parse(&plan.name)?));
+        let cached = |plan: &PlanChoice| match plan {
+            PlanChoice::Cached(sql) => Some(Arc::clone(sql)),
+            _ => None,
+        };
         PlanChoices {
             is_enabled: true,
             chosen: plans
@@ -36,6 +46,7 @@ impl PlanChoices {
                 .filter_map(PlanChoice::statement_plan)
                 .filter_map(parse)
                 .collect(),
+            cached: plans.iter().filter_map(cached).collect(),
             ..PlanChoices::default()
         }
     }
@@ -77,7 +88,23 @@ impl PlanChoices {
         }
     }
 
-    /// Returns the listed alternatives, ordered by statement text.
+    /// Returns whether the running request is taken to have run in its session before.
+    pub(crate) fn is_cached(&self) -> bool {
+        self.sql
+            .as_ref()
+            .is_some_and(|sql| self.cached.contains(sql))
+    }
+
+    /// Lists the alternative that the running request has run in its session before.
+    pub(crate) fn add_cached(&mut self) {
+        if let Some(sql) = &self.sql
+            && self.found_cached.insert(Arc::clone(sql))
+        {
+            discovery::record();
+        }
+    }
+
+    /// Returns the listed alternatives of each kind, ordered by statement text.
     pub(crate) fn list(&self) -> Vec<PlanChoice> {
         let statements = self.found.iter();
         statements
@@ -89,6 +116,7 @@ impl PlanChoices {
                 })
             })
             .map(PlanChoice::Statement)
+            .chain(self.found_cached.iter().cloned().map(PlanChoice::Cached))
             .collect()
     }
 }

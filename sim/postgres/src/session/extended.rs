@@ -16,6 +16,7 @@ use rowlock_sql_postgres::plan::types::Type;
 use super::prepared::Arguments;
 use super::state::BlockState;
 use super::statement::{Attempt, Interrupt, Parsed};
+use crate::exec::Preparation;
 use crate::{Postgres, errors};
 
 /// The OID of the pseudo-type `unknown`, which leaves a parameter's type open, as 0 does.
@@ -69,10 +70,10 @@ impl Postgres {
                 self.reject_if_failed(session, parsed, attempt)?;
                 let declared = &self.declared_types(session, &step.parameter_types)?;
                 if action == ExtendedAction::Describe {
-                    self.describe_step(session, parsed, declared, step.syncs, attempt)?
+                    self.describe_step(session, parsed, declared, step, attempt)?
                 } else {
                     let arguments = Arguments { declared, values };
-                    self.execute_step(session, parsed, arguments, step.syncs, attempt)?
+                    self.execute_step(session, parsed, arguments, step, attempt)?
                 }
             }
             _ => return Err(errors::multiple_commands().into()),
@@ -107,15 +108,15 @@ impl Postgres {
         session: SessionId,
         parsed: &Parsed,
         declared: &[Type],
-        syncs: bool,
+        step: &ExtendedStatement,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
         let analysis = self.analyze_for_client(session, parsed, Some(declared));
         if let Some(planned) = analysis.planned {
-            if !syncs {
+            if !step.syncs {
                 self.enter_implicit(session, attempt);
             }
-            self.finish_analysis(session, planned, attempt)?;
+            self.finish_analysis(session, &step.sql, planned, attempt)?;
         }
         self.set_description(session, 0, Some(analysis.description?));
         Ok(QueryResult::tag(""))
@@ -126,7 +127,7 @@ impl Postgres {
         session: SessionId,
         parsed: &Parsed,
         arguments: Arguments<'_>,
-        syncs: bool,
+        step: &ExtendedStatement,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
         let statement = &parsed.statement;
@@ -139,15 +140,21 @@ impl Postgres {
             {
                 return Err(errors::only_in_transaction_block(command).into());
             }
-            None if !syncs && !commits_immediately(statement) => {
+            None if !step.syncs && !commits_immediately(statement) => {
                 self.enter_implicit(session, attempt);
             }
             _ => {}
         }
+        let preparation = match step.is_prepared {
+            true => Preparation::Prepared(&step.sql),
+            false => Preparation::New(&step.sql),
+        };
         let mut result = match &statement.kind {
-            StatementKind::Data(_) => self.run_bound(session, attempt, |schema, stamp| {
-                parsed.bound_plan(arguments, schema, stamp)
-            }),
+            StatementKind::Data(_) => {
+                self.run_prepared(session, attempt, preparation, |schema, stamp| {
+                    parsed.bound_plan(arguments, schema, stamp)
+                })
+            }
             StatementKind::Control(Control::Call { query }) => {
                 let query = self.embedded_statement(query)?;
                 let result = self.run_bound(session, attempt, |schema, stamp| {
@@ -164,7 +171,7 @@ impl Postgres {
             StatementKind::Control(Control::Declare { .. }) => {
                 self.declare(session, parsed, Some(arguments), attempt)
             }
-            _ => self.statement(session, parsed, &[], attempt, syncs),
+            _ => self.statement(session, parsed, &[], attempt, step.syncs),
         }?;
         self.report_result(session, 0, &mut result);
         Ok(result)

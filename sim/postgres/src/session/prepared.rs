@@ -13,6 +13,7 @@ use rowlock_sql_postgres::plan::{
 };
 
 use super::statement::{Attempt, CachedPlan, Interrupt, Parsed, Planned};
+use crate::exec::{Preparation, analysis_locks};
 use crate::storage::catalog::Schema;
 use crate::{Postgres, errors};
 
@@ -37,14 +38,6 @@ pub(super) struct PreparedPlans {
     custom: RefCell<Option<CachedPlan>>,
 }
 
-/// Returns the locks that parse analysis takes. Partitions and inheritance children are not locked
-/// until planning.
-pub(crate) fn analysis_locks(plan: &Plan) -> Vec<TableLock> {
-    let is_locked = |table| plan.locks.iter().any(|lock| lock.table.id == table);
-    let is_named = |lock: &&TableLock| !lock.table.parents.iter().copied().any(is_locked);
-    plan.locks.iter().filter(is_named).cloned().collect()
-}
-
 /// Converts the arguments of a plan to the types of its parameters.
 ///
 /// # Errors
@@ -56,7 +49,7 @@ pub(crate) fn convert_arguments(
 ) -> Result<Vec<Value>, PlanError> {
     let after_analysis = |error| PlanError {
         error: Box::new(error),
-        locks: analysis_locks(plan),
+        locks: analysis_locks(plan).to_vec(),
     };
     let (sent, required) = (values.len(), plan.params.len());
     if sent != required {
@@ -141,12 +134,30 @@ impl Postgres {
         attempt: &mut Attempt,
         plan: impl FnOnce(&Schema, u64) -> BoundPlan,
     ) -> Result<QueryResult, Interrupt> {
+        self.run_prepared(session, attempt, Preparation::Unprepared, plan)
+    }
+
+    /// Like [`run_bound`](Self::run_bound), for a statement that the session may have cached.
+    pub(super) fn run_prepared(
+        &mut self,
+        session: SessionId,
+        attempt: &mut Attempt,
+        preparation: Preparation<'_>,
+        plan: impl FnOnce(&Schema, u64) -> BoundPlan,
+    ) -> Result<QueryResult, Interrupt> {
         let (schema, stamp) = self.begin_data_statement(session, attempt);
         let (planned, values) = match plan(&schema, stamp) {
             Ok((planned, values)) => (Ok(planned), values),
             Err(error) => (Err(error), Vec::new()),
         };
-        self.run_planned_out_of_line(session, planned, (schema, stamp), &values, attempt)
+        self.run_planned_out_of_line(
+            session,
+            planned,
+            (schema, stamp),
+            &values,
+            preparation,
+            attempt,
+        )
     }
 
     #[inline(never)]
@@ -156,9 +167,10 @@ impl Postgres {
         planned: Result<Rc<Planned>, PlanError>,
         schema: (Rc<Schema>, u64),
         values: &[Value],
+        preparation: Preparation<'_>,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
-        self.run_planned(session, planned, schema, values, attempt)
+        self.run_planned(session, planned, schema, values, preparation, attempt)
     }
 
     /// Parses a statement that is embedded in another, such as the query of a cursor.
@@ -170,19 +182,21 @@ impl Postgres {
     }
 
     /// Takes the snapshot and the table locks that the analysis of a statement needs, and then
-    /// returns its outcome.
+    /// returns its outcome. The session caches the statement under `text`.
     pub(crate) fn finish_analysis(
         &mut self,
         session: SessionId,
+        text: &str,
         planned: Result<Rc<Planned>, PlanError>,
         attempt: &mut Attempt,
     ) -> Result<Rc<Planned>, Interrupt> {
         self.open_transaction(session, attempt);
-        let (_, stamp) = self.store.schema_of(session);
+        let (schema, stamp) = self.store.schema_of(session);
         self.may_plan(session, attempt, stamp);
         match planned {
             Ok(planned) => {
-                self.lock_analyzed(session, &analysis_locks(&planned.plan), attempt)?;
+                self.lock_analyzed(session, analysis_locks(&planned.plan), attempt)?;
+                self.store.cache_plan(session, text, &planned, &schema);
                 Ok(planned)
             }
             Err(PlanError { error, locks }) => {
@@ -214,7 +228,7 @@ impl Postgres {
         }
         let statement = self.embedded_statement(text)?;
         let planned = statement.generic_plan(&declared, &schema, stamp);
-        let planned = self.finish_analysis(session, planned, attempt)?;
+        let planned = self.finish_analysis(session, text, planned, attempt)?;
         Ok(planned.plan.params.clone())
     }
 
@@ -245,7 +259,8 @@ impl Postgres {
             values: &values,
         };
         let statement = self.embedded_statement(&prepared.statement)?;
-        self.run_bound(session, attempt, |schema, stamp| {
+        let preparation = Preparation::Prepared(&prepared.statement);
+        self.run_prepared(session, attempt, preparation, |schema, stamp| {
             statement.bound_plan(arguments, schema, stamp)
         })
     }

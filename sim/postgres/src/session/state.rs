@@ -15,6 +15,7 @@ use rowlock_sql_postgres::plan::types::Type;
 use super::notify::NotifyState;
 use super::report::Unreported;
 use super::settings::{SettingStack, Settings};
+use crate::exec::CacheKey;
 use crate::optimizer::statistics::RetainedStats;
 use crate::session::version::TransactionTimer;
 use crate::utility::cursor::Cursor;
@@ -205,6 +206,9 @@ pub struct SessionState {
     /// The modes set by `SET CONSTRAINTS`, by constraint name. The empty name means `ALL`.
     pub(crate) deferrals: Rc<BTreeMap<Arc<str>, bool>>,
     pub(crate) prepared: Rc<BTreeMap<Arc<str>, PreparedText>>,
+    /// What the session has cached, as far as it affects table locks, each with a hash of the
+    /// definitions that it depends on.
+    pub(crate) cache: Rc<BTreeMap<CacheKey, u128>>,
     pub(crate) cursors: Rc<BTreeMap<Arc<str>, Cursor>>,
     pub(crate) notify: Rc<NotifyState>,
     /// The statistics that the pending request was planned with, if they have changed since.
@@ -241,6 +245,7 @@ impl SessionState {
             deferred: Rc::default(),
             deferrals: Rc::default(),
             prepared: Rc::default(),
+            cache: Rc::default(),
             cursors: Rc::default(),
             notify: Rc::default(),
             retained_stats: None,
@@ -363,7 +368,8 @@ impl SessionState {
         let has_any = !self.savepoints.is_empty()
             || !self.deferred.is_empty()
             || !self.deferrals.is_empty()
-            || !self.prepared.is_empty();
+            || !self.prepared.is_empty()
+            || !self.cache.is_empty();
         has_any.hash(digest);
         if !has_any {
             return;
@@ -378,6 +384,9 @@ impl SessionState {
         }
         self.deferrals.hash(digest);
         self.prepared.hash(digest);
+        if !self.cache.is_empty() {
+            self.cache.hash(digest);
+        }
     }
 }
 

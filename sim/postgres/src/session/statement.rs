@@ -25,7 +25,9 @@ use rowlock_sql_postgres::plan::{
 
 use super::prepared::PreparedPlans;
 use super::state::{BlockState, DeferredCheck, Transaction, TransactionModes, WaitReason};
-use crate::exec::{Exec, PlanInfo, StatementContext, locking_command_name, may_return_time};
+use crate::exec::{
+    Exec, PlanInfo, Preparation, StatementContext, locking_command_name, may_return_time,
+};
 use crate::session::version::TransactionTimer;
 use crate::storage::catalog::Schema;
 use crate::storage::object::name;
@@ -64,6 +66,10 @@ pub(crate) struct Planned {
     pub(crate) tag: Arc<str>,
     /// The description for clients of the wire protocol, computed on first use.
     pub(super) description: OnceCell<Description>,
+    /// The hash of the definitions of its tables, computed on first use.
+    pub(crate) definitions: OnceCell<u128>,
+    /// For a statement of a function, the key under which a session caches it.
+    pub(crate) cache_key: Option<String>,
     flow: FlowCache,
 }
 
@@ -153,6 +159,8 @@ impl Planned {
             columns: Vec::new(),
             tag: "",
             locks: Vec::new(),
+            analysis_lock_count: 0,
+            cached_locks: None,
             cte_count: 0,
             is_deep: false,
         };
@@ -169,6 +177,8 @@ impl Planned {
             info: Rc::new(with_room(plan.is_deep, || PlanInfo::analyze(&plan))),
             tag: plan.tag.into(),
             description: OnceCell::new(),
+            definitions: OnceCell::new(),
+            cache_key: None,
             flow: FlowCache::default(),
             plan,
         }
@@ -481,7 +491,18 @@ impl Postgres {
     ) -> Result<QueryResult, Interrupt> {
         let (schema, stamp) = self.begin_data_statement(session, attempt);
         let planned = parsed.planned(args, &schema, stamp);
-        self.run_planned(session, planned, (schema, stamp), args, attempt)
+        let preparation = match self.store.plans.may_be_prepared {
+            true => Preparation::Unknown,
+            false => Preparation::Unprepared,
+        };
+        self.run_planned(
+            session,
+            planned,
+            (schema, stamp),
+            args,
+            preparation,
+            attempt,
+        )
     }
 
     /// Opens a transaction if necessary, and returns the schema to plan with and its stamp.
@@ -506,6 +527,7 @@ impl Postgres {
         planned: Result<Rc<Planned>, PlanError>,
         (schema, stamp): (Rc<Schema>, u64),
         args: &[Value],
+        preparation: Preparation<'_>,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
         let begins = self.may_plan(session, attempt, stamp);
@@ -565,7 +587,9 @@ impl Postgres {
             true => planned.info.yields_same_bag,
             false => planned.info.is_order_independent,
         };
-        let result = with_room(planned.plan.is_deep, || exec.run_plan(&planned.plan, args));
+        let result = with_room(planned.plan.is_deep, || {
+            exec.run_plan(&planned, args, preparation, !attempt.fresh)
+        });
         // Code that cannot fail stops early at an interrupt, so neither a result nor an error is valid.
         let result = interrupt::pending().map_err(Stop::from).and(result);
         exec.store.is_order_independent = false;

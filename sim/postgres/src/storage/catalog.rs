@@ -70,6 +70,9 @@ pub(crate) enum Edit {
     Namespace(Arc<str>, Option<RelationId>),
     /// Adds or replaces a table.
     Table(Arc<Table>),
+    /// Renames an index of a table. No lock on the table protects the name, so it is not affected
+    /// by replacing the table.
+    IndexName(RelationId, RelationId, Arc<str>),
     /// Adds or replaces a sequence.
     Sequence(Arc<Sequence>),
     /// Adds an enum type.
@@ -166,8 +169,12 @@ impl Schema {
                 self.domains.retain(|domain| domain.schema != *name);
             }
             Edit::Table(table) => {
-                self.tables.insert(table.id, Arc::clone(table));
+                let old = self.tables.insert(table.id, Arc::clone(table));
+                for index in old.iter().flat_map(|old| &old.indexes) {
+                    self.name_index(table.id, index.id, &index.name);
+                }
             }
+            Edit::IndexName(table, index, name) => self.name_index(*table, *index, name),
             Edit::Sequence(sequence) => {
                 self.sequences.insert(sequence.id, Arc::clone(sequence));
             }
@@ -222,6 +229,17 @@ impl Schema {
                     Arc::make_mut(table).stats = Some(stats.clone());
                 }
             }
+        }
+    }
+
+    fn name_index(&mut self, table: RelId, index: RelId, name: &Arc<str>) {
+        if let Some(table) = self.tables.get_mut(&table)
+            && let Some(at) = table
+                .indexes
+                .iter()
+                .position(|i| i.id == index && i.name != *name)
+        {
+            Arc::make_mut(table).indexes[at].name = Arc::clone(name);
         }
     }
 
@@ -346,6 +364,36 @@ impl Schema {
                 .filter(move |key| key.parent == parent && !key.inherited)
                 .map(move |key| (table, key))
         })
+    }
+
+    /// Like [`references`](Self::references), but includes the keys that reference a table of which
+    /// this one is a partition.
+    pub(crate) fn references_to_partition(
+        &self,
+        table: RelId,
+    ) -> Vec<(&Arc<Table>, &catalog::ForeignKey)> {
+        let parent = |id: &RelId| {
+            let partition = self.tables.get(id).filter(|t| t.partition.is_some())?;
+            partition.parents.first().copied()
+        };
+        let tables = std::iter::successors(Some(table), parent);
+        tables.flat_map(|id| self.references(id)).collect()
+    }
+
+    /// Returns a table and its descendants in the order in which utility statements lock them: level
+    /// by level, and the children of each table in the order of their creation.
+    pub(crate) fn inheritors(&self, table: &Arc<Table>) -> Vec<Arc<Table>> {
+        let mut all = vec![Arc::clone(table)];
+        let mut next = 0;
+        while let Some(parent) = all.get(next).map(|table| table.id) {
+            for child in self.tables.values().filter(|t| t.parents.contains(&parent)) {
+                if all.iter().all(|known| known.id != child.id) {
+                    all.push(Arc::clone(child));
+                }
+            }
+            next += 1;
+        }
+        all
     }
 }
 

@@ -18,6 +18,7 @@ use rowlock_model::PostgresVersion;
 use rowlock_model::schedule::SessionId;
 use rowlock_sql_postgres::plan::catalog::Catalog as _;
 use rowlock_sql_postgres::plan::qualified::{self, PUBLIC};
+use rowlock_sql_postgres::plan::routine::RoutineId;
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::variables::Variables;
 use rustc_hash::FxHashMap;
@@ -118,6 +119,8 @@ pub(crate) struct FunctionPlanKey {
     pub(crate) text: Arc<str>,
     pub(crate) types: Vec<Type>,
     pub(crate) variables: Variables,
+    /// The function, if sessions cache the statement for it.
+    pub(crate) owner: Option<RoutineId>,
     /// The stamp of the schema.
     pub(crate) stamp: u64,
 }

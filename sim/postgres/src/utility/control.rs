@@ -23,9 +23,10 @@ use rowlock_sql_postgres::parse::control::{
     Constraints, Control, RelationName, Setting, TableLockMode, TransactionModes as RequestedModes,
 };
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
+use rowlock_sql_postgres::plan::qualified;
 use rowlock_sql_postgres::plan::types::Type;
-use rowlock_sql_postgres::plan::{descendants, qualified};
 
+use crate::exec::CacheKey;
 use crate::session::notify::ListenAction;
 use crate::session::state::{BlockState, PreparedText, Savepoint, TransactionModes};
 use crate::session::statement::{Attempt, Interrupt, Parsed};
@@ -164,10 +165,7 @@ impl Postgres {
                 only,
                 mode,
                 nowait,
-            } => {
-                self.reject_only_with_children(session, only)?;
-                self.lock_table(session, tables, *mode, *nowait, attempt)
-            }
+            } => self.lock_table(session, tables, only, *mode, *nowait, attempt),
             Control::Discard(target) => self.discard(session, target),
             Control::Declare { .. } => self.declare(session, parsed, None, attempt),
             Control::Call { .. } => Err(unsupported_statement("bind parameters in CALL", parsed)),
@@ -357,7 +355,12 @@ impl Postgres {
         self.open_transaction(session, attempt);
         match tables {
             [] => self.lock_all_tables(session, lock_mode(mode), attempt)?,
-            _ => self.lock_tables(session, tables, mode, WaitPolicy::Block, attempt)?,
+            _ => self.lock_tables(session, tables, tables, mode, WaitPolicy::Block, attempt)?,
+        }
+        for name in tables.iter().filter(|_| !vacuum) {
+            let indexes = Tag::Indexes(self.resolve_table(session, name)?);
+            self.store
+                .record_lock_for_views(session, indexes, LockMode::AccessShare);
         }
         Ok(QueryResult::tag(tag))
     }
@@ -797,6 +800,7 @@ impl Postgres {
         &mut self,
         session: SessionId,
         tables: &[RelationName],
+        only: &[RelationName],
         mode: TableLockMode,
         nowait: bool,
         attempt: &mut Attempt,
@@ -811,14 +815,16 @@ impl Postgres {
         } else {
             WaitPolicy::Block
         };
-        self.lock_tables(session, tables, mode, policy, attempt)?;
+        self.lock_tables(session, tables, only, mode, policy, attempt)?;
         Ok(QueryResult::tag("LOCK TABLE"))
     }
 
-    fn lock_tables(
+    /// Locks the tables with their descendants, unless they are listed in `only`.
+    pub(super) fn lock_tables(
         &mut self,
         session: SessionId,
         tables: &[RelationName],
+        only: &[RelationName],
         mode: TableLockMode,
         policy: WaitPolicy,
         attempt: &mut Attempt,
@@ -826,10 +832,9 @@ impl Postgres {
         let schema = self.schema(session);
         for name in tables {
             let table = self.resolve_table(session, name)?;
-            // Locking a table also locks its descendants.
             let all = match schema.tables.get(&table) {
-                Some(table) => descendants(&*schema, table),
-                None => Vec::new(),
+                Some(table) if !only.contains(name) => schema.inheritors(table),
+                _ => Vec::new(),
             };
             let named_table = (table, Arc::clone(&name.name));
             let others = all.iter().skip(1).map(|t| (t.id, Arc::clone(&t.name)));
@@ -875,6 +880,9 @@ impl Postgres {
             state.settings.reset_all();
             state.retain_cursors(|_| false);
             state.prepared = Rc::default();
+        }
+        if matches!(target, "ALL" | "PLANS") {
+            Rc::make_mut(&mut state.cache).retain(|key, _| !matches!(key, CacheKey::Plan(_)));
         }
         if matches!(target, "ALL" | "SEQUENCES") {
             state.generated = state.generated.discarded();

@@ -9,8 +9,8 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Notice, QueryResult};
-use rowlock_sql_postgres::parse::control::{Privilege, RelationName};
+use rowlock_model::{DbError, Notice, PostgresVersion, QueryResult};
+use rowlock_sql_postgres::parse::control::{Privilege, RelationName, TableLockMode};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
@@ -20,7 +20,7 @@ use crate::difference::GRANT_DURING_ALTER;
 use crate::session::state::WaitReason;
 use crate::session::statement::{Attempt, Interrupt, Planned};
 use crate::storage::catalog::{CatalogRow, Edit, Schema};
-use crate::{Postgres, RelId, Stop, errors};
+use crate::{Postgres, RelId, Stop, WaitPolicy, errors};
 
 /// The role that every session starts with.
 pub(crate) const SUPERUSER: &str = "postgres";
@@ -136,7 +136,12 @@ impl Postgres {
             None => &[Privilege::Select],
         };
         // Locking rows of the only table requires all of the listed privileges.
-        let needs_all = !planned.info.writes && planned.plan.locks.len() == 1;
+        let needs_all = !planned.info.writes
+            && planned
+                .plan
+                .locks
+                .windows(2)
+                .all(|pair| pair[0].table.id == pair[1].table.id);
         let mut denied: Vec<&Arc<str>> = Vec::new();
         let mut partially_granted = false;
         for TableLock { table, .. } in &planned.plan.locks {
@@ -297,6 +302,12 @@ impl Postgres {
                 let edit = |p: &Privilege| Edit::Grant(table, Arc::clone(role), *p, grants);
                 edits.extend(privileges.iter().map(edit));
             }
+        }
+        if self.store.server_version >= PostgresVersion::V18 {
+            let (mode, policy) = (TableLockMode::AccessShare, WaitPolicy::Block);
+            let mut stored = tables.to_vec();
+            stored.retain(|name| matches!(schema.relation(name.schema.as_deref(), &name.name), Some(Relation::Table(table)) if table.view.is_none()));
+            self.lock_tables(session, &stored, &stored, mode, policy, attempt)?;
         }
         for edit in &edits {
             if let Edit::Grant(table, ..) = edit {

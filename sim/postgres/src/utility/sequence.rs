@@ -162,6 +162,8 @@ impl Postgres {
         let Some(old) = self.find_sequence(session, name)?.filter(|s| s.id == id) else {
             return Err(errors::undefined_table(&name.name).into());
         };
+        self.store
+            .record_lock_for_views(session, Tag::Relation(id), LockMode::RowExclusive);
         let (new, restart) = apply_changes(&old, changes)?;
         let state = self.store.sequence(session, id);
         let (last, called) = match restart {

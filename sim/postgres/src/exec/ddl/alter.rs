@@ -18,7 +18,7 @@ use crate::{RelId, errors};
 
 /// Returns whether an action makes the server rewrite the whole table (manual, `ALTER TABLE`,
 /// "Notes").
-fn requires_rewrite(action: &AlterTable) -> bool {
+pub(super) fn requires_rewrite(action: &AlterTable) -> bool {
     match action {
         AlterTable::SetType { rewrites, .. } => *rewrites,
         AlterTable::AddColumn { column, .. } => has_per_row_value(column),
@@ -182,7 +182,12 @@ impl Exec<'_> {
                 table.columns[*column].declared = *declared;
                 table.columns[*column].default = default.clone();
             }
-            AlterTable::RenameConstraint { from, to } => rename_constraint(&mut table, from, to),
+            AlterTable::RenameConstraint { from, to } => {
+                for index in table.indexes.iter().filter(|index| index.name == *from) {
+                    self.edit(Edit::IndexName(table.id, index.id, Arc::clone(to)));
+                }
+                rename_constraint(&mut table, from, to);
+            }
             AlterTable::SetOptions {
                 fillfactor,
                 options,
@@ -509,7 +514,6 @@ fn set_options(options: &mut Vec<Arc<str>>, new: &[Arc<str>]) {
 fn rename_constraint(table: &mut Table, from: &Arc<str>, to: &Arc<str>) {
     let names = table.checks.iter_mut().map(|check| &mut check.name);
     let names = names.chain(table.foreign_keys.iter_mut().map(|key| &mut key.name));
-    let names = names.chain(table.indexes.iter_mut().map(|index| &mut index.name));
     for name in names.filter(|name| *name == from) {
         *name = Arc::clone(to);
     }

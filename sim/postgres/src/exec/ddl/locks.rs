@@ -1,274 +1,599 @@
-//! Determines the table locks that a DDL statement acquires before it makes any change.
+//! Determines the locks that a DDL statement acquires before it makes any change, in the server's
+//! order.
+//!
+//! The server reaches the constraints of a table in the order of their OIDs. Here, the keys of one
+//! table are in the order of their creation, and tables are in the order of theirs.
 
 use std::sync::Arc;
 
-use rowlock_sql_postgres::plan::catalog::Table;
-use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl};
+use rowlock_engine::stack;
+use rowlock_model::PostgresVersion;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, ForeignKey, Index, Table};
+use rowlock_sql_postgres::plan::ddl::{AlterTable, Ddl, NewForeignKey};
 use rowlock_sql_postgres::plan::descendants;
 use rowlock_sql_postgres::plan::partition::Bound as PartitionBound;
 use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
+use super::alter::requires_rewrite;
+use crate::LockMode::{
+    AccessExclusive, AccessShare, Exclusive, RowExclusive, RowShare, Share, ShareRowExclusive,
+    ShareUpdateExclusive,
+};
+use crate::exec::{Exec, Stop};
 use crate::storage::catalog::Schema;
 use crate::utility::control::lock_mode;
-use crate::{LockMode, RelId};
+use crate::{LockMode, RelId, Tag};
 
-/// Returns the tables that a DDL statement locks before it does anything else, with their lock
-/// modes.
-pub(in crate::exec) fn locks(ddl: &Ddl, schema: &Schema) -> Vec<(RelId, LockMode)> {
-    match ddl {
-        Ddl::CreateTable {
-            table,
-            foreign_keys,
-            ..
-        } => {
-            let mut locks = Vec::new();
-            let mode = if table.partition.is_some() {
-                LockMode::AccessExclusive
-            } else {
-                LockMode::ShareUpdateExclusive
-            };
-            for parent in &table.parents {
-                locks.push((*parent, mode));
-                if table.partition.is_some() {
-                    locks.extend(default_partition(schema, *parent));
-                }
+impl Exec<'_> {
+    /// Takes the locks of a DDL statement.
+    pub(in crate::exec) fn lock_for_ddl(&mut self, ddl: &Ddl) -> Result<(), Stop> {
+        let mut locks = Locks {
+            schema: &self.schema,
+            list: Vec::new(),
+        };
+        locks.statement(ddl);
+        let list = locks.list;
+        for (tag, mode) in list {
+            match tag {
+                Tag::Relation(relation) => self.lock_relation(relation, mode)?,
+                other => self.store.record_lock_for_views(self.session, other, mode),
             }
-            let keys = foreign_keys.iter().filter_map(|key| key.parent.as_ref());
-            locks.extend(keys.flat_map(|parent| referenced_table_locks(schema, parent)));
-            locks
         }
-        Ddl::CreateIndex {
-            table,
-            concurrently,
-            ..
-        } => vec![(
-            table.id,
-            if *concurrently {
-                LockMode::ShareUpdateExclusive
-            } else {
-                LockMode::Share
-            },
-        )],
-        Ddl::AlterTable { table, actions } => alter_table_locks(table, actions, schema),
-        Ddl::DropTables { tables, .. } => drop_table_locks(tables, schema),
-        Ddl::DropIndexes { indexes, .. } => drop_index_locks(indexes),
-        Ddl::Truncate { tables, .. } => {
-            let all = tables.iter().flat_map(|table| descendants(schema, table));
-            all.map(|table| (table.id, LockMode::AccessExclusive))
-                .collect()
-        }
-        Ddl::CreateView { view, replace } => {
-            let old = schema
-                .id(Some(&view.schema), &view.name)
-                .filter(|_| *replace);
-            let old = old.map(|id| (id, LockMode::AccessExclusive));
-            old.into_iter().collect()
-        }
-        Ddl::Comment { table, .. } => vec![(table.id, LockMode::ShareUpdateExclusive)],
-        Ddl::DropSchemas { names, .. } => super::schema::locks(names, schema),
-        Ddl::Group(steps) => steps.iter().flat_map(|step| locks(step, schema)).collect(),
-        Ddl::Lock { relation, mode } => vec![(*relation, lock_mode(*mode))],
-        // The server locks only the index. This mode excludes other DDL on its table, but no query.
-        Ddl::RenameIndex { table, .. } => vec![(table.id, LockMode::ShareUpdateExclusive)],
-        Ddl::AttachIndex { table, .. } => vec![(table.id, LockMode::Share)],
-        Ddl::ReplaceSequence(sequence) => vec![(sequence.id, LockMode::ShareRowExclusive)],
-        Ddl::RenameSequence { sequence, tables } => {
-            let tables = tables
-                .iter()
-                .map(|t| (t.id, LockMode::ShareUpdateExclusive));
-            std::iter::once((sequence.id, LockMode::AccessExclusive))
-                .chain(tables)
-                .collect()
-        }
-        Ddl::Refresh { .. }
-        | Ddl::CommentOn(..)
-        | Ddl::SetReplicaIdentity(..)
-        | Ddl::SetOwner { .. }
-        | Ddl::RenameEnum(_)
-        | Ddl::CreateDomain(_)
-        | Ddl::AddUnmodeled(_)
-        | Ddl::DropUnmodeled(_)
-        | Ddl::CreateSequence { .. }
-        | Ddl::CreateExtension { .. }
-        | Ddl::CreateSchema { .. }
-        | Ddl::CreateEnum(_)
-        | Ddl::AddLabel { .. }
-        | Ddl::CreateComposite(_)
-        | Ddl::CreateRoutine { .. }
-        | Ddl::DropRoutines { .. }
-        | Ddl::DropEnums { .. } => Vec::new(),
-        Ddl::DropSequences { sequences, .. } => sequences
-            .iter()
-            .map(|sequence| (sequence.id, LockMode::AccessExclusive))
-            .collect(),
+        Ok(())
     }
 }
 
-/// Returns the locks of `ALTER TABLE`: the table itself, then the other tables that its actions
-/// involve.
-fn alter_table_locks(
-    table: &Table,
-    actions: &[AlterTable],
-    schema: &Schema,
-) -> Vec<(RelId, LockMode)> {
-    // Take the strongest mode that any of the actions needs (manual, `ALTER TABLE`).
-    let needs = |action: &AlterTable| match action {
+/// The locks of a statement so far.
+struct Locks<'s> {
+    schema: &'s Schema,
+    list: Vec<(Tag, LockMode)>,
+}
+
+/// Returns the mode in which an action locks its table (manual, `ALTER TABLE`).
+fn required_mode(action: &AlterTable) -> LockMode {
+    match action {
         AlterTable::Validate { .. } | AlterTable::Attach { .. } | AlterTable::SetOptions { .. } => {
-            LockMode::ShareUpdateExclusive
+            ShareUpdateExclusive
         }
         AlterTable::AddForeignKey(_)
         | AlterTable::AddTrigger(_)
-        | AlterTable::SetTrigger { .. } => LockMode::ShareRowExclusive,
+        | AlterTable::SetTrigger { .. } => ShareRowExclusive,
         AlterTable::AddUnmodeled(object) => match object.kind {
-            ObjectKind::Index => LockMode::Share,
-            ObjectKind::Trigger => LockMode::ShareRowExclusive,
-            ObjectKind::Constraint if !object.references.is_empty() => LockMode::ShareRowExclusive,
-            _ => LockMode::AccessExclusive,
+            ObjectKind::Index => Share,
+            ObjectKind::Trigger => ShareRowExclusive,
+            ObjectKind::Constraint if !object.references.is_empty() => ShareRowExclusive,
+            _ => AccessExclusive,
         },
-        _ => LockMode::AccessExclusive,
-    };
-    let table_mode = actions.iter().map(needs).max();
-    let others = actions.iter().flat_map(|action| match action {
-        AlterTable::AddForeignKey(key) => match &key.parent {
-            Some(parent) => referenced_table_locks(schema, parent),
-            None => Vec::new(),
-        },
-        AlterTable::AddUnmodeled(object) => {
-            let parents = object.references.iter();
-            parents
-                .map(|id| (*id, LockMode::ShareRowExclusive))
-                .collect()
-        }
-        // The server drops and recreates the foreign keys that use the column.
-        AlterTable::SetType { column, .. } => {
-            let own = table
-                .foreign_keys
-                .iter()
-                .filter(|key| key.columns.contains(column));
-            let incoming = schema
-                .references(table.id)
-                .filter(|(_, key)| key.parent_columns.contains(column));
-            let others = own
-                .map(|key| key.parent)
-                .chain(incoming.map(|(child, _)| child.id));
-            others.map(|id| (id, LockMode::AccessExclusive)).collect()
-        }
-        AlterTable::DropConstraint { .. } | AlterTable::DropColumn { .. } => {
-            dropped_key_locks(table, action, schema)
-        }
-        AlterTable::Validate { parent, .. } => parent
-            .iter()
-            .map(|parent| (*parent, LockMode::RowShare))
-            .collect(),
-        AlterTable::Attach {
-            partition,
-            foreign_keys,
-            ..
-        } => {
-            let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
-            locks.extend(default_partition(schema, table.id));
-            let keys = foreign_keys.iter().filter_map(|key| key.parent.as_ref());
-            locks.extend(keys.flat_map(|parent| referenced_table_locks(schema, parent)));
-            locks
-        }
-        AlterTable::Detach { partition } => {
-            let mut locks = vec![(partition.id, LockMode::AccessExclusive)];
-            locks.extend(default_partition(schema, table.id));
-            locks
-        }
-        _ => Vec::new(),
-    });
-    std::iter::once((table.id, table_mode.unwrap_or(LockMode::AccessExclusive)))
-        .chain(others)
-        .collect()
-}
-
-/// Returns the locks on the other tables of the foreign keys that an action drops. Each of them has
-/// triggers that implement the key.
-fn dropped_key_locks(
-    table: &Table,
-    action: &AlterTable,
-    schema: &Schema,
-) -> Vec<(RelId, LockMode)> {
-    let mut others = Vec::new();
-    let own = table.foreign_keys.iter();
-    match action {
-        AlterTable::DropConstraint { name, cascade } => {
-            others.extend(own.filter(|key| key.name == *name).map(|key| key.parent));
-            let index = table.indexes.iter().find(|i| *cascade && i.name == *name);
-            let incoming = schema.references(table.id);
-            let dependent = incoming.filter(|(_, k)| index.is_some_and(|i| i.id == k.parent_index));
-            others.extend(dependent.map(|(child, _)| child.id));
-        }
-        AlterTable::DropColumn { column, .. } => {
-            let dependent = own.filter(|key| key.columns.contains(column));
-            others.extend(dependent.map(|key| key.parent));
-        }
-        _ => {}
+        _ => AccessExclusive,
     }
-    let others = others.into_iter();
-    others.map(|id| (id, LockMode::AccessExclusive)).collect()
 }
 
-/// Returns the locks of `DROP INDEX`. The indexes of partitions are locked after all partitions.
-fn drop_index_locks(indexes: &[(Arc<Table>, Arc<str>)]) -> Vec<(RelId, LockMode)> {
-    let (mut named, mut attached) = (Vec::new(), Vec::new());
-    for (table, name) in indexes {
-        named.push(table.id);
-        for index in table.indexes.iter().filter(|index| index.name == *name) {
-            match index.parent {
-                Some(_) => attached.push(index.id),
-                None => named.push(index.id),
+fn has_key_column(index: &Index, column: usize) -> bool {
+    index.keys.iter().any(|key| key.column == Some(column))
+}
+
+impl Locks<'_> {
+    fn lock(&mut self, relation: RelId, mode: LockMode) {
+        let lock = (Tag::Relation(relation), mode);
+        if !self.list.contains(&lock) {
+            self.list.push(lock);
+        }
+    }
+
+    fn lock_all(&mut self, tables: &[Arc<Table>], mode: LockMode) {
+        tables.iter().for_each(|table| self.lock(table.id, mode));
+    }
+
+    fn lock_indexes<'i>(&mut self, indexes: impl IntoIterator<Item = &'i Index>, mode: LockMode) {
+        for index in indexes {
+            self.lock(index.id, mode);
+        }
+    }
+
+    fn is_at_least(&self, version: PostgresVersion) -> bool {
+        self.schema.server_version >= version
+    }
+
+    /// Returns a table and its partitions, to which its foreign keys apply on either side.
+    fn partitions(&self, table: RelId) -> Vec<Arc<Table>> {
+        match self.schema.tables.get(&table) {
+            Some(table) if table.partitioned.is_some() => descendants(self.schema, table),
+            table => table.into_iter().cloned().collect(),
+        }
+    }
+
+    /// Like [`partitions`](Self::partitions), but in the order in which they got their keys if they
+    /// were created after them.
+    fn in_creation_order(&self, table: RelId) -> Vec<Arc<Table>> {
+        let mut all = Vec::new();
+        let mut pending = Vec::from_iter(self.schema.table(table));
+        while let Some(table) = pending.pop() {
+            if table.partitioned.is_some() {
+                let tables = self.schema.tables.values().rev();
+                pending.extend(tables.filter(|t| t.parents.contains(&table.id)).cloned());
+            }
+            all.push(table);
+        }
+        all
+    }
+
+    fn statement(&mut self, ddl: &Ddl) {
+        match ddl {
+            Ddl::CreateTable {
+                table,
+                foreign_keys,
+                ..
+            } => self.create_table(table, foreign_keys),
+            Ddl::CreateIndex {
+                table,
+                concurrently,
+                ..
+            } => match concurrently {
+                true => self.lock(table.id, ShareUpdateExclusive),
+                false => self.lock(table.id, Share),
+            },
+            Ddl::AlterTable { table, actions } => self.alter_table(table, actions),
+            Ddl::DropTables { tables, .. } => self.drop_tables(tables),
+            Ddl::DropIndexes { indexes, .. } => self.drop_indexes(indexes),
+            Ddl::Truncate {
+                tables,
+                restart_identity,
+                cascaded,
+            } => self.truncate(tables, *restart_identity, *cascaded),
+            Ddl::CreateView { view, replace } => {
+                let old = self.schema.id(Some(&view.schema), &view.name);
+                if let Some(old) = old.filter(|_| *replace) {
+                    self.lock(old, AccessExclusive);
+                }
+            }
+            Ddl::Comment { table, .. } => self.lock(table.id, ShareUpdateExclusive),
+            Ddl::DropSchemas { names, .. } => {
+                for (relation, mode) in super::schema::locks(names, self.schema) {
+                    self.lock(relation, mode);
+                }
+            }
+            Ddl::Group(steps) => self.group(steps),
+            Ddl::Lock { relation, mode } => self.lock(*relation, lock_mode(*mode)),
+            Ddl::RenameIndex { table, from, .. } => {
+                let named = table.indexes.iter().filter(|index| index.name == *from);
+                self.lock_indexes(named, ShareUpdateExclusive);
+            }
+            Ddl::AttachIndex { table, .. } => self.lock(table.id, Share),
+            Ddl::ReplaceSequence(sequence) => self.lock(sequence.id, ShareRowExclusive),
+            Ddl::RenameSequence { sequence, tables } => {
+                self.lock(sequence.id, AccessExclusive);
+                self.lock_all(tables, ShareUpdateExclusive);
+            }
+            Ddl::Refresh { table, fill } => {
+                self.lock(table.id, Exclusive);
+                if fill.is_some() && !self.is_at_least(PostgresVersion::V16) {
+                    self.lock(table.id, AccessShare);
+                }
+                self.rebuild_indexes(table.id);
+            }
+            Ddl::DropSequences { sequences, .. } => {
+                (sequences.iter()).for_each(|sequence| self.lock(sequence.id, AccessExclusive));
+            }
+            Ddl::CommentOn(..)
+            | Ddl::SetReplicaIdentity(..)
+            | Ddl::SetOwner { .. }
+            | Ddl::RenameEnum(_)
+            | Ddl::CreateDomain(_)
+            | Ddl::AddUnmodeled(_)
+            | Ddl::DropUnmodeled(_)
+            | Ddl::CreateSequence { .. }
+            | Ddl::CreateExtension { .. }
+            | Ddl::CreateSchema { .. }
+            | Ddl::CreateEnum(_)
+            | Ddl::AddLabel { .. }
+            | Ddl::CreateComposite(_)
+            | Ddl::CreateRoutine { .. }
+            | Ddl::DropRoutines { .. }
+            | Ddl::DropEnums { .. } => {}
+        }
+    }
+
+    /// Locks for several steps. A command that recurses to partitions first locks all of them. Until
+    /// version 18, those that add a foreign key or a unique constraint lock each as they reach it.
+    fn group(&mut self, steps: &[Ddl]) {
+        let is_lazy = |action: &AlterTable| match action {
+            _ if self.is_at_least(PostgresVersion::V18) => false,
+            AlterTable::AddIndex(index) => !index.primary,
+            other => matches!(other, AlterTable::AddForeignKey(_)),
+        };
+        let root = match steps {
+            [Ddl::AlterTable { table, actions }, _, ..] if !actions.iter().all(is_lazy) => {
+                (actions.iter().map(required_mode).max()).map(|mode| (table, mode))
+            }
+            [Ddl::CreateIndex { table, .. }, _, ..] => Some((table, Share)),
+            _ => None,
+        };
+        if let Some((table, mode)) = root.filter(|(table, _)| table.partitioned.is_some()) {
+            self.lock_all(&self.schema.inheritors(table), mode);
+        }
+        steps.iter().for_each(|step| self.statement(step));
+    }
+
+    fn create_table(&mut self, table: &Table, keys: &[NewForeignKey]) {
+        let parents = table.parents.iter();
+        let parents: Vec<_> = parents.filter_map(|id| self.schema.table(*id)).collect();
+        let (inherited, own): (Vec<_>, Vec<_>) = keys.iter().partition(|key| key.inherited);
+        if let (Some(_), [parent]) = (&table.partition, &parents[..]) {
+            self.lock(parent.id, AccessExclusive);
+            if let Some(default) = self.default_partition(parent.id) {
+                self.lock_all(&self.schema.inheritors(&default), AccessExclusive);
+            }
+            self.lock_indexes(&parent.indexes, ShareUpdateExclusive);
+            inherited.into_iter().for_each(|key| self.add_key(key));
+            self.extend_incoming_keys(parent.id);
+        } else {
+            self.lock_all(&parents, ShareUpdateExclusive);
+        }
+        own.into_iter().for_each(|key| self.add_key(key));
+    }
+
+    /// Returns a table's default partition, whose constraint changes whenever another partition is
+    /// added or removed.
+    fn default_partition(&self, parent: RelId) -> Option<Arc<Table>> {
+        let mut partitions = self.schema.children(parent).into_iter();
+        partitions.find(|table| table.partition == Some(PartitionBound::Default))
+    }
+
+    /// Locks the table that a new foreign key references.
+    fn add_key(&mut self, key: &NewForeignKey) {
+        if let Some(referenced) = &key.parent {
+            self.create_triggers(referenced.id, referenced.indexes[key.parent_index].id);
+            self.lock(referenced.id, AccessShare);
+        }
+    }
+
+    /// Locks a referenced table and its partitions, which get the triggers of a key on `index`.
+    fn create_triggers(&mut self, referenced: RelId, index: RelId) {
+        self.lock_all(&self.partitions(referenced), ShareRowExclusive);
+        if self.is_at_least(PostgresVersion::V17) {
+            self.lock(index, AccessShare);
+        }
+    }
+
+    /// Locks the tables whose foreign keys also apply to a new partition of `parent`.
+    fn extend_incoming_keys(&mut self, parent: RelId) {
+        for (referencing, _) in self.schema.references_to_partition(parent) {
+            self.lock(referencing.id, ShareRowExclusive);
+            self.lock(referencing.id, AccessShare);
+        }
+    }
+
+    /// Locks for the query that checks the rows of `table` against `referenced`.
+    fn validate_key(&mut self, table: RelId, referenced: RelId) {
+        self.lock(referenced, RowShare);
+        let mut scanned = self.partitions(table);
+        scanned.retain(|leaf| leaf.partitioned.is_none());
+        scanned.extend(self.partitions(referenced));
+        self.scan(&scanned);
+    }
+
+    /// Locks for a query that reads the tables.
+    fn scan(&mut self, tables: &[Arc<Table>]) {
+        for table in tables {
+            self.lock(table.id, AccessShare);
+            if table.partitioned.is_none() || self.is_at_least(PostgresVersion::V16) {
+                self.list.push((Tag::Indexes(table.id), AccessShare));
             }
         }
     }
-    let all = named.into_iter().chain(attached);
-    all.map(|id| (id, LockMode::AccessExclusive)).collect()
-}
 
-/// Returns the locks of `DROP TABLE`.
-fn drop_table_locks(tables: &[Arc<Table>], schema: &Schema) -> Vec<(RelId, LockMode)> {
-    let mut locks = Vec::new();
-    for table in tables {
-        if table.partition.is_some() {
-            for parent in &table.parents {
-                locks.push((*parent, LockMode::AccessExclusive));
-                locks.extend(default_partition(schema, *parent));
+    /// Locks a table that loses the triggers of a foreign key, after its partitions.
+    fn drop_triggers(&mut self, table: RelId) {
+        for table in self.in_creation_order(table).iter().rev() {
+            self.lock(table.id, AccessExclusive);
+        }
+    }
+
+    /// Locks both sides of the foreign keys of `table` that `is_dropped` selects. An inherited key
+    /// has no triggers of its own on the referenced side.
+    fn drop_own_keys(&mut self, table: &Table, is_dropped: impl Fn(&ForeignKey) -> bool) {
+        for key in table.foreign_keys.iter().rev() {
+            if !key.inherited && is_dropped(key) {
+                self.drop_triggers(key.parent);
             }
         }
-        let all = descendants(schema, table);
-        locks.extend(all.iter().map(|t| (t.id, LockMode::AccessExclusive)));
     }
-    for table in tables {
-        // Dropping a foreign key locks both of its tables.
-        let parents = table.foreign_keys.iter().map(|key| key.parent);
-        let children = schema.references(table.id).map(|(child, _)| child.id);
-        locks.extend(
-            parents
-                .chain(children)
-                .map(|id| (id, LockMode::AccessExclusive)),
+
+    /// Locks both sides of the foreign keys that reference `table` and that `is_dropped` selects.
+    fn drop_incoming_keys(&mut self, table: RelId, is_dropped: impl Fn(&ForeignKey) -> bool) {
+        for (referencing, key) in self.schema.references_to_partition(table).iter().rev() {
+            if is_dropped(key) {
+                self.drop_triggers(referencing.id);
+                self.drop_triggers(key.parent);
+            }
+        }
+    }
+
+    fn rebuild_indexes(&mut self, table: RelId) {
+        if let Some(table) = self.schema.table(table).filter(|t| t.partitioned.is_none()) {
+            self.lock(table.id, Share);
+            self.lock_indexes(&table.indexes, AccessExclusive);
+        }
+    }
+
+    /// Locks the sequences that a table owns, or one of its columns.
+    fn lock_sequences(&mut self, table: RelId, column: Option<usize>, mode: LockMode) {
+        for sequence in self.schema.sequences.values() {
+            if let Some((owner, at)) = sequence.owner
+                && owner == table
+                && column.is_none_or(|column| column == at)
+            {
+                self.lock(sequence.id, mode);
+            }
+        }
+    }
+
+    /// Locks for `ALTER TABLE`: the table itself, then the other tables that its actions involve.
+    fn alter_table(&mut self, table: &Table, actions: &[AlterTable]) {
+        if let [AlterTable::DropTrigger { .. }] = actions {
+            self.lock(table.id, AccessShare);
+        }
+        let mode = actions.iter().map(required_mode).max();
+        self.lock(table.id, mode.unwrap_or(AccessExclusive));
+        let rewrites = actions.iter().any(requires_rewrite);
+        let has_default = |action: &AlterTable| matches!(action, AlterTable::AddColumn { column, .. } if column.default.is_some());
+        for action in actions {
+            match action {
+                AlterTable::AddForeignKey(key) => {
+                    self.lock(table.id, ShareRowExclusive);
+                    if !key.inherited {
+                        self.lock(table.id, AccessShare);
+                    }
+                    self.add_key(key);
+                    // A new column without a default has only NULLs.
+                    let is_null = key.columns.iter().all(|c| *c >= table.columns.len())
+                        && !actions.iter().any(has_default);
+                    if key.validated && !is_null && table.partitioned.is_none() {
+                        let referenced = key.parent.as_ref().map_or(table.id, |parent| parent.id);
+                        self.validate_key(table.id, referenced);
+                    }
+                }
+                AlterTable::AddUnmodeled(object) => {
+                    (object.references.iter()).for_each(|id| self.lock(*id, ShareRowExclusive));
+                }
+                AlterTable::AddIndex(_) | AlterTable::AddExclusion(_) => self.lock(table.id, Share),
+                AlterTable::AddColumn {
+                    sequence: Some(_), ..
+                }
+                | AlterTable::AddIdentity { .. } => self.lock(table.id, AccessShare),
+                AlterTable::SetType { column, .. } => self.set_type(table, *column, rewrites),
+                AlterTable::DropConstraint { name, cascade } => {
+                    self.drop_constraint(table, name, *cascade);
+                }
+                AlterTable::DropColumn { column, cascade } => {
+                    self.lock_sequences(table.id, Some(*column), AccessExclusive);
+                    let indexes = table.indexes.iter().filter(|i| has_key_column(i, *column));
+                    self.lock_indexes(indexes, AccessExclusive);
+                    self.drop_incoming_keys(table.id, |key| {
+                        *cascade && key.parent == table.id && key.parent_columns.contains(column)
+                    });
+                    self.drop_own_keys(table, |key| key.columns.contains(column));
+                }
+                AlterTable::Validate { name, .. } => {
+                    let mut keys = table.foreign_keys.iter();
+                    if let Some(key) = keys.find(|key| key.name == *name && !key.validated) {
+                        self.validate_key(table.id, key.parent);
+                    }
+                }
+                AlterTable::RenameConstraint { from, .. } => {
+                    let named = table.indexes.iter().filter(|index| index.name == *from);
+                    self.lock_indexes(named, ShareUpdateExclusive);
+                }
+                AlterTable::Attach {
+                    partition,
+                    indexes,
+                    foreign_keys,
+                    ..
+                } => self.attach(table, partition, indexes, foreign_keys),
+                AlterTable::Detach { partition } => self.detach(table, partition),
+                _ => {}
+            }
+        }
+        if rewrites {
+            self.rebuild_indexes(table.id);
+        }
+    }
+
+    /// Locks for a change of type. The server drops and recreates the indexes and the foreign keys
+    /// that use the column.
+    fn set_type(&mut self, table: &Table, column: usize, rewrites: bool) {
+        let own = table.foreign_keys.iter();
+        let own = own.filter(|key| key.columns.contains(&column));
+        let incoming = self.schema.references(table.id);
+        let incoming = incoming.filter(|(_, key)| key.parent_columns.contains(&column));
+        let keys: Vec<(RelId, &ForeignKey)> = (own.map(|key| (table.id, key)))
+            .chain(incoming.map(|(referencing, key)| (referencing.id, key)))
+            .collect();
+        for (referencing, key) in &keys {
+            self.drop_triggers(*referencing);
+            self.drop_triggers(key.parent);
+        }
+        for index in table.indexes.iter().filter(|i| has_key_column(i, column)) {
+            if !rewrites {
+                self.lock(index.id, AccessShare);
+            }
+            self.lock(index.id, AccessExclusive);
+            self.lock(table.id, Share);
+        }
+        for (referencing, key) in keys {
+            self.lock(referencing, ShareRowExclusive);
+            self.lock(referencing, AccessShare);
+            self.create_triggers(key.parent, key.parent_index);
+            self.lock(key.parent, AccessShare);
+            if rewrites && key.validated {
+                self.validate_key(referencing, key.parent);
+                // The query reads the new indexes on the column, not the old ones.
+                self.list.retain(|(tag, _)| *tag != Tag::Indexes(table.id));
+                let others = table.indexes.iter().filter(|i| !has_key_column(i, column));
+                self.lock_indexes(others, AccessShare);
+            }
+        }
+    }
+
+    fn drop_constraint(&mut self, table: &Table, name: &str, cascade: bool) {
+        if let Some(key) = table.foreign_keys.iter().find(|key| &*key.name == name) {
+            self.lock(key.parent, AccessExclusive);
+            self.drop_triggers(key.parent);
+        } else if let Some(index) = table.indexes.iter().find(|index| &*index.name == name) {
+            self.lock(index.id, AccessExclusive);
+            self.drop_incoming_keys(table.id, |key| cascade && key.parent_index == index.id);
+        }
+    }
+
+    fn attach(
+        &mut self,
+        parent: &Table,
+        partition: &Arc<Table>,
+        indexes: &[Index],
+        keys: &[NewForeignKey],
+    ) {
+        let default = self.default_partition(parent.id);
+        self.lock_all(default.as_slice(), AccessExclusive);
+        let attached = self.schema.inheritors(partition);
+        self.lock_all(&attached, AccessExclusive);
+        if (indexes.iter()).any(|index| partition.indexes.iter().all(|own| own.id != index.id)) {
+            self.lock_all(&attached, Share);
+        }
+        self.lock_indexes(&parent.indexes, ShareUpdateExclusive);
+        for referenced in keys.iter().filter_map(|key| key.parent.as_ref()) {
+            self.lock_all(&self.schema.inheritors(referenced), ShareRowExclusive);
+        }
+        let mut added = Vec::new();
+        for key in keys {
+            let referenced = key.parent.as_ref().map_or(parent.id, |table| table.id);
+            if partition.foreign_keys.iter().any(|own| key.is_like(own)) {
+                // The partition's own key becomes part of the parent's, and loses its triggers.
+                let mut tables = self.partitions(referenced);
+                if self.is_at_least(PostgresVersion::V18) {
+                    tables.rotate_left(1);
+                }
+                self.lock_all(&tables, AccessExclusive);
+            } else {
+                self.add_key(key);
+                self.lock_all(&attached, ShareRowExclusive);
+                added.push(referenced);
+            }
+        }
+        if !self.schema.references_to_partition(parent.id).is_empty() {
+            self.lock_all(&attached, ShareRowExclusive);
+            self.extend_incoming_keys(parent.id);
+        }
+        self.lock_ancestors(parent);
+        if let Some(default) = default {
+            self.lock_all(&self.partitions(default.id), AccessExclusive);
+        }
+        for referenced in added {
+            self.validate_key(partition.id, referenced);
+        }
+    }
+
+    /// Locks the ancestors of a table, whose partition keys are part of its partition constraint.
+    fn lock_ancestors(&mut self, table: &Table) {
+        let parent = table.parents.first().filter(|_| table.partition.is_some());
+        if let Some(parent) = parent.and_then(|id| self.schema.table(*id)) {
+            self.lock(parent.id, AccessShare);
+            stack::grow(|| self.lock_ancestors(&parent));
+        }
+    }
+
+    fn detach(&mut self, parent: &Table, partition: &Arc<Table>) {
+        self.lock_all(
+            self.default_partition(parent.id).as_slice(),
+            AccessExclusive,
         );
+        self.lock(partition.id, AccessExclusive);
+        let incoming = self.schema.references_to_partition(parent.id);
+        for (referencing, _) in &incoming {
+            // No row may reference the partition, and none may be added.
+            self.lock(referencing.id, Share);
+            self.lock_ancestors(partition);
+            self.scan(&self.partitions(partition.id));
+            self.scan(&self.partitions(referencing.id));
+        }
+        for key in partition.foreign_keys.iter().filter(|key| key.inherited) {
+            self.lock_all(&self.partitions(key.parent), ShareRowExclusive);
+            self.lock(partition.id, AccessShare);
+        }
+        if !incoming.is_empty() {
+            self.drop_triggers(partition.id);
+        }
+        for (referencing, _) in &incoming {
+            self.lock(referencing.id, AccessExclusive);
+        }
+        let attached = partition.indexes.iter().filter(|i| i.parent.is_some());
+        self.lock_indexes(attached, AccessExclusive);
+        self.lock_all(&self.schema.inheritors(partition), AccessExclusive);
     }
-    locks
-}
 
-/// Returns the lock on a table's default partition, whose constraint changes whenever another
-/// partition is added or removed.
-fn default_partition(schema: &Schema, parent: RelId) -> Option<(RelId, LockMode)> {
-    let mut partitions = schema.tables.values();
-    let found = partitions.find(|t| {
-        t.partition == Some(PartitionBound::Default) && t.parents.first() == Some(&parent)
-    })?;
-    Some((found.id, LockMode::AccessExclusive))
-}
+    /// Locks for `DROP INDEX`. The indexes of partitions are locked after all partitions.
+    fn drop_indexes(&mut self, indexes: &[(Arc<Table>, Arc<str>)]) {
+        let mut attached = Vec::new();
+        for (table, name) in indexes {
+            for index in table.indexes.iter().filter(|index| index.name == *name) {
+                if index.parent.is_some() {
+                    attached.push(index);
+                    continue;
+                }
+                self.lock(table.id, AccessExclusive);
+                self.lock(index.id, AccessExclusive);
+                if table.partitioned.is_some() {
+                    self.lock_all(&self.schema.inheritors(table), AccessExclusive);
+                }
+            }
+            // An index whose concurrent build failed has only a name.
+            self.lock(table.id, AccessExclusive);
+        }
+        self.lock_indexes(attached, AccessExclusive);
+    }
 
-/// Returns the locks on the table that a new foreign key references, and on its partitions.
-fn referenced_table_locks(schema: &Schema, parent: &Arc<Table>) -> Vec<(RelId, LockMode)> {
-    let all = descendants(schema, parent);
-    let retained = all
-        .iter()
-        .filter(|t| t.id == parent.id || parent.partitioned.is_some());
-    retained
-        .map(|t| (t.id, LockMode::ShareRowExclusive))
-        .collect()
+    fn drop_tables(&mut self, tables: &[Arc<Table>]) {
+        let parent_of =
+            |table: &Table| table.partition.as_ref().and(table.parents.first().copied());
+        for table in tables {
+            if let Some(parent) = parent_of(table) {
+                self.lock(parent, AccessExclusive);
+            }
+            self.lock(table.id, AccessExclusive);
+        }
+        let dropped = tables
+            .iter()
+            .flat_map(|table| self.schema.inheritors(table));
+        let dropped: Vec<Arc<Table>> = dropped.collect();
+        for table in &dropped {
+            self.lock(table.id, AccessExclusive);
+            self.lock_sequences(table.id, None, AccessExclusive);
+            self.lock_indexes(&table.indexes, AccessExclusive);
+        }
+        for table in tables {
+            for dropped in self.schema.inheritors(table).iter().rev() {
+                self.drop_incoming_keys(dropped.id, |_| true);
+                self.drop_own_keys(dropped, |_| true);
+            }
+            let default = parent_of(table).and_then(|parent| self.default_partition(parent));
+            self.lock_all(default.as_slice(), AccessExclusive);
+        }
+    }
+
+    /// Locks for `TRUNCATE`. The last `cascaded` tables reference the others.
+    fn truncate(&mut self, tables: &[Arc<Table>], restart_identity: bool, cascaded: usize) {
+        let (named, referencing) = tables.split_at(tables.len() - cascaded);
+        let named = named.iter().flat_map(|table| self.schema.inheritors(table));
+        let referencing = referencing
+            .iter()
+            .flat_map(|table| self.in_creation_order(table.id));
+        let all: Vec<Arc<Table>> = named.chain(referencing).collect();
+        self.lock_all(&all, AccessExclusive);
+        for table in &all {
+            if restart_identity {
+                self.lock_sequences(table.id, None, AccessExclusive);
+                self.lock_sequences(table.id, None, RowExclusive);
+            }
+            self.rebuild_indexes(table.id);
+        }
+    }
 }

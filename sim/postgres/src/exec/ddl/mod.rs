@@ -1,6 +1,6 @@
 //! Executes DDL statements.
 //!
-//! All table locks are acquired beforehand ([`locks()`]), so the changes themselves do not wait and
+//! All table locks are acquired beforehand ([`locks`]), so the changes themselves do not wait and
 //! are made exactly once. Catalog entries are replaced as a whole; see [`crate::storage::catalog`].
 
 mod alter;
@@ -12,12 +12,11 @@ mod partition;
 mod schema;
 mod table;
 
-pub(super) use locks::locks;
-
 use std::rc::Rc;
 use std::sync::Arc;
 
 use rowlock_model::{DbError, Row, Value};
+use rowlock_sql_postgres::plan::Plan;
 use rowlock_sql_postgres::plan::catalog::{
     EnumType, ForeignKey, Index, Sequence, TEMPORARY, Table,
 };
@@ -67,6 +66,45 @@ fn type_oid(ty: Type) -> Option<u32> {
 const PUBLIC_OID: u32 = 2_200;
 
 impl Exec<'_> {
+    /// Takes the locks of a DDL statement. `has_waited` tells whether it has requested them before.
+    ///
+    /// The server tests `CREATE TABLE IF NOT EXISTS` before it locks any other table, so the
+    /// statement does not wait if the table exists, and fails if it is created during the wait.
+    pub(super) fn begin_ddl(
+        &mut self,
+        plan: &Plan,
+        ddl: &Ddl,
+        has_waited: bool,
+    ) -> Result<(), Stop> {
+        let Ddl::CreateTable {
+            table,
+            sequences,
+            if_not_exists: true,
+            ..
+        } = ddl
+        else {
+            return self.lock_for_ddl(ddl);
+        };
+        // The query of `CREATE TABLE .. AS` is analyzed before the test.
+        if self.schema.id(Some(&table.schema), &table.name).is_none() || !plan.locks.is_empty() {
+            return self.lock_for_ddl(ddl);
+        }
+        if !has_waited {
+            return Ok(());
+        }
+        self.lock_for_ddl(ddl)?;
+        if self.run.is_replaying() {
+            // The statement has passed the test, and waited for the name.
+            return Ok(());
+        }
+        Err(match sequences.first() {
+            _ if !table.parents.is_empty() => errors::duplicate_table(&table.name),
+            Some(first) => self.duplicate_name(NewName::Relation(&first.schema, &first.name)),
+            None => self.duplicate_name(NewName::Type(&table.schema, &table.name)),
+        }
+        .into())
+    }
+
     /// Executes a DDL statement.
     pub(super) fn ddl(&mut self, ddl: &Ddl, params: &[Value]) -> Result<ExecResult, Stop> {
         self.check_not_in_use(ddl)?;
@@ -404,6 +442,11 @@ impl Exec<'_> {
         if !self.store.await_name(self.run, &name)? {
             return Ok(());
         }
+        Err(self.duplicate_name(name).into())
+    }
+
+    /// Returns the violation of the catalog's unique index on a name.
+    fn duplicate_name(&self, name: NewName<'_>) -> DbError {
         let number = |schema: &str| {
             self.schema
                 .schemas
@@ -432,7 +475,7 @@ impl Exec<'_> {
                 let index = "pg_proc_proname_args_nsp_index";
                 let numbers: Option<Vec<u32>> = new.args.iter().map(oid).collect();
                 let Some(numbers) = numbers else {
-                    return Err(errors::unique_without_key(index).into());
+                    return errors::unique_without_key(index);
                 };
                 let numbers: Vec<String> = numbers.iter().map(u32::to_string).collect();
                 let (name, schema) = (&new.name, number(&new.schema));
@@ -443,7 +486,7 @@ impl Exec<'_> {
                 )
             }
         };
-        Err(errors::unique(index, columns, &values).into())
+        errors::unique(index, columns, &values)
     }
 
     /// Returns whether a relation with this name exists. If it does, raises 42P07 or, if `lenient`,

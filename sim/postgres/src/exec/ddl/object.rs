@@ -65,13 +65,12 @@ impl Exec<'_> {
         from: &str,
         to: &Arc<str>,
     ) -> Result<(), Stop> {
-        let mut table = Table::clone(&self.table(table));
+        let table = self.table(table);
         self.check_relation_exists(&table.schema, to, false)?;
         self.reserve_name(NewName::Relation(&table.schema, to))?;
-        for index in table.indexes.iter_mut().filter(|i| *i.name == *from) {
-            index.name = Arc::clone(to);
+        for index in table.indexes.iter().filter(|i| *i.name == *from) {
+            self.edit(Edit::IndexName(table.id, index.id, Arc::clone(to)));
         }
-        self.edit(Edit::Table(Arc::new(table)));
         Ok(())
     }
 

@@ -1,8 +1,9 @@
 //! DDL on table hierarchies: attaching, detaching and dropping partitions.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::DbError;
+use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Index, RelationId, Table};
 use rowlock_sql_postgres::plan::ddl::NewForeignKey;
 use rowlock_sql_postgres::plan::partition::Bound;
@@ -10,6 +11,8 @@ use rowlock_sql_postgres::plan::{column_map, descendants};
 
 use super::resolve_foreign_key;
 use crate::RelId;
+use crate::exec::foreign_key::{format_columns, format_values};
+use crate::exec::order::equal;
 use crate::exec::partition::to_ancestor_row;
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::Edit;
@@ -51,15 +54,7 @@ impl Exec<'_> {
         }
         let mut added = Vec::new();
         for key in foreign_keys {
-            let same = |candidate: &&mut rowlock_sql_postgres::plan::catalog::ForeignKey| {
-                candidate.columns == key.columns
-                    && key
-                        .parent
-                        .as_ref()
-                        .is_some_and(|p| p.id == candidate.parent)
-                    && candidate.parent_columns == key.parent_columns
-            };
-            if let Some(existing) = table.foreign_keys.iter_mut().find(same) {
+            if let Some(existing) = table.foreign_keys.iter_mut().find(|own| key.is_like(own)) {
                 existing.inherited = true;
                 continue;
             }
@@ -111,15 +106,7 @@ impl Exec<'_> {
     /// Executes `DETACH PARTITION`.
     pub(super) fn detach(&mut self, partition: RelId) -> Result<(), Stop> {
         let mut table = Table::clone(&self.table(partition));
-        if let Some(parent) = table.parents.first()
-            && self.schema.references(*parent).next().is_some()
-        {
-            return Err(DbError::unsupported(
-                "DETACH PARTITION of a table that foreign keys reference",
-                None,
-            )
-            .into());
-        }
+        self.check_unreferenced(&self.table(partition))?;
         table.parents.clear();
         table.partition = None;
         for index in &mut table.indexes {
@@ -129,6 +116,48 @@ impl Exec<'_> {
             key.inherited = false;
         }
         self.edit(Edit::Table(Arc::new(table)));
+        Ok(())
+    }
+
+    /// Returns 23503 if a row references a row of a partition that is being detached.
+    fn check_unreferenced(&mut self, partition: &Arc<Table>) -> Result<(), Stop> {
+        let schema = Rc::clone(&self.schema);
+        for (referencing, key) in schema.references_to_partition(partition.parents[0]) {
+            let root = self.table(key.parent);
+            let mut keys = Vec::new();
+            for leaf in self.leaves(partition) {
+                let map = column_map(&root, &leaf.table);
+                let rows = self.live_rows(leaf.table.id).into_iter();
+                keys.extend(rows.map(|(_, row)| to_ancestor_row(map.as_deref(), &row)));
+            }
+            for leaf in self.leaves(referencing) {
+                for (_, row) in self.live_rows(leaf.table.id) {
+                    let row = leaf.to_ancestor_row(&row);
+                    let values: Vec<Value> = key.columns.iter().map(|c| row[*c].clone()).collect();
+                    let is_referenced = |parent: &Row| {
+                        let mut pairs = key.parent_columns.iter().zip(&values);
+                        pairs.all(|(c, value)| !value.is_null() && equal(&parent[*c], value))
+                    };
+                    if !keys.iter().any(is_referenced) {
+                        continue;
+                    }
+                    let message = format!(
+                        "removing partition \"{}\" violates foreign key constraint \"{}\"",
+                        partition.name,
+                        self.key_name_for(key, partition.id)
+                    );
+                    let detail = format!(
+                        "Key ({})=({}) is still referenced from table \"{}\".",
+                        format_columns(referencing, &key.columns),
+                        format_values(referencing, &key.columns, &values),
+                        referencing.name
+                    );
+                    return Err(DbError::postgres("23503", message)
+                        .with_detail(detail)
+                        .into());
+                }
+            }
+        }
         Ok(())
     }
 

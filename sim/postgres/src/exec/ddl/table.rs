@@ -168,9 +168,15 @@ impl Exec<'_> {
 
     pub(super) fn drop_foreign_keys(&mut self, dependents: &[(Arc<Table>, Arc<str>)]) {
         for (child, key) in dependents {
-            let mut child = Table::clone(&self.table(child.id));
-            child.foreign_keys.retain(|k| k.name != *key);
-            self.edit(Edit::Table(Arc::new(child)));
+            for member in descendants(&*self.schema, &self.table(child.id)) {
+                let is_dropped =
+                    |k: &ForeignKey| k.name == *key && (k.inherited || member.id == child.id);
+                if member.foreign_keys.iter().any(is_dropped) {
+                    let mut changed = Table::clone(&member);
+                    changed.foreign_keys.retain(|k| !is_dropped(k));
+                    self.edit(Edit::Table(Arc::new(changed)));
+                }
+            }
         }
     }
 
@@ -206,7 +212,12 @@ impl Exec<'_> {
         }
         let mut dependents = Vec::new();
         for table in tables {
-            let referencing_keys = self.referencing_keys(table.id, |_| true, &ids);
+            // A key that references a partitioned table depends on each partition.
+            let referencing_keys: Vec<_> = (schema.references_to_partition(table.id).into_iter())
+                .filter(|(child, _)| !ids.contains(&child.id))
+                .map(|(child, key)| (Arc::clone(child), Arc::clone(&key.name)))
+                .filter(|dependent| !dependents.contains(dependent))
+                .collect();
             if !cascade && let Some((child, key)) = referencing_keys.first() {
                 return Err(DbError::postgres(
                     "2BP01",
@@ -309,9 +320,6 @@ impl Exec<'_> {
             }
             self.store.ssi_truncate(self.session, table.id)?;
             self.store.truncate(self.session, &self.snapshot, table.id);
-            // TRUNCATE rebuilds the indexes.
-            self.record_private_lock(Tag::Relation(table.id), LockMode::Share);
-            self.record_private_lock(Tag::Indexes(table.id), LockMode::AccessExclusive);
             if restart_identity {
                 let schema = Rc::clone(&self.schema);
                 for sequence in schema.sequences.values() {

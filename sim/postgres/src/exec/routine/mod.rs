@@ -33,7 +33,7 @@ use std::sync::Arc;
 use rowlock_engine::dataflow::ResultUse;
 use rowlock_engine::interrupt;
 use rowlock_model::preemption::PointKind;
-use rowlock_model::{DbError, Notice, Row, Value};
+use rowlock_model::{DbError, Notice, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::nesting::with_room;
 
 pub(crate) use self::frame::State;
@@ -41,17 +41,16 @@ use rowlock_sql_postgres::parse::Statement;
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::{self, Expr, Scope, Volatility};
 use rowlock_sql_postgres::plan::query::OutputColumn;
-use rowlock_sql_postgres::plan::routine::{Body, Returns, Routine};
+use rowlock_sql_postgres::plan::routine::{Body, Returns, Routine, RoutineId};
 use rowlock_sql_postgres::plan::types::{Type, output};
 use rowlock_sql_postgres::plan::variables::Variables;
-use rowlock_sql_postgres::plan::{PlanError, PlanKind, TableLock, argument_variables};
+use rowlock_sql_postgres::plan::{PlanError, PlanKind, argument_variables};
 
 use self::frame::{Datum, Frame, Record};
 use super::bound::OuterScope;
 use super::select::RowSink;
-use super::{Exec, Flow, Stop};
+use super::{Exec, Flow, Preparation, Stop};
 use crate::session::statement::{Planned, plan_function_statement, reject_writes};
-use crate::utility::control::lock_mode;
 use crate::{Entry, StatementJournal, Store, errors};
 
 /// The maximum call depth. Deeper calls are unsupported; the server's limit is its stack size.
@@ -344,13 +343,23 @@ impl Exec<'_> {
         types: &[Type],
     ) -> Result<Vec<Rc<Planned>>, Stop> {
         let variables = argument_variables(routine, types);
+        // Since version 18, each statement is analyzed when it is reached, and is then cached.
+        let owner = (self.store.server_version >= PostgresVersion::V18).then_some(routine.id);
         let mut plans = Vec::with_capacity(statements.len());
         for statement in statements {
-            plans.push(self.plan_body_statement(&statement_text(statement), types, &variables)?);
+            plans.push(self.plan_body_statement(
+                &statement_text(statement),
+                types,
+                &variables,
+                owner,
+            )?);
         }
-        // Analysis locks the tables of all statements before the first one runs.
-        for planned in &plans {
-            self.lock_tables(&planned.plan.locks)?;
+        if owner.is_none() {
+            // Analysis locks the tables of all statements before the first one runs.
+            for planned in &plans {
+                self.retry_table_locks(self.run.frame_position());
+                self.lock_tables(&planned.plan.locks)?;
+            }
         }
         Ok(plans)
     }
@@ -421,18 +430,21 @@ impl Exec<'_> {
         Ok(converted)
     }
 
-    /// Plans a statement of a function, with the given variables in scope.
+    /// Plans a statement of a function, with the given variables in scope. `owner` is the function, if
+    /// the server caches the statement for it.
     fn plan_body_statement(
         &mut self,
         text: &Arc<str>,
         types: &[Type],
         variables: &Variables,
+        owner: Option<RoutineId>,
     ) -> Result<Rc<Planned>, Stop> {
         let stamp = self.visible_schema().1;
         let key = crate::storage::store::FunctionPlanKey {
             text: Arc::clone(text),
             types: types.to_vec(),
             variables: variables.clone(),
+            owner,
             stamp,
         };
         if let Some(planned) = self.store.cached_function_plan(&key) {
@@ -440,7 +452,10 @@ impl Exec<'_> {
             return Ok(planned);
         }
         let planned = match plan_function_statement(text, &self.schema, types, variables) {
-            Ok(planned) => Rc::new(planned),
+            Ok(mut planned) => {
+                planned.cache_key = owner.map(|id| format!("{} {text}", id.0));
+                Rc::new(planned)
+            }
             Err(rejected) => return self.handle_rejected(rejected),
         };
         self.store.cache_function_plan(key, Rc::clone(&planned));
@@ -465,6 +480,7 @@ impl Exec<'_> {
                 return Err(DbError::unsupported(feature, None).into());
             }
         }
+        self.retry_table_locks(self.run.frame_position());
         self.lock_tables(&rejected.locks)?;
         Err(Stop::Error(rejected.error))
     }
@@ -479,16 +495,9 @@ impl Exec<'_> {
         }
     }
 
-    fn lock_tables(&mut self, locks: &[TableLock]) -> Result<(), Stop> {
-        self.retry_table_locks(self.run.frame_position());
-        for lock in locks {
-            self.check_materialized(lock)?;
-            self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
-        }
-        for lock in locks.iter().filter(|lock| lock.locks_indexes) {
-            self.lock_indexes(lock.table.id, lock_mode(lock.mode));
-        }
-        Ok(())
+    /// Returns whether this is a rerun that has not yet passed the place where it was suspended.
+    fn is_rerun(&self) -> bool {
+        self.run.is_replaying() || self.run.suspended_state().is_some()
     }
 
     /// Runs a statement of a function. Returns the number of rows affected or returned.
@@ -519,7 +528,11 @@ impl Exec<'_> {
             interrupt::reserve(super::DDL_COST_BYTES)?;
             return self.nested_ddl(planned, ddl, params);
         }
-        self.lock_tables(&planned.plan.locks)?;
+        let has_waited = self.is_rerun();
+        self.retry_table_locks(self.run.frame_position());
+        let key = planned.cache_key.as_deref();
+        let preparation = key.map_or(Preparation::Unprepared, Preparation::InFunction);
+        self.lock_plan(planned, preparation, has_waited)?;
         if matches!(mode, SnapshotMode::Own) && !plan.locks.is_empty() {
             self.store
                 .preemption_point(self.run, PointKind::Statement, "")?;
@@ -567,16 +580,16 @@ impl Exec<'_> {
 
     /// Executes DDL inside a function. It is a frame, so that it runs only once.
     fn nested_ddl(&mut self, planned: &Planned, ddl: &Ddl, params: &[Value]) -> Result<u64, Stop> {
+        let has_waited = self.is_rerun();
         // The statement may have had no plan, and so no frame, when it started waiting.
         self.retry_table_locks(self.run.frame_position());
         let start = match self.open_frame() {
             FrameEntry::Execute(start) => start,
             FrameEntry::Replayed(_) => return Ok(0),
         };
+        self.retry_table_locks(self.run.frame_position());
         self.lock_tables(&planned.plan.locks)?;
-        for (table, mode) in super::ddl::locks(ddl, &self.schema) {
-            self.lock_relation(table, mode)?;
-        }
+        self.begin_ddl(&planned.plan, ddl, has_waited)?;
         self.nested_ran = true;
         self.in_statement(Rc::clone(&planned.info), |exec| {
             with_room(planned.plan.is_deep, || {

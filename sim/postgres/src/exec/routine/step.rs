@@ -791,7 +791,10 @@ impl Exec<'_> {
             columns_first: true,
             numbered: types.len(),
         };
-        Ok((self.plan_body_statement(&text, &types, &variables)?, values))
+        Ok((
+            self.plan_body_statement(&text, &types, &variables, None)?,
+            values,
+        ))
     }
 
     /// Plans an SQL fragment with the variables in scope. Returns the plan and the variables'
@@ -812,7 +815,12 @@ impl Exec<'_> {
             .map(str::len)
             .sum();
         interrupt::reserve(text.len() + 4 * record_bytes + 256 * values.len())?;
-        Ok((self.plan_body_statement(text, &types, &variables)?, values))
+        // The statements of `DO` are not cached beyond the block.
+        let owner = Some(frame.routine.id).filter(|id| id.0 != 0);
+        Ok((
+            self.plan_body_statement(text, &types, &variables, owner)?,
+            values,
+        ))
     }
 
     fn run_fragment(

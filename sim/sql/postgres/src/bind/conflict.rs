@@ -30,7 +30,7 @@ impl Binder<'_> {
             None => Vec::new(),
             Some(target) => {
                 // The server examines all indexes of the table and keeps their locks.
-                self.lock_target(table, true);
+                self.references.mark_scanned(table.id);
                 self.infer_arbiters(table, target, at)?
             }
         };

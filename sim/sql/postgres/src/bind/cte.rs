@@ -8,6 +8,7 @@ use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier, visit_relations}
 
 use super::names::{ExprContext, Level};
 use super::query::{apply_column_aliases, convert_column, parse_tail};
+use super::references::Clause;
 use super::{Binder, BoundStatement, CteList, CteSource, VisibleCte, error, ident, reject_if};
 use crate::plan::expr::{Expr, Volatility};
 use crate::plan::query::{Cte, CteBody, Query};
@@ -31,6 +32,7 @@ impl<'c> Binder<'c> {
         else {
             return Ok(Vec::new());
         };
+        self.references.enter(Clause::With);
         let mut list = Vec::new();
         for (i, cte) in cte_tables.iter().enumerate() {
             // Finding the references to a name reads the whole statement.
@@ -51,6 +53,7 @@ impl<'c> Binder<'c> {
                 list.push(cte);
             }
         }
+        self.references.enter(Clause::From);
         Ok(list)
     }
 
@@ -86,10 +89,14 @@ impl<'c> Binder<'c> {
                     at,
                 );
             }
-            return self.write_cte(name, tree, query, alias).map(Some);
+            return self
+                .in_block(|this| this.write_cte(name, tree, query, alias))
+                .map(Some);
         }
         if recursive && count_references(query, name) > 0 {
-            return self.recursive_cte(name, query, alias).map(Some);
+            return self
+                .in_block(|this| this.recursive_cte(name, query, alias))
+                .map(Some);
         }
         // The server inlines a CTE that is referenced once and has no side effects.
         let reads = self.correlated_cte_reads;
@@ -103,6 +110,9 @@ impl<'c> Binder<'c> {
             None => plain && uses <= 1,
         };
         let columns = apply_column_aliases(&bound.columns, alias, at)?;
+        if inline || uses == 0 {
+            self.references.mark_unplanned();
+        }
         if inline {
             self.ctes.push(VisibleCte {
                 name: name.into(),

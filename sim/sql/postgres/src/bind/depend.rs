@@ -97,7 +97,12 @@ impl Binder<'_> {
         {
             self.depend_on_column(table, column);
             // An expression in a definition does not scan the table.
-            if self.locks.iter().any(|lock| lock.table.id == table.id) && !self.catalog.is_loading()
+            if self
+                .references
+                .tables()
+                .iter()
+                .any(|used| used.id == table.id)
+                && !self.catalog.is_loading()
             {
                 self.depend_on_family(table, |o| o.leading.as_ref() == Some(&column.name));
             }
@@ -154,14 +159,14 @@ impl Binder<'_> {
 
     /// Records the dependencies that follow from using the statement's tables in any way.
     pub(super) fn depend_on_tables(&self) {
-        for lock in &self.locks {
+        for table in self.references.tables() {
             // Row security without a policy hides every row from the roles that it applies to, so
             // an application that enables it is one that bypasses it, as a superuser does.
             let is_policy =
                 |object: &Unmodeled| object.kind == ObjectKind::Policy && !object.name.is_empty();
-            let is_enforced = self.catalog.has_ordinary_roles()
-                || lock.table.unmodeled.iter().any(|o| is_policy(o));
-            self.depend_on_family(&lock.table, |object| match object.kind {
+            let is_enforced =
+                self.catalog.has_ordinary_roles() || table.unmodeled.iter().any(|o| is_policy(o));
+            self.depend_on_family(table, |object| match object.kind {
                 ObjectKind::Policy => is_enforced || is_policy(object),
                 kind => kind == ObjectKind::Relation,
             });
@@ -388,10 +393,11 @@ impl Binder<'_> {
                 break;
             }
         }
-        for lock in self.locks.iter().chain(&self.ddl_locks) {
+        let examined = self.ddl_locks.iter().map(|lock| &lock.table);
+        for table in self.references.tables().iter().chain(examined) {
             let lacks_key =
                 matches!(code, "42830" | "42P10") || message.starts_with("there is no primary key");
-            for object in &lock.table.unmodeled {
+            for object in &table.unmodeled {
                 if lacks_key || names(object) || object.kind == ObjectKind::Relation {
                     self.depend_on(object);
                 }

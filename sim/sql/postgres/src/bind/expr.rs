@@ -588,6 +588,7 @@ impl Binder<'_> {
         let id = self.next_subplan();
         let reads = self.correlated_cte_reads;
         let query = self.query(query, &[])?;
+        self.references.mark_expression(kind);
         let once = !self.is_correlated(&query, reads);
         Ok(SubPlan {
             id,

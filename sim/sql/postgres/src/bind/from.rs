@@ -8,6 +8,7 @@ use sqlparser::ast::{self, JoinConstraint, JoinOperator, TableFactor};
 
 use super::names::{ExprContext, NamedColumn, Namespace, entry};
 use super::query::apply_column_aliases;
+use super::references::Clause;
 use super::select::conjuncts;
 use super::{Binder, CteSource, Typed, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::control::TableLockMode;
@@ -139,9 +140,11 @@ impl Binder<'_> {
             Some(JoinConstraint::On(tree)) => {
                 let names = left.join(right);
                 let outside = std::mem::replace(&mut self.level().names, names.clone());
+                self.references.enter(Clause::JoinCondition);
                 let typed = self.in_context(ExprContext::Clause("JOIN conditions"), |this| {
                     this.expr(tree)
                 });
+                self.references.enter(Clause::From);
                 self.level().names = outside;
                 let expr = self.condition(typed?, "JOIN/ON")?;
                 Ok((conjuncts(expr), names))
@@ -369,7 +372,8 @@ impl Binder<'_> {
                 error("42809", format!("\"{bare}\" is a composite type"), at)
             }
             Relation::Table(table) => {
-                self.lock(&table, TableLockMode::AccessShare);
+                self.references
+                    .add(&table, TableLockMode::AccessShare, true);
                 if self.needs_rows && table.materialized.as_ref().is_some_and(|m| !m.is_populated) {
                     let message = format!("materialized view \"{bare}\" has not been populated");
                     return Err(DbError::postgres("55000", message));
@@ -464,6 +468,7 @@ impl Binder<'_> {
     }
 
     fn add_entry(&mut self, entry: RangeEntry, declared: Vec<DeclaredType>) -> FromItem {
+        self.references.name_last(&entry.alias);
         let level = self.level();
         let index = level.range.len();
         let names = level.add(entry, declared);
@@ -518,7 +523,9 @@ impl Binder<'_> {
                     .iter_mut()
                     .map(|l| std::mem::take(&mut l.names))
                     .collect();
+                self.references.enter(Clause::Inlined);
                 let bound = self.query(&query, &[]);
+                self.references.enter(Clause::From);
                 for (level, names) in self.levels[levels.saturating_sub(1)..]
                     .iter_mut()
                     .zip(hidden)

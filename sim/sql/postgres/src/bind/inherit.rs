@@ -95,6 +95,8 @@ impl Binder<'_> {
             }
             let conditions = access::conditions(source, i);
             let tables = self.prune_members(&table, &table, i as u32, &conditions);
+            self.references
+                .set_members(table.id, &source.range[i].alias, &tables);
             if let [only] = &tables[..]
                 && only.id == table.id
             {
@@ -103,7 +105,6 @@ impl Binder<'_> {
             let members = tables
                 .into_iter()
                 .map(|member| {
-                    self.late_locks.push((Arc::clone(&member), table.id));
                     let columns = column_map(&table, &member);
                     let paths = access::member_paths(&member, columns.as_deref(), i, &conditions);
                     Member {

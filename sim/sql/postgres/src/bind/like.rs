@@ -6,6 +6,7 @@ use sqlparser::ast;
 use super::partition::remap_columns;
 use super::table::NewTable;
 use super::{Binder, reject_if};
+use crate::parse::control::TableLockMode;
 use crate::parse::like;
 use crate::plan::unmodeled::ObjectKind;
 
@@ -20,6 +21,8 @@ impl Binder<'_> {
             like;
         let ast::CreateTableLike { name, defaults: _ } = like;
         let source = self.existing_table(name)?;
+        self.references
+            .add(&source, TableLockMode::AccessShare, false);
         let text = self.text.get(self.begin..).unwrap_or_default();
         let included = like::included(text);
         let includes = |part: &str| included.iter().any(|p| p == part || p == "ALL");

@@ -3,7 +3,6 @@
 use rowlock_model::DbError;
 
 use super::{Binder, error, unsupported};
-use crate::parse::control::TableLockMode;
 use crate::parse::locks::{self, LockingClause};
 use crate::plan::query::{Body, Query, RangeKind, RowLock};
 
@@ -87,7 +86,7 @@ impl<'c> Binder<'c> {
                     "locking rows of a materialized view",
                     self.begin,
                 )?;
-                self.lock(&table, TableLockMode::RowShare);
+
                 match found.iter_mut().find(|l| l.entry == entry) {
                     Some(lock) => {
                         lock.strength = lock.strength.max(clause.strength);
@@ -162,13 +161,12 @@ impl<'c> Binder<'c> {
         for (i, entry) in select.source.range.iter_mut().enumerate() {
             match &mut entry.kind {
                 RangeKind::Table(table) => {
-                    let table = table.clone();
                     super::reject_if(
                         table.materialized.is_some(),
                         "locking rows of a materialized view",
                         self.begin,
                     )?;
-                    self.lock(&table, TableLockMode::RowShare);
+
                     match query.locks.iter_mut().find(|l| l.entry == i) {
                         Some(lock) => {
                             lock.strength = lock.strength.max(clause.strength);

@@ -4,6 +4,7 @@ use rowlock_model::{DbError, PostgresVersion, Value};
 use sqlparser::ast;
 
 use super::names::ExprContext;
+use super::references::Clause;
 use super::write::is_default;
 use super::{Binder, CteList, error, reject_if, start_offset, unsupported};
 use crate::parse::tokens::start_of;
@@ -52,9 +53,11 @@ impl Binder<'_> {
         let source_names = std::mem::take(&mut self.level().names);
         let both = target_names.clone().join(source_names.clone());
         self.level().names = both.clone();
+        self.references.enter(Clause::JoinCondition);
         let typed =
             self.in_context(ExprContext::Clause("JOIN conditions"), |this| this.expr(on))?;
         let on = super::select::conjuncts(self.condition(typed, "JOIN/ON")?);
+        self.references.enter(Clause::Action);
         let mut actions = Vec::with_capacity(clauses.len());
         for (clause, &kind) in clauses.iter().zip(&kinds) {
             let is_unconditional = |when: &MergeWhen| when.kind == kind && when.condition.is_none();

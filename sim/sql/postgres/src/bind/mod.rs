@@ -62,6 +62,7 @@ mod pull_up;
 mod query;
 mod record;
 mod recursion;
+mod references;
 mod returning;
 mod retype;
 mod routine;
@@ -86,6 +87,7 @@ use names::Level;
 pub use parameters::{
     argument_type, bind_argument, bind_prepared, convert_argument, repeat_values,
 };
+use references::References;
 pub use routine::argument_variables;
 pub(crate) use row::STAR;
 use variables::Variables;
@@ -237,7 +239,7 @@ fn bind_once(statement: &Statement, binder: &mut Binder<'_>) -> Result<Plan, Pla
         Err(error) if error.class == ErrorClass::Unsupported => Err(error.into()),
         Err(error) => Err(PlanError {
             error: Box::new(error),
-            locks: [&binder.ddl_locks[..], &binder.locks].concat(),
+            locks: [&binder.ddl_locks[..], &binder.references.analysis_locks()].concat(),
         }),
     }
 }
@@ -327,13 +329,10 @@ struct Binder<'c> {
     /// The enclosing query levels, innermost last.
     levels: Vec<Level>,
     ctes: Vec<VisibleCte>,
-    locks: Vec<TableLock>,
+    references: References,
     /// The locks on the tables that a DDL statement has examined, reported if it is rejected. If it
     /// is accepted, its plan determines the locks.
     ddl_locks: Vec<TableLock>,
-    /// Descendant tables to lock in the same mode as the table with the given ID, once the whole
-    /// statement has been analyzed.
-    late_locks: Vec<(Arc<Table>, RelationId)>,
     subplans: u32,
     cte_count: u32,
     /// The number of references so far to a CTE for which [`VisibleCte::is_correlated`] holds.
@@ -447,9 +446,8 @@ impl<'c> Binder<'c> {
             for_values: false,
             levels: Vec::new(),
             ctes: Vec::new(),
-            locks: Vec::new(),
+            references: References::default(),
             ddl_locks: Vec::new(),
-            late_locks: Vec::new(),
             subplans: 0,
             cte_count: 0,
             correlated_cte_reads: 0,
@@ -498,17 +496,6 @@ impl Binder<'_> {
         columns: Vec<OutputColumn>,
         tag: &'static str,
     ) -> Result<Plan, DbError> {
-        for (table, root) in std::mem::take(&mut self.late_locks) {
-            let root: Vec<TableLockMode> = self
-                .locks
-                .iter()
-                .filter(|lock| lock.table.id == root)
-                .map(|lock| lock.mode)
-                .collect();
-            if let Some(mode) = root.into_iter().max() {
-                self.lock(&table, mode);
-            }
-        }
         self.check_untyped_references()?;
         if columns.iter().any(|column| column.ty == Type::NodeTree) {
             return unsupported("the text of a pg_node_tree", self.begin);
@@ -523,13 +510,30 @@ impl Binder<'_> {
                 );
             }
         }
+        let references = &self.references;
+        // The query of a view that is being defined is neither rewritten nor planned.
+        let mut locks = match self.needs_rows {
+            true => references.analysis_locks(),
+            false => references.named_locks(),
+        };
+        let analysis_lock_count = locks.len();
+        if self.needs_rows {
+            locks = references.with_planner_locks(locks);
+        }
+        let is_same =
+            |(a, b): (&TableLock, &TableLock)| (a.table.id, a.mode) == (b.table.id, b.mode);
+        let cached_locks = matches!(kind, PlanKind::Query(_) | PlanKind::Write(_))
+            .then(|| references.with_planner_locks(references.cached_locks()))
+            .filter(|cached| !cached.iter().zip(&locks).all(is_same));
         Ok(Plan {
             kind,
             params,
             is_parameter_specific: self.for_values,
             columns,
             tag,
-            locks: std::mem::take(&mut self.locks),
+            locks,
+            analysis_lock_count,
+            cached_locks,
             cte_count: self.cte_count,
             is_deep: self.deepest > SHALLOW_DEPTH,
         })
@@ -575,35 +579,6 @@ impl Binder<'_> {
     fn next_cte(&mut self) -> CteId {
         self.cte_count += 1;
         CteId(self.cte_count - 1)
-    }
-
-    /// Records that the statement locks a table for reading.
-    fn lock(&mut self, table: &Arc<Table>, mode: TableLockMode) {
-        let read = |lock: &&mut TableLock| {
-            lock.table.id == table.id && lock.mode < TableLockMode::RowExclusive
-        };
-        match self.locks.iter_mut().find(read) {
-            Some(lock) => lock.mode = lock.mode.max(mode),
-            None => self.locks.push(TableLock {
-                table: table.clone(),
-                mode,
-                locks_indexes: true,
-            }),
-        }
-    }
-
-    /// Records that the statement locks a table for writing. For `indexes`, see [`TableLock`].
-    fn lock_target(&mut self, table: &Arc<Table>, indexes: bool) {
-        let mode = TableLockMode::RowExclusive;
-        let same = |lock: &&mut TableLock| lock.table.id == table.id && lock.mode == mode;
-        match self.locks.iter_mut().find(same) {
-            Some(lock) => lock.locks_indexes |= indexes,
-            None => self.locks.push(TableLock {
-                table: table.clone(),
-                mode,
-                locks_indexes: indexes,
-            }),
-        }
     }
 
     /// Resolves the target table of a DDL statement and records the lock that the server takes

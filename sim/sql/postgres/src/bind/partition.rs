@@ -208,18 +208,24 @@ impl Binder<'_> {
         new: &mut NewTable,
         parent: &ast::ObjectName,
         bound: Option<&ast::ForValues>,
+        if_not_exists: bool,
     ) -> Result<(), DbError> {
         let at = name_offset(parent, self.begin);
         let parent = self.existing_table(parent)?;
         let name = &new.table.name;
         let schema = Some(&*new.table.schema);
-        if self.catalog.relation(schema, name).is_some() {
+        let exists = self.catalog.relation(schema, name).is_some();
+        if exists && !if_not_exists {
             return Err(DbError::postgres(
                 "42P07",
                 format!("relation \"{name}\" already exists"),
             ));
         }
-        let bound = self.partition_bound(&parent, &new.table.name.clone(), bound, at)?;
+        let bound = match exists {
+            // No table is created, so the server does not examine the bound.
+            true => Bound::Default,
+            false => self.partition_bound(&parent, &new.table.name.clone(), bound, at)?,
+        };
         for column in parent.columns.iter().filter(|c| !c.dropped) {
             new.table.columns.push(column.clone());
         }

@@ -6,6 +6,7 @@ use rowlock_model::DbError;
 use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier};
 
 use super::names::{ExprContext, Level};
+use super::references::Clause;
 use super::{Binder, Typed, error, ident, reject_if, start_offset, unsupported};
 use crate::nesting::QUERY_LEVELS;
 use crate::parse::locks::{self, LockingClause};
@@ -122,10 +123,12 @@ impl<'c> Binder<'c> {
         self.deeper(QUERY_LEVELS, |this| {
             this.with_ctes(|this| {
                 this.in_level(Level::new(ExprContext::Targets), |this| {
-                    let with = this.ctes(query.with.as_ref(), query)?;
-                    let mut bound = this.body(&query.body, &tail, expected, keep_untyped)?;
-                    bound.with = with;
-                    Ok(bound)
+                    this.in_block(|this| {
+                        let with = this.ctes(query.with.as_ref(), query)?;
+                        let mut bound = this.body(&query.body, &tail, expected, keep_untyped)?;
+                        bound.with = with;
+                        Ok(bound)
+                    })
                 })
             })
         })
@@ -179,11 +182,12 @@ impl<'c> Binder<'c> {
 
     /// Binds `LIMIT` and `OFFSET`.
     fn limits(&mut self, query: &mut Query, tail: &QueryTail<'_>) -> Result<(), DbError> {
-        for (tree, clause_name, slot) in [
-            (tail.limit, "LIMIT", &mut query.limit),
-            (tail.offset, "OFFSET", &mut query.offset),
+        for (tree, clause, clause_name, slot) in [
+            (tail.limit, Clause::Limit, "LIMIT", &mut query.limit),
+            (tail.offset, Clause::Offset, "OFFSET", &mut query.offset),
         ] {
             let Some(tree) = tree else { continue };
+            self.references.enter(clause);
             let typed =
                 self.in_context(ExprContext::Clause(clause_name), |this| this.expr(tree))?;
             let at = typed.at;
@@ -455,7 +459,7 @@ impl<'c> Binder<'c> {
             return self.query_with_untyped(query, &[], true);
         }
         self.in_level(Level::new(ExprContext::Targets), |this| {
-            this.body(arm, &QueryTail::none(), &[], true)
+            this.in_block(|this| this.body(arm, &QueryTail::none(), &[], true))
         })
     }
 

@@ -94,8 +94,7 @@ impl Binder<'_> {
         let Some(ddl) = self.record(&outline, reason) else {
             return Err(error);
         };
-        self.locks.clear();
-        self.late_locks.clear();
+        self.references = super::References::default();
         Ok(bound_ddl(ddl, outline.tag))
     }
 

@@ -200,7 +200,12 @@ impl Binder<'_> {
             let definition = View {
                 text: self.text.into(),
                 query: query.into(),
-                uses: self.locks.iter().map(|lock| lock.table.id).collect(),
+                uses: self
+                    .references
+                    .tables()
+                    .iter()
+                    .map(|used| used.id)
+                    .collect(),
             };
             table.materialized = Some(Materialized {
                 definition,
@@ -218,14 +223,18 @@ impl Binder<'_> {
 
     fn refresh(&mut self, name: &RelationName, populates: bool) -> Result<Ddl, DbError> {
         let table = self.find_relation(name).ok_or_else(|| missing(name))?;
-        self.lock(&table, TableLockMode::AccessExclusive);
+        // The view's own indexes are not scanned, but its query is expanded if it runs.
+        self.references
+            .add(&table, TableLockMode::AccessExclusive, populates);
         let Some(materialized) = &table.materialized else {
             let message = format!("\"{}\" is not a materialized view", name.name);
             return Err(DbError::postgres("0A000", message));
         };
         self.depend_on_change(&table, super::depend::Change::Insert);
         let fill = match populates {
-            true => Some(Box::new(self.view_query(&materialized.definition)?)),
+            true => Some(Box::new(
+                self.view_query(table.id, &materialized.definition)?,
+            )),
             false => None,
         };
         let width = fill

@@ -8,6 +8,7 @@ use sqlparser::ast;
 use super::expr::strip_parens;
 use super::names::ExprContext;
 use super::query::QueryTail;
+use super::references::Clause;
 use super::{
     Binder, Typed, column, error, ident, reject_if, set_returning, start_offset, unsupported,
 };
@@ -58,12 +59,18 @@ impl Binder<'_> {
         let select = moved.as_ref().unwrap_or(select);
         self.level().binds_target_sets = moved.is_some();
         let from = self.from(&select.from)?;
+        for clause in &tail.locks {
+            self.references.lock_rows(clause);
+        }
+        self.references.enter(Clause::Targets);
         self.level().binds_target_sets = true;
         let mut targets = self.targets(&select.projection)?;
         let mut filter = self.filter(select.selection.as_ref())?;
         self.resolve_target_types(&mut targets, expected, keep_untyped)?;
         let visible = targets.list.len();
+        self.references.enter(Clause::GroupBy);
         let keys = self.group_keys(&select.group_by, &targets)?;
+        self.references.enter(Clause::Having);
         let having = match &select.having {
             Some(tree) => {
                 let typed = self.in_context(ExprContext::Having, |this| this.expr(tree))?;
@@ -71,7 +78,9 @@ impl Binder<'_> {
             }
             None => None,
         };
+        self.references.enter(Clause::OrderBy);
         let mut sort = self.sort(tail.order, &mut targets, visible)?;
+        self.references.enter(Clause::Distinct);
         let distinct = self.distinct(select.distinct.as_ref(), &mut targets, visible, &mut sort)?;
         let explicit = keys.is_some();
         self.check_locking_allowed(tail, select, explicit)?;
@@ -158,6 +167,7 @@ impl Binder<'_> {
         let Some(tree) = tree else {
             return Ok(Vec::new());
         };
+        self.references.enter(Clause::Where);
         let typed = self.in_context(ExprContext::Clause("WHERE"), |this| this.expr(tree))?;
         let expr = self.condition(typed, "WHERE")?;
         Ok(conjuncts(expr))
@@ -273,6 +283,7 @@ impl Binder<'_> {
         &mut self,
         items: &[ast::SelectItem],
     ) -> Result<(Vec<Expr>, Vec<OutputColumn>), DbError> {
+        self.references.enter(Clause::Returning);
         let mut targets =
             self.in_context(ExprContext::Clause("RETURNING"), |this| this.targets(items))?;
         self.resolve_target_types(&mut targets, &[], false)?;

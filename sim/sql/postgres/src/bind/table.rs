@@ -113,7 +113,12 @@ impl Binder<'_> {
             self.inherit(&mut new, parents)?;
         }
         if let Some(parent) = &create.partition_of {
-            self.partition_of(&mut new, parent, create.for_values.as_ref())?;
+            self.partition_of(
+                &mut new,
+                parent,
+                create.for_values.as_ref(),
+                create.if_not_exists,
+            )?;
         }
         if let Some(like) = &create.like {
             self.like_table(&mut new, like)?;

@@ -406,7 +406,8 @@ impl Binder<'_> {
                 ),
             ));
         } else {
-            self.lock(&table, TableLockMode::AccessShare);
+            self.references
+                .add(&table, TableLockMode::AccessShare, false);
             let missing = format!("trigger \"{name}\" for relation \"{}\"", table.name);
             let ddl = Ddl::DropTables {
                 tables: Vec::new(),

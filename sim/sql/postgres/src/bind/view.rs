@@ -10,7 +10,7 @@ use super::ddl::bound_ddl;
 use super::from::{FromItem, name_offset};
 use super::variables::Variables;
 use super::{Binder, BoundStatement, client_columns, ident, reject_if, unsupported};
-use crate::plan::catalog::{Table, View};
+use crate::plan::catalog::{RelationId, Table, View};
 use crate::plan::ddl::Ddl;
 use crate::plan::query::{OutputColumn, Query, RangeKind};
 
@@ -81,7 +81,12 @@ impl Binder<'_> {
         table.view = Some(View {
             text: self.text.into(),
             query: Arc::new((**query).clone()),
-            uses: self.locks.iter().map(|lock| lock.table.id).collect(),
+            uses: self
+                .references
+                .tables()
+                .iter()
+                .map(|used| used.id)
+                .collect(),
         });
         let ddl = Ddl::CreateView {
             view: Box::new(table),
@@ -113,7 +118,7 @@ impl Binder<'_> {
             return Err(DbError::postgres("42P17", message));
         }
         self.views.push(table.id);
-        let query = self.view_query(view);
+        let query = self.view_query(table.id, view);
         self.views.pop();
         let query = query?;
         if query.columns.len() != table.columns.len() {
@@ -133,14 +138,14 @@ impl Binder<'_> {
         )
     }
 
-    /// Binds the query of a view. It cannot see the enclosing statement and shares only its locks
-    /// and its subquery and CTE numbering.
-    pub(super) fn view_query(&mut self, view: &View) -> Result<Query, DbError> {
+    /// Binds the query of a view. It cannot see the enclosing statement and shares only its table
+    /// references and its subquery and CTE numbering.
+    pub(super) fn view_query(&mut self, id: RelationId, view: &View) -> Result<Query, DbError> {
         self.require_room()?;
         let variables = Variables::default();
         let mut inner = Binder::new(&view.text, 0, self.catalog, &[], &variables);
-        inner.locks = std::mem::take(&mut self.locks);
-        inner.late_locks = std::mem::take(&mut self.late_locks);
+        let outer = self.references.open_view(id);
+        inner.references = std::mem::take(&mut self.references);
         inner.subplans = self.subplans;
         inner.cte_count = self.cte_count;
         inner.needs_rows = self.needs_rows;
@@ -150,8 +155,8 @@ impl Binder<'_> {
         self.dependencies
             .get_mut()
             .extend(inner.dependencies.take());
-        self.locks = inner.locks;
-        self.late_locks = inner.late_locks;
+        self.references = inner.references;
+        self.references.close(outer);
         self.subplans = inner.subplans;
         self.cte_count = inner.cte_count;
         self.deepest = self.deepest.max(inner.deepest);

@@ -7,7 +7,9 @@ use sqlparser::ast;
 
 use super::from::{name_offset, undefined_relation};
 use super::names::{ExprContext, Level};
+use super::references::Clause;
 use super::{Binder, CteList, Typed, error, ident, reject_if, start_offset, unsupported};
+use crate::parse::control::TableLockMode;
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Column, Identity, Relation, Table, Timing};
 use crate::plan::expr::Expr;
@@ -72,7 +74,16 @@ impl Binder<'_> {
                 Err(DbError::postgres("42809", message))
             }
             Some(Relation::Table(table)) => {
-                self.lock_target(&table, read);
+                self.references
+                    .add(&table, TableLockMode::RowExclusive, read);
+                // Until version 16, the rewriter reads a view through a second reference to it.
+                if read
+                    && table.view.is_some()
+                    && !self.is_at_least(rowlock_model::PostgresVersion::V16)
+                {
+                    self.references
+                        .add(&table, TableLockMode::AccessShare, true);
+                }
                 Ok((table, bare, at))
             }
             Some(Relation::Virtual(_)) => unsupported("writing to a system view", at),
@@ -115,6 +126,7 @@ impl Binder<'_> {
         };
         let values = self.insert_values(&table, &columns, &provided)?;
         self.add_target(&table, &alias, table_at)?;
+        self.references.enter(Clause::Action);
         let conflict = match &insert.on {
             None => None,
             Some(_) if table.view.is_some() => return unsupported("ON CONFLICT on a view", at),
@@ -216,6 +228,10 @@ impl Binder<'_> {
             _ => None,
         };
         if let Some(rows) = rows {
+            if rows.len() == 1 {
+                // A single row becomes the target list.
+                self.references.enter(Clause::Targets);
+            }
             let query = self.in_level(Level::new(ExprContext::Clause("VALUES")), |this| {
                 this.insert_rows(table, columns, rows, insert)
             })?;
@@ -524,6 +540,7 @@ impl Binder<'_> {
         let others = std::mem::take(&mut self.level().names);
         self.level().names = target.join(others);
         let filter = self.filter(selection)?;
+        self.references.enter(Clause::Set);
         let rest = rest(self)?;
         let from = match from {
             None => From::Entry(0),

@@ -7,8 +7,8 @@ use rowlock_model::DbError;
 
 use crate::parse::control::TableLockMode;
 use crate::plan::catalog::{
-    Check, Column, Domain, EnumType, Exclusion, Identity, Index, ReferentialAction, RelationId,
-    ReplicaIdentity, Sequence, Table, Trigger,
+    Check, Column, Domain, EnumType, Exclusion, ForeignKey, Identity, Index, ReferentialAction,
+    RelationId, ReplicaIdentity, Sequence, Table, Trigger,
 };
 use crate::plan::expr::Expr;
 use crate::plan::partition::Bound;
@@ -414,6 +414,20 @@ pub struct NewForeignKey {
     pub validated: bool,
     /// Whether the key is inherited from a foreign key of the partitioned table.
     pub inherited: bool,
+}
+
+impl NewForeignKey {
+    /// Returns whether an existing key of a new partition can take the place of this one.
+    pub fn is_like(&self, existing: &ForeignKey) -> bool {
+        self.parent
+            .as_ref()
+            .is_some_and(|table| table.id == existing.parent)
+            && self.columns == existing.columns
+            && self.parent_columns == existing.parent_columns
+            && (self.on_delete, self.on_update) == (existing.on_delete, existing.on_update)
+            && (self.deferrable, self.deferred) == (existing.deferrable, existing.deferred)
+            && self.match_full == existing.match_full
+    }
 }
 
 /// The object of `COMMENT ON`, named in the input syntax of its object identifier type.

@@ -65,8 +65,7 @@ pub enum PlanKind {
 pub struct TableLock {
     /// The table.
     pub table: Arc<catalog::Table>,
-    /// The lock mode. A table that is both read and written appears twice. One that is read twice
-    /// appears once, with the stronger mode.
+    /// The lock mode. A table that is used in several modes appears once for each.
     pub mode: TableLockMode,
     /// Whether the planner considers access paths for the table, and so locks all its indexes in
     /// the same mode.
@@ -114,9 +113,14 @@ pub struct Plan {
     pub columns: Vec<query::OutputColumn>,
     /// The command tag: `SELECT`, `INSERT`, `CREATE TABLE`.
     pub tag: &'static str,
-    /// The tables that the statement locks before it starts, in the order in which the server locks
-    /// them during parse analysis.
+    /// The tables that the statement locks before it starts, in the order of its first execution:
+    /// parse analysis, rewriting, planning.
     pub locks: Vec<TableLock>,
+    /// The number of leading `locks` that are taken before planning, and so by `PREPARE`.
+    pub analysis_lock_count: usize,
+    /// The same locks in the order in which the server takes them for a cached statement, if that
+    /// order differs.
+    pub cached_locks: Option<Vec<TableLock>>,
     /// The number of common table expressions. Every [`query::CteId`] is less than this.
     pub cte_count: u32,
     /// Whether the plan needs additional stack space ([`crate::nesting::with_room`]).

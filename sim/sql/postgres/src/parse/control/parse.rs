@@ -456,7 +456,8 @@ fn prepare(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     }
     tokens.expect_word("AS")?;
     match tokens.peek_word().as_deref() {
-        Some("SELECT" | "INSERT" | "UPDATE" | "DELETE" | "WITH" | "VALUES" | "TABLE") => {}
+        Some("SELECT" | "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "WITH" | "VALUES" | "TABLE") => {
+        }
         _ => return Err(tokens.syntax_error()),
     }
     let (statement, offset) = tokens.rest();

@@ -1,0 +1,206 @@
+//! Takes the table locks of a statement, in the order that the session's plan cache implies.
+//!
+//! A session caches prepared statements and the statements of PL/pgSQL functions, until one of their
+//! tables changes. A cached statement locks its tables in the order of [`Plan::cached_locks`]. The
+//! session state records only the statements for which that order differs.
+
+use std::hash::Hash;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rowlock_engine::world::Digest;
+use rowlock_model::schedule::SessionId;
+use rowlock_model::{PostgresVersion, Value};
+use rowlock_sql_postgres::nesting::with_room;
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
+use rowlock_sql_postgres::plan::partition::Bound;
+use rowlock_sql_postgres::plan::{Plan, TableLock};
+
+use super::{Exec, Stop};
+use crate::session::statement::Planned;
+use crate::storage::catalog::Schema;
+use crate::utility::control::lock_mode;
+use crate::{LockMode, RelId, Store, Tag};
+
+/// How a statement reaches the server, which decides whether it can be cached.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Preparation<'a> {
+    /// It is analyzed for this execution only.
+    Unprepared,
+    /// It is a step of a scenario or a Rust test, whose driver may or may not have prepared it.
+    Unknown,
+    /// It is analyzed now, and the client may execute this text again.
+    New(&'a str),
+    /// The client has prepared this text.
+    Prepared(&'a str),
+    /// It is the statement of a function with this key, which earlier users of the connection may
+    /// have called.
+    InFunction(&'a str),
+}
+
+/// An entry of a session's cache.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) enum CacheKey {
+    /// A statement.
+    Plan(Arc<str>),
+    /// The partition constraint of a table.
+    PartitionConstraint(RelId),
+}
+
+/// Returns a hash that changes whenever one of the tables does, or gains or loses a child.
+fn hash_definitions<'t>(tables: impl Iterator<Item = &'t Table>, schema: &Schema) -> u128 {
+    let mut digest = Digest::new(0);
+    for table in tables {
+        format!("{table:?}").hash(&mut digest);
+        for child in schema.children(table.id) {
+            child.id.hash(&mut digest);
+        }
+    }
+    digest.finish128()
+}
+
+/// Returns the locks that parse analysis and rewriting take.
+pub(crate) fn analysis_locks(plan: &Plan) -> &[TableLock] {
+    &plan.locks[..plan.analysis_lock_count]
+}
+
+impl Planned {
+    /// Returns the hash of the definitions that the statement depends on in `schema`, which it was
+    /// planned for.
+    fn definitions(&self, schema: &Schema) -> u128 {
+        *self.definitions.get_or_init(|| {
+            let tables = analysis_locks(&self.plan).iter().map(|lock| &*lock.table);
+            with_room(self.plan.is_deep, || hash_definitions(tables, schema))
+        })
+    }
+}
+
+impl Store {
+    /// Records that the session has cached a statement under `key`.
+    pub(crate) fn cache_plan(
+        &mut self,
+        session: SessionId,
+        key: &str,
+        planned: &Planned,
+        schema: &Schema,
+    ) {
+        if planned.plan.cached_locks.is_some() {
+            let definitions = planned.definitions(schema);
+            self.set_cached(session, CacheKey::Plan(key.into()), Some(definitions));
+        }
+    }
+
+    fn set_cached(&mut self, session: SessionId, key: CacheKey, definitions: Option<u128>) {
+        if self.session(session).cache.get(&key).copied() != definitions {
+            let cache = Rc::make_mut(&mut self.session_mut(session).cache);
+            match definitions {
+                Some(definitions) => cache.insert(key, definitions),
+                None => cache.remove(&key),
+            };
+        }
+    }
+}
+
+impl Exec<'_> {
+    /// Locks the tables of a statement. `has_waited` tells whether it has requested them before.
+    #[inline]
+    pub(super) fn lock_plan(
+        &mut self,
+        planned: &Planned,
+        preparation: Preparation<'_>,
+        has_waited: bool,
+    ) -> Result<(), Stop> {
+        use Preparation::{InFunction, New, Prepared, Unknown, Unprepared};
+        let Some(cached_locks) = &planned.plan.cached_locks else {
+            return self.lock_tables(&planned.plan.locks);
+        };
+        let is_open = matches!(preparation, Unknown | InFunction(_));
+        let is_cached = match preparation {
+            _ if is_open && self.store.plans.is_cached() => true,
+            Prepared(key) | InFunction(key) => self.has_cached(key, planned, has_waited),
+            Unprepared | Unknown | New(_) => false,
+        };
+        let locked = self.lock_tables(match is_cached {
+            true => cached_locks,
+            false => &planned.plan.locks,
+        });
+        // The order can matter only if one of the locks is not granted at once.
+        if locked.is_err() && is_open && !is_cached {
+            self.store.plans.add_cached();
+        }
+        locked?;
+        if let New(key) | Prepared(key) | InFunction(key) = preparation
+            && !self.run.is_replaying()
+        {
+            (self.store).cache_plan(self.session, key, planned, &self.schema);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the session's cache had a valid plan when the statement started. The server
+    /// notices a change during a wait only after it has all locks of that plan.
+    fn has_cached(&mut self, key: &str, planned: &Planned, has_waited: bool) -> bool {
+        let key = CacheKey::Plan(key.into());
+        let Some(&definitions) = self.store.session(self.session).cache.get(&key) else {
+            return false;
+        };
+        let is_valid = has_waited || definitions == planned.definitions(&self.schema);
+        if !is_valid {
+            self.store.set_cached(self.session, key, None);
+        }
+        is_valid
+    }
+
+    /// Locks tables in the given order, and then the indexes that the planner examines.
+    pub(super) fn lock_tables(&mut self, locks: &[TableLock]) -> Result<(), Stop> {
+        for lock in locks {
+            self.check_materialized(lock)?;
+            self.lock_relation(lock.table.id, lock_mode(lock.mode))?;
+        }
+        for lock in locks.iter().filter(|lock| lock.locks_indexes) {
+            self.lock_indexes(&lock.table, lock_mode(lock.mode));
+        }
+        Ok(())
+    }
+
+    /// Locks all indexes of a table, as planning a statement on it does. The indexes of a
+    /// partitioned table are examined since version 16.
+    #[inline]
+    pub(super) fn lock_indexes(&mut self, table: &Table, mode: LockMode) {
+        if table.partitioned.is_none() || self.store.server_version >= PostgresVersion::V16 {
+            (self.store).record_lock_for_views(self.session, Tag::Indexes(table.id), mode);
+        }
+    }
+
+    /// Locks the ancestors of a partition that is written directly, if the session has to read
+    /// their partition keys to build its constraint.
+    pub(super) fn lock_for_partition_constraint(&mut self, table: &Table) -> Result<(), Stop> {
+        let Some(&parent) = table.parents.first().filter(|_| table.partition.is_some()) else {
+            return Ok(());
+        };
+        if self.routed.constraints.contains(&table.id) {
+            return Ok(());
+        }
+        let (session, parent) = (self.session, self.table(parent));
+        let key = CacheKey::PartitionConstraint(table.id);
+        // The constraint of a default partition depends on the other partitions.
+        let others = (table.partition == Some(Bound::Default)).then_some(&*parent);
+        let schema = Rc::clone(&self.schema);
+        let definitions = || hash_definitions(std::iter::once(table).chain(others), &schema);
+        let is_missing = self.run.once_value(|| {
+            let store = &*self.store;
+            let is_missing = !store.plans.is_cached()
+                && !store.holds(session, Tag::Relation(parent.id), LockMode::RowExclusive)
+                && store.session(session).cache.get(&key) != Some(&definitions());
+            Ok(Value::Bool(is_missing))
+        })?;
+        if is_missing == Value::Bool(true) {
+            self.lock_relation(parent.id, LockMode::AccessShare)
+                .inspect_err(|_| self.store.plans.add_cached())?;
+            self.lock_for_partition_constraint(&parent)?;
+            self.store.set_cached(session, key, Some(definitions()));
+        }
+        self.routed.constraints.push(table.id);
+        Ok(())
+    }
+}
