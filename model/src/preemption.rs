@@ -24,6 +24,12 @@ pub enum PointKind {
     /// The commit of a statement that runs outside a transaction block, or of a transaction whose
     /// deferred checks have run.
     Commit,
+    /// Adding the entry of a stored row to a unique index or an exclusion constraint (PostgreSQL
+    /// only).
+    IndexEntry,
+    /// Searching for rows that conflict with an entry that was just added to an exclusion
+    /// constraint (PostgreSQL only).
+    ExclusionCheck,
 }
 
 /// A preemption point. Its `Display` form follows `pauses before` in schedules.
@@ -37,13 +43,15 @@ pub enum PointKind {
 /// | `Call` | `calling nextval` |
 /// | `Statement` | `its next statement` |
 /// | `Commit` | `its commit` |
+/// | `IndexEntry` | `its entry in job_pkey` |
+/// | `ExclusionCheck` | `checking booking_during_excl` |
 ///
 /// If one step passes equal points, the later ones have a suffix: `inserting into job #2`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct PreemptionPoint {
     /// The action that comes next.
     pub kind: PointKind,
-    /// The row, table or function of that action. Empty for the other kinds.
+    /// The row, table, index or function of that action. Empty for the other kinds.
     pub object: Arc<str>,
     /// The number of equal points that the step has reached, including this one.
     pub occurrence: u16,
@@ -55,6 +63,8 @@ const CHANGE: &str = "changing ";
 const CALL: &str = "calling ";
 const STATEMENT: &str = "its next statement";
 const COMMIT: &str = "its commit";
+const INDEX_ENTRY: &str = "its entry in ";
+const EXCLUSION_CHECK: &str = "checking ";
 
 impl PreemptionPoint {
     /// Parses the `Display` form. Returns `None` if `text` names no point inside a statement.
@@ -71,6 +81,8 @@ impl PreemptionPoint {
                 (PointKind::Insert, INSERT),
                 (PointKind::Change, CHANGE),
                 (PointKind::Call, CALL),
+                (PointKind::IndexEntry, INDEX_ENTRY),
+                (PointKind::ExclusionCheck, EXCLUSION_CHECK),
             ]
             .into_iter()
             .find_map(|(kind, prefix)| Some((kind, text.strip_prefix(prefix)?)))?,
@@ -93,6 +105,8 @@ impl fmt::Display for PreemptionPoint {
             PointKind::Call => CALL,
             PointKind::Statement => STATEMENT,
             PointKind::Commit => COMMIT,
+            PointKind::IndexEntry => INDEX_ENTRY,
+            PointKind::ExclusionCheck => EXCLUSION_CHECK,
         };
         write!(f, "{prefix}{}", self.object)?;
         match self.occurrence {
@@ -180,6 +194,8 @@ mod tests {
             ("calling nextval", PointKind::Call),
             ("its next statement #3", PointKind::Statement),
             ("its commit", PointKind::Commit),
+            ("its entry in job_pkey #2", PointKind::IndexEntry),
+            ("checking booking_during_excl", PointKind::ExclusionCheck),
         ] {
             let point = PreemptionPoint::parse(text).unwrap();
             assert_eq!((point.kind, point.to_string().as_str()), (kind, text));

@@ -9,6 +9,7 @@
 //! | Before a row lock | A view that filters the table's rows through the gate, and [triggers](foreign_key_gate) for foreign keys | A trigger after the first row that is updated or deleted |
 //! | Before an insert | A `BEFORE INSERT` trigger | A `BEFORE INSERT` trigger |
 //! | Before changing a locked row | | `BEFORE UPDATE` and `BEFORE DELETE` triggers |
+//! | Before an index entry or an exclusion check | A [partial index](super::index_gate) | |
 //!
 //! A gate may hold a statement earlier or later than the simulator did, or miss it, for example
 //! when a plan sorts rows before it locks them. That cannot confirm a false finding, because the
@@ -23,13 +24,13 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Dialect, QueryResult, Session, Value};
 use rowlock_scenarios::harness::{HarnessError, Paused};
 
-use super::{foreign_key_gate, with_context};
+use super::{foreign_key_gate, index_gate, with_context};
 use crate::session::LiveSession;
 
 /// The maximum time that a session may take to leave a gate that was opened.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The gate functions. `counted` numbers the calls within one statement.
+/// The gate functions. `pass_counted` numbers the calls within one statement.
 const POSTGRES_FUNCTIONS: &str = r"
 CREATE SCHEMA rowlock_gate;
 CREATE FUNCTION rowlock_gate.pass(name text) RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
@@ -42,16 +43,19 @@ BEGIN
         (SELECT regexp_replace(relname, '^rowlock_gated_', '') FROM pg_class WHERE oid = tab)
         || ' ' || place);
 END $$;
-CREATE FUNCTION rowlock_gate.counted() RETURNS trigger LANGUAGE plpgsql AS $$
+CREATE FUNCTION rowlock_gate.pass_counted(name text) RETURNS boolean LANGUAGE plpgsql AS $$
 DECLARE
-    setting text := 'rowlock.gate_' || TG_RELID;
+    setting text := 'rowlock.gate_' || md5(name);
     seen text[] := string_to_array(current_setting(setting, true), '|');
     n int := CASE WHEN seen[1] = statement_timestamp()::text THEN seen[2]::int + 1 ELSE 1 END;
 BEGIN
     PERFORM set_config(setting, statement_timestamp() || '|' || n, false);
-    PERFORM rowlock_gate.pass(TG_ARGV[0] || ' #' || n);
-    RETURN NEW;
+    RETURN rowlock_gate.pass(name || ' #' || n);
 END $$;
+CREATE FUNCTION rowlock_gate.counted() RETURNS trigger LANGUAGE plpgsql
+    AS $$ BEGIN PERFORM rowlock_gate.pass_counted(TG_ARGV[0]); RETURN NEW; END $$;
+CREATE FUNCTION rowlock_gate.entry(name text, anyelement) RETURNS boolean LANGUAGE plpgsql IMMUTABLE
+    AS $$ BEGIN PERFORM rowlock_gate.pass_counted(name); RETURN false; END $$;
 GRANT USAGE ON SCHEMA rowlock_gate TO PUBLIC;
 ";
 
@@ -96,10 +100,10 @@ pub(crate) fn has_gate(point: &PreemptionPoint) -> bool {
     matches!(
         point.kind,
         PointKind::Row | PointKind::Insert | PointKind::Change
-    )
+    ) || index_gate::supports(point)
 }
 
-/// Returns the table of a point that has a gate.
+/// Returns the table or index of a point that has a gate.
 fn table(dialect: Dialect, point: &PreemptionPoint) -> &str {
     let object = &*point.object;
     let index = object.split_once(" (").map_or(object, |(name, _)| name);
@@ -160,6 +164,11 @@ impl Gates {
                     self.run_script(script).await?;
                 }
                 self.query(POSTGRES_VIEW, &args).await?
+            }
+            _ if index_gate::supports(point) => {
+                let checks = Value::Bool(point.kind == PointKind::ExclusionCheck);
+                let args = [table, name, checks];
+                self.query(index_gate::STATEMENTS, &args).await?
             }
             _ => self.query(POSTGRES_TRIGGER, &[table, name]).await?,
         };

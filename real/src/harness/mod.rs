@@ -116,6 +116,7 @@ macro_rules! on {
 }
 
 // Declared here because it uses the macro.
+mod index_gate;
 mod preempt;
 
 /// A session of the harness.

@@ -247,6 +247,7 @@ impl<'a> Inspector<'a> {
                 ("tuple", format!("{} {location}", self.name(table)))
             }
             Tag::Transaction(xid) => ("transactionid", xid.0.to_string()),
+            Tag::Speculative(xid) => ("spectoken", xid.0.to_string()),
             Tag::Virtual(session) => ("virtualxid", virtual_xid(session)),
             Tag::Advisory(AdvisoryKey::Big(key)) => ("advisory", key.to_string()),
             Tag::Advisory(AdvisoryKey::Pair(a, b)) => ("advisory", format!("({a}, {b})")),

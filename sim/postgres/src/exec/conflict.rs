@@ -1,10 +1,13 @@
 //! Executes `INSERT ... ON CONFLICT`.
 //!
 //! The arbiter indexes are probed first, without storing anything. If the key is free, the row is
-//! inserted speculatively, and the insertion is aborted if a concurrent one won. If the key is
-//! taken, the action applies to the newest version of the conflicting row, so `DO UPDATE` in READ
-//! COMMITTED can act on a row that its snapshot cannot see. There is no EvalPlanQual recheck: if
-//! the row was deleted or updated by the time it is locked, the whole process restarts.
+//! inserted speculatively, and the insertion is aborted if a concurrent one won. It enters every
+//! index before that, so the concurrent row is an error in an index that is not an arbiter.
+//!
+//! If the key is taken, the action applies to the newest version of the conflicting row, so
+//! `DO UPDATE` in READ COMMITTED can act on a row that its snapshot cannot see. There is no
+//! EvalPlanQual recheck: if the row was deleted or updated by the time it is locked, the whole
+//! process restarts.
 
 use rowlock_model::Row;
 use rowlock_sql_postgres::plan::catalog::{Index, Table};
@@ -13,53 +16,41 @@ use rowlock_sql_postgres::plan::write::{ConflictAction, OnConflict};
 
 use super::bound::{BoundRow, OuterScope};
 use super::foreign_key::RowEvent;
+use super::index_entries::{Arbiters, Constraint, RowWrite, constraints};
 use super::partition::Leaf;
 use super::trigger::{TriggerOp, assigned_columns};
 use super::write::{RowWriteResult, lock_mode_for_assignments};
 use super::{Exec, Stop, walk};
-use crate::{Creation, Follow, LockOutcome, UniqueCheck, VersionId, WaitPolicy, errors};
-
-/// The outcome of a speculative insertion.
-enum SpeculativeInsert {
-    /// The row was inserted.
-    Inserted(VersionId),
-    /// Another row has the key.
-    Conflict,
-    /// An `EXCLUDE` constraint rejects the row.
-    Excluded,
-}
+use crate::{Creation, Entry, Follow, LockOutcome, UniqueCheck, VersionId, WaitPolicy, errors};
 
 impl Exec<'_> {
     /// Inserts a row or performs the conflict action. If a version was written, returns the one
-    /// that it replaces, if any, and the new one.
+    /// that it replaces, if any, and the new one. `drawn` lists the columns with a newly drawn value.
     pub(super) fn insert_on_conflict(
         &mut self,
         root: &Table,
         leaf: &Leaf,
         conflict: &OnConflict,
         row: &Row,
+        drawn: &[usize],
         outer: OuterScope<'_>,
     ) -> Result<Option<(Option<VersionId>, VersionId)>, Stop> {
         let table = &*leaf.table;
-        let arbiters: Vec<usize> = if conflict.arbiters.is_empty() {
+        let arbiters = if conflict.arbiters.is_empty() {
             if table.indexes.iter().any(|i| i.unique && i.deferrable) {
                 return Err(errors::deferrable_arbiter().into());
             }
-            (0..table.indexes.len())
-                .filter(|i| table.indexes[*i].unique)
-                .collect()
+            Arbiters::All
         } else {
-            self.partition_arbiters(root, table, &conflict.arbiters)
+            Arbiters::Indexes(self.partition_arbiters(root, table, &conflict.arbiters))
         };
         loop {
             match self.find_conflicting_row(table, &arbiters, row, outer)? {
                 None => {
-                    // Without a conflict target, `DO NOTHING` applies to every constraint.
-                    let lenient = conflict.arbiters.is_empty();
-                    match self.insert_speculatively(table, &arbiters, row, lenient, outer)? {
-                        SpeculativeInsert::Inserted(version) => return Ok(Some((None, version))),
-                        SpeculativeInsert::Excluded => return Ok(None),
-                        SpeculativeInsert::Conflict => {}
+                    let inserted =
+                        self.insert_speculatively(table, &arbiters, row, drawn, outer)?;
+                    if let Some(version) = inserted {
+                        return Ok(Some((None, version)));
                     }
                 }
                 Some(existing) => match &conflict.action {
@@ -141,17 +132,26 @@ impl Exec<'_> {
             .collect()
     }
 
-    /// Returns the live row, if any, that has the key of `row` in one of the arbiter indexes. Waits
-    /// for transactions whose outcome determines this.
+    /// Returns the live row, if any, that conflicts with `row` in one of the arbiters. Waits for
+    /// transactions whose outcome determines this.
     fn find_conflicting_row(
         &mut self,
         table: &Table,
-        arbiters: &[usize],
+        arbiters: &Arbiters,
         row: &Row,
         outer: OuterScope<'_>,
     ) -> Result<Option<VersionId>, Stop> {
-        for &arbiter in arbiters {
-            let index = &table.indexes[arbiter];
+        for arbiter in constraints(table).filter(|each| arbiters.contains(table, *each)) {
+            let index = match arbiter {
+                Constraint::Index(at) => &table.indexes[at],
+                Constraint::Exclusion(at) => {
+                    let candidates = self.exclusion_candidates(table, at, row, None, outer)?;
+                    match (self.store).await_exclusion_conflict(self.run, None, &candidates)? {
+                        None => continue,
+                        found => return Ok(found),
+                    }
+                }
+            };
             let Some(key) = self.index_key(index, row, outer)? else {
                 continue;
             };
@@ -160,13 +160,16 @@ impl Exec<'_> {
                 // through function calls.
                 while let Some((found, depends)) = self.store.peek_unique(self.run, index.id, &key)
                 {
-                    let existing = Row::clone(self.store.row(found));
-                    self.index_key(index, &existing, outer)?;
+                    // The version may have been removed by the time of a rerun.
+                    let values = || Ok(Entry::Values(self.store.row(found).to_vec()));
+                    if let Entry::Values(existing) = self.run.once(values)? {
+                        self.index_key(index, &existing.into(), outer)?;
+                    }
                     if !depends {
                         return Ok(Some(found));
                     }
                     // Wait, then check again.
-                    self.store.probe_unique(self.run, index.id, &key)?;
+                    self.store.await_key(self.run, index.id, &key)?;
                 }
                 continue;
             }
@@ -178,37 +181,32 @@ impl Exec<'_> {
         Ok(None)
     }
 
-    /// Inserts the row speculatively, unless another row has taken an arbiter's key in the
-    /// meantime.
+    /// Inserts the row speculatively. Returns `None` if another row has taken an arbiter's key in
+    /// the meantime.
     fn insert_speculatively(
         &mut self,
         table: &Table,
-        arbiters: &[usize],
+        arbiters: &Arbiters,
         row: &Row,
-        lenient: bool,
+        drawn: &[usize],
         outer: OuterScope<'_>,
-    ) -> Result<SpeculativeInsert, Stop> {
+    ) -> Result<Option<VersionId>, Stop> {
         self.check_insert_conflict(table)?;
         let version = self
             .store
             .insert(self.run, &self.snapshot, table.id, Row::clone(row));
         self.store.set_speculative(self.run, version, true);
-        if self
-            .insert_index_entries(table, row, version, None, arbiters, outer)?
-            .is_some()
-        {
+        let write = RowWrite::Speculative { drawn, arbiters };
+        if self.insert_index_entries(table, row, version, write, outer)? {
             self.store.retract(self.run, version);
-            return Ok(SpeculativeInsert::Conflict);
-        }
-        if self.check_exclusions(table, row, version, lenient, outer)? {
-            self.store.retract(self.run, version);
-            return Ok(SpeculativeInsert::Excluded);
+            self.rechecks.clear();
+            return Ok(None);
         }
         self.store.set_speculative(self.run, version, false);
         self.wrote = true;
         self.queue(table, RowEvent::Insert(Row::clone(row)), version);
         self.after_row(table, TriggerOp::Insert, &[], None, Some(row))?;
-        Ok(SpeculativeInsert::Inserted(version))
+        Ok(Some(version))
     }
 
     /// Locks the conflicting row. Returns `false` if it changed in the meantime.

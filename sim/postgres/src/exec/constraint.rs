@@ -1,4 +1,4 @@
-//! Checks the constraints that a new row must satisfy, and inserts its index entries.
+//! Checks the constraints that a new row must satisfy, and computes its index keys.
 
 use rowlock_engine::clock;
 use rowlock_engine::interrupt;
@@ -11,7 +11,7 @@ use rowlock_sql_postgres::plan::types::key::normalize;
 use super::WRITE_COST_BYTES;
 use super::bound::{BoundRow, OuterScope};
 use super::{Exec, Stop, walk};
-use crate::{IndexKeyValues, RowLock, UniqueCheck, VersionId, errors};
+use crate::{IndexKeyValues, RowLock, errors};
 
 impl Exec<'_> {
     /// Computes generated columns and checks `NOT NULL` and `CHECK`.
@@ -142,57 +142,6 @@ impl Exec<'_> {
         }
         Ok(Some(values.into()))
     }
-
-    /// Adds a new version to every index of its table. `chain` is the previous version if no
-    /// indexed column changed (a HOT update).
-    ///
-    /// Returns the position of the first index in `lenient` that already contains the key. A
-    /// duplicate key in any other index is an error.
-    pub(super) fn insert_index_entries(
-        &mut self,
-        table: &Table,
-        row: &Row,
-        version: VersionId,
-        chain: Option<VersionId>,
-        lenient: &[usize],
-        outer: OuterScope<'_>,
-    ) -> Result<Option<usize>, Stop> {
-        for (i, index) in table.indexes.iter().enumerate() {
-            let calls = || index.keys.iter().any(|k| walk::calls_routine(&k.expr));
-            // The server computes no index keys for a HOT update.
-            let key = match chain.and_then(|old| self.store.key_of(index.id, old)) {
-                Some(key) => Some(key),
-                None if chain.is_some() && calls() => None,
-                None => self.index_key(index, row, outer)?,
-            };
-            let Some(key) = key else {
-                continue;
-            };
-            if index.deferrable {
-                if self
-                    .store
-                    .index_insert_deferrable(self.run, index.id, &key, version)
-                {
-                    self.rechecks.push((index.name.clone(), key));
-                }
-                continue;
-            }
-            let check = if lenient.contains(&i) {
-                self.store
-                    .index_try_insert(self.run, index.id, &key, version)?
-            } else {
-                self.store.index_insert(self.run, index.id, &key, version)?
-            };
-            if let UniqueCheck::Conflict(_) = check {
-                if lenient.contains(&i) {
-                    return Ok(Some(i));
-                }
-                let (columns, values) = format_key(table, index, &written_key(index, &key, row));
-                return Err(errors::unique(&index.name, &columns, &values).into());
-            }
-        }
-        Ok(None)
-    }
 }
 
 /// Returns the row lock that an update takes: `FOR UPDATE` if a key column changes, and
@@ -212,28 +161,23 @@ pub(super) fn update_strength(table: &Table, old: &[Value], new: &[Value]) -> Ro
 
 /// Returns whether an update changes a column that any index reads in its keys or its predicate.
 pub(super) fn changes_index(table: &Table, old: &[Value], new: &[Value]) -> bool {
+    (table.exclusions.iter()).any(|exclusion| changes_exclusion(exclusion, old, new))
+        || (table.indexes.iter()).any(|index| changes_entry(index, old, new))
+}
+
+/// Returns whether an update changes a column that an exclusion constraint reads.
+pub(super) fn changes_exclusion(exclusion: &Exclusion, old: &[Value], new: &[Value]) -> bool {
+    let columns = walk::columns_of_row(&exclusion.conflict);
+    columns.into_iter().any(|column| old[column] != new[column])
+}
+
+/// Returns whether an update changes a column that an index reads in its keys or its predicate.
+pub(super) fn changes_entry(index: &Index, old: &[Value], new: &[Value]) -> bool {
     let changed = |column: usize| old[column] != new[column];
-    let excludes = |exclusion: &Exclusion| {
-        let columns = walk::columns_of_row(&exclusion.conflict);
-        columns.into_iter().any(changed)
-    };
-    if table.exclusions.iter().any(excludes) {
-        return true;
-    }
-    table.indexes.iter().any(|index| {
-        let mut reads = false;
-        for key in &index.keys {
-            reads |= match key.column {
-                Some(column) => changed(column),
-                None => walk::columns_of_row(&key.expr).into_iter().any(changed),
-            };
-        }
-        reads |= index.include.iter().any(|c| changed(*c));
-        if let Some(predicate) = &index.predicate {
-            reads |= walk::columns_of_row(predicate).into_iter().any(changed);
-        }
-        reads
-    })
+    let reads = |e: &expr::Expr| walk::columns_of_row(e).into_iter().any(changed);
+    (index.keys.iter()).any(|key| key.column.map_or_else(|| reads(&key.expr), changed))
+        || index.include.iter().any(|column| changed(*column))
+        || index.predicate.as_ref().is_some_and(reads)
 }
 
 /// Formats a failing row for an error's DETAIL. Values longer than 64 bytes are truncated.

@@ -1,6 +1,6 @@
-//! Enforces `EXCLUDE` constraints. A new row is stored first and then compared with all others, as
-//! the server does once the index entry exists. The later of two conflicting transactions waits for
-//! the earlier one to end.
+//! Enforces `EXCLUDE` constraints. A new row enters the constraint's index first and is then compared
+//! with the other entries. Two transactions that both add their entry before they check therefore
+//! wait for each other.
 
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Exclusion, Table};
@@ -12,40 +12,48 @@ use super::{Exec, Stop};
 use crate::{VersionId, errors};
 
 impl Exec<'_> {
-    /// Checks a new row version. If `lenient`, returns whether it violates a constraint. Otherwise
-    /// a violation is an error.
-    pub(super) fn check_exclusions(
+    /// Returns the versions other than `own` that conflict with `row` under the table's exclusion
+    /// constraint at position `at`, whether they are live or not.
+    pub(super) fn exclusion_candidates(
         &mut self,
         table: &Table,
+        at: usize,
+        row: &Row,
+        own: Option<VersionId>,
+        outer: OuterScope<'_>,
+    ) -> Result<Vec<VersionId>, Stop> {
+        let mut conflicting = Vec::new();
+        let newer = table.exclusions.len() - 1 - at;
+        for other in self.store.exclusion_entries(table.id, newer) {
+            let old = Row::clone(self.store.row(other));
+            if Some(other) != own && self.rows_conflict(&table.exclusions[at], row, &old, outer)? {
+                conflicting.push(other);
+            }
+        }
+        Ok(conflicting)
+    }
+
+    /// Checks a new version against the table's exclusion constraint at position `at`, and raises
+    /// 23P01 on a violation.
+    pub(super) fn check_exclusion(
+        &mut self,
+        table: &Table,
+        at: usize,
         row: &Row,
         version: VersionId,
-        lenient: bool,
         outer: OuterScope<'_>,
-    ) -> Result<bool, Stop> {
-        for exclusion in &table.exclusions {
-            let mut conflicting = Vec::new();
-            let items = self.store.scan(table.id);
-            for &other in items.iter().filter(|other| **other != version) {
-                let old = Row::clone(self.store.row(other));
-                if self.rows_conflict(exclusion, row, &old, outer)? {
-                    conflicting.push(other);
-                }
-            }
-            let found = self
-                .store
-                .await_exclusion_conflict(self.run, version, &conflicting)?;
-            let Some(conflict) = found else {
-                continue;
-            };
-            if lenient {
-                return Ok(true);
-            }
-            let old = Row::clone(self.store.row(conflict));
-            let (columns, new) = self.format_exclusion_key(exclusion, row, outer)?;
-            let (_, old) = self.format_exclusion_key(exclusion, &old, outer)?;
-            return Err(errors::exclusion_violation(&exclusion.name, &columns, &new, &old).into());
-        }
-        Ok(false)
+    ) -> Result<(), Stop> {
+        let own = Some(version);
+        let candidates = self.exclusion_candidates(table, at, row, own, outer)?;
+        let found = (self.store).await_exclusion_conflict(self.run, own, &candidates)?;
+        let Some(conflict) = found else {
+            return Ok(());
+        };
+        let exclusion = &table.exclusions[at];
+        let old = Row::clone(self.store.row(conflict));
+        let (columns, new) = self.format_exclusion_key(exclusion, row, outer)?;
+        let (_, old) = self.format_exclusion_key(exclusion, &old, outer)?;
+        Err(errors::exclusion_violation(&exclusion.name, &columns, &new, &old).into())
     }
 
     /// Checks that the existing rows satisfy a new constraint.

@@ -18,6 +18,7 @@ use rowlock_sql_postgres::plan::expr;
 use rowlock_sql_postgres::plan::write::{Assignment, MatchKind, Merge, MergeAction, MergeWhen};
 
 use super::bound::{BoundRow, BoundRows, OuterScope};
+use super::index_entries::draws;
 use super::select::RowSink;
 use super::trigger::{TriggerOp, assigned_columns};
 use super::write::{RowChange, RowWriteResult};
@@ -236,13 +237,14 @@ impl Exec<'_> {
         };
         let row = self.project(values, bound, outer)?;
         let (leaf, row) = self.route(&merge.table, row)?;
+        let drawn = self.drawn_values(&leaf, &row, |column| values.get(column).is_some_and(draws));
         let Some(row) = self.before_row(&leaf.table, TriggerOp::Insert, &[], None, row)? else {
             return Ok(());
         };
         let row = self.finish_row(&leaf.table, row, outer)?;
         self.store
             .preemption_point(self.run, PointKind::Insert, &leaf.table.name)?;
-        let version = self.store_row(&leaf.table, &row, outer)?;
+        let version = self.store_row(&leaf.table, &row, &drawn.columns_kept_in(&row), outer)?;
         *affected += 1;
         bound[0] = self.bind_for_leaf(&leaf, version);
         self.returning(&merge.returning, bound, RowChange::Insert, outer, sink)

@@ -12,7 +12,8 @@
 //! | `group` | grouping, aggregates and window functions |
 //! | `cte` | evaluation of common table expressions |
 //! | `write`, `conflict` | `INSERT`, `UPDATE`, `DELETE` and `ON CONFLICT` |
-//! | `constraint` | `NOT NULL`, `CHECK`, unique keys and generated columns |
+//! | `constraint` | `NOT NULL`, `CHECK` and generated columns |
+//! | `index_entries` | the index entries of a new row version, and their preemption points |
 //! | `exclude` | `EXCLUDE` constraints |
 //! | `foreign_key` | foreign key checks at the end of a statement |
 //! | `referential_action` | foreign key actions when a referenced row changes |
@@ -40,6 +41,7 @@ mod exclude;
 mod foreign_key;
 mod function;
 mod group;
+mod index_entries;
 mod info;
 mod instead;
 mod limit;

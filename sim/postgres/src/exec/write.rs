@@ -21,6 +21,7 @@ use smallvec::SmallVec;
 use super::bound::{BoundRow, BoundRows, OuterScope};
 use super::constraint::{changes_index, update_strength};
 use super::foreign_key::RowEvent;
+use super::index_entries::{RowWrite, insert_draws};
 use super::partition::Leaf;
 use super::select::RowSink;
 use super::trigger::{TriggerOp, assigned_columns};
@@ -113,6 +114,7 @@ impl Exec<'_> {
             return Ok(());
         }
         let (leaf, row) = self.route(&insert.table, row)?;
+        let drawn = self.drawn_values(&leaf, &row, |column| insert_draws(insert, column));
         let Some(row) = self.before_row(&leaf.table, TriggerOp::Insert, &[], None, row)? else {
             return Ok(());
         };
@@ -120,10 +122,11 @@ impl Exec<'_> {
         self.open_indexes(&leaf.table);
         self.store
             .preemption_point(self.run, PointKind::Insert, &leaf.table.name)?;
+        let drawn = drawn.columns_kept_in(&row);
         let written = match &insert.conflict {
-            None => Some((None, self.store_row(&leaf.table, &row, outer)?)),
+            None => Some((None, self.store_row(&leaf.table, &row, &drawn, outer)?)),
             Some(conflict) => {
-                self.insert_on_conflict(&insert.table, &leaf, conflict, &row, outer)?
+                self.insert_on_conflict(&insert.table, &leaf, conflict, &row, &drawn, outer)?
             }
         };
         if let Some((old, version)) = written {
@@ -146,19 +149,19 @@ impl Exec<'_> {
         }
     }
 
-    /// Stores a new row with its index entries.
+    /// Stores a new row with its index entries. `drawn` lists the columns with a newly drawn value.
     pub(super) fn store_row(
         &mut self,
         table: &Table,
         row: &Row,
+        drawn: &[usize],
         outer: OuterScope<'_>,
     ) -> Result<VersionId, Stop> {
         self.check_insert_conflict(table)?;
         let version = self
             .store
             .insert(self.run, &self.snapshot, table.id, Row::clone(row));
-        self.insert_index_entries(table, row, version, None, &[], outer)?;
-        self.check_exclusions(table, row, version, false, outer)?;
+        self.insert_index_entries(table, row, version, RowWrite::Insert { drawn }, outer)?;
         self.wrote = true;
         self.queue(table, RowEvent::Insert(Row::clone(row)), version);
         self.after_row(table, TriggerOp::Insert, &[], None, Some(row))?;
@@ -333,7 +336,7 @@ impl Exec<'_> {
             return Ok(RowWriteResult::Skip);
         };
         let row = self.finish_row(&dest.table, row, outer)?;
-        let written = self.store_row(&dest.table, &row, outer)?;
+        let written = self.store_row(&dest.table, &row, &[], outer)?;
         // Foreign keys that reference the partitioned table treat the move as an update.
         let old = leaf.to_ancestor_row(&old);
         let new = dest.to_ancestor_row(&row);
@@ -401,17 +404,12 @@ impl Exec<'_> {
             WriteOutcome::Done(new) => {
                 self.wrote = true;
                 let new = new.unwrap_or_else(|| unreachable!("an update always creates a version"));
-                let in_chain = !changes_index(table, &old, &row);
-                if in_chain {
-                    self.store.link_hot_chain(version, new);
-                }
-                let chain = in_chain.then_some(version);
-                self.insert_index_entries(table, &row, new, chain, &[], outer)?;
-                if in_chain {
-                    // The server inserts no index entries for a HOT update, so no key is checked.
-                    self.rechecks.clear();
+                if changes_index(table, &old, &row) {
+                    let write = RowWrite::Update { old: &old };
+                    self.insert_index_entries(table, &row, new, write, outer)?;
                 } else {
-                    self.check_exclusions(table, &row, new, false, outer)?;
+                    self.store.link_hot_chain(version, new);
+                    self.copy_index_entries(table, &row, version, new, outer)?;
                 }
                 if table.triggers.is_empty() {
                     self.queue_update(table, old, row, new, is_own_version);

@@ -305,7 +305,7 @@ impl Store {
         let WaitRecord {
             tag, mode, scope, ..
         } = *wait;
-        if !matches!(tag, Tag::Transaction(_) | Tag::Virtual(_)) {
+        if !tag.is_only_awaited() {
             self.record_held_lock(session, tag, mode, scope);
             self.leave_fast_path(session, tag, LockModeSet::default().with(mode));
         }
@@ -325,7 +325,7 @@ impl Store {
                     self.leave_fast_path(session, tag, modes);
                 }
             }
-            Tag::Transaction(xid) => {
+            Tag::Transaction(xid) | Tag::Speculative(xid) => {
                 if let Some(owner) = Store::xid_owner_in(&self.world, xid) {
                     queue.hold(owner.session, LockMode::Exclusive);
                 }

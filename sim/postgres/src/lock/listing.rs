@@ -200,6 +200,9 @@ impl Store {
                     tag => all.push((*tag, *mode)),
                 }
             }
+            let touched = level.touched.iter().map(|version| self.version(*version));
+            let speculative = touched.filter(|version| version.speculative);
+            all.extend(speculative.map(|row| (Tag::Speculative(row.xmin), LockMode::Exclusive)));
             // A released subtransaction does not keep the lock on its ID.
             if level.has_own_xid {
                 let first_xid = level.xids.first();

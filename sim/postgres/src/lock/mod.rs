@@ -129,6 +129,9 @@ pub enum Tag {
     Virtual(SessionId),
     /// An advisory lock.
     Advisory(AdvisoryKey),
+    /// The speculative insertion of a transaction or subtransaction, used to wait until its row is
+    /// confirmed or removed.
+    Speculative(Xid),
 }
 
 impl Tag {
@@ -142,7 +145,9 @@ impl Tag {
                 rel.hash(digest);
                 digest.word(Store::rank(world, *version));
             }
-            Tag::Transaction(xid) => Store::xid_owner_in(world, *xid).hash(digest),
+            Tag::Transaction(xid) | Tag::Speculative(xid) => {
+                Store::xid_owner_in(world, *xid).hash(digest);
+            }
             Tag::Virtual(session) => session.hash(digest),
             Tag::Advisory(key) => key.hash(digest),
         }
@@ -152,6 +157,15 @@ impl Tag {
     /// session holds or requests a stronger mode.
     fn is_weak(self, mode: LockMode) -> bool {
         matches!(self, Tag::Relation(_)) && mode < LockMode::ShareUpdateExclusive
+    }
+
+    /// Returns whether this lock is requested only to wait for its holder. A waiter does not keep
+    /// it, and its queue exists only while it has waiters.
+    fn is_only_awaited(self) -> bool {
+        matches!(
+            self,
+            Tag::Transaction(_) | Tag::Virtual(_) | Tag::Speculative(_)
+        )
     }
 
     fn key(self) -> Key {

@@ -6,14 +6,16 @@
 //! * locks, updates or deletes a row that it does not hold yet, including the rows that foreign key
 //!   checks look up,
 //! * inserts a row,
+//! * adds an index entry of a row or checks an exclusion constraint, where that can change a result
+//!   (see `exec/index_entries.rs`),
 //! * calls a sequence or advisory lock function,
 //! * runs the next statement of a function, a trigger or a multi-statement message,
 //! * reads under a new SERIALIZABLE snapshot, because these reads take SIREAD locks, or
 //! * commits, unless the client sent a `COMMIT` that has nothing else to do.
 //!
 //! A paused statement is suspended like one that waits, and continues by being rerun. DDL and the
-//! consequences of one lock request (waiting, locking the newest version instead, the index entries
-//! of the row) are not split further.
+//! consequences of one lock request (waiting, locking the newest version instead) are not split
+//! further.
 
 use rowlock_model::Isolation;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};

@@ -147,7 +147,7 @@ impl LockQueue {
                 continue;
             }
             self.waiters.remove(at);
-            if !matches!(self.tag, Tag::Transaction(_) | Tag::Virtual(_)) {
+            if !self.tag.is_only_awaited() {
                 self.hold(waiter.session, waiter.mode);
             }
             granted.push(waiter);
@@ -183,7 +183,7 @@ impl LockQueue {
         let weak = LockModeSet(0b111);
         self.waiters.is_empty()
             && match self.tag {
-                Tag::Transaction(_) | Tag::Virtual(_) => true,
+                Tag::Transaction(_) | Tag::Virtual(_) | Tag::Speculative(_) => true,
                 Tag::Relation(_) => self.holders.iter().all(|(_, m)| m.0 & !weak.0 == 0),
                 Tag::Tuple(..) | Tag::Advisory(_) | Tag::Indexes(_) => self.holders.is_empty(),
             }

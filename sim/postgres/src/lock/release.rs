@@ -74,7 +74,11 @@ impl Store {
     /// Wakes all sessions that wait for the virtual transaction ID of a session whose transaction
     /// has ended.
     pub(crate) fn transaction_ended(&mut self, session: SessionId) {
-        let tag = Tag::Virtual(session);
+        self.release_awaited(Tag::Virtual(session));
+    }
+
+    /// Releases a lock that is held implicitly, and wakes all of its waiters.
+    pub(crate) fn release_awaited(&mut self, tag: Tag) {
         if let Some(slot) = self.world.find(tag.key()) {
             if self.world.footprint.is_on() {
                 self.world.footprint.write(name::lock(tag));

@@ -72,6 +72,10 @@ impl Store {
                 Some(owner) => format!("transaction of session {}", owner.session.0),
                 None => "transaction that has ended".to_owned(),
             },
+            Tag::Speculative(xid) => match Store::xid_owner_in(&self.world, xid) {
+                Some(owner) => format!("speculative insertion of session {}", owner.session.0),
+                None => "speculative insertion that has ended".to_owned(),
+            },
             Tag::Virtual(session) => format!("virtual transaction of session {}", session.0),
             Tag::Advisory(AdvisoryKey::Big(key)) => format!("advisory {key}"),
             Tag::Advisory(AdvisoryKey::Pair(a, b)) => format!("advisory ({a}, {b})"),

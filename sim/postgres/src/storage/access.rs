@@ -100,7 +100,12 @@ impl Store {
                 .flat_map(|pending| pending.journal.entries());
             self.held_modes(session, Tag::Relation(table))
                 .contains(LockMode::RowExclusive)
-                && entries.any(|entry| matches!(entry, Entry::Insert(_) | Entry::Write(_)))
+                && entries.any(|entry| {
+                    matches!(
+                        entry,
+                        Entry::Insert(_) | Entry::Retracted(_) | Entry::Write(_)
+                    )
+                })
         })
     }
 

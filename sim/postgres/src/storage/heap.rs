@@ -16,7 +16,7 @@ use super::version::{Creation, Deletion, Hold};
 use crate::txn::ssi::{PageFill, row_size};
 use crate::txn::xact::RelationChanges;
 use crate::{
-    Entry, Holder, Object, RelId, Snapshot, StatementJournal, Store, Version, VersionId, Xid,
+    Entry, Holder, Object, RelId, Snapshot, StatementJournal, Store, Tag, Version, VersionId, Xid,
 };
 
 /// The tuple versions of a table, in physical order.
@@ -351,7 +351,7 @@ impl Store {
         row: Row,
     ) -> VersionId {
         if let Some(entry) = run.replay() {
-            let Entry::Insert(version) = entry else {
+            let (Entry::Insert(version) | Entry::Retracted(version)) = entry else {
                 panic!("expected an insert in the journal, found {entry:?}")
             };
             return version;
@@ -442,6 +442,7 @@ impl Store {
             holders: SmallVec::new(),
             deletion: None,
             speculative: false,
+            missing_exclusions: 0,
             next: None,
             prev,
             ctid,
@@ -460,8 +461,13 @@ impl Store {
         let version = self.version(id);
         let rel = version.table;
         let (prev, next, death) = (version.prev, version.next, version.deletion);
+        let (holders, speculative, xmin) =
+            (version.holders.len(), version.speculative, version.xmin);
+        if speculative {
+            self.release_awaited(Tag::Speculative(xmin));
+        }
         // Other sessions may hold locks on a version that its creator rolled back or replaced.
-        for at in 0..version.holders.len() {
+        for at in 0..holders {
             self.forget_touched(self.version(id).holders[at].owner.session, id);
         }
         if let Some(next) = next {

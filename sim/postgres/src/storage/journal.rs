@@ -66,6 +66,8 @@ pub enum Entry {
     Call,
     /// A function call or an exception block completed. This entry replaces all of its entries.
     Frame(Rc<FrameEnd>),
+    /// A row version was inserted speculatively and removed again, so its ID is no longer valid.
+    Retracted(VersionId),
 }
 
 /// The saved state of a primitive that blocked partway.
@@ -184,6 +186,14 @@ impl StatementJournal {
             && self.entries[from.min(self.entries.len())..]
                 .iter()
                 .all(granted)
+    }
+
+    /// Records that a version that the statement inserted has been removed.
+    pub(crate) fn mark_retracted(&mut self, version: VersionId) {
+        let mut entries = self.entries.iter_mut().rev();
+        if let Some(entry) = entries.find(|entry| **entry == Entry::Insert(version)) {
+            *entry = Entry::Retracted(version);
+        }
     }
 
     /// Discards the entries that have not been replayed, and the suspended state.
@@ -348,7 +358,7 @@ impl StatementJournal {
                 Entry::Value(value) => value.hash(digest),
                 Entry::Values(values) => values.hash(digest),
                 Entry::Snapshot(snapshot) => snapshot.digest(world, digest),
-                Entry::Done | Entry::Call => {}
+                Entry::Done | Entry::Call | Entry::Retracted(_) => {}
                 Entry::Frame(end) => {
                     format!("{end:?}").hash(digest);
                     digest.word(Digest::origin() as u64);

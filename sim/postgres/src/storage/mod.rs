@@ -13,6 +13,7 @@ pub(crate) mod object;
 mod observation;
 pub(crate) mod order;
 pub(crate) mod row_order;
+mod speculative;
 pub(crate) mod store;
 pub(crate) mod temporary;
 pub(crate) mod version;

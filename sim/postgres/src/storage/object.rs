@@ -267,6 +267,11 @@ pub(crate) mod name {
         of(15, (index, &key[..]))
     }
 
+    /// The entries of a table's exclusion constraints, committed or not.
+    pub(crate) fn exclusions(rel: super::RelId) -> u64 {
+        of(23, rel)
+    }
+
     /// A heavyweight lock: its holders and its queue.
     pub(crate) fn lock(tag: super::Tag) -> u64 {
         of(16, tag)

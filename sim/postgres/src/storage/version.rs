@@ -130,6 +130,9 @@ pub struct Version {
     pub deletion: Option<Deletion>,
     /// Whether `ON CONFLICT` inserted it speculatively and has not yet confirmed its keys.
     pub speculative: bool,
+    /// The number of its table's exclusion constraints, counted from the newest, in which it has no
+    /// entry yet. It follows from the journal of the creating statement, so it is not hashed.
+    pub missing_exclusions: u16,
     /// The version that replaced it in a committed or in-progress update.
     pub next: Option<VersionId>,
     /// The version that it replaced, while that version exists.

@@ -113,6 +113,8 @@ enum KeyStatus {
 enum CheckedVersion {
     /// No version. The key is only probed.
     Probe,
+    /// No version. The probe ends after one wait, without a result.
+    WaitOnce,
     /// A version whose entry is added if the key is free.
     Insert(VersionId),
     /// A version whose entry was added earlier, or `None` if it is not live anymore.
@@ -329,8 +331,7 @@ impl Store {
 
     /// Adds the index entry of a new version. If the index is unique and the key's availability
     /// depends on a transaction in progress, waits for that transaction and checks again. On a
-    /// conflict, no entry is added but the version remains. The statement then fails, or the caller
-    /// removes the version with [`retract`](Self::retract).
+    /// conflict, no entry is added but the version remains until the statement has failed.
     ///
     /// # Errors
     /// Returns [`Stop::Wait`] if the session must block.
@@ -359,53 +360,11 @@ impl Store {
         Ok(check)
     }
 
-    /// Like [`index_insert`](Self::index_insert), but for a speculative insertion, which does not
-    /// wait. No entry is added if the key is taken or depends on another transaction.
-    ///
-    /// # Errors
-    /// Returns 40001 on a serialization failure.
-    ///
-    /// # Panics
-    /// Panics if the journal has an unexpected entry at this position.
-    pub fn index_try_insert(
-        &mut self,
-        run: &mut StatementJournal,
-        index: RelId,
-        key: &Key,
-        version: VersionId,
-    ) -> Result<UniqueCheck, Stop> {
-        if !run.is_replaying()
-            && self.index(index).enforces_unique(key)
-            && let KeyStatus::Depends(..) = self.find_key(run.session, index, key, Some(version))
-        {
-            self.read_key(index, key);
-            let check = UniqueCheck::Conflict(version);
-            run.record(Entry::Unique(check));
-            return Ok(check);
-        }
-        self.index_insert(run, index, key, version)
-    }
-
-    /// Marks a version as speculatively inserted, or confirms it.
-    ///
-    /// # Panics
-    /// Panics if the journal has an unexpected entry at this position.
-    pub fn set_speculative(
-        &mut self,
-        run: &mut StatementJournal,
-        version: VersionId,
-        speculative: bool,
-    ) {
-        match run.replay() {
-            Some(Entry::Done) => {}
-            Some(other) => {
-                panic!("expected a speculative insertion marker in the journal, found {other:?}")
-            }
-            None => {
-                self.version_mut(version).speculative = speculative;
-                run.record(Entry::Done);
-            }
-        }
+    /// Returns whether an index has an entry with this key, committed or not.
+    pub(crate) fn has_entry(&mut self, index: RelId, key: &Key) -> bool {
+        mark_key_observed(key);
+        self.read_key(index, key);
+        !self.index(index).matching_entries(key).is_empty()
     }
 
     /// Returns the version that currently has a key, committed or not, and whether this depends on
@@ -466,39 +425,57 @@ impl Store {
         self.check_unique(run, index, key, CheckedVersion::Probe)
     }
 
-    /// Adds the entry of a deferrable unique constraint without waiting or rejecting duplicates.
-    /// Returns whether another row has the key, or may have it depending on a transaction in
-    /// progress. If so, the caller must check it later with
-    /// [`recheck_unique`](Self::recheck_unique).
+    /// Waits for the first transaction or speculative insertion on which a key depends, if any.
+    ///
+    /// # Errors
+    /// See [`index_insert`](Self::index_insert).
+    pub(crate) fn await_key(
+        &mut self,
+        run: &mut StatementJournal,
+        index: RelId,
+        key: &Key,
+    ) -> Result<(), Stop> {
+        self.check_unique(run, index, key, CheckedVersion::WaitOnce)?;
+        Ok(())
+    }
+
+    /// Adds an entry without waiting or rejecting duplicates, as for a deferrable constraint or the
+    /// arbiter of a speculative insertion. Returns whether another row has the key, or may have it
+    /// depending on a transaction in progress. If so, the caller must check it later with
+    /// [`recheck_unique`](Self::recheck_unique), or [`retract`](Self::retract) the version.
+    ///
+    /// # Errors
+    /// Returns 40001 on a serialization failure.
     ///
     /// # Panics
     /// Panics if the journal has an unexpected entry at this position.
-    pub fn index_insert_deferrable(
+    pub fn index_insert_unchecked(
         &mut self,
         run: &mut StatementJournal,
         index: RelId,
         key: &Key,
         version: VersionId,
-    ) -> bool {
+    ) -> Result<bool, Stop> {
         if let Some(entry) = run.replay() {
-            let Entry::Unique(check) = entry else {
+            let Entry::Value(Value::Bool(is_duplicate)) = entry else {
                 panic!("expected an index insertion in the journal, found {entry:?}")
             };
-            return check != UniqueCheck::Unique;
+            return Ok(is_duplicate);
         }
         let is_unique = self.index(index).enforces_unique(key);
         if is_unique && self.world.footprint.is_on() {
             self.read_key(index, key);
             self.world.footprint.write(name::key(index, key));
         }
-        let check = match self.find_key(run.session, index, key, Some(version)) {
-            KeyStatus::Taken(other) if is_unique => UniqueCheck::Conflict(other),
-            KeyStatus::Depends(..) if is_unique => UniqueCheck::Conflict(version),
-            _ => UniqueCheck::Unique,
-        };
+        let is_duplicate = is_unique
+            && !matches!(
+                self.find_key(run.session, index, key, Some(version)),
+                KeyStatus::Free
+            );
+        self.ssi_index_insert(run.session, index, key, version)?;
         self.index_build(index, Key::clone(key), version);
-        run.record(Entry::Unique(check));
-        check != UniqueCheck::Unique
+        run.record(Entry::Value(Value::Bool(is_duplicate)));
+        Ok(is_duplicate)
     }
 
     /// Runs the deferred check of a key of a deferrable unique constraint. There is no conflict if
@@ -556,12 +533,14 @@ impl Store {
             };
             return Ok(check);
         }
+        let has_waited = run.suspended_state().is_some();
         self.resume_check(run, "checking a key")?;
         let (add, except) = match added {
             CheckedVersion::Probe => (None, None),
+            CheckedVersion::WaitOnce if !has_waited => (None, None),
             CheckedVersion::Insert(version) => (Some(version), Some(version)),
             CheckedVersion::Recheck(Some(version)) => (None, Some(version)),
-            CheckedVersion::Recheck(None) => {
+            CheckedVersion::Recheck(None) | CheckedVersion::WaitOnce => {
                 run.record(Entry::Unique(UniqueCheck::Unique));
                 return Ok(UniqueCheck::Unique);
             }
@@ -576,15 +555,8 @@ impl Store {
             match self.find_key(run.session, index, key, except) {
                 KeyStatus::Free => break UniqueCheck::Unique,
                 KeyStatus::Taken(version) => break UniqueCheck::Conflict(version),
-                KeyStatus::Depends(_, version) if self.version(version).speculative => {
-                    return Err(rowlock_model::DbError::unsupported(
-                        "waiting for a speculative insertion in progress",
-                        None,
-                    )
-                    .into());
-                }
-                KeyStatus::Depends(xid, _) => {
-                    if !self.wait_for_xid(run.session, xid, [add, None]) {
+                KeyStatus::Depends(xid, other) => {
+                    if !self.wait_for_writer(run.session, xid, other, add) {
                         return Err(run.suspend(Suspended::Unique(UniqueState)));
                     }
                 }
@@ -635,7 +607,8 @@ impl Store {
     }
 
     /// Returns the first live version in `candidates`, waiting for the transactions that decide
-    /// this. The candidates conflict with the version `added` under an exclusion constraint.
+    /// this. The candidates conflict with a new row under an exclusion constraint. `added` is its
+    /// version, if it has been stored.
     ///
     /// # Errors
     /// See [`index_insert`](Self::index_insert).
@@ -645,7 +618,7 @@ impl Store {
     pub(crate) fn await_exclusion_conflict(
         &mut self,
         run: &mut StatementJournal,
-        added: VersionId,
+        added: Option<VersionId>,
         candidates: &[VersionId],
     ) -> Result<Option<VersionId>, Stop> {
         if let Some(entry) = run.replay() {
@@ -664,7 +637,7 @@ impl Store {
                     KeyStatus::Free => break None,
                     KeyStatus::Taken(candidate) => break Some(candidate),
                     KeyStatus::Depends(xid, _) => {
-                        if !self.wait_for_xid(run.session, xid, [Some(added), None]) {
+                        if !self.wait_for_writer(run.session, xid, candidate, added) {
                             return Err(run.suspend(Suspended::Unique(UniqueState)));
                         }
                     }
@@ -679,6 +652,19 @@ impl Store {
         Ok(match check {
             UniqueCheck::Unique => None,
             UniqueCheck::Conflict(candidate) => Some(candidate),
+        })
+    }
+
+    /// Returns whether one of `candidates` is live, or may be depending on a transaction in
+    /// progress. Does not wait.
+    pub(crate) fn has_possibly_live(
+        &mut self,
+        session: SessionId,
+        candidates: &[VersionId],
+    ) -> bool {
+        candidates.iter().any(|&candidate| {
+            self.read_row_lock(candidate);
+            !matches!(self.dirty_status(session, candidate), KeyStatus::Free)
         })
     }
 
@@ -772,19 +758,5 @@ impl Store {
         }
         run.record(Entry::Done);
         Ok(())
-    }
-
-    /// Removes a version that the same statement inserted, after a failed speculative insertion.
-    ///
-    /// # Panics
-    /// Panics if the journal has an unexpected entry at this position.
-    pub fn retract(&mut self, run: &mut StatementJournal, version: VersionId) {
-        if let Some(entry) = run.replay() {
-            assert_eq!(entry, Entry::Done, "expected a retraction in the journal");
-            return;
-        }
-        self.forget_touched(run.session, version);
-        self.remove_version(version);
-        run.record(Entry::Done);
     }
 }

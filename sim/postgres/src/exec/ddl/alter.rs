@@ -105,7 +105,9 @@ impl Exec<'_> {
             AlterTable::AddExclusion(exclusion) => {
                 self.check_relation_exists(&table.schema, &exclusion.name, false)?;
                 self.check_existing_exclusion(&table, exclusion, EMPTY_SCOPE)?;
-                table.exclusions.push(exclusion.clone());
+                let mut exclusion = exclusion.clone();
+                exclusion.older_indexes = table.indexes.len();
+                table.exclusions.push(exclusion);
             }
             AlterTable::AddCheck(check) => self.add_check(&mut table, check)?,
             AlterTable::AddForeignKey(key) => {

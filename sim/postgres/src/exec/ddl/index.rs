@@ -166,6 +166,9 @@ impl Exec<'_> {
             return Ok(());
         };
         let index = table.indexes.remove(at);
+        for exclusion in &mut table.exclusions {
+            exclusion.older_indexes -= usize::from(at < exclusion.older_indexes);
+        }
         self.store.drop_relation(self.session, index.id);
         Ok(())
     }

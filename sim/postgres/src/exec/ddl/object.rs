@@ -41,7 +41,7 @@ impl Exec<'_> {
         }
         self.store.truncate(self.session, &self.snapshot, view.id);
         for row in rows {
-            self.store_row(&view, &row, EMPTY_SCOPE)?;
+            self.store_row(&view, &row, &[], EMPTY_SCOPE)?;
         }
         self.edit(Edit::Table(Arc::new(view)));
         Ok(ExecResult::default())

@@ -87,7 +87,7 @@ impl Exec<'_> {
         let affected = rows.len() as u64;
         for row in rows {
             let row = self.finish_row(&table, row.to_vec(), EMPTY_SCOPE)?;
-            self.store_row(&table, &row, EMPTY_SCOPE)?;
+            self.store_row(&table, &row, &[], EMPTY_SCOPE)?;
         }
         Ok(ExecResult {
             rows: Vec::new(),

@@ -93,6 +93,7 @@ fn wait_event(
                     Tag::Relation(_) | Tag::Indexes(_) => "relation",
                     Tag::Tuple(..) => "tuple",
                     Tag::Transaction(_) => "transactionid",
+                    Tag::Speculative(_) => "spectoken",
                     Tag::Virtual(_) => "virtualxid",
                     Tag::Advisory(_) => "advisory",
                 };

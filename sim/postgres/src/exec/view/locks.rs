@@ -42,6 +42,17 @@ fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
             row[6] = int(xid.0);
             "transactionid"
         }
+        Tag::Speculative(xid) => {
+            // The server numbers a session's speculative insertions. Here the number is always 1,
+            // so that states can repeat.
+            if store.server_version >= rowlock_model::PostgresVersion::V16 {
+                row[6] = int(xid.0);
+                row[8] = int(1);
+            } else {
+                (row[1], row[7], row[8], row[9]) = (int(xid.0), int(1), int(0), int(0));
+            }
+            "spectoken"
+        }
         Tag::Virtual(session) => {
             row[5] = Value::text(virtual_xid(session));
             "virtualxid"

@@ -76,6 +76,7 @@ impl Binder<'_> {
             name: name.into(),
             keys,
             conflict: Expr::And(conditions),
+            older_indexes: new.table.indexes.len(),
         });
         Ok(())
     }

@@ -140,11 +140,13 @@ impl Binder<'_> {
         let is_foreign_key =
             |pending: &PendingConstraint<'_>| matches!(pending.option, ColumnOption::ForeignKey(_));
         let (referring, pending) = pending.into_iter().partition(is_foreign_key);
+        let copied_indexes = new.table.indexes.len();
         self.pending_constraints(&mut new, pending)?;
         let is_foreign_key = |c: &&TableConstraint| matches!(c, TableConstraint::ForeignKey(_));
         for constraint in create.constraints.iter().filter(|c| !is_foreign_key(c)) {
             self.table_constraint(&mut new, constraint)?;
         }
+        move_primary_key(&mut new.table, copied_indexes);
         self.pending_constraints(&mut new, referring)?;
         for constraint in create.constraints.iter().filter(is_foreign_key) {
             self.table_constraint(&mut new, constraint)?;
@@ -869,4 +871,19 @@ fn has_foreign_options(create: &ast::CreateTable) -> bool {
         || multiset.is_some()
         || fallback.is_some();
     flags || options || more
+}
+
+/// Moves the primary key before the other indexes from position `first` on. The server creates it
+/// before the other constraints of a `CREATE TABLE`, so a new row is checked against it first.
+fn move_primary_key(table: &mut Table, first: usize) {
+    let declared = &mut table.indexes[first..];
+    let Some(at) = declared.iter().position(|index| index.primary) else {
+        return;
+    };
+    declared[..=at].rotate_right(1);
+    for exclusion in &mut table.exclusions {
+        if exclusion.older_indexes <= first + at {
+            exclusion.older_indexes += 1;
+        }
+    }
 }

@@ -129,6 +129,9 @@ pub struct Exclusion {
     pub keys: Vec<(Arc<str>, Expr, Type)>,
     /// The predicate for a conflict between the new row at index 0 and another row at index 1.
     pub conflict: Expr,
+    /// The number of the table's [indexes](Table::indexes) that are older than this constraint. A
+    /// new row enters those first.
+    pub older_indexes: usize,
 }
 
 /// One key column of an index.
