@@ -60,6 +60,7 @@ impl Schema {
                         match_full: key.match_full,
                         validated: key.validated,
                         inherited: key.inherited,
+                        creation_order: table.foreign_keys.len() as u32,
                     });
                 }
                 self.sequences.extend(sequences.into_iter().map(Arc::new));

@@ -136,9 +136,7 @@ impl Exec<'_> {
                     }
                 }
             }
-            AlterTable::Validate { name, .. } => {
-                self.validate_constraint(&mut table, name)?;
-            }
+            AlterTable::Validate { name, .. } => self.validate_constraint(&mut table, name)?,
             AlterTable::DropConstraint { name, cascade } => {
                 self.drop_constraint(&mut table, name, *cascade)?;
             }
