@@ -175,3 +175,38 @@ def test_serializable_repeats_a_statement_with_its_parameter_types(rowlock, bina
         connect(url).execute(sql, [Decimal("1.5"), datetime(2030, 1, 1, tzinfo=timezone.utc), 1])
 
     rowlock.setup(SCHEMA).guarantees("serializable").process(program, count=2).assert_holds()
+
+
+class TakenError(Exception):
+    pass
+
+
+@pytest.mark.parametrize("translates", [False, True])
+def test_an_error_is_an_answer_only_if_a_serial_run_raises_it_too(rowlock, translates):
+    def program(url):
+        db = connect(url)
+        if db.execute("SELECT 1 FROM log").fetchone():
+            raise TakenError
+        try:
+            db.execute("INSERT INTO log (code) VALUES ('a')")
+        except psycopg.errors.UniqueViolation as error:
+            if translates:
+                raise TakenError from error
+            raise
+
+    rowlock.setup(SCHEMA).process(program, count=2)
+    if translates:
+        rowlock.assert_holds()
+    else:
+        rowlock.assert_violated("failed")
+
+
+def test_a_lost_extension_by_one_second_is_found(rowlock):
+    def program(url):
+        db = connect(url)
+        (seen,) = db.execute("SELECT seen FROM account").fetchone()
+        db.execute("UPDATE account SET seen = %s + interval '1 second'", [seen])
+
+    rowlock.setup(SCHEMA).setup("UPDATE account SET seen = now()").process(program, count=2)
+    result = rowlock.assert_violated("no race")
+    assert "account.seen is 1 s instead of 2 s" in " ".join(str(result).split())

@@ -18,6 +18,9 @@
 //! | `difference` | The known differences from the real server that a check announces |
 //! | `errors` | Errors with the server's codes and messages |
 
+// Rustdoc derives the auto traits of the server through the whole syntax tree of `sqlparser`.
+#![recursion_limit = "256"]
+
 mod audit;
 mod database;
 mod difference;
