@@ -19,6 +19,8 @@ pub struct Answer {
     pub kind: AnswerKind,
     /// The types of the exceptions whose stack traces a failed process has printed.
     exceptions: BTreeSet<Arc<str>>,
+    /// Whether the program itself has chosen the exit status, whatever errors it has printed.
+    is_deliberate: bool,
 }
 
 /// The meaning of an [`Answer`].
@@ -83,6 +85,11 @@ impl Answer {
             text: status.map_or_else(Arc::from, |code| format!("exit status {code}").into()),
             kind,
             exceptions,
+            is_deliberate: match status {
+                // After an uncaught exception, most runtimes exit with 1, Go with 2 and Rust with 101.
+                Ok(1 | 2 | 101) => !STACK_TRACE.is_match(output),
+                status => matches!(status, Ok(0..126)),
+            },
         }
     }
 
@@ -109,6 +116,7 @@ impl Answer {
                 _ => AnswerKind::Unhandled,
             },
             exceptions: BTreeSet::new(),
+            is_deliberate: false,
         }
     }
 
@@ -122,11 +130,17 @@ impl Answer {
         }
     }
 
-    /// Returns whether two answers show the same error. One exception in common is enough, because a
-    /// program may raise it because of another one.
-    pub(crate) fn is_like(&self, other: &Answer) -> bool {
-        (&self.request, &self.text, self.kind) == (&other.request, &other.text, other.kind)
-            && (self.exceptions == other.exceptions
-                || !self.exceptions.is_disjoint(&other.exceptions))
+    /// Returns whether this unhandled error is no worse than the answer of a serial run. One
+    /// exception in common is enough, because a program may raise it because of another one.
+    pub(crate) fn is_like(&self, serial: &Answer) -> bool {
+        (&self.request, &self.text) == (&serial.request, &serial.text)
+            && match serial.kind {
+                // The program has logged the error, and then refused as it does in turn.
+                AnswerKind::Accepted | AnswerKind::Refused => self.is_deliberate,
+                AnswerKind::Unhandled => {
+                    self.exceptions == serial.exceptions
+                        || !self.exceptions.is_disjoint(&serial.exceptions)
+                }
+            }
     }
 }

@@ -10,9 +10,16 @@ use crate::shift::Shifts;
 use crate::volatility::{Sample, Volatility};
 use crate::{Answer, AnswerKind, Participant, Run, SerialRun, describe};
 
-/// The distance up to which two times are equal even if the runs took no time, in microseconds. A
-/// program or a column may round to seconds.
-const TIME_TOLERANCE_MICROS: f64 = 2e6;
+/// The distance up to which two times are equal even if the runs took no time, in microseconds. The
+/// clock of a program may be ahead of the server's.
+const TIME_TOLERANCE_MICROS: f64 = 9e5;
+
+/// The same if times that a program or a column rounds to seconds can differ.
+const ROUNDED_TIME_TOLERANCE_MICROS: f64 = 2e6;
+
+/// The part of each second, in microseconds, in which all readings are rounded alike, even on a clock
+/// that is a little ahead. Simulated runs of programs lie within it unless they sleep.
+const QUIET_FRACTION_MICROS: i64 = 50_000;
 
 /// The result of comparing a concurrent run with the serial ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +59,12 @@ fn answers(processes: &[Participant]) -> impl Iterator<Item = (Class<'_>, &Parti
 }
 
 fn time_tolerance((start, end): (i64, i64)) -> f64 {
-    TIME_TOLERANCE_MICROS + (end - start) as f64
+    let duration = end - start;
+    let tolerance = match start.rem_euclid(1_000_000) + duration < QUIET_FRACTION_MICROS {
+        true => TIME_TOLERANCE_MICROS,
+        false => ROUNDED_TIME_TOLERANCE_MICROS,
+    };
+    tolerance + duration as f64
 }
 
 impl Oracle {
@@ -213,7 +225,7 @@ impl Oracle {
     pub fn fails_serially(&self, group: &str, own: &[Answer]) -> bool {
         let serial = || self.processes.iter().flat_map(|run| answers(run));
         let is_serial =
-            |own: &Answer| serial().any(|(class, _, other)| class.0 == group && other.is_like(own));
+            |own: &Answer| serial().any(|(class, _, other)| class.0 == group && own.is_like(other));
         let errors = || own.iter().filter(|own| own.kind == AnswerKind::Unhandled);
         errors().next().is_some() && errors().all(is_serial)
     }

@@ -4,6 +4,7 @@
 //! the intervals that were added does not depend on the clock, so it becomes part of the outcome.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rowlock_model::Value;
@@ -11,8 +12,12 @@ use rowlock_model::Value;
 use crate::lines::{Atom, Cell, Line, Place};
 use crate::volatility::Sample;
 
-/// The longest shift that is tracked, in microseconds. The loss of a longer one is evident anyway.
-const SHIFT_MAX_MICROS: i64 = 600_000_000;
+/// The lengths of the shifts that are tracked, in microseconds. The loss of a longer one is evident
+/// anyway.
+const LENGTHS_MICROS: RangeInclusive<i64> = 10_000..=600_000_000;
+
+/// A driver that keeps only milliseconds, as those for JavaScript do, loses less than this.
+const TRUNCATION_MICROS: u64 = 1_000;
 
 /// The places at which times are shifted, each with the shortest shift in microseconds.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +53,8 @@ fn shortest_shift(samples: &[Sample], place: &Place) -> Option<i64> {
         let parts = sample.order.iter().map(|name| alone.get(name).copied());
         let parts: Vec<i64> = parts.collect::<Option<_>>()?;
         let sum = shift(&sample.lines, place)?;
-        if (parts.iter()).try_fold(0, |a: i64, b| a.checked_add(*b)) != Some(sum) {
+        let expected = (parts.iter()).try_fold(0, |a: i64, b| a.checked_add(*b))?;
+        if expected.abs_diff(sum) > TRUNCATION_MICROS * parts.len() as u64 {
             return None;
         }
         if let Some(last) = parts.last()
@@ -61,7 +67,7 @@ fn shortest_shift(samples: &[Sample], place: &Place) -> Option<i64> {
     }
     let lengths = alone.values().map(|shift| shift.saturating_abs());
     let shortest = lengths.filter(|length| *length > 0).min()?;
-    (has_accumulated && shortest <= SHIFT_MAX_MICROS).then_some(shortest)
+    (has_accumulated && LENGTHS_MICROS.contains(&shortest)).then_some(shortest)
 }
 
 impl Shifts {
@@ -73,7 +79,9 @@ impl Shifts {
         let removed = base.lines.iter().filter(|line| line.sign < 0);
         let times = (removed.flat_map(Line::atoms)).filter(|a| matches!(a.1, Atom::Time(_)));
         let shifted = times.filter_map(|(place, _)| {
-            let agrees = probe.is_none_or(|p| shift(p, place) == shift(&base.lines, place));
+            let own = shift(&base.lines, place)?;
+            let repeated = probe.map_or(Some(own), |lines| shift(lines, place))?;
+            let agrees = own.abs_diff(repeated) < TRUNCATION_MICROS;
             let shortest = shortest_shift(samples, place).filter(|_| agrees)?;
             Some((place.clone(), shortest))
         });
@@ -98,7 +106,9 @@ impl Shifts {
                 is_call: false,
                 cells: vec![Cell {
                     column: Arc::clone(&place.column),
-                    value: sum.map_or(Value::Null, |s| format!("{} s", s as f64 / 1e6).into()),
+                    value: sum.map_or(Value::Null, |s| {
+                        format!("{} s", (s as f64 / 1e4).round() / 1e2).into()
+                    }),
                     atoms: vec![(own, atom)],
                 }],
             });

@@ -275,6 +275,13 @@ fn an_error_is_serial_only_if_a_serial_run_raises_the_same_exception() {
 fn the_loss_of_a_short_interval_is_not_within_the_tolerance() {
     let state = |seconds: i64| format!("plan(until): now+{}", DAY + seconds * 1_000_000);
     let mut pair = (Pair::new(&state(0)).serial(&state(1), ONE)).serial(&state(2), BOTH);
+    // A real server takes its time, and a JavaScript driver drops the microseconds of the setup.
+    pair.initial = tables(&format!("plan(until): now+{}", DAY + 999)).into();
+    pair.serial[0].run.tables = pair.initial.to_vec();
+    for serial in &mut pair.serial {
+        serial.run.initial = Arc::clone(&pair.initial);
+        serial.run.end_micros += 300_000;
+    }
     assert_eq!(pair.judge(None, &state(2), BOTH), Judgment::Serial);
     assert_eq!(
         pair.judge(None, &state(1), BOTH),
@@ -317,4 +324,28 @@ fn a_difference_names_its_row() {
         pair.judge(None, &state(1), BOTH),
         race("t.n is 1 instead of 2 where id = 2")
     );
+}
+
+#[test]
+fn times_a_second_apart_differ_unless_rounding_explains_it() {
+    let mut pair = (Pair::new("slot(at):").serial("slot(at): now+1000000", ONE))
+        .serial("slot(at): now+1000000|now+2000000", BOTH);
+    let twice = "slot(at): now+1000000|now+1000000";
+    assert_ne!(pair.judge(None, twice, BOTH), Judgment::Serial);
+    pair.serial[2].run.end_micros += 600_000;
+    assert_eq!(pair.judge(None, twice, BOTH), Judgment::Serial);
+}
+
+#[test]
+fn a_logged_error_followed_by_the_usual_refusal_is_an_answer() {
+    let is_answer = |status, output| {
+        let pair = Pair::new("t(n): 0").serial("t(n): 1", &[(0, 1), (status, 0)]);
+        let answer = Answer::of_exit(Ok(status), output, &["duplicate key".into()]);
+        let oracle = Oracle::new(&pair.serial, None, &[]).unwrap();
+        oracle.fails_serially("app", &[answer])
+    };
+    let trace = "error: duplicate key\n    at f (a.js:1:1)\n";
+    assert!(is_answer(3, trace));
+    assert!(is_answer(1, "duplicate key"));
+    assert!(!is_answer(1, trace));
 }
