@@ -210,3 +210,14 @@ def test_a_lost_extension_by_one_second_is_found(rowlock):
     rowlock.setup(SCHEMA).setup("UPDATE account SET seen = now()").process(program, count=2)
     result = rowlock.assert_violated("no race")
     assert "account.seen is 1 s instead of 2 s" in " ".join(str(result).split())
+
+
+def test_the_time_limit_covers_the_searches_with_other_seeds(rowlock):
+    def program(url):
+        sql = "UPDATE account SET balance = balance + %s"
+        connect(url).execute(sql, [secrets.randbelow(100)])
+
+    rowlock.setup(SCHEMA).setup_command(["sleep", "3"]).process(program, count=2)
+    report = " ".join(str(rowlock.max_time(5).check()).split())
+    assert "incomplete" in report
+    assert "time limit of 5s" in report or "time limit of" not in report
