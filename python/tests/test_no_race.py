@@ -221,3 +221,15 @@ def test_the_time_limit_covers_the_searches_with_other_seeds(rowlock):
     report = " ".join(str(rowlock.max_time(5).check()).split())
     assert "incomplete" in report
     assert "time limit of 5s" in report or "time limit of" not in report
+
+
+@pytest.mark.usefixtures("real_server")
+def test_a_server_says_that_it_cannot_tell_close_times_apart(rowlock):
+    def program(url):
+        db = connect(url)
+        (last,) = db.execute("SELECT coalesce(max(at), '2030-01-01') FROM log").fetchone()
+        db.execute("INSERT INTO log (at) VALUES (%s + interval '1 second')", [last])
+
+    result = rowlock.setup(SCHEMA).process(program, count=2).confirm().check()
+    assert result.verdict == "violated"
+    assert "cannot show a difference in times" in " ".join(str(result).split())

@@ -42,6 +42,10 @@ fn nearest(anchors: &[f64], value: f64, tolerance: f64) -> Option<f64> {
 }
 
 impl Anchors {
+    pub(crate) fn has_times(&self) -> bool {
+        !self.times.is_empty()
+    }
+
     pub(crate) fn add(&mut self, lines: &[Line], volatility: &Volatility, time_tolerance: f64) {
         for placed in lines.iter().flat_map(Line::atoms) {
             let (anchors, value, tolerance) = match (&placed.1, volatility.treatment(placed)) {

@@ -156,6 +156,12 @@ impl Oracle {
         self.is_stable
     }
 
+    /// Returns the least distance, in seconds, up to which two times count as equal, unless the serial
+    /// runs have changed no row that holds a time.
+    pub fn time_tolerance_seconds(&self) -> Option<f64> {
+        (self.anchors.has_times()).then(|| time_tolerance(self.period) / 1e6)
+    }
+
     fn canonicalizer(&self, (start, end): (i64, i64)) -> Canonicalizer<'_> {
         Canonicalizer {
             volatility: &self.volatility,

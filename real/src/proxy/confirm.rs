@@ -403,9 +403,7 @@ fn attempt<'a>(
         match follower.drain(&mut checks)? {
             End::Violated => is_violated = true,
             End::Finished if is_serializable => history = Some(follower.run.history()?),
-            End::Finished if needs_end => {
-                reason = Some("the outcome is also that of a serial order".to_owned());
-            }
+            End::Finished if needs_end => reason = Some(baseline.acceptance()),
             End::Unfinished if needs_end || violation.property == STUCK => {
                 let difference = follower.differences.first.iter().map(|d| format!("; {d}"));
                 let reason = "the run did not end".to_owned() + &String::from_iter(difference);

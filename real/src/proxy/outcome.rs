@@ -361,6 +361,23 @@ impl Baseline {
         self.oracle.is_some()
     }
 
+    /// Explains that a run shows no race. The runs on a server take time, which can hide a difference
+    /// that the simulator sees.
+    pub(super) fn acceptance(&self) -> String {
+        let reason = "the outcome is also that of a serial order";
+        match self
+            .oracle
+            .as_ref()
+            .and_then(Oracle::time_tolerance_seconds)
+        {
+            Some(seconds) => format!(
+                "{reason}, but the server cannot show a difference in times of less than about \
+                 {seconds:.0} s"
+            ),
+            None => reason.to_owned(),
+        }
+    }
+
     /// Returns a group whose processes always fail, with the output of one.
     pub(super) fn setup_error(&self) -> Option<&(Arc<str>, String)> {
         (self.failing.iter()).find(|(group, _)| !self.working.contains(group))
