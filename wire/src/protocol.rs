@@ -44,7 +44,7 @@ pub enum Demand {
 /// The caller passes the client's bytes to [`receive`](Self::receive), calls [`poll`](Self::poll)
 /// until it returns `None`, and sends the result of [`take_output`](Self::take_output). A new
 /// connection may have output before it has received anything.
-pub trait ClientConnection {
+pub trait ClientConnection: Send {
     /// Buffers bytes from the client.
     fn receive(&mut self, bytes: &[u8]);
 

@@ -5,13 +5,13 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use rowlock_supervisor::{Environment, Supervisor};
-use rustix::event::{PollFd, Timespec};
+use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
 use crate::http::{Client, ServerState};
-use crate::idle::{Detector, LONG_GRACE, QUIET_PERIOD, Reading, SHORT_GRACE};
+use crate::idle::{Change, Detector, LONG_GRACE, QUIET_PERIOD, SHORT_GRACE};
 use crate::process::Process;
-use crate::procfs::{self, ThreadId};
+use crate::procfs::{self, ThreadId, Wait};
 use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
 use crate::task::Task;
@@ -41,10 +41,10 @@ enum Runner {
 }
 
 impl Runner {
-    fn threads(&mut self) -> Vec<ThreadId> {
+    fn threads(&mut self) -> Option<Vec<ThreadId>> {
         match self {
             Runner::Process(process) => process.threads(),
-            Runner::Task(task) => task.threads(),
+            Runner::Task(task) => Some(task.threads()).filter(|threads| !threads.is_empty()),
         }
     }
 }
@@ -66,6 +66,7 @@ pub struct Instance {
     last_traffic: Instant,
     /// The virtual time up to which timers expire by themselves.
     short_timers_end: Duration,
+    has_virtual_time: bool,
     has_exited: bool,
 }
 
@@ -109,6 +110,7 @@ impl Instance {
             activities: Vec::new(),
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
+            has_virtual_time: environment.is_some_and(|e| e.has_virtual_time),
             has_exited: false,
         })
     }
@@ -150,8 +152,8 @@ impl Instance {
     }
 
     /// Returns whether a thread of the idle program waits for a file lock.
-    pub fn awaits_file_lock(&mut self) -> bool {
-        (self.runner.threads().into_iter()).any(ThreadId::awaits_file_lock)
+    pub fn awaits_file_lock(&self) -> bool {
+        self.detector.has_wait(Wait::FileLock)
     }
 
     /// Returns the new HTTP requests of the program to its services, which have not received them.
@@ -198,25 +200,44 @@ impl Instance {
             if !self.activities.is_empty() || self.has_exited || remaining.is_zero() {
                 return Ok(std::mem::take(&mut self.activities));
             }
-            let mut interests = self.sockets.interests();
-            interests.extend(self.relay.interests());
-            let limit = match &self.runner {
-                Runner::Process(process) => process.interests(&mut interests),
-                Runner::Task(task) => {
-                    interests.push(task.interest());
-                    Duration::from_millis(100)
-                }
-            };
-            wait_for(&mut interests, remaining.min(limit))?;
+            self.wait(remaining)?;
         }
+    }
+
+    /// Waits up to `timeout` for a reason to call [`Instance::is_idle`] again: the program has sent
+    /// something, or its supervisor has seen a thread begin to wait. Returns whether it was the
+    /// latter. Not every wait is seen, and the thread may take a moment to fall asleep.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the system cannot wait.
+    pub fn wait(&self, timeout: Duration) -> Result<bool, ProgramError> {
+        let mut interests = self.sockets.interests();
+        interests.extend(self.relay.interests());
+        let limit = match &self.runner {
+            Runner::Process(process) => process.interests(&mut interests),
+            Runner::Task(task) => {
+                interests.push(task.interest());
+                Duration::from_millis(100)
+            }
+        };
+        let bell = self.supervisor().map(Supervisor::bell);
+        interests.extend(bell.map(|bell| PollFd::from_borrowed_fd(bell, PollFlags::IN)));
+        wait_for(&mut interests, timeout.min(limit))?;
+        let has_rung = interests
+            .last()
+            .is_some_and(|bell| !bell.revents().is_empty());
+        let supervisor = self.supervisor().filter(|_| has_rung);
+        Ok(supervisor.inspect(|s| s.reset_bell()).is_some())
     }
 
     /// Returns whether the program can continue only on input or on a timer: every thread of it
     /// and its descendants is asleep, no bytes are in transit, and [`Instance::poll`] has nothing
     /// to return. A program whose exit has been returned is idle.
     ///
-    /// Does not wait. After `false`, call `poll` with a short timeout and ask again. A program that
-    /// is in a plain sleep or has left bytes unread is idle only after 10 ms without change.
+    /// Does not wait. After `false`, call `poll` or [`Instance::wait`] with a short timeout and ask
+    /// again. Without virtual time, a program that is in a plain sleep or has left bytes unread is
+    /// idle only after 10 ms without change.
     ///
     /// # Errors
     ///
@@ -385,37 +406,33 @@ impl Instance {
     }
 
     fn is_asleep(&mut self) -> bool {
-        // The second attempt is for when the first one finds new processes.
-        for _ in 0..2 {
-            let Some(first) = Reading::take(&self.runner.threads()) else {
+        // The later attempts are for threads that turn out to have run.
+        for _ in 0..3 {
+            let held = self
+                .supervisor()
+                .map_or(Vec::new(), Supervisor::held_threads);
+            if !self.detector.read_active(&held) {
+                return false;
+            }
+            // Everything that is checked between the readings holds while all threads sleep.
+            let Some(threads) = self.runner.threads() else {
                 return false;
             };
-            // Everything that is checked between the readings holds while all threads sleep.
-            let mut grace = match self.sockets.backlog() {
-                Backlog::Empty => Duration::ZERO,
-                // The reader may be waiting for its turn.
-                Backlog::Unread if self.has_held_threads() => Duration::ZERO,
-                Backlog::Unread => SHORT_GRACE,
-                Backlog::InTransit => return false,
-            };
-            match &mut self.runner {
-                Runner::Process(process) => {
-                    if process.tree.refresh() {
-                        continue;
-                    }
-                }
+            let grace = match (self.sockets.backlog(), &self.runner) {
+                (Backlog::InTransit, _) => return false,
                 // It may be waiting for a lock that a thread outside the task holds.
-                Runner::Task(task) if !task.is_parked() => grace = LONG_GRACE,
-                Runner::Task(_) => {}
+                (_, Runner::Task(task)) if !task.is_parked() => LONG_GRACE,
+                // The reader may be about to wake up, unless it waits for its turn or a virtual timer.
+                (Backlog::Unread, _) if !self.has_virtual_time && held.is_empty() => SHORT_GRACE,
+                _ => Duration::ZERO,
+            };
+            match self.detector.read_all(&threads) {
+                Change::None => return self.detector.confirm(grace),
+                Change::Ran => {}
+                Change::Awake => return false,
             }
-            let threads = self.runner.threads();
-            return !threads.is_empty() && self.detector.confirm(first, &threads, grace);
         }
         false
-    }
-
-    fn has_held_threads(&self) -> bool {
-        (self.supervisor()).is_some_and(|supervisor| !supervisor.held_threads().is_empty())
     }
 
     fn is_quiet(&self) -> bool {

@@ -10,8 +10,9 @@
 //! On Linux, [`Instance::is_idle`] reads the scheduler state of every thread of the program twice.
 //! If all threads sleep and none was scheduled in between, then there was an instant at which all
 //! of them slept, and only a timer or input can wake one. Between the two readings it asks the
-//! kernel whether any bytes are still in transit. Other systems wait for a quiet period instead;
-//! see [`has_exact_idle_detection`].
+//! kernel whether any bytes are still in transit. A supervisor knows the threads of its program and
+//! says when one begins to wait; otherwise they are found in `/proc`, by polling. Other systems
+//! wait for a quiet period instead; see [`has_exact_idle_detection`].
 //!
 //! The threads of a supervised Python or Ruby program take turns. Whenever the others sleep,
 //! [`Instance::is_idle`] lets the next one run, so such a program advances only while it is called.

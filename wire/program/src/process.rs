@@ -149,18 +149,24 @@ impl Process {
         }
     }
 
-    /// Returns the threads that must all sleep for the program to be idle. A parent learns of the
-    /// exit of its child only through the tracer.
-    pub(crate) fn threads(&self) -> Vec<ThreadId> {
-        let mut threads = self.tree.threads();
-        let supervisor = self.supervisor().filter(|_| !threads.is_empty());
-        let held = supervisor.map(Supervisor::held_threads).unwrap_or_default();
-        threads.retain(|thread| !held.contains(&thread.tid));
-        threads.extend(supervisor.map(|supervisor| ThreadId {
-            pid: std::process::id().cast_signed(),
-            tid: supervisor.tracer_id(),
-        }));
-        threads
+    /// Returns the threads that must all sleep for the program to be idle, or `None` while they are
+    /// changing.
+    pub(crate) fn threads(&mut self) -> Option<Vec<ThreadId>> {
+        if let Some(supervisor) = self.supervisor() {
+            let threads = supervisor.free_threads()?.into_iter();
+            return Some(threads.map(|(pid, tid)| ThreadId { pid, tid }).collect());
+        }
+        // The second attempt is for when the first one finds new processes.
+        let is_stable = !self.tree.refresh() || !self.tree.refresh();
+        Some(self.tree.threads()).filter(|threads| is_stable && !threads.is_empty())
+    }
+
+    /// Returns whether every process has exited. The leader must have been reaped.
+    fn have_all_exited(&mut self) -> bool {
+        match self.supervisor() {
+            Some(supervisor) => supervisor.has_ended(),
+            None => self.tree.has_ended(),
+        }
     }
 
     fn fork(
@@ -262,7 +268,7 @@ impl Process {
         if !self.has_ended {
             match exit {
                 // A launcher may leave the real work to a background process.
-                Some(Exit::Success) if self.tree.has_ended() => {}
+                Some(Exit::Success) if self.have_all_exited() => {}
                 Some(Exit::Status(_) | Exit::Failure(_)) => self.tree.kill(),
                 _ => return Ok(None),
             }

@@ -1,7 +1,8 @@
 //! Reads the state of processes and threads from Linux's `/proc`. See proc(5).
 
 use std::fs::{self, File};
-use std::io::Read;
+use std::io::{self, ErrorKind, Read};
+use std::os::unix::fs::FileExt;
 use std::sync::{OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use std::time::Duration;
 const EXEC_RETRIES: u32 = 1_000;
 
 /// Identifies a thread by its process ID and thread ID.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ThreadId {
     pub(crate) pid: i32,
     pub(crate) tid: i32,
@@ -23,14 +24,20 @@ pub(crate) enum Wait {
     Event,
     /// Only for time to pass.
     Timer,
+    /// In `flock`, or in `fcntl`, which sleeps only for a lock.
+    FileLock,
     /// Unknown. The kernel marks a thread as sleeping before it checks the wake-up condition for
     /// the last time, so the thread may have been preempted there and still be runnable.
     Unconfirmed,
 }
 
 impl ThreadId {
+    fn path(self, file: &str) -> String {
+        format!("/proc/{}/task/{}/{file}", self.pid, self.tid)
+    }
+
     fn read(self, file: &str) -> Option<String> {
-        read(&format!("/proc/{}/task/{}/{file}", self.pid, self.tid))
+        read(&self.path(file))
     }
 
     /// Returns the thread's name, which a new thread inherits from its creator.
@@ -38,34 +45,26 @@ impl ThreadId {
         Some(self.read("comm")?.trim_end().to_owned())
     }
 
-    /// Returns the number of context switches so far, or `None` unless the thread is asleep.
-    pub(crate) fn switches_if_asleep(self) -> Option<u64> {
-        let status = self.read("status")?;
-        let (_, state) = status.split_once("\nState:\t")?;
-        // A main thread that has exited stays a zombie until the other threads have exited.
-        if !state.starts_with(['S', 'Z']) {
-            return None;
+    /// Returns where the thread waits according to its system call, if that can be read. The kernel
+    /// gives the call only once the thread has left its run queue. Unlike `wchan`, this also works
+    /// for a thread that a busy processor keeps in the queue for a while after it has blocked.
+    #[cfg(target_os = "linux")]
+    fn wait_in_call(self) -> Option<Wait> {
+        use nix::libc;
+        match self.read("syscall")?.split_whitespace().next()?.parse() {
+            Ok(libc::SYS_flock | libc::SYS_fcntl) => Some(Wait::FileLock),
+            Ok(libc::SYS_nanosleep | libc::SYS_clock_nanosleep) => Some(Wait::Timer),
+            Ok(libc::SYS_restart_syscall) => None,
+            Ok(_) => Some(Wait::Event),
+            Err(_) => Some(Wait::Unconfirmed),
         }
-        let mut counters = status.lines().rev().filter_map(|line| {
-            let (name, count) = line.split_once(":\t")?;
-            name.ends_with("_ctxt_switches").then_some(count)
-        });
-        let mut next = || counters.next()?.parse::<u64>().ok();
-        Some(next()? + next()?)
-    }
-
-    /// Returns whether the thread sleeps in `flock`, or in `fcntl`, which sleeps only for a lock.
-    pub(crate) fn awaits_file_lock(self) -> bool {
-        #[cfg(target_os = "linux")]
-        let calls = [nix::libc::SYS_flock, nix::libc::SYS_fcntl];
-        #[cfg(not(target_os = "linux"))]
-        let calls: [i64; 0] = [];
-        let text = self.read("syscall").unwrap_or_default();
-        let number = text.split(' ').next().and_then(|word| word.parse().ok());
-        number.is_some_and(|number| calls.contains(&number))
     }
 
     pub(crate) fn wait(self) -> Wait {
+        #[cfg(target_os = "linux")]
+        if let Some(wait) = self.wait_in_call() {
+            return wait;
+        }
         if !has_wait_channels() {
             return Wait::Event;
         }
@@ -74,6 +73,56 @@ impl ThreadId {
             Some(function) if function.contains("nanosleep") => Wait::Timer,
             Some(_) => Wait::Event,
         }
+    }
+}
+
+/// The file `status` of a thread, which may stay open between readings.
+#[derive(Debug)]
+pub(crate) struct Status {
+    thread: ThreadId,
+    file: Option<File>,
+}
+
+impl Status {
+    pub(crate) fn new(thread: ThreadId, keeps_file: bool) -> Status {
+        let file = keeps_file.then(|| File::open(thread.path("status")).ok());
+        Status {
+            thread,
+            file: file.flatten(),
+        }
+    }
+
+    /// Returns the number of context switches so far, or `None` unless the thread is asleep. Fails
+    /// if it has exited.
+    pub(crate) fn switches_if_asleep(&self) -> io::Result<Option<u64>> {
+        let mut buffer = [0; 4096];
+        let length = match &self.file {
+            Some(file) => file.read_at(&mut buffer, 0)?,
+            None => buffer.len(),
+        };
+        let status = match length < buffer.len() {
+            true => String::from_utf8_lossy(&buffer[..length]),
+            false => self
+                .thread
+                .read("status")
+                .ok_or(ErrorKind::NotFound)?
+                .into(),
+        };
+        let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
+        match field("State:\t").and_then(|state| state.chars().next()) {
+            Some('S') => {}
+            // A main thread that has exited stays a zombie until the other threads have exited.
+            Some('Z') if self.thread.tid == self.thread.pid && field("Threads:\t") != Some("1") => {
+            }
+            Some('Z' | 'X') | None => return Err(ErrorKind::NotFound.into()),
+            Some(_) => return Ok(None),
+        }
+        let mut counters = status.lines().rev().filter_map(|line| {
+            let (name, count) = line.split_once(":\t")?;
+            name.ends_with("_ctxt_switches").then_some(count)
+        });
+        let mut next = || counters.next()?.parse::<u64>().ok();
+        Ok(next().zip(next()).map(|(first, second)| first + second))
     }
 }
 

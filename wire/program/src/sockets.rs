@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::SockRef;
 
 use crate::peer::Diagnostics;
@@ -210,6 +210,11 @@ impl Sockets {
 
     /// Accepts, writes and reads what it can. Returns whether there was any traffic.
     pub(crate) fn transfer(&mut self, activities: &mut Vec<Activity>) -> io::Result<bool> {
+        // Usually there is nothing to do, which one call shows for all sockets.
+        let mut interests = self.interests();
+        if poll(&mut interests, Some(&Timespec::default())).is_ok_and(|count| count == 0) {
+            return Ok(false);
+        }
         let mut has_traffic = self.accept(activities)?;
         self.connections.retain(|&id, connection| {
             has_traffic |= connection.flush();

@@ -7,7 +7,6 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
 use std::hash::{Hash, Hasher};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,7 +123,7 @@ type CallForm = (String, Arc<str>);
 #[derive(Default)]
 pub(super) struct Exchanges {
     /// The responses by the form and the identity of the call, or `None` where there was none.
-    known: HashMap<(CallForm, Identity), Option<Rc<Exchange>>>,
+    known: HashMap<(CallForm, Identity), Option<Arc<Exchange>>>,
     /// The `GET` requests that got the same response twice, with that response.
     stable: Vec<(Arc<Call>, CallResponse)>,
 }
@@ -163,7 +162,7 @@ impl Exchanges {
 #[derive(Default)]
 pub(super) struct Calls {
     /// Those that it has not performed yet, with their responses.
-    waiting: Vec<(RecordedCall, Rc<Exchange>)>,
+    waiting: Vec<(RecordedCall, Arc<Exchange>)>,
     /// How many of each form it has made.
     counts: BTreeMap<(String, Arc<str>), usize>,
 }
@@ -224,7 +223,7 @@ impl Calls {
 
 impl Recording {
     /// Returns the response to a call, asking the service if it is new.
-    fn exchange(&mut self, call: &RecordedCall, identity: Identity) -> Option<Rc<Exchange>> {
+    fn exchange(&mut self, call: &RecordedCall, identity: Identity) -> Option<Arc<Exchange>> {
         let key = (call.form(), identity);
         if let Some(known) = self.exchanges.known.get(&key) {
             return known.clone();
@@ -234,7 +233,7 @@ impl Recording {
         let exchange = sent
             .inspect_err(|stop| self.cut_off(stop))
             .ok()
-            .map(Rc::new);
+            .map(Arc::new);
         self.exchanges.known.insert(key, exchange.clone());
         exchange
     }

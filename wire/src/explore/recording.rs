@@ -8,6 +8,7 @@
 //! differ in more than symbols can express, the trie branches by instance; see [`Sharing`]. Where
 //! the program reads its wall clock, it branches by the time.
 
+mod pair;
 mod repetition;
 mod survey;
 
@@ -16,7 +17,6 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
@@ -49,9 +49,6 @@ const STEPS_MAX: usize = 20_000;
 /// The node before the start of the program. Its step is empty.
 pub(super) const ROOT: NodeId = 0;
 
-/// A pause that makes the readings of a millisecond clock before and after it differ.
-const CLOCK_GAP: Duration = Duration::from_micros(1_100);
-
 /// The index of a node in a [`Recording`].
 pub(super) type NodeId = usize;
 
@@ -69,7 +66,7 @@ pub(super) enum Input {
     /// The arrival of the HTTP request with this title.
     Request(Arc<str>),
     /// The response to the call with this number.
-    Response(usize, Rc<Exchange>),
+    Response(usize, Arc<Exchange>),
 }
 
 /// The program's behavior after one history.
@@ -344,13 +341,6 @@ impl Recording {
         )
     }
 
-    /// Makes the readings of the real clock before and after the call differ.
-    fn separate_readings(&self) {
-        if !self.has_virtual_time() {
-            thread::sleep(CLOCK_GAP);
-        }
-    }
-
     /// Runs a pair for the step that follows `node`.
     fn record(
         &mut self,
@@ -363,12 +353,7 @@ impl Recording {
         self.companion = self.next_companion();
         if node == ROOT {
             self.runs += 2;
-            let mut first = self.start(0, time, sharing)?;
-            let behavior = first.settle(&self.limits)?;
-            self.separate_readings();
-            let mut second = self.start(1, time, sharing)?;
-            let behaviors = [behavior, second.settle(&self.limits)?];
-            let mut pair = [first, second];
+            let (mut pair, behaviors) = self.start_pair(time, sharing)?;
             return Ok((compare(&mut pair, behaviors)?, pair));
         }
         let path = &self.path_to(node)[1..];
@@ -388,31 +373,8 @@ impl Recording {
             }
             None => self.repeat(path, sharing)?,
         };
-        let mut advance = |side: usize| {
-            self.separate_readings();
-            self.deliver(&mut pair[side], input, time)
-        };
-        let behaviors = [advance(0)?, advance(1)?];
+        let behaviors = self.advance(&mut pair, input, time)?;
         Ok((compare(&mut pair, behaviors)?, pair))
-    }
-
-    /// Gives a run an input at `time`, and returns its reaction.
-    fn deliver(&self, run: &mut Run, input: &Input, time: i64) -> Result<Behavior, Stop> {
-        let concrete = |run: &Run, reply: &ClientReply| {
-            reply.map_tokens(&mut |token| run.bindings.value_of(token))
-        };
-        if *input != Input::Start {
-            run.set_time(time);
-        }
-        match input {
-            Input::Start => {}
-            Input::Timer => return run.wake(&self.limits, self.supervision.idle_after),
-            Input::Notification(session, reply) => run.notify(*session, &concrete(run, reply)),
-            Input::Reply(session, reply) => run.reply(*session, &concrete(run, reply)),
-            Input::Request(title) => run.send_request(title),
-            Input::Response(number, exchange) => run.respond(*number, exchange),
-        }
-        run.settle(&self.limits)
     }
 
     /// Returns the nodes from the root to `node`.
@@ -426,28 +388,6 @@ impl Recording {
     fn recorded(&self, node: NodeId) -> &Step {
         let step = self.nodes[node].step.as_deref();
         step.expect("a history that was cut off has no children")
-    }
-
-    /// Starts a new pair and leads it along `path`, checking that it behaves as recorded.
-    fn repeat(&self, path: &[NodeId], sharing: Sharing) -> Result<[Run; 2], Stop> {
-        let start = |side| self.start(side, self.nodes[path[0]].time, sharing);
-        let mut pair = [start(0)?, start(1)?];
-        for id in path {
-            let (node, step) = (&self.nodes[*id], self.recorded(*id));
-            let (_, input) = node.parent.as_ref().expect("only the root has no parent");
-            if !step.readings.is_empty() {
-                self.separate_readings();
-            }
-            for run in &mut pair {
-                let behavior = self.deliver(run, input, node.time)?;
-                check_repetition(run, &behavior, step).inspect_err(|_| {
-                    if node.sharing == Sharing::All && matches!(sharing, Sharing::Concrete(_)) {
-                        self.is_sharing_refuted.set(true);
-                    }
-                })?;
-            }
-        }
-        Ok(pair)
     }
 
     /// Fails if the history appears to be endless.

@@ -29,7 +29,7 @@ use super::{ProgramLimits, Stop, listens};
 use crate::{ClientConnection, Demand, Greeting};
 
 /// The shortest and the longest pause between two checks for idleness.
-const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(100), Duration::from_millis(5));
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
 
 /// How much longer than its timeout a program may compute, for example to start on a busy machine.
 const BUSY_FACTOR: u32 = 6;
@@ -164,7 +164,7 @@ impl Run {
     /// Returns whether the program has acted on its own since it became idle, as it does when a
     /// timeout expires.
     pub(super) fn has_moved_on(&mut self) -> bool {
-        !matches!(self.receive(Duration::ZERO), Ok(false))
+        !matches!(self.receive(), Ok(false))
     }
 
     /// Queues the reply to the outstanding request of a session.
@@ -230,7 +230,7 @@ impl Run {
                 return Err((self.instance.server_state()).map_or(Stop::Hangs, Stop::ServerHangs));
             }
             let is_idle = self.exit.is_some() || self.instance.is_idle()?;
-            if self.receive(Duration::ZERO)? || (is_idle && self.answer_one()?) {
+            if self.receive()? || (is_idle && self.answer_one()?) {
                 interval = POLL_INTERVALS.0;
                 continue;
             }
@@ -252,8 +252,10 @@ impl Run {
                 break;
             }
             let before = Instant::now();
-            self.receive(interval)?;
-            interval = (interval * 2).min(POLL_INTERVALS.1);
+            interval = match self.instance.wait(interval)? {
+                true => POLL_INTERVALS.0,
+                false => (interval * 2).min(POLL_INTERVALS.1),
+            };
             if is_idle {
                 slept += before.elapsed();
             }
@@ -304,12 +306,12 @@ impl Run {
         stops
     }
 
-    /// Buffers what the program has sent. Returns whether anything happened within `timeout`.
-    fn receive(&mut self, timeout: Duration) -> Result<bool, Stop> {
+    /// Buffers what the program has sent. Returns whether anything has happened.
+    fn receive(&mut self) -> Result<bool, Stop> {
         if self.exit.is_some() {
             return Ok(false);
         }
-        let activities = self.instance.poll(timeout)?;
+        let activities = self.instance.poll(Duration::ZERO)?;
         let calls = self.instance.take_calls();
         let has_activity = !activities.is_empty() || !calls.is_empty();
         self.new_calls.extend(calls);

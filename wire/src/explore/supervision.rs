@@ -1,8 +1,7 @@
 //! States the assumptions under which a supervised program was explored.
 
-use std::cell::RefCell;
 use std::collections::BTreeSet;
-use std::rc::Rc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rowlock_explorer::Cutoff;
 use rowlock_model::note::{Note, Setting};
@@ -13,7 +12,7 @@ use super::recording::{Recording, Sharing};
 
 /// The use of the network by all runs of a program that Rowlock has denied or not scheduled.
 #[derive(Clone, Default)]
-pub(super) struct Denials(Rc<RefCell<NetworkLog>>);
+pub(super) struct Denials(Arc<Mutex<NetworkLog>>);
 
 #[derive(Default)]
 struct NetworkLog {
@@ -24,8 +23,12 @@ struct NetworkLog {
 }
 
 impl Denials {
+    fn log(&self) -> MutexGuard<'_, NetworkLog> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     pub(super) fn record(&self, instance: &Instance) {
-        let mut log = self.0.borrow_mut();
+        let mut log = self.log();
         let all = log.denial.take().into_iter().chain(instance.denials());
         log.denial = all.min_by_key(|denial| !denial.is_connection());
         log.unscheduled.extend(instance.unscheduled_services());
@@ -34,7 +37,7 @@ impl Denials {
     /// Returns why the search is incomplete, given the reason that the recording shows. A denied
     /// connection or an unscheduled service comes first, because it is the likely cause of that.
     pub(super) fn explain(&self, name: &str, cutoff: Option<Cutoff>) -> Option<Cutoff> {
-        let log = self.0.borrow();
+        let log = self.log();
         if let Some(denial) = log.denial.as_ref().filter(|denial| denial.is_connection()) {
             return Some(describe_denial(name, denial));
         }
@@ -55,7 +58,7 @@ impl Denials {
 
     /// Returns a note if the program was denied access to the network.
     pub(super) fn note(&self, name: &str) -> Option<Note> {
-        let denial = self.0.borrow().denial.clone()?;
+        let denial = self.log().denial.clone()?;
         Some(advise(&format!("`{name}` {denial}; "), &denial))
     }
 }

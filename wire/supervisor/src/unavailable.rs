@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
@@ -33,7 +34,19 @@ impl Supervisor {
         match self.0 {}
     }
 
-    pub fn tracer_id(&self) -> i32 {
+    pub fn free_threads(&self) -> Option<Vec<(i32, i32)>> {
+        match self.0 {}
+    }
+
+    pub fn has_ended(&self) -> bool {
+        match self.0 {}
+    }
+
+    pub fn bell(&self) -> BorrowedFd<'_> {
+        match self.0 {}
+    }
+
+    pub fn reset_bell(&self) {
         match self.0 {}
     }
 

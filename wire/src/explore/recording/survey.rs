@@ -299,7 +299,7 @@ impl Recording {
         for (at, id) in survey.path.iter().enumerate() {
             let node = &self.nodes[*id];
             let (_, input) = node.parent.as_ref().expect("only the root has no parent");
-            let behavior = match self.deliver(&mut run, input, node.time) {
+            let behavior = match self.driver().deliver(&mut run, input, node.time) {
                 Ok(behavior) => behavior,
                 Err(stop @ (Stop::Limit(_) | Stop::Failed(_))) => return Err(stop),
                 // A search with this seed reports the cause.

@@ -17,6 +17,7 @@ mod tracer;
 mod turns;
 
 use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::process::{Command, ExitStatus};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use nix::libc;
 use nix::unistd::{Pid, gettid};
+use rustix::event::{EventfdFlags, eventfd};
 
 use self::tracer::State;
 use crate::{Config, NetworkUse, sys};
@@ -38,6 +40,7 @@ pub struct Supervisor {
     leader: Pid,
     tracer_id: Pid,
     state: Arc<Mutex<State>>,
+    bell: Arc<OwnedFd>,
     tracer: Option<JoinHandle<()>>,
 }
 
@@ -99,12 +102,15 @@ impl Supervisor {
     ) -> io::Result<Supervisor> {
         let state = Arc::new(Mutex::new(State::new(config)));
         let shared = Arc::clone(&state);
+        let flags = EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK;
+        let bell = Arc::new(eventfd(0, flags)?);
+        let shared_bell = Arc::clone(&bell);
         let (send_leader, leader) = mpsc::channel();
         let trace = move || {
             // This consumes the command, which holds the program's ends of its pipes.
             let leader = begin(&mut lock(&shared));
             let _ = send_leader.send((leader, gettid()));
-            tracer::run(&shared);
+            tracer::run(&shared, &shared_bell);
         };
         let tracer = thread::Builder::new().name("tracer".into()).spawn(trace)?;
         let (leader, tracer_id) = leader.recv().map_err(io::Error::other)?;
@@ -112,6 +118,7 @@ impl Supervisor {
             leader: leader?,
             tracer_id,
             state,
+            bell,
             tracer: Some(tracer),
         })
     }
@@ -121,9 +128,35 @@ impl Supervisor {
         self.leader.as_raw()
     }
 
-    /// Returns the ID of the thread that serves the program. While it runs, the program is not idle.
-    pub fn tracer_id(&self) -> i32 {
-        self.tracer_id.as_raw()
+    /// Returns the real IDs of the process and the thread for each thread that is not
+    /// [held](Self::held_threads). While these sleep, the supervisor has nothing to do either.
+    /// Returns `None` while a turn is being passed, and once the program has ended.
+    pub fn free_threads(&self) -> Option<Vec<(i32, i32)>> {
+        let state = lock(&self.state);
+        if state.turn.is_over {
+            // The signal is lost if it arrives just before the tracer begins to wait.
+            sys::wake_tracer(self.tracer_id);
+            return None;
+        }
+        let free = state.threads.iter().filter(|(_, thread)| !thread.is_held());
+        let ids = free.map(|(tid, thread)| (thread.process.as_raw(), tid.as_raw()));
+        (!state.threads.is_empty()).then(|| ids.collect())
+    }
+
+    /// Returns whether all processes of the program have exited.
+    pub fn has_ended(&self) -> bool {
+        lock(&self.state).threads.is_empty()
+    }
+
+    /// Returns a descriptor that becomes readable when a thread begins a timed wait, is held or
+    /// exits, until [`reset_bell`](Self::reset_bell) is called.
+    pub fn bell(&self) -> BorrowedFd<'_> {
+        self.bell.as_fd()
+    }
+
+    /// Makes the [`bell`](Self::bell) unreadable.
+    pub fn reset_bell(&self) {
+        let _ = rustix::io::read(&self.bell, &mut [0; 8]);
     }
 
     /// Returns the real IDs of the threads that are stopped until it is their turn. In a virtual

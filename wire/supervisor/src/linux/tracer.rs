@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, PipeReader};
+use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
@@ -126,16 +127,36 @@ pub(super) struct State {
     is_killed: bool,
 }
 
-/// Serves the tracees of the calling thread until none is left.
-pub(super) fn run(state: &Mutex<State>) {
+impl Thread {
+    pub(super) fn is_held(&self) -> bool {
+        matches!(self.scheduling, Scheduling::Held(_))
+    }
+
+    fn is_waiting(&self) -> bool {
+        self.is_held() || matches!(self.pending, Some((_, OnExit::EndWait(_))))
+    }
+}
+
+/// Serves the tracees of the calling thread until none is left. Rings `bell` whenever the program may
+/// have become idle.
+pub(super) fn run(state: &Mutex<State>, bell: &OwnedFd) {
     sys::accept_wakeups();
     loop {
-        match sys::wait_for_tracee() {
-            Ok((tid, status)) => lock(state).handle(tid, status),
-            Err(Errno::EINTR) => {}
+        let stop = sys::wait_for_tracee();
+        let mut state = lock(state);
+        let has_paused = match stop {
+            Ok((tid, status)) => {
+                state.handle(tid, status);
+                state.threads.get(&tid).is_none_or(Thread::is_waiting)
+            }
+            Err(Errno::EINTR) => false,
             Err(_) => return,
+        };
+        state.pass_turn();
+        drop(state);
+        if has_paused {
+            let _ = rustix::io::write(bell, &1_u64.to_ne_bytes());
         }
-        lock(state).pass_turn();
     }
 }
 

@@ -1,0 +1,159 @@
+//! Advances the two runs of a pair, at the same time where they cannot disturb each other.
+
+use std::panic::resume_unwind;
+use std::thread;
+use std::time::Duration;
+
+use rowlock_engine::protocol::ClientReply;
+
+use super::{Input, NodeId, Recording, Sharing, Step, check_repetition};
+use crate::explore::run::{Behavior, Run};
+use crate::explore::tokens::Tokens;
+use crate::explore::{ProgramLimits, Stop};
+
+/// A pause that makes the readings of a millisecond clock before and after it differ.
+const CLOCK_GAP: Duration = Duration::from_micros(1_100);
+
+/// The stack of the thread for the second run, which is as large as that of a main thread.
+const STACK_BYTES: usize = 8 << 20;
+
+/// The settings that any thread needs to advance a run.
+#[derive(Clone, Copy)]
+pub(super) struct Driver<'a> {
+    limits: &'a ProgramLimits,
+    idle_after: Duration,
+}
+
+impl Driver<'_> {
+    /// Gives a run an input at `time`, and returns its reaction.
+    pub(super) fn deliver(self, run: &mut Run, input: &Input, time: i64) -> Result<Behavior, Stop> {
+        let concrete = |run: &Run, reply: &ClientReply| {
+            reply.map_tokens(&mut |token| run.bindings.value_of(token))
+        };
+        if *input != Input::Start {
+            run.set_time(time);
+        }
+        match input {
+            Input::Start => {}
+            Input::Timer => return run.wake(self.limits, self.idle_after),
+            Input::Notification(session, reply) => run.notify(*session, &concrete(run, reply)),
+            Input::Reply(session, reply) => run.reply(*session, &concrete(run, reply)),
+            Input::Request(title) => run.send_request(title),
+            Input::Response(number, exchange) => run.respond(*number, exchange),
+        }
+        run.settle(self.limits)
+    }
+}
+
+/// Applies `work` to both runs at the same time.
+fn in_parallel<T: Send>(pair: &mut [Run; 2], work: impl Fn(&mut Run) -> T + Sync) -> [T; 2] {
+    let [first, second] = pair;
+    let (ours, theirs) = thread::scope(|scope| {
+        let builder = thread::Builder::new().stack_size(STACK_BYTES);
+        let other = builder.spawn_scoped(scope, || work(second));
+        (work(first), other.map(|other| other.join()))
+    });
+    match theirs {
+        Ok(result) => [ours, result.unwrap_or_else(|panic| resume_unwind(panic))],
+        Err(_) => [ours, work(second)],
+    }
+}
+
+impl Recording {
+    pub(super) fn driver(&self) -> Driver<'_> {
+        Driver {
+            limits: &self.limits,
+            idle_after: self.supervision.idle_after,
+        }
+    }
+
+    /// Returns whether the runs of a pair may advance at the same time. Readings of a real clock
+    /// must be apart, and the runs must not meet in a service.
+    fn is_parallel(&self) -> bool {
+        self.has_virtual_time() && !self.supervision.allows_network && !self.program.has_services()
+    }
+
+    /// Makes the readings of the real clock before and after the call differ.
+    fn separate_readings(&self) {
+        if !self.has_virtual_time() {
+            thread::sleep(CLOCK_GAP);
+        }
+    }
+
+    /// Starts a pair, and returns it with its first behaviors.
+    pub(super) fn start_pair(
+        &self,
+        time: i64,
+        sharing: Sharing,
+    ) -> Result<([Run; 2], [Behavior; 2]), Stop> {
+        let mut first = self.start(0, time, sharing)?;
+        if self.is_parallel() {
+            let mut pair = [first, self.start(1, time, sharing)?];
+            let behaviors = self.advance(&mut pair, &Input::Start, time)?;
+            return Ok((pair, behaviors));
+        }
+        let behavior = first.settle(&self.limits)?;
+        self.separate_readings();
+        let mut second = self.start(1, time, sharing)?;
+        let behaviors = [behavior, second.settle(&self.limits)?];
+        Ok(([first, second], behaviors))
+    }
+
+    /// Gives both runs an input at `time`, and returns their reactions.
+    pub(super) fn advance(
+        &self,
+        pair: &mut [Run; 2],
+        input: &Input,
+        time: i64,
+    ) -> Result<[Behavior; 2], Stop> {
+        let driver = self.driver();
+        if self.is_parallel() {
+            let [first, second] = in_parallel(pair, |run| driver.deliver(run, input, time));
+            return Ok([first?, second?]);
+        }
+        let mut advance = |side: usize| {
+            self.separate_readings();
+            driver.deliver(&mut pair[side], input, time)
+        };
+        Ok([advance(0)?, advance(1)?])
+    }
+
+    /// Starts a new pair and leads it along `path`, checking that it behaves as recorded.
+    pub(super) fn repeat(&self, path: &[NodeId], sharing: Sharing) -> Result<[Run; 2], Stop> {
+        let start = |side| self.start(side, self.nodes[path[0]].time, sharing);
+        let mut pair = [start(0)?, start(1)?];
+        let edge = |id: &NodeId| {
+            let node = &self.nodes[*id];
+            let (_, input) = node.parent.as_ref().expect("only the root has no parent");
+            (input, node.time, self.recorded(*id))
+        };
+        let steps: Vec<(&Input, i64, &Step)> = path.iter().map(edge).collect();
+        let driver = self.driver();
+        let take = |run: &mut Run, at: usize| {
+            let (input, time, step) = steps[at];
+            let behavior = driver.deliver(run, input, time);
+            let checked = behavior.and_then(|behavior| check_repetition(run, &behavior, step));
+            checked.map_err(|stop| (at, stop))
+        };
+        let failure = if self.is_parallel() {
+            let follow = |run: &mut Run| (0..steps.len()).try_for_each(|at| take(run, at)).err();
+            let failures = in_parallel(&mut pair, follow).into_iter().flatten();
+            failures.min_by_key(|(at, _)| *at)
+        } else {
+            (0..steps.len()).find_map(|at| {
+                if !steps[at].2.readings.is_empty() {
+                    self.separate_readings();
+                }
+                pair.iter_mut().find_map(|run| take(run, at).err())
+            })
+        };
+        let Some((at, stop)) = failure else {
+            return Ok(pair);
+        };
+        let was_shared = self.nodes[path[at]].sharing == Sharing::All;
+        if was_shared && matches!((&stop, sharing), (Stop::Differs(..), Sharing::Concrete(_))) {
+            self.is_sharing_refuted.set(true);
+        }
+        Err(stop)
+    }
+}
