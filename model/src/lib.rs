@@ -17,6 +17,7 @@
 //! * [`client_action`] describes the steps that send no SQL, such as waiting for a notification.
 //! * [`plan`] describes the alternative query plans of a statement.
 //! * [`preemption`] names the points inside a statement at which other sessions can run.
+//! * [`comparisons`] records the outcomes of comparisons, from which the explorer learns deadlines.
 //! * [`inspection`] describes the rows and locks of a server for display.
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
@@ -31,6 +32,7 @@
 //! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.
 
 pub mod client_action;
+pub mod comparisons;
 pub mod dialect;
 pub mod error;
 pub mod guarantee;

@@ -103,6 +103,7 @@ impl Scope {
         clauses.push(self.faults());
         if bounds.clock > 0 {
             clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
+            clauses.push("clock stops around deadlines".to_owned());
         }
         let has_faults = bounds.crashes + bounds.kills + bounds.losses + bounds.cancels > 0;
         let uncompared = match (has_faults, bounds.clock > 0) {

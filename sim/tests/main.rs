@@ -5,6 +5,7 @@
 mod anomalies_innodb;
 mod anomalies_sqlite;
 mod binder;
+mod clock;
 mod dumps;
 mod explore_faults;
 mod explore_innodb;

@@ -116,14 +116,16 @@ impl Expr {
         }
         let order = compare(&l, &r)
             .ok_or_else(|| self.error(format!("`{l}` and `{r}` cannot be compared")))?;
-        Ok(Value::Bool(match operator {
+        let holds = |order: Ordering| match operator {
             Operator::Equal => order == Ordering::Equal,
             Operator::NotEqual => order != Ordering::Equal,
             Operator::Less => order == Ordering::Less,
             Operator::LessOrEqual => order != Ordering::Greater,
             Operator::Greater => order == Ordering::Greater,
             _ => order != Ordering::Less,
-        }))
+        };
+        rowlock_model::comparisons::record_operator(holds, order, (&l, &r));
+        Ok(Value::Bool(holds(order)))
     }
 
     fn check_overflow(&self, value: Option<i64>) -> Result<Value, EvalError> {

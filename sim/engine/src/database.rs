@@ -618,6 +618,9 @@ pub trait Memoize {
 
     /// Returns the number of steps that were requested, and the number that were executed.
     fn memo_stats(&self) -> (u64, u64);
+
+    /// Calls `work` with the underlying server, which executes every step. `work` must undo them.
+    fn bypass(&mut self, work: &mut dyn FnMut(&mut BoxedEngine));
 }
 
 /// A complete simulated server. It is implemented for every type that has all six traits.

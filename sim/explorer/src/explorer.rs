@@ -541,6 +541,7 @@ impl Explorer {
                 // From here on, the server collects the alternative plans of the statements.
                 global.use_plans(&[]);
             }
+            global.config.property_queries = checks.properties.iter().map(|p| p.query).collect();
             if self.bounds.clock > 0 {
                 checks.learn_deadlines(&mut global.db);
             }
@@ -914,7 +915,16 @@ impl ActiveExploration {
     /// Replays a violating path and records it as a counterexample.
     pub(crate) fn counterexample(&mut self, path: &[Choice]) -> Result<Violation, ExploreError> {
         // The search has run this path to its end, so no limit is needed to end the replay.
-        let replayed = interrupt::suspended(|| self.global.replay(&mut self.checks, path))?;
+        let (global, checks, mut path) = (&mut self.global, &mut self.checks, path.to_vec());
+        let replayed = interrupt::suspended(|| {
+            let first = global.replay(checks, &path)?;
+            match &first.violation {
+                Some((property, _)) if global.add_slack(checks, &mut path, property) => {
+                    global.replay(checks, &path)
+                }
+                _ => Ok(first),
+            }
+        })?;
         if replayed.violation.is_none() {
             ExploreError::check_interrupt()?;
         }

@@ -53,6 +53,8 @@ pub struct UsageSummary {
     pub exposes_sessions: bool,
     /// Whether a statement uses the clock in a way from which no deadline can be derived.
     pub has_unknown_deadlines: bool,
+    /// Whether statements write a timestamp column that is sorted or indexed.
+    pub sorts_stored_times: bool,
     /// Whether statements compare with the clock, and only in whole seconds.
     pub has_whole_second_clock: bool,
     /// Whether no argument or result has looked like a time, so that no process can have related a
@@ -441,12 +443,14 @@ impl ColumnUsage {
             is_unknown,
             !is_unknown && !facts.stores_fractions && coarse > 0 && coarse == offsets().count(),
             !(facts.exchanges_times || facts.observes_timestamps || facts.observes_everything),
+            (facts.columns.values()).any(|c| c.is_timestamp && c.is_sorted && c.is_written),
         );
         let old = (
             std::mem::replace(&mut self.offset_count, new.0),
             std::mem::replace(&mut summary.has_unknown_deadlines, new.1),
             std::mem::replace(&mut summary.has_whole_second_clock, new.2),
             std::mem::replace(&mut summary.exchanges_no_times, new.3),
+            std::mem::replace(&mut summary.sorts_stored_times, new.4),
         );
         self.deadline_version += u64::from(old != new);
     }

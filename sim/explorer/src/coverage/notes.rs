@@ -83,6 +83,12 @@ impl ActiveExploration {
             }
         }
         notes.extend(self.start_time_notes().into_iter().map(Note::assumption));
+        if self.global.findings.has_skipped_deadlines {
+            notes.push(Note::assumption(
+                "a comparison with the clock changes its result again and again, and the clock \
+                 stops only at the first few of these times",
+            ));
+        }
         notes.extend(self.difference_notes());
         if self.checks.left_to_server_timer && bounds.clock > 0 {
             let note = Note::assumption(

@@ -491,4 +491,12 @@ impl Memoize for Memoized {
     fn memo_stats(&self) -> (u64, u64) {
         self.0.borrow().steps
     }
+
+    fn bypass(&mut self, work: &mut dyn FnMut(&mut BoxedEngine)) {
+        let server = self.0.get_mut();
+        work(server.catch_up());
+        if server.is_memoizing() {
+            server.check_rules();
+        }
+    }
 }

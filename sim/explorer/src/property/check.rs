@@ -249,7 +249,7 @@ impl GlobalState {
         };
         let mark = self.mark();
         self.db
-            .set_now_micros(last + crate::state::choices::JUST_AFTER_MICROS);
+            .set_now_micros(last + crate::state::stops::MARGIN_MICROS);
         let mut internals: Vec<ServerEvent> = Vec::new();
         self.db.pending(&mut internals);
         self.undo_to(mark);

@@ -40,10 +40,13 @@ impl OvertimeSearch {
         let monitors = std::mem::take(&mut global.monitors);
         let histories: Vec<usize> = global.tries.iter().map(|trie| trie.len()).collect();
         let contended = global.findings.has_contention;
+        // Such advances never run out, and bring no process closer to its end.
+        let separates = std::mem::take(&mut global.config.separates_sorted_times);
         let mark = global.mark();
         let prospect = self.search(global);
         global.undo_to(mark);
         global.findings.has_contention = contended;
+        global.config.separates_sorted_times = separates;
         global.monitors = monitors;
         let mut has_grown = false;
         for (trie, len) in global.tries.iter_mut().zip(histories) {

@@ -13,4 +13,5 @@ pub(crate) mod plans;
 pub(crate) mod random;
 pub(crate) mod replay;
 pub(crate) mod shrink;
+mod slack;
 pub(crate) mod strategy;

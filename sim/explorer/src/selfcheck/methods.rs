@@ -14,10 +14,11 @@ use super::independence::{Dependence, IndependenceChecker};
 use super::order::Walk;
 use crate::error::ExploreError;
 use crate::explorer::{ActiveExploration, Explorer};
-use crate::reduction::reduce::InjectedBug;
+use crate::reduction::reduce::{InjectedBug, Reductions};
 use crate::search::dfs::{OnProgress, StopCondition};
 use crate::search::outcomes::OutcomeSet;
 use crate::state::global::PathAbort;
+use crate::state::stops::Ticks;
 
 impl Explorer {
     /// Injects a bug into the reductions, for tests that must then fail.
@@ -52,7 +53,7 @@ impl Explorer {
     pub fn outcomes(mut self) -> Result<OutcomeSet, ExploreError> {
         // Whole final states are compared, so every column counts as read.
         self.reductions = self.reductions.without_abstraction();
-        self.collect_outcomes(None)
+        self.collect_outcomes(None, None)
     }
 
     /// Like [`outcomes`](Self::outcomes), but identifies a terminal state by the result of `query`,
@@ -61,7 +62,23 @@ impl Explorer {
     /// # Errors
     /// See [`run`](Self::run).
     pub fn outcomes_of(self, query: &str) -> Result<OutcomeSet, ExploreError> {
-        self.collect_outcomes(Some(query))
+        self.collect_outcomes(Some(query), None)
+    }
+
+    /// Like [`outcomes_of`](Self::outcomes_of), but without reductions, and with a clock that knows
+    /// no deadlines. It can advance by any number of ticks of `tick_micros`, up to a total of
+    /// `count`.
+    ///
+    /// # Errors
+    /// See [`run`](Self::run).
+    pub fn outcomes_at_every_tick(
+        mut self,
+        query: &str,
+        tick_micros: i64,
+        count: i64,
+    ) -> Result<OutcomeSet, ExploreError> {
+        self.reductions = Reductions::NONE;
+        self.collect_outcomes(Some(query), Some((tick_micros, count)))
     }
 
     /// Like [`start`](Self::start), for callers that cannot return a verdict. An early verdict
@@ -75,12 +92,21 @@ impl Explorer {
         Ok(run)
     }
 
-    fn collect_outcomes(self, query: Option<&str>) -> Result<OutcomeSet, ExploreError> {
+    fn collect_outcomes(
+        self,
+        query: Option<&str>,
+        ticks: Option<(i64, i64)>,
+    ) -> Result<OutcomeSet, ExploreError> {
         let (limits, reductions, injected_bug) =
             (self.limits.clone(), self.reductions, self.injected_bug);
         let shuffled = self.shuffled;
         let mut run = self.memoized().start_without_verdict()?;
         run.track_outcomes(query);
+        run.global.config.ticks = ticks.map(|(length_micros, count)| Ticks {
+            length_micros,
+            // The clock also ticks by microseconds.
+            end_micros: run.global.db.now_micros() + count * length_micros + length_micros / 2,
+        });
         let mut reducer = run.reducer(reductions, injected_bug);
         if let Some(reducer) = &mut reducer {
             reducer.shuffle_seed = shuffled;

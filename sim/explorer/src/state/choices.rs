@@ -4,16 +4,7 @@ use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
 use super::global::{ClientState, GlobalState, Phase};
-use super::learned::Fact;
 use super::trie::{Action, NodeId};
-
-/// The offset after a deadline at which the clock also stops, in microseconds. It is large enough
-/// that `<` and `<=` agree and that a live server can reproduce it, and small enough that nothing
-/// else becomes due.
-pub(crate) const JUST_AFTER_MICROS: i64 = 1_000;
-
-/// The length of the advance that stands in for deadlines that cannot be derived: 366 days.
-const DISTANT_MICROS: i64 = 366 * 86_400 * 1_000_000;
 
 /// Returns whether a choice makes progress. The other choices (faults, clock advances and
 /// preemptions) are optional.
@@ -61,9 +52,9 @@ impl GlobalState {
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.state.budget.clock > 0 {
             self.clock_choices(out);
-            // With nothing left to do or to wake up, it would only put off the end of the run.
-            if work || GlobalState::may_advance(&out[start..]) {
-                self.distant_clock_choice(out);
+            // With nothing left to do, it would only put off the end of the run.
+            if work && self.config.ticks.is_none() {
+                self.separating_choice(start, out);
             }
         } else if !self.state.timers.is_empty() {
             self.sleep_choices(work, out);
@@ -243,65 +234,5 @@ impl GlobalState {
             && self.node(process).pending.iter().any(|pending| {
                 matches!(pending.action, Action::Run(local, _) if self.find_connection(process, local) == conn)
             })
-    }
-
-    /// Appends an advance past any plausible deadline, if some code uses the clock in a way from
-    /// which the server cannot derive deadlines. Without it, such a lease would never expire.
-    fn distant_clock_choice(&self, out: &mut Vec<Choice>) {
-        let choice = Choice::Advance(DISTANT_MICROS);
-        let usage = self.db.usage_summary();
-        // An external program may write its times into the text of a statement.
-        let shares_times =
-            !usage.exchanges_no_times || self.config.actors.iter().any(|a| a.is_external);
-        if (usage.has_unknown_deadlines
-            || (self.learned.knows(Fact::ClockObserved) && shares_times))
-            && self
-                .state
-                .processes
-                .iter()
-                .any(|p| p.phase == Phase::Running)
-            && !out.ends_with(&[choice])
-        {
-            out.push(choice);
-        }
-    }
-
-    /// Appends a clock advance to every time at which something changes: the end of a sleep, a
-    /// server deadline, the time at which a process with clock skew sees that deadline, and just
-    /// after each deadline.
-    #[inline(never)]
-    pub(crate) fn clock_choices(&self, out: &mut Vec<Choice>) {
-        let has_ended = |at: usize| self.state.processes[at].phase != Phase::Running;
-        if (0..self.state.processes.len()).all(|at| has_ended(at) || self.is_idle_program(at)) {
-            return;
-        }
-        let now = self.db.now_micros();
-        let due = self.state.timers.iter().map(|timer| timer.due);
-        let mut times: Vec<i64> = due.filter(|due| *due != i64::MAX).collect();
-        let mut deadlines = Vec::new();
-        self.db.deadlines(&mut deadlines);
-        let is_coarse = !self.learned.knows(Fact::ClockObserved)
-            && self.db.usage_summary().has_whole_second_clock;
-        for deadline in deadlines {
-            let skews = self
-                .config
-                .actors
-                .iter()
-                .zip(&self.state.processes)
-                .filter(|(_, process)| process.phase == Phase::Running)
-                .map(|(actor, _)| actor.skew_micros);
-            for skew in skews.chain([0]) {
-                let at = deadline - skew;
-                times.push(at);
-                // No statement could tell the two times apart.
-                if !(is_coarse && at % 1_000_000 == 0) {
-                    times.push(at + JUST_AFTER_MICROS);
-                }
-            }
-        }
-        times.retain(|time| *time > now);
-        times.sort_unstable();
-        times.dedup();
-        out.extend(times.into_iter().map(|at| Choice::Advance(at - now)));
     }
 }

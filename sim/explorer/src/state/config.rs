@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use rowlock_engine::database::MemoMode;
+use rowlock_engine::database::{MemoMode, StatementId};
 use rowlock_engine::trace::TraceLevel;
 use rowlock_model::Isolation;
 use rowlock_model::client_action::ClientAction;
 
 use super::client_actions::SIGNALS_MAX;
 use super::global::PathAbort;
+use super::stops::Ticks;
 use super::trie::NodeId;
 use crate::program::ProcessSpec;
 
@@ -41,6 +42,12 @@ pub(crate) struct Config {
     pub(crate) has_programs: bool,
     /// Whether the bounds allow any clock advance other than the end of a sleep.
     pub(crate) has_clock_budget: bool,
+    /// Whether the clock may advance only so that sorted timestamps differ.
+    pub(crate) separates_sorted_times: bool,
+    /// The ticks at which the clock stops instead of deadlines, which only tests request.
+    pub(crate) ticks: Option<Ticks>,
+    /// The queries of the properties, whose comparisons with the clock imply deadlines.
+    pub(crate) property_queries: Vec<StatementId>,
     /// The server's memoization mode during a stateful search.
     pub(crate) memo_mode: MemoMode,
     /// Whether the hash is updated when processes change. It is not needed unless states are

@@ -19,6 +19,7 @@ use rustc_hash::FxHashMap;
 use super::config::{Actor, Config};
 use super::hash::mix;
 use super::learned::{Counters, Fact, Findings, Learned};
+use super::probe::ProbeCache;
 use super::trie::{NodeId, PollContext, Trie};
 use crate::error::ExploreError;
 use crate::program::ProcessSpec;
@@ -214,6 +215,7 @@ pub(crate) struct GlobalState {
     pub(crate) late_requests: FxHashMap<u64, Request>,
     /// The number of renamings that symmetry reduction has created, over all searches.
     pub(crate) renamings: Cell<u32>,
+    pub(super) probes: ProbeCache,
     /// A cached time and its term of the fingerprint.
     now_hash: (i64, u128),
 
@@ -328,6 +330,9 @@ impl GlobalState {
             has_notifications,
             has_programs: specs.iter().any(|spec| spec.external.is_some()),
             has_clock_budget: bounds.clock > 0,
+            separates_sorted_times: true,
+            ticks: None,
+            property_queries: Vec::new(),
             memo_mode: MemoMode::Off,
             is_hashed: true,
             tracks_footprints: false,
@@ -364,6 +369,7 @@ impl GlobalState {
             monitors,
             late_requests: FxHashMap::default(),
             renamings: Cell::new(0),
+            probes: ProbeCache::default(),
             now_hash: (0, mix(NOW, 0, 0)),
             effects: StepEffects::default(),
             touched: Vec::new(),
@@ -559,9 +565,8 @@ impl GlobalState {
     /// fingerprints, footprints or lists of choices.
     #[inline]
     pub(crate) fn rules_version(&self) -> u64 {
-        let advances_further =
-            self.learned.knows(Fact::ClockObserved) && self.config.has_clock_budget;
-        2 * self.db.rules_version() + u64::from(advances_further)
+        let adds_stops = |fact| u64::from(self.config.has_clock_budget && self.learned.knows(fact));
+        4 * self.db.rules_version() + 2 * adds_stops(Fact::Slept) + adds_stops(Fact::ClockObserved)
     }
 
     /// Returns the number of kinds of state that statements have observed. If it grows during a run,

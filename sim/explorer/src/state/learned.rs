@@ -73,6 +73,8 @@ pub(crate) struct Findings {
     pub(crate) has_contention: bool,
     /// Whether a preemption has been enabled in some state.
     pub(crate) has_preemption: bool,
+    /// Whether a probe has found more deadlines than the clock stops at.
+    pub(crate) has_skipped_deadlines: bool,
     /// For each monitor, whether it has reported its required event.
     pub(crate) occurred: Vec<bool>,
 }
@@ -84,9 +86,12 @@ impl Findings {
         let Findings {
             has_contention,
             has_preemption,
+            has_skipped_deadlines,
             occurred,
         } = self;
-        [has_contention, has_preemption].into_iter().chain(occurred)
+        [has_contention, has_preemption, has_skipped_deadlines]
+            .into_iter()
+            .chain(occurred)
     }
 }
 

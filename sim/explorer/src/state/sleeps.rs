@@ -16,8 +16,8 @@
 use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::Choice;
 
-use super::choices::JUST_AFTER_MICROS;
 use super::global::{Budget, GlobalState, ProcessState, Timer};
+use super::stops::MARGIN_MICROS;
 use crate::reduction::footprints::ExplorerObject;
 use crate::runtime::HostRequest;
 
@@ -40,7 +40,7 @@ impl GlobalState {
             return;
         }
         for time in &mut times {
-            let just_before = *time - JUST_AFTER_MICROS;
+            let just_before = *time - MARGIN_MICROS;
             if just_before > now && self.has_overdue_statement(just_before) {
                 *time = just_before;
             }

@@ -297,6 +297,36 @@ impl Trie {
         }
     }
 
+    /// Returns a node and those before it in its round, the latest first.
+    pub(super) fn ancestors(&self, node: NodeId) -> impl Iterator<Item = &Node> {
+        std::iter::successors(Some(self.node(node)), |node| match node.origin.parent {
+            Parent::Start(_) => None,
+            Parent::After(parent, _) => Some(self.node(parent)),
+        })
+    }
+
+    /// Returns a copy of a process at `node`, whose further history is not recorded, and the result
+    /// of its last poll.
+    pub(super) fn fork(
+        &mut self,
+        node: NodeId,
+        process: usize,
+        name: &Arc<str>,
+    ) -> Result<(RunningProcess, PollResult), ExploreError> {
+        let context = PollContext {
+            process,
+            name: Arc::clone(name),
+            now_micros: self.node(node).origin.context.now_micros,
+        };
+        let running = self.rebuild(node, &context)?;
+        Ok((running, self.node(node).poll_result.clone()))
+    }
+
+    /// Returns a process that is about to start a round with the local state `local`.
+    pub(super) fn new_round(&self, local: u32) -> RunningProcess {
+        RunningProcess::new(&self.program, self.dialect, self.sessions, local)
+    }
+
     /// Forgets all nodes but the first `len`. No process may be at one of the others.
     pub(crate) fn truncate(&mut self, len: usize) {
         self.digests.truncate(len);
@@ -324,7 +354,7 @@ impl Trie {
         if let Some(node) = self.roots.get(&local).and_then(|edge| edge.to(context)) {
             return Ok(node);
         }
-        let mut running = RunningProcess::new(&self.program, self.dialect, self.sessions, local);
+        let mut running = self.new_round(local);
         let poll_result = running.start(context.process, &context.name, context.now_micros);
         let origin = Origin {
             parent: Parent::Start(local),
@@ -523,7 +553,7 @@ impl Trie {
             }
         };
         path.reverse();
-        let mut running = RunningProcess::new(&self.program, self.dialect, self.sessions, local);
+        let mut running = self.new_round(local);
         for (at, id) in path.iter().enumerate() {
             let node = self.node(*id);
             // If the context was observed, it is the same for every process that gets here.
@@ -585,7 +615,8 @@ fn should_check_determinism(n: usize) -> bool {
     n <= 8 || n.is_power_of_two() || n.is_multiple_of(256)
 }
 
-fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
+/// Prepares the statement of a request, if it has one.
+pub(super) fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
     match request {
         HostRequest::Exec(session, sql, args) => {
             Action::Run(*session, Request::Exec(db.prepare(sql), Arc::clone(args)))

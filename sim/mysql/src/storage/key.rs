@@ -94,7 +94,7 @@ impl KeyField {
 
 impl Ord for KeyField {
     fn cmp(&self, other: &KeyField) -> Ordering {
-        match (self, other) {
+        let ordering = match (self, other) {
             (KeyField::Int(a), KeyField::Int(b)) => a.cmp(b),
             (KeyField::Decimal(a), KeyField::Decimal(b)) => a.cmp(b),
             (KeyField::Int(a), KeyField::Decimal(b)) => Decimal::from(*a).cmp(b),
@@ -104,7 +104,9 @@ impl Ord for KeyField {
             (KeyField::Time(a), KeyField::Time(b)) => a.cmp(b),
             (KeyField::Descending(a), KeyField::Descending(b)) => b.cmp(a),
             _ => self.rank().cmp(&other.rank()),
-        }
+        };
+        rowlock_model::comparisons::record(ordering, (self, other));
+        ordering
     }
 }
 

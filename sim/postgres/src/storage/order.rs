@@ -3,14 +3,21 @@
 use std::cmp::Ordering;
 
 use rowlock_engine::interrupt;
-use rowlock_model::Value;
+use rowlock_model::{Value, comparisons};
 
 /// Compares two values of the same type in B-tree order, with NULLs last. Text is compared bytewise
 /// (collation "C").
 ///
 /// # Panics
 /// Panics if the types are not comparable. An index column holds values of a single type.
+#[inline]
 pub fn compare_values(a: &Value, b: &Value) -> Ordering {
+    let ordering = compare_unrecorded(a, b);
+    comparisons::record(ordering, (a, b));
+    ordering
+}
+
+fn compare_unrecorded(a: &Value, b: &Value) -> Ordering {
     match (a, b) {
         (Value::Null, Value::Null) => Ordering::Equal,
         (Value::Null, _) => Ordering::Greater,
@@ -98,7 +105,9 @@ fn interval_span(months: i32, days: i32, micros: i64) -> i128 {
 pub fn compare_keys(a: &[Value], b: &[Value], order: &[(bool, bool)]) -> Ordering {
     // Most keys are a single integer, and key comparison is the most frequent operation. Without
     // this fast path, a statement executes about 10% more instructions.
-    if let ([Value::Int(a)], [Value::Int(b)], [(false, _)]) = (a, b, order) {
+    if let ([Value::Int(a)], [Value::Int(b)], [(false, _)]) = (a, b, order)
+        && !comparisons::is_recording()
+    {
         return a.cmp(b);
     }
     compare_any_keys(a, b, order)

@@ -327,7 +327,15 @@ fn storage_class_rank(value: &Value) -> u8 {
 }
 
 /// Compares two values. NULL sorts first, so predicates must handle NULL before calling this.
+#[inline]
 pub fn compare(by: Comparison, left: &Value, right: &Value) -> Ordering {
+    let ordering = compare_unrecorded(by, left, right);
+    rowlock_model::comparisons::record(ordering, (left, right));
+    ordering
+}
+
+/// Like [`compare`], for a caller that records the comparison itself.
+pub(crate) fn compare_unrecorded(by: Comparison, left: &Value, right: &Value) -> Ordering {
     match (left.is_null(), right.is_null()) {
         (true, true) => return Ordering::Equal,
         (true, false) => return Ordering::Less,

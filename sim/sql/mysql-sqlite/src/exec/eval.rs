@@ -15,7 +15,7 @@ use crate::plan::expr::{
 };
 use crate::plan::query::{Cte, SubPlan};
 use crate::types::{Affinity, Collation};
-use crate::value::{apply_affinity, compare, mysql_text, sqlite_text, truth};
+use crate::value::{apply_affinity, compare_unrecorded, mysql_text, sqlite_text, truth};
 use crate::{collate, errors, functions};
 
 /// `SQLITE_MAX_LIKE_PATTERN_LENGTH`.
@@ -450,7 +450,9 @@ pub fn eval_comparison(op: Compare, by: Comparison, left: &Value, right: &Value)
             _ => None,
         };
     }
-    Some(satisfies(op, compare(by, left, right)))
+    let ordering = compare_unrecorded(by, left, right);
+    rowlock_model::comparisons::record_operator(|o| satisfies(op, o), ordering, (left, right));
+    Some(satisfies(op, ordering))
 }
 
 fn satisfies(op: Compare, ordering: Ordering) -> bool {

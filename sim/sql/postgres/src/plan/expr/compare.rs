@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 
 use rowlock_engine::interrupt;
-use rowlock_model::Value;
+use rowlock_model::{Value, comparisons};
 
 use super::{Compare, Comparison};
 use crate::plan::types::datetime::interval_span;
@@ -53,7 +53,14 @@ impl Compare {
 ///
 /// # Panics
 /// Panics if the values are of different kinds, which indicates a bug in the plan.
+#[inline]
 pub fn order(a: &Value, b: &Value, by: &Comparison) -> Ordering {
+    let ordering = order_unrecorded(a, b, by);
+    comparisons::record(ordering, (a, b));
+    ordering
+}
+
+fn order_unrecorded(a: &Value, b: &Value, by: &Comparison) -> Ordering {
     match (a, b) {
         (Value::Int(x), Value::Int(y)) => x.cmp(y),
         (Value::Text(x), Value::Text(y)) => {
@@ -139,6 +146,7 @@ fn order_rows(a: &str, b: &str, fields: &[(Type, Comparison)]) -> Ordering {
 #[inline(always)]
 pub fn compare(op: Compare, a: &Value, b: &Value, by: &Comparison) -> Option<bool> {
     match (a, b, by) {
+        _ if comparisons::is_recording() => compare_recorded(op, a, b, by),
         (Value::Int(a), Value::Int(b), _) => Some(op.holds(a.cmp(b))),
         // Fast path: equality can reject strings of different lengths without reading them.
         (Value::Text(a), Value::Text(b), Comparison::Plain)
@@ -147,8 +155,15 @@ pub fn compare(op: Compare, a: &Value, b: &Value, by: &Comparison) -> Option<boo
             Some(a == b)
         }
         (Value::Null, ..) | (_, Value::Null, _) => None,
-        _ => Some(op.holds(order(a, b, by))),
+        _ => Some(op.holds(order_unrecorded(a, b, by))),
     }
+}
+
+#[cold]
+fn compare_recorded(op: Compare, a: &Value, b: &Value, by: &Comparison) -> Option<bool> {
+    let ordering = (!a.is_null() && !b.is_null()).then(|| order_unrecorded(a, b, by))?;
+    comparisons::record_operator(|ordering| op.holds(ordering), ordering, (a, b));
+    Some(op.holds(ordering))
 }
 
 /// Returns whether two values are equal, treating NULL as equal to NULL. Used for `DISTINCT`,

@@ -1,7 +1,7 @@
 //! Range types, represented as the text that the server prints (manual, "Range Types"; verified on
 //! PostgreSQL 15). Internally, bounds are integers: numbers, days or microseconds.
 
-use rowlock_model::{DbError, Value};
+use rowlock_model::{DbError, Value, comparisons};
 
 use super::{Type, input, output};
 
@@ -69,6 +69,7 @@ impl Span {
         let before = self
             .upper
             .is_none_or(|to| at < to || (at == to && self.inclusive.1));
+        comparisons::record((after, before), (self.lower, self.upper, at));
         after && before
     }
 
@@ -76,6 +77,7 @@ impl Span {
     fn is_before(self, other: Span) -> bool {
         match (self.upper, other.lower) {
             (Some(end), Some(begin)) => {
+                comparisons::record(end.cmp(&begin), (end, begin));
                 end < begin || (end == begin && !(self.inclusive.1 && other.inclusive.0))
             }
             _ => false,
@@ -93,6 +95,8 @@ impl Span {
             (Some(_), None) => false,
             (Some(a), Some(b)) => b < a || (a == b && (self.inclusive.1 || !other.inclusive.1)),
         };
+        let bounds = (self.lower, self.upper, other.lower, other.upper);
+        comparisons::record((begins, ends), bounds);
         begins && ends
     }
 }

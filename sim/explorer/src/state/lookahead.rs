@@ -1,0 +1,310 @@
+//! Runs the code that is about to use the clock, for the [probe](super::probe), and undoes it.
+//!
+//! The pending statement alone would not do. PostgreSQL's `now()` is fixed by the `BEGIN` before it,
+//! and a client reads its clock before it sends a statement. So a process runs ahead on its own,
+//! outside its trie. Running an external program is too expensive for that. Its earlier statements
+//! stand in for its next ones, as they do in a polling loop.
+
+use std::hash::Hash;
+
+use rowlock_engine::database::{BoxedEngine, Progress, Request, Response, ServerEvent};
+use rowlock_engine::world::Digest;
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::comparisons::{self, Comparisons};
+use rowlock_model::schedule::{SessionId, StatementKind};
+use rowlock_model::{ErrorClass, QueryResult};
+use rustc_hash::FxHashMap;
+
+use super::config::Config;
+use super::global::{ClientState, Connection, Phase, State, open_session};
+use super::hash::digest_of;
+use super::trie::{Action, Trie, action};
+use crate::runtime::{Completion, HostRequest, HostResponse, PollResult, ProcessInput};
+
+/// The number of requests for which a process runs ahead.
+const REQUESTS_MAX: usize = 16;
+
+/// The number of an external program's latest statements that are probed.
+const STATEMENTS_MAX: usize = 64;
+
+/// The number of those that may differ only in their arguments and numbers.
+const VARIANTS_MAX: usize = 4;
+
+/// The code that one probe runs.
+#[derive(Debug)]
+pub(super) enum Subject {
+    /// Some processes, one after another, and then the properties. A second process and the
+    /// properties may compare the times that the first has stored.
+    Processes(Vec<usize>),
+    /// One statement of an external program.
+    Statement {
+        process: usize,
+        local: u16,
+        request: Request,
+        is_pending: bool,
+    },
+}
+
+/// The parts of the global state besides the server.
+pub(super) struct Lookahead<'a> {
+    pub(super) config: &'a Config,
+    pub(super) state: &'a State,
+    pub(super) tries: &'a mut [Trie],
+}
+
+impl Lookahead<'_> {
+    /// Returns what to probe in the current state. The set does not depend on the numbering of
+    /// identical processes.
+    pub(super) fn subjects(&self) -> Vec<Subject> {
+        let actors = &self.config.actors;
+        let is_running = |at: &usize| self.state.processes[*at].phase == Phase::Running;
+        let (programs, others): (Vec<usize>, Vec<usize>) = (0..actors.len())
+            .filter(is_running)
+            .partition(|at| actors[*at].is_external);
+        let mut subjects = vec![Subject::Processes(Vec::new())];
+        for first in &others {
+            subjects.push(Subject::Processes(vec![*first]));
+            let seconds = (others.iter()).filter(|at| actors[**at].trie != actors[*first].trie);
+            subjects.extend(seconds.map(|second| Subject::Processes(vec![*first, *second])));
+        }
+        for process in programs {
+            self.add_statements(process, &mut subjects);
+        }
+        subjects
+    }
+
+    /// Appends the pending and the latest earlier statements of an external program.
+    fn add_statements(&self, process: usize, subjects: &mut Vec<Subject>) {
+        let trie = &self.tries[self.config.actors[process].trie];
+        let mut variants: FxHashMap<u128, Vec<&Request>> = FxHashMap::default();
+        let end = subjects.len() + STATEMENTS_MAX;
+        for (age, node) in trie
+            .ancestors(self.state.processes[process].node)
+            .enumerate()
+        {
+            for (at, pending) in node.pending.iter().enumerate() {
+                let (Action::Run(local, request), sent) = (&pending.action, node.host_request(at))
+                else {
+                    continue;
+                };
+                let is_protocol = |kind| matches!(kind, StatementKind::Protocol(_));
+                if sent.statement().is_none_or(|s| is_protocol(s.kind)) {
+                    continue;
+                }
+                let similar = variants.entry(shape(sent)).or_default();
+                if similar.len() < VARIANTS_MAX && !similar.contains(&request) {
+                    similar.push(request);
+                    subjects.push(Subject::Statement {
+                        process,
+                        local: *local,
+                        request: request.clone(),
+                        is_pending: age == 0,
+                    });
+                }
+            }
+            if subjects.len() >= end {
+                break;
+            }
+        }
+    }
+
+    /// Returns a digest of everything outside the server on which a run of `subject` depends.
+    pub(super) fn digest(&self, subject: &Subject) -> u128 {
+        let mut digest = Digest::new(420);
+        match subject {
+            Subject::Processes(processes) => {
+                for process in processes {
+                    let state = &self.state.processes[*process];
+                    let trie = &self.tries[self.config.actors[*process].trie];
+                    (process, trie.digests.get(state.node.0), state.rounds).hash(&mut digest);
+                    self.sessions(*process).hash(&mut digest);
+                }
+            }
+            Subject::Statement {
+                process,
+                local,
+                request,
+                is_pending,
+            } => (process, self.session(*process, *local), request, is_pending).hash(&mut digest),
+        }
+        digest.finish128()
+    }
+
+    /// Runs `subject` with the clock set to `at_micros`, and restores the server.
+    pub(super) fn run(
+        &mut self,
+        db: &mut BoxedEngine,
+        subject: &Subject,
+        at_micros: i64,
+    ) -> Comparisons {
+        let mark = db.mark();
+        db.set_now_micros(at_micros);
+        let found = comparisons::track(|| match subject {
+            Subject::Processes(processes) => {
+                for process in processes {
+                    self.run_process(db, *process);
+                }
+                for query in &self.config.property_queries {
+                    let rows = db.query_unordered(*query, &[]);
+                    comparisons::record(rows.map(|rows| rows.is_empty()).ok(), ());
+                }
+            }
+            Subject::Statement {
+                process,
+                local,
+                request,
+                is_pending,
+            } => {
+                // Its own session has the program's settings, but a transaction fixes the time.
+                let own = self.session(*process, *local).filter(|session| {
+                    !db.is_busy(*session)
+                        && !db.is_terminated(*session)
+                        && (*is_pending || !db.has_transaction(*session))
+                });
+                let actor = &self.config.actors[*process];
+                if let Some(session) = own.or_else(|| open_session(db, actor, *local).ok()) {
+                    comparisons::record((), request);
+                    execute(db, session, request);
+                }
+            }
+        });
+        db.undo_to(mark);
+        found
+    }
+
+    /// Returns the server's session for a session of a process, if the process can use it.
+    fn session(&self, process: usize, local: u16) -> Option<SessionId> {
+        let is_own = |c: &Connection| usize::from(c.process) == process && c.local == local;
+        let at = self.state.connections.iter().rposition(is_own)?;
+        (self.state.connections[at].client == ClientState::Open)
+            .then(|| SessionId(self.config.first_session + at as u8))
+    }
+
+    fn sessions(&self, process: usize) -> Vec<Option<SessionId>> {
+        let trie = &self.tries[self.config.actors[process].trie];
+        let count = trie.node(self.state.processes[process].node).sessions;
+        (0..count).map(|at| self.session(process, at)).collect()
+    }
+
+    /// Runs a process until it ends, blocks, starts a sleep, or returns to an earlier state.
+    fn run_process(&mut self, db: &mut BoxedEngine, process: usize) -> Option<()> {
+        let (actor, state) = (&self.config.actors[process], self.state.processes[process]);
+        let mut sessions = self.sessions(process);
+        let trie = &mut self.tries[actor.trie];
+        let (mut running, mut polled) = trie.fork(state.node, process, &actor.name).ok()?;
+        let mut starts = Vec::new();
+        for count in 0..REQUESTS_MAX {
+            let (request, response) = respond(db, &polled, count == 0, &mut sessions, |db, at| {
+                open_session(db, actor, at).ok()
+            })?;
+            let input = ProcessInput::Response(request, response);
+            let now = db.now_micros() + actor.skew_micros;
+            polled = running.deliver(&input, process, &actor.name, now);
+            loop {
+                let events = polled.emitted.iter().map(|event| &event.name);
+                events.for_each(|name| comparisons::record(name, ()));
+                comparisons::record(polled.finish.as_ref().map(std::mem::discriminant), ());
+                for local in &polled.closed {
+                    if let Some(session) = sessions.get_mut(usize::from(*local))?.take() {
+                        db.terminate(session);
+                    }
+                }
+                if polled.ticks > 0 {
+                    db.set_now_micros(db.now_micros() + i64::from(polled.ticks));
+                }
+                let local = match polled.finish {
+                    None => break,
+                    Some(Completion::Again(local)) if !starts.contains(&local) => local,
+                    Some(_) => return None,
+                };
+                starts.push(local);
+                let rounds = state.rounds as usize + starts.len();
+                if (1..=rounds).contains(&(self.config.rounds as usize)) || starts.len() > 1_000 {
+                    return None;
+                }
+                let slots = polled.session_slots.iter();
+                sessions = slots.map(|at| *sessions.get(usize::from(*at))?).collect();
+                running = trie.new_round(local);
+                polled = running.start(process, &actor.name, db.now_micros() + actor.skew_micros);
+            }
+        }
+        None
+    }
+}
+
+/// Performs one of the pending requests of a process. Returns its id and the response, or `None` if
+/// the process cannot continue on its own.
+fn respond(
+    db: &mut BoxedEngine,
+    polled: &PollResult,
+    may_wake: bool,
+    sessions: &mut Vec<Option<SessionId>>,
+    connect: impl Fn(&mut BoxedEngine, u16) -> Option<SessionId>,
+) -> Option<(u32, HostResponse)> {
+    let sleep = |request: &HostRequest| match request {
+        HostRequest::Sleep(sleep) => Some((sleep.is_timeout, sleep.micros)),
+        _ => None,
+    };
+    let pending = (polled.pending.iter()).min_by_key(|pending| sleep(&pending.request))?;
+    comparisons::record(shape(&pending.request), ());
+    let response = match action(&pending.request, &mut **db) {
+        Action::Run(local, request) => {
+            // The process does not learn of a lost session before its next statement.
+            let session = (*sessions.get(usize::from(local))?)?;
+            match execute(db, session, &request)? {
+                _ if pending.orphan => HostResponse::Discarded,
+                Response::Exec(result) => HostResponse::Exec(result),
+                Response::Batch(result) => HostResponse::Batch(result),
+            }
+        }
+        Action::Connect => {
+            sessions.push(connect(db, sessions.len() as u16));
+            HostResponse::Connected(Ok(()))
+        }
+        // What follows a later sleep happens at another time.
+        Action::Sleep(micros) => (may_wake || micros == 0).then_some(HostResponse::Slept)?,
+        Action::Receive { .. } => HostResponse::Exec(Ok(ClientAction::notification_result(None))),
+        Action::Local(_) => HostResponse::Performed,
+        Action::Notified(_) => return None,
+    };
+    Some((pending.id, response))
+}
+
+/// Completes a request, which may be in progress already, and records its outcome. Returns `None`
+/// if it has to wait for another session or is not supported.
+fn execute(db: &mut BoxedEngine, session: SessionId, request: &Request) -> Option<Response> {
+    let mut progress = match db.is_busy(session) {
+        true => Progress::Blocked,
+        false => db.submit(session, request),
+    };
+    for _ in 0..REQUESTS_MAX {
+        if let Progress::Done(response) = progress {
+            let record = |result: &QueryResult| {
+                comparisons::record((result.affected, result.rows.len()), &result.rows);
+            };
+            match &response {
+                Response::Exec(Ok(result)) => record(result),
+                Response::Batch(Ok(batch)) => batch.replies.iter().for_each(record),
+                Response::Exec(Err(_)) | Response::Batch(Err(_)) => {}
+            }
+            let class = response.error().map(|error| error.class);
+            comparisons::record(class, ());
+            return (class != Some(ErrorClass::Unsupported)).then_some(response);
+        }
+        let mut events = Vec::new();
+        db.pending(&mut events);
+        let event = events.into_iter().find(|event| {
+            matches!(event, ServerEvent::Resume(s) | ServerEvent::Continue(s)
+                | ServerEvent::Route(s, _) if *s == session)
+        })?;
+        progress = db.apply_event(event);
+    }
+    None
+}
+
+/// Returns a digest of a request without its arguments and digits, in which a client writes times.
+fn shape(request: &HostRequest) -> u128 {
+    let text = request.sql().map_or("", |sql| sql).bytes();
+    let text: Vec<u8> = text.filter(|byte| !byte.is_ascii_digit()).collect();
+    digest_of(&(std::mem::discriminant(request), text))
+}

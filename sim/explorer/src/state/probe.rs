@@ -1,0 +1,198 @@
+//! Finds the deadlines that the data-flow analysis cannot derive, by experiment.
+//!
+//! A probe sets the clock to a later time, runs some code, records its
+//! [comparisons](rowlock_model::comparisons), and undoes everything. It tries times that grow
+//! geometrically, and bisects wherever two neighbors have different outcomes. This assumes that a
+//! comparison does not change its outcome and change it back between two neighbors.
+
+use std::rc::Rc;
+
+use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::interrupt;
+use rowlock_model::comparisons::Comparisons;
+use rustc_hash::FxHashMap;
+
+use super::global::GlobalState;
+use super::hash::digest_of;
+use super::lookahead::Lookahead;
+
+/// The last time that is tried, in milliseconds from now: 866 days, 13:37:23.457. It differs from
+/// the current time in every field of a date.
+const HORIZON_MS: i64 = (((866 * 24 + 13) * 60 + 37) * 60 + 23) * 1_000 + 457;
+
+/// The number of changes after which a return to an earlier outcome is no longer a deadline. A
+/// periodic comparison would otherwise have thousands.
+const REPEATS_AFTER: usize = 4;
+
+/// The maximum number of deadlines of one subject.
+const CHANGES_MAX: usize = 16;
+
+/// The number of entries at which a cache is emptied.
+const ENTRIES_MAX: usize = 1 << 16;
+
+/// The first millisecond with a new outcome.
+#[derive(Debug)]
+struct Change {
+    after_ms: i64,
+    /// The comparisons one millisecond earlier, and at that time.
+    sides: [Comparisons; 2],
+}
+
+/// The changes of one subject, in ascending order.
+#[derive(Debug, Default)]
+struct Changes {
+    list: Vec<Change>,
+    /// Whether some were left out.
+    is_partial: bool,
+}
+
+/// The results of earlier probes.
+#[derive(Debug, Default)]
+pub(crate) struct ProbeCache {
+    /// By the state of the server and of the subject.
+    by_state: FxHashMap<u128, Rc<Changes>>,
+    /// By the comparisons now and at the horizon, which many states share. These do not determine
+    /// the changes, so an entry is verified before it is used.
+    by_comparisons: FxHashMap<[Comparisons; 2], Vec<Rc<Changes>>>,
+}
+
+impl ProbeCache {
+    /// Returns the changes of the comparisons that `run` returns for a number of milliseconds.
+    fn changes(&mut self, run: &mut dyn FnMut(i64) -> Comparisons) -> Rc<Changes> {
+        let ends = [run(0), run(HORIZON_MS)];
+        if ends[0] == ends[1] {
+            return Rc::default();
+        }
+        let known = self.by_comparisons.entry(ends).or_default();
+        let mut applies = |c: &Change| c.sides == [run(c.after_ms - 1), run(c.after_ms)];
+        // A few of the latest are worth a try, as a failed one costs little.
+        let mut latest = known.iter().rev().take(8);
+        if let Some(changes) = latest.find(|changes| changes.list.iter().all(&mut applies)) {
+            return Rc::clone(changes);
+        }
+        let changes = Rc::new(find_changes(run));
+        known.push(Rc::clone(&changes));
+        changes
+    }
+}
+
+fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
+    let mut changes = Changes::default();
+    let mut current = run(0).outcomes;
+    let mut seen = vec![current];
+    let (mut low, mut next) = (0, 1);
+    while low < HORIZON_MS && !interrupt::is_pending() {
+        let is_new = |outcomes: u64| match changes.list.len() < REPEATS_AFTER {
+            true => outcomes != current,
+            false => !seen.contains(&outcomes),
+        };
+        let outcomes = run(next).outcomes;
+        if is_new(outcomes) {
+            if changes.list.len() == CHANGES_MAX {
+                changes.is_partial = true;
+                break;
+            }
+            let mut high = next;
+            while high - low > 1 {
+                let middle = low.midpoint(high);
+                match is_new(run(middle).outcomes) {
+                    true => high = middle,
+                    false => low = middle,
+                }
+            }
+            // The first execution of a statement also plans it, which may compare values.
+            let sides = [run(low), run(high)];
+            current = sides[1].outcomes;
+            seen.push(current);
+            if sides[0].outcomes != current {
+                let after_ms = high;
+                changes.list.push(Change { after_ms, sides });
+            }
+            low = high;
+        } else {
+            changes.is_partial |= outcomes != current;
+            low = next;
+        }
+        if low == next {
+            next = (next * 19 / 10 + 1).min(HORIZON_MS);
+        }
+    }
+    changes
+}
+
+impl GlobalState {
+    /// Returns the first millisecond after each change in the outcome of a comparison that a process
+    /// or a property is about to make, in microseconds since 1970.
+    pub(super) fn probe_deadlines(&mut self) -> Vec<i64> {
+        let now = self.db.now_micros();
+        let server = (self.db.fingerprint(), self.db.fingerprint_rules(), now);
+        let cache = &mut self.probes;
+        if cache.by_state.len() > ENTRIES_MAX {
+            cache.by_state.clear();
+        }
+        if cache.by_comparisons.len() > ENTRIES_MAX {
+            cache.by_comparisons.clear();
+        }
+        let mut lookahead = Lookahead {
+            config: &self.config,
+            state: &self.state,
+            tries: &mut self.tries,
+        };
+        let mut deadlines = Vec::new();
+        for subject in lookahead.subjects() {
+            let key = digest_of(&(server, lookahead.digest(&subject)));
+            let mut found = cache.by_state.get(&key).cloned();
+            if found.is_none() {
+                let mut probe = |db: &mut BoxedEngine| {
+                    let run = &mut |ms: i64| lookahead.run(db, &subject, now + ms * 1_000);
+                    found = Some(cache.changes(run));
+                };
+                // A memoized statement compares nothing.
+                match self.db.memoization() {
+                    Some(server) => server.bypass(&mut probe),
+                    None => probe(&mut self.db),
+                }
+            }
+            let changes = found.expect("the subject has been probed");
+            if interrupt::is_pending() {
+                interrupt::attribute(|| "the search for deadlines".to_owned());
+                cache.by_comparisons.clear();
+                break;
+            }
+            deadlines.extend(changes.list.iter().map(|c| now + c.after_ms * 1_000));
+            self.findings.has_skipped_deadlines |= changes.is_partial;
+            cache.by_state.insert(key, changes);
+        }
+        deadlines
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn probe(outcomes: impl Fn(i64) -> u64) -> (Vec<i64>, bool) {
+        let changes = find_changes(&mut |ms| Comparisons {
+            outcomes: outcomes(ms),
+            operands: ms.unsigned_abs(),
+        });
+        let times = changes.list.iter().map(|change| change.after_ms);
+        (times.collect(), changes.is_partial)
+    }
+
+    #[test]
+    fn close_changes_are_found_to_the_millisecond() {
+        let passed = |ms| [1, 30_000, 30_001, 35_000].map(|at| u64::from(ms >= at));
+        let found = probe(|ms| passed(ms).iter().sum());
+        assert_eq!(found, (vec![1, 30_000, 30_001, 35_000], false));
+    }
+
+    #[test]
+    fn a_periodic_comparison_does_not_hide_a_later_deadline() {
+        const DAY_MS: i64 = 86_400_000;
+        let (times, is_partial) =
+            probe(|ms| (ms / 10_000 % 2 + 2 * i64::from(ms > DAY_MS)).unsigned_abs());
+        assert_eq!(times[..2], [10_000, 20_000]);
+        assert!(times.contains(&(DAY_MS + 1)) && times.len() < 8 && is_partial);
+    }
+}

@@ -1,0 +1,134 @@
+//! The times to which the clock can advance.
+//!
+//! Between two deadlines, every comparison with the clock has the same outcome. The moment within
+//! that span still matters if a step stores it, because a lease that is renewed late lasts longer
+//! than one that is renewed early. So the clock stops at both ends of the span.
+
+use rowlock_model::Dialect;
+use rowlock_model::schedule::Choice;
+
+use super::global::{GlobalState, Phase};
+use super::learned::Fact;
+
+/// The distance from a deadline at which the clock also stops, in microseconds. It is large enough
+/// that `<` and `<=` agree, and small enough that nothing else becomes due.
+pub(crate) const MARGIN_MICROS: i64 = 1_000;
+
+const SECOND_MICROS: i64 = 1_000_000;
+
+/// A clock that knows no deadlines and can stop at every tick, as a reference for tests.
+#[derive(Clone, Copy, Debug)]
+#[cfg_attr(not(feature = "selfcheck"), expect(dead_code))]
+pub(crate) struct Ticks {
+    pub(crate) length_micros: i64,
+    /// The time beyond which the clock does not advance.
+    pub(crate) end_micros: i64,
+}
+
+impl GlobalState {
+    /// Appends a clock advance to the end of each sleep and to each of the
+    /// [`clock_stops`](Self::clock_stops).
+    #[inline(never)]
+    pub(crate) fn clock_choices(&mut self, out: &mut Vec<Choice>) {
+        let has_ended = |at: usize| self.state.processes[at].phase != Phase::Running;
+        if (0..self.state.processes.len()).all(|at| has_ended(at) || self.is_idle_program(at)) {
+            return;
+        }
+        let now = self.db.now_micros();
+        let due = self.state.timers.iter().map(|timer| timer.due);
+        let mut times: Vec<i64> = due.filter(|due| *due != i64::MAX).collect();
+        match self.config.ticks {
+            Some(ticks) => {
+                let all = (1..).map(|count| now + count * ticks.length_micros);
+                times.extend(all.take_while(|at| *at <= ticks.end_micros));
+            }
+            None => self.clock_stops(&mut times),
+        }
+        times.retain(|time| *time > now);
+        times.sort_unstable();
+        times.dedup();
+        out.extend(times.into_iter().map(|at| Choice::Advance(at - now)));
+    }
+
+    /// Appends the future times around the deadlines in the database, in ascending order and in
+    /// microseconds since 1970. They include the times at which a process with clock skew sees a
+    /// deadline, but not the ends of sleeps.
+    pub(crate) fn clock_stops(&mut self, out: &mut Vec<i64>) {
+        let now = self.db.now_micros();
+        let derived = self.derived_deadlines();
+        let is_coarse = !self.learned.knows(Fact::ClockObserved)
+            && self.db.usage_summary().has_whole_second_clock;
+        // A late renewal differs from an early one only once more time has passed.
+        let stops_before = self.state.budget.clock != 1
+            || self.config.has_programs
+            || (self.config.has_clock_budget && self.learned.knows(Fact::Slept));
+        let mut times = Vec::new();
+        for at in &derived {
+            times.push(*at);
+            // No statement can tell apart two times in the same second.
+            let is_whole = is_coarse && at % SECOND_MICROS == 0;
+            times.extend((!is_whole).then_some(at + MARGIN_MICROS));
+            let margin = if is_whole {
+                SECOND_MICROS
+            } else {
+                MARGIN_MICROS
+            };
+            times.extend(stops_before.then_some(at - margin));
+        }
+        if self.has_underived_deadlines() {
+            for at in self.probe_deadlines() {
+                let before = at - MARGIN_MICROS;
+                // The clock ticks during a probe, so it may see a deadline a little early.
+                let span = before..=at + MARGIN_MICROS / 2;
+                if !derived.iter().any(|deadline| span.contains(deadline)) {
+                    times.push(at);
+                    times.extend(stops_before.then_some(before));
+                }
+            }
+        }
+        times.retain(|time| *time > now);
+        times.sort_unstable();
+        times.dedup();
+        out.append(&mut times);
+    }
+
+    /// Returns the server's deadlines, and the times at which processes with clock skew see them.
+    fn derived_deadlines(&self) -> Vec<i64> {
+        let mut deadlines = Vec::new();
+        self.db.deadlines(&mut deadlines);
+        let count = deadlines.len();
+        for (actor, process) in self.config.actors.iter().zip(&self.state.processes) {
+            if actor.skew_micros != 0 && process.phase == Phase::Running {
+                for at in 0..count {
+                    deadlines.push(deadlines[at] - actor.skew_micros);
+                }
+            }
+        }
+        deadlines
+    }
+
+    /// Returns whether some code uses the clock in a way from which the server cannot derive
+    /// deadlines.
+    fn has_underived_deadlines(&self) -> bool {
+        let usage = self.db.usage_summary();
+        usage.has_unknown_deadlines
+            || (self.learned.knows(Fact::ClockObserved) && !usage.exchanges_no_times)
+    }
+
+    /// Adds an advance by one second to the advances in `out[start..]`, if it can matter that two
+    /// stored times differ. No deadline need lie between them.
+    pub(super) fn separating_choice(&self, start: usize, out: &mut Vec<Choice>) {
+        let usage = self.db.usage_summary();
+        // PostgreSQL's clock ticks whenever a statement stores it.
+        let may_tie =
+            self.db.dialect() != Dialect::Postgres || self.learned.knows(Fact::ClockObserved);
+        let is_sorted = usage.sorts_stored_times && may_tie && self.config.separates_sorted_times;
+        let choice = Choice::Advance(SECOND_MICROS);
+        if (is_sorted || usage.has_unknown_deadlines)
+            && !out[start..].contains(&choice)
+            && (self.state.processes.iter()).any(|process| process.phase == Phase::Running)
+        {
+            out.push(choice);
+        }
+    }
+}
