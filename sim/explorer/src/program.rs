@@ -189,6 +189,8 @@ pub struct ProcessSpec {
     pub(crate) crash_exempt: Vec<usize>,
     /// See [`with_opaque_identifiers`](Self::with_opaque_identifiers).
     pub(crate) is_opaque: bool,
+    /// See [`with_stored_deadlines`](Self::with_stored_deadlines).
+    pub(crate) stores_deadlines: bool,
     pub(crate) steps: Vec<DeclaredStep>,
     pub(crate) external: Option<Rc<dyn ExternalProgram>>,
     pub(crate) program: Program,
@@ -219,6 +221,7 @@ impl ProcessSpec {
             launch: None,
             crash_exempt: Vec::new(),
             is_opaque: false,
+            stores_deadlines: false,
             steps: Vec::new(),
             external: None,
             program: Program {
@@ -295,6 +298,16 @@ impl ProcessSpec {
     #[must_use]
     pub fn with_opaque_identifiers(mut self) -> ProcessSpec {
         self.is_opaque = true;
+        self
+    }
+
+    /// Declares that each deadline of the process is the end of a sleep or a value in a timestamp
+    /// column. The search then does not probe it for others, which is slow. A wrong declaration can
+    /// hide a violation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_stored_deadlines(mut self) -> ProcessSpec {
+        self.stores_deadlines = true;
         self
     }
 

@@ -63,10 +63,10 @@ pub fn process(
 ) -> Result<ProcessSpec, ActorError> {
     let mut params = Params::new(params);
     let spec = match name {
-        "advisory-worker" => advisory::process(label, &mut params)?,
+        "advisory-worker" => advisory::process(label, &mut params)?.with_stored_deadlines(),
         "guarded-writer" => guard::process(label, &mut params)?,
-        "lease-worker" => lease::process(label, &mut params)?,
-        "row-lock-worker" => row_lock::process(label, &mut params)?,
+        "lease-worker" => lease::process(label, &mut params)?.with_stored_deadlines(),
+        "row-lock-worker" => row_lock::process(label, &mut params)?.with_stored_deadlines(),
         "transaction" => transaction::process(label, &mut params)?,
         "write-path" => write_path::process(label, &mut params)?,
         _ => {

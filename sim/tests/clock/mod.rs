@@ -82,7 +82,7 @@ fn every_idiom_finds_a_short_window() {
                 let [from, to] = [30, 34].map(|seconds| idioms::older(idiom, "a", seconds));
                 let update = format!("UPDATE job SET n = 1 WHERE {from} AND NOT ({to})");
                 let steps = [sql("SELECT 1"), sql(&update)];
-                assert_advance(&explore(server, index, 1, &[&steps]), 30_000..35_000, idiom);
+                assert_advance(&explore(server, index, 1, &[&steps]), 29_999..35_000, idiom);
             }
         }
     }

@@ -73,6 +73,8 @@ pub(crate) struct Actor {
     pub(crate) connect: Option<Arc<str>>,
     pub(crate) reconnects: bool,
     pub(crate) is_external: bool,
+    /// Whether the server lists all of its deadlines.
+    pub(crate) stores_deadlines: bool,
     pub(crate) may_crash: bool,
     pub(crate) takes_notifications: bool,
     /// The signals that the process waits for.
@@ -110,6 +112,7 @@ impl Actor {
             connect: spec.connect.clone(),
             reconnects: spec.reconnects,
             is_external: spec.external.is_some(),
+            stores_deadlines: spec.stores_deadlines,
             may_crash: !spec.crash_exempt.contains(&copy),
             takes_notifications: actions().any(ClientAction::uses_session),
             signals,

@@ -59,9 +59,12 @@ impl Lookahead<'_> {
         let actors = &self.config.actors;
         let is_running = |at: &usize| self.state.processes[*at].phase == Phase::Running;
         let (programs, others): (Vec<usize>, Vec<usize>) = (0..actors.len())
-            .filter(is_running)
+            .filter(|at| is_running(at) && !actors[*at].stores_deadlines)
             .partition(|at| actors[*at].is_external);
-        let mut subjects = vec![Subject::Processes(Vec::new())];
+        let mut subjects = Vec::new();
+        if !self.config.property_queries.is_empty() {
+            subjects.push(Subject::Processes(Vec::new()));
+        }
         for first in &others {
             subjects.push(Subject::Processes(vec![*first]));
             let seconds = (others.iter()).filter(|at| actors[**at].trie != actors[*first].trie);

@@ -248,6 +248,13 @@ fn datetime_functions(name: &str) -> Vec<Candidate> {
             .iter()
             .map(|t| pure(&[Text, *t], *t, F::Truncate(*t)))
             .collect(),
+        "age" => [TimestampTz, Timestamp]
+            .iter()
+            .flat_map(|t| {
+                let since_midnight = candidate(&[*t], Interval, Implementation::Unsupported);
+                [pure(&[*t, *t], Interval, F::Age), since_midnight]
+            })
+            .collect(),
         "date_part" => [TimestampTz, Timestamp, Date, Time, Interval]
             .iter()
             .map(|t| pure(&[Text, *t], Float8, F::DatePart(*t)))

@@ -186,6 +186,8 @@ pub enum Function {
     AtTimeZone,
     IsFinite,
     JustifyInterval,
+    /// `age` of two timestamps.
+    Age,
 
     ArrayLength,
     ArrayUpper,
@@ -360,7 +362,8 @@ impl Function {
             | F::MakeDate
             | F::AtTimeZone
             | F::IsFinite
-            | F::JustifyInterval => temporal::call(self, args),
+            | F::JustifyInterval
+            | F::Age => temporal::call(self, args),
             F::ArrayLength
             | F::ArrayUpper
             | F::Cardinality

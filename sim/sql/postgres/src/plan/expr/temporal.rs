@@ -179,6 +179,7 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             Value::Date(d) => *d != i32::MAX && *d != i32::MIN,
             other => timestamp_micros(other)? != INFINITY && timestamp_micros(other)? != i64::MIN,
         }),
+        (F::Age, [a, b]) => datetime::age(timestamp_micros(a)?, timestamp_micros(b)?)?,
         (F::JustifyInterval, [a]) => {
             let (m, d, u) = interval_parts(a);
             let span = datetime::interval_span(m, d, u);

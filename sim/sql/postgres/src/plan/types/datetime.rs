@@ -655,6 +655,36 @@ pub fn difference(a: i64, b: i64) -> Result<Value, DbError> {
     })
 }
 
+/// Returns the difference of two timestamps in months, days and time, as `age` does. A partial month
+/// has the length of the earlier timestamp's month (manual section 9.9).
+///
+/// # Errors
+/// Returns `unsupported` if a timestamp is infinite.
+pub fn age(a: i64, b: i64) -> Result<Value, DbError> {
+    let (earlier, later, sign) = if a < b { (a, b, -1) } else { (b, a, 1) };
+    if earlier == i64::MIN || later == INFINITY {
+        return Err(DbError::unsupported(
+            "the age of an infinite timestamp",
+            None,
+        ));
+    }
+    clock::mark_observed();
+    let (from_year, from_month, from_day) = civil::from_days(earlier.div_euclid(DAY));
+    let (year, month, day) = civil::from_days(later.div_euclid(DAY));
+    let micros = later.rem_euclid(DAY) - earlier.rem_euclid(DAY);
+    let mut days = i64::from(day) - i64::from(from_day) - i64::from(micros < 0);
+    let mut months = (year - from_year) * 12 + i64::from(month) - i64::from(from_month);
+    if days < 0 {
+        days += i64::from(days_in_month(from_year, from_month));
+        months -= 1;
+    }
+    Ok(Value::Interval {
+        months: (sign * months) as i32,
+        days: (sign * days) as i32,
+        micros: sign * micros.rem_euclid(DAY),
+    })
+}
+
 /// Multiplies an interval by a number. Fractions spill into smaller units, as on input.
 ///
 /// # Errors
