@@ -668,7 +668,6 @@ pub fn age(a: i64, b: i64) -> Result<Value, DbError> {
             None,
         ));
     }
-    clock::mark_observed();
     let (from_year, from_month, from_day) = civil::from_days(earlier.div_euclid(DAY));
     let (year, month, day) = civil::from_days(later.div_euclid(DAY));
     let micros = later.rem_euclid(DAY) - earlier.rem_euclid(DAY);
