@@ -15,6 +15,8 @@ mod network;
 mod output_safety;
 mod plans;
 mod programs;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod repetition;
 mod search_modes;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod services;

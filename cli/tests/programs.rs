@@ -26,6 +26,7 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 /// * `sleep SECONDS`, `report LINE` and `connect ADDRESS`;
 /// * `call ADDRESS METHOD PATH [KEY]`, which receives the body of an HTTP response;
 /// * `exit-unless-row`, which exits unless the last statement returned a row;
+/// * `measure`, which stores a large number that no seed determines, through a parameter;
 /// * `await`, which waits for a notification;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
 ///   statement returned a row.
@@ -83,6 +84,12 @@ async fn program() {
                 remaining = statements.split("; ");
             }
             "again" => remaining = statements.split("; "),
+            "measure" => {
+                let real_pid = fs::read_link("/proc/self").unwrap();
+                let number = 1_000 + real_pid.to_str().unwrap().parse::<i32>().unwrap();
+                let update = "UPDATE counter SET n = $1";
+                client.execute(update, &[&number]).await.unwrap();
+            }
             "await" => drop(notified.recv().await),
             "connect" => drop(std::net::TcpStream::connect(rest).unwrap()),
             "call" => last = call(rest),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::procfs::{Status, ThreadId, Wait};
+use crate::procfs::{Probe, ThreadId, Usage, Wait};
 
 /// How long a program must be silent to count as idle where threads cannot be observed.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(50);
@@ -15,8 +15,8 @@ pub(crate) const SHORT_GRACE: Duration = Duration::from_millis(10);
 /// How long to wait for a thread that seems to sleep but may only be waiting for a processor.
 pub(crate) const LONG_GRACE: Duration = Duration::from_millis(250);
 
-/// The number of threads of one program whose status files stay open.
-const OPEN_FILES_MAX: usize = 16;
+/// The number of threads of one program that get a [`Probe`], which uses up two descriptors.
+const PROBES_MAX: usize = 12;
 
 /// What has become of threads since they were last seen asleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,9 @@ pub(crate) enum Change {
 
 #[derive(Debug)]
 struct Watched {
-    status: Status,
+    probe: Option<Probe>,
+    /// Its usage when it was last confirmed to be asleep.
+    usage: Option<Usage>,
     /// Its number of context switches when it was last seen asleep, and where it waited.
     sleep: Option<(u64, Wait)>,
     /// Whether it has run since the program was last idle, and before that.
@@ -67,7 +69,9 @@ impl Detector {
     /// caller made its checks before this call.
     pub(crate) fn read_all(&mut self, threads: &[ThreadId]) -> Change {
         let known = self.threads.len();
-        self.threads.retain(|id, _| threads.contains(id));
+        if !self.threads.keys().eq(threads) {
+            self.threads.retain(|id, _| threads.contains(id));
+        }
         if self.threads.len() != known {
             self.reset();
         }
@@ -82,13 +86,23 @@ impl Detector {
     }
 
     fn read(&mut self, id: ThreadId) -> Change {
-        let keeps_file = self.threads.len() < OPEN_FILES_MAX;
+        let gets_probe = self.threads.len() < PROBES_MAX;
         let thread = self.threads.entry(id).or_insert_with(|| Watched {
-            status: Status::new(id, keeps_file),
+            probe: gets_probe.then(|| Probe::open(id)).flatten(),
+            usage: None,
             sleep: None,
             has_run: [false; 2],
         });
-        let switches = match thread.status.switches_if_asleep() {
+        let usage = match thread.probe.as_ref().map(Probe::usage_if_asleep) {
+            Some(Ok(None)) => {
+                thread.has_run[0] = true;
+                return Change::Awake;
+            }
+            Some(Ok(usage)) if usage == thread.usage => return Change::None,
+            Some(Ok(usage)) => usage,
+            Some(Err(_)) | None => None,
+        };
+        let switches = match id.switches_if_asleep() {
             Ok(Some(switches)) => switches,
             Ok(None) => {
                 thread.has_run[0] = true;
@@ -101,11 +115,12 @@ impl Detector {
             }
         };
         let earlier = thread.sleep;
-        if earlier.is_some_and(|(count, wait)| count == switches && wait != Wait::Unconfirmed) {
-            return Change::None;
-        }
-        let wait = id.wait();
+        let wait = match earlier {
+            Some((count, wait)) if count == switches && wait != Wait::Unconfirmed => wait,
+            _ => id.wait(),
+        };
         thread.sleep = Some((switches, wait));
+        thread.usage = usage.filter(|_| wait != Wait::Unconfirmed);
         if thread.sleep == earlier {
             return Change::None;
         }

@@ -28,8 +28,9 @@ const OUTPUT_LIMIT_BYTES: usize = 64 << 10;
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// How far the virtual clock moves by itself after an input. Runtimes back off with short sleeps,
-/// and would not otherwise finish reacting.
-const SHORT_TIMERS: Duration = Duration::from_millis(6);
+/// and would not otherwise finish reacting. It is no whole number of milliseconds, or it would depend
+/// on timing whether a timer of exactly that length is included.
+const SHORT_TIMERS: Duration = Duration::from_micros(6_500);
 
 /// How long a thread may compute while others wait for their turn. It may be spinning on a lock.
 const LONGEST_TURN: Duration = Duration::from_secs(5);
@@ -67,6 +68,8 @@ pub struct Instance {
     /// The virtual time up to which timers expire by themselves.
     short_timers_end: Duration,
     has_virtual_time: bool,
+    /// Whether it has been found idle under virtual time, and neither given input nor waited for.
+    is_settled: bool,
     has_exited: bool,
 }
 
@@ -111,6 +114,7 @@ impl Instance {
             last_traffic: Instant::now(),
             short_timers_end: SHORT_TIMERS,
             has_virtual_time: environment.is_some_and(|e| e.has_virtual_time),
+            is_settled: false,
             has_exited: false,
         })
     }
@@ -198,10 +202,15 @@ impl Instance {
             self.advance()?;
             let remaining = timeout.saturating_sub(start.elapsed());
             if !self.activities.is_empty() || self.has_exited || remaining.is_zero() {
-                return Ok(std::mem::take(&mut self.activities));
+                return Ok(self.take_activities());
             }
             self.wait(remaining)?;
         }
+    }
+
+    /// Returns the activities that [`Instance::is_idle`] has come across, without looking for more.
+    pub fn take_activities(&mut self) -> Vec<Activity> {
+        std::mem::take(&mut self.activities)
     }
 
     /// Waits up to `timeout` for a reason to call [`Instance::is_idle`] again: the program has sent
@@ -211,7 +220,8 @@ impl Instance {
     /// # Errors
     ///
     /// Fails if the system cannot wait.
-    pub fn wait(&self, timeout: Duration) -> Result<bool, ProgramError> {
+    pub fn wait(&mut self, timeout: Duration) -> Result<bool, ProgramError> {
+        self.is_settled = false;
         let mut interests = self.sockets.interests();
         interests.extend(self.relay.interests());
         let limit = match &self.runner {
@@ -243,6 +253,7 @@ impl Instance {
     ///
     /// As for [`Instance::poll`].
     pub fn is_idle(&mut self) -> Result<bool, ProgramError> {
+        let was_settled = std::mem::take(&mut self.is_settled);
         if self.advance()? || !self.activities.is_empty() {
             return Ok(false);
         }
@@ -250,11 +261,11 @@ impl Instance {
             return Ok(true);
         }
         let is_asleep = match procfs::is_available() {
-            true => self.is_asleep(),
+            true => was_settled || self.is_asleep(),
             false => self.is_quiet(),
         };
         // The program may have written something just before it fell asleep.
-        if is_asleep && self.advance()? {
+        if is_asleep && !was_settled && self.advance()? {
             return Ok(false);
         }
         if (is_asleep || self.last_traffic.elapsed() > LONGEST_TURN) && self.pass_turn() {
@@ -269,7 +280,9 @@ impl Instance {
         }
         let is_short = |deadline: Duration| deadline <= self.short_timers_end;
         let due = (self.supervisor()).filter(|s| s.next_deadline().is_some_and(is_short));
-        Ok(due.inspect(|supervisor| supervisor.expire_next()).is_none())
+        let is_idle = due.inspect(|supervisor| supervisor.expire_next()).is_none();
+        self.is_settled = is_idle && self.has_virtual_time;
+        Ok(is_idle)
     }
 
     /// Sends bytes, buffering what the socket does not accept. Does nothing if either side has
@@ -350,6 +363,7 @@ impl Instance {
     }
 
     fn note_traffic(&mut self) {
+        self.is_settled = false;
         self.last_traffic = Instant::now();
         self.detector.reset();
         if let Some(supervisor) = self.supervisor() {
@@ -382,6 +396,7 @@ impl Instance {
         if let Some(exit) = exit {
             self.finish(exit)?;
         }
+        self.is_settled &= !has_output;
         Ok(has_output || has_traffic || self.has_exited)
     }
 

@@ -45,6 +45,26 @@ impl ThreadId {
         Some(self.read("comm")?.trim_end().to_owned())
     }
 
+    /// Returns the number of context switches so far, or `None` unless the thread is asleep. Fails
+    /// if it has exited.
+    pub(crate) fn switches_if_asleep(self) -> io::Result<Option<u64>> {
+        let status = self.read("status").ok_or(ErrorKind::NotFound)?;
+        let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
+        match field("State:\t").and_then(|state| state.chars().next()) {
+            Some('S') => {}
+            // A main thread that has exited stays a zombie until the other threads have exited.
+            Some('Z') if self.tid == self.pid && field("Threads:\t") != Some("1") => {}
+            Some('Z' | 'X') | None => return Err(ErrorKind::NotFound.into()),
+            Some(_) => return Ok(None),
+        }
+        let mut counters = status.lines().rev().filter_map(|line| {
+            let (name, count) = line.split_once(":\t")?;
+            name.ends_with("_ctxt_switches").then_some(count)
+        });
+        let mut next = || counters.next()?.parse::<u64>().ok();
+        Ok(next().zip(next()).map(|(first, second)| first + second))
+    }
+
     /// Returns where the thread waits according to its system call, if that can be read. The kernel
     /// gives the call only once the thread has left its run queue. Unlike `wchan`, this also works
     /// for a thread that a busy processor keeps in the queue for a while after it has blocked.
@@ -76,53 +96,37 @@ impl ThreadId {
     }
 }
 
-/// The file `status` of a thread, which may stay open between readings.
+/// The files `stat` and `schedstat` of a thread. While they stay open, reading both takes a
+/// fraction of the time of [`ThreadId::switches_if_asleep`].
 #[derive(Debug)]
-pub(crate) struct Status {
-    thread: ThreadId,
-    file: Option<File>,
-}
+pub(crate) struct Probe([File; 2]);
 
-impl Status {
-    pub(crate) fn new(thread: ThreadId, keeps_file: bool) -> Status {
-        let file = keeps_file.then(|| File::open(thread.path("status")).ok());
-        Status {
-            thread,
-            file: file.flatten(),
-        }
+/// The processor time of a thread and the number of its time slices, as text.
+pub(crate) type Usage = [u8; 64];
+
+impl Probe {
+    pub(crate) fn open(thread: ThreadId) -> Option<Probe> {
+        let open = |name| File::open(thread.path(name)).ok();
+        Some(Probe([open("stat")?, open("schedstat")?]))
     }
 
-    /// Returns the number of context switches so far, or `None` unless the thread is asleep. Fails
-    /// if it has exited.
-    pub(crate) fn switches_if_asleep(&self) -> io::Result<Option<u64>> {
-        let mut buffer = [0; 4096];
-        let length = match &self.file {
-            Some(file) => file.read_at(&mut buffer, 0)?,
-            None => buffer.len(),
-        };
-        let status = match length < buffer.len() {
-            true => String::from_utf8_lossy(&buffer[..length]),
-            false => self
-                .thread
-                .read("status")
-                .ok_or(ErrorKind::NotFound)?
-                .into(),
-        };
-        let field = |name: &str| status.lines().find_map(|line| line.strip_prefix(name));
-        match field("State:\t").and_then(|state| state.chars().next()) {
-            Some('S') => {}
-            // A main thread that has exited stays a zombie until the other threads have exited.
-            Some('Z') if self.thread.tid == self.thread.pid && field("Threads:\t") != Some("1") => {
-            }
-            Some('Z' | 'X') | None => return Err(ErrorKind::NotFound.into()),
+    /// Returns the usage of the thread, or `None` unless it is asleep. Fails if it has exited, or if
+    /// the system does not tell.
+    pub(crate) fn usage_if_asleep(&self) -> io::Result<Option<Usage>> {
+        // This holds the ID, the name in parentheses and the state, after which only numbers follow.
+        let (mut start, mut usage) = ([0; 32], [0; 64]);
+        self.0[0].read_at(&mut start, 0)?;
+        let name_end = start.iter().rposition(|byte| *byte == b')');
+        match name_end.and_then(|end| start.get(end + 2)) {
+            Some(b'S') => {}
+            Some(b'Z' | b'X') | None => return Err(ErrorKind::NotFound.into()),
             Some(_) => return Ok(None),
         }
-        let mut counters = status.lines().rev().filter_map(|line| {
-            let (name, count) = line.split_once(":\t")?;
-            name.ends_with("_ctxt_switches").then_some(count)
-        });
-        let mut next = || counters.next()?.parse::<u64>().ok();
-        Ok(next().zip(next()).map(|(first, second)| first + second))
+        self.0[1].read_at(&mut usage, 0)?;
+        match usage[0] {
+            b'1'..=b'9' => Ok(Some(usage)),
+            _ => Err(ErrorKind::Unsupported.into()),
+        }
     }
 }
 

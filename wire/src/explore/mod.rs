@@ -6,6 +6,7 @@
 //! * `run` advances one run of the program from reply to reply.
 //! * `recording` stores the histories in a trie, which all instances of the program share.
 //! * `tokens` and `symbols` abstract from the UUIDs and timestamps that the program generates.
+//! * `durations` abstracts from the numbers in replies that are computed from times.
 //! * `process` presents the recording to the explorer as an ordinary process.
 //! * `http` adds the requests and responses of a program that is an HTTP server.
 //! * `calls` adds its calls to HTTP services.
@@ -16,6 +17,7 @@
 
 mod calls;
 mod clock;
+mod durations;
 mod http;
 mod process;
 mod recording;
@@ -280,6 +282,12 @@ impl ExternalProgram for SharedRecording {
                 || (self.may_fail && kind == Some(AnswerKind::Refused))
         };
         let has_real_time = !recording.has_virtual_time();
+        let measurements = recording.measurements.describe();
+        let measured = format!(
+            "sends numbers that differ between equal runs, such as its memory use; the first value \
+             was kept for {}",
+            measurements.join(", ")
+        );
         let assumptions = [
             (
                 has_real_time && reads_clock && has_slept,
@@ -293,6 +301,11 @@ impl ExternalProgram for SharedRecording {
             (
                 recording.steps().any(has_failed),
                 "exited unsuccessfully in some runs, which was accepted",
+            ),
+            (!measurements.is_empty(), measured.as_str()),
+            (
+                recording.has_rounded_durations,
+                "got durations from the database rounded to 10 ms",
             ),
             (
                 !rowlock_program::has_exact_idle_detection(),

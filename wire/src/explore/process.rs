@@ -134,6 +134,7 @@ pub(super) async fn act(
                 let error = reply.response.error();
                 may_fail |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
                 errors.extend(error.map(|error| Arc::clone(&error.message)));
+                let reply = recording.borrow_mut().round_durations(node, at, reply);
                 (Input::Reply(at, symbolic(&reply)), 0)
             }
             Arrival::Call(at) => (calls.complete(at, host), 0),

@@ -8,6 +8,7 @@
 //! differ in more than symbols can express, the trie branches by instance; see [`Sharing`]. Where
 //! the program reads its wall clock, it branches by the time.
 
+mod measurements;
 mod pair;
 mod repetition;
 mod survey;
@@ -25,7 +26,8 @@ use rowlock_model::Value;
 use rowlock_model::program::{Supervision, VirtualTime};
 use rowlock_program::{Exit, Program};
 
-use self::repetition::Repetition;
+use self::measurements::Measurements;
+use self::repetition::{Action, Repetition};
 pub(super) use self::survey::Survey;
 use super::calls::{Exchange, Exchanges, RecordedCall};
 use super::run::{Behavior, Run, Waking};
@@ -79,6 +81,8 @@ pub(super) struct Step {
     /// The clock readings that the requests introduce, in the order of time.
     pub(super) readings: Vec<Reading>,
     pub(super) repetition: Repetition,
+    /// What the step consists of, for the comparison with earlier ones.
+    actions: Vec<Action>,
 }
 
 /// A reading of the clock by the program.
@@ -146,6 +150,9 @@ pub(super) struct Recording {
     pub(super) has_idled: bool,
     /// Whether it was still [busy](Repetition::is_busy) in such a history.
     pub(super) has_idled_busy: bool,
+    /// Whether a reply has been given to it with rounded durations.
+    pub(super) has_rounded_durations: bool,
+    pub(super) measurements: Measurements,
     pub(super) seeds: ProgramSeeds,
     /// The number of the seed of the second run of the latest shared pair.
     companion: u64,
@@ -182,6 +189,8 @@ impl Recording {
             supervision,
             has_idled: false,
             has_idled_busy: false,
+            has_rounded_durations: false,
+            measurements: Measurements::default(),
             seeds: ProgramSeeds::default(),
             companion: 0,
             is_sharing_refuted: Cell::new(false),
@@ -287,7 +296,7 @@ impl Recording {
         recorded: Result<(Step, [Run; 2]), Stop>,
     ) -> Option<Rc<Step>> {
         let (mut step, pair) = recorded.inspect_err(|stop| self.cut_off(stop)).ok()?;
-        step.repetition = self.repetition(parent, input, &step.behavior);
+        self.classify(parent, input, &mut step);
         let is_dormant = matches!(step.behavior.waking, Waking::Never | Waking::NotSoon);
         if step.behavior.exit.is_none() && !is_dormant {
             self.suspended.push_back((self.nodes.len(), pair));
@@ -354,7 +363,7 @@ impl Recording {
         if node == ROOT {
             self.runs += 2;
             let (mut pair, behaviors) = self.start_pair(time, sharing)?;
-            return Ok((compare(&mut pair, behaviors)?, pair));
+            return Ok((self.merge(&mut pair, behaviors, sharing)?, pair));
         }
         let path = &self.path_to(node)[1..];
         self.check_progress(path)?;
@@ -374,7 +383,7 @@ impl Recording {
             None => self.repeat(path, sharing)?,
         };
         let behaviors = self.advance(&mut pair, input, time)?;
-        Ok((compare(&mut pair, behaviors)?, pair))
+        Ok((self.merge(&mut pair, behaviors, sharing)?, pair))
     }
 
     /// Returns the nodes from the root to `node`.
@@ -517,7 +526,7 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
         behavior,
         symbols: bindings.symbols_from(known_symbols),
         readings,
-        repetition: Repetition::default(),
+        ..Step::default()
     })
 }
 

@@ -31,6 +31,9 @@ use crate::{ClientConnection, Demand, Greeting};
 /// The shortest and the longest pause between two checks for idleness.
 const POLL_INTERVALS: (Duration, Duration) = (Duration::from_micros(50), Duration::from_millis(5));
 
+/// The first pause for a program whose supervisor announces when it begins to wait.
+const ANNOUNCEMENT_PATIENCE: Duration = Duration::from_millis(1);
+
 /// How much longer than its timeout a program may compute, for example to start on a busy machine.
 const BUSY_FACTOR: u32 = 6;
 
@@ -88,6 +91,8 @@ pub(super) struct Run {
     denials: Denials,
     /// The number of attempts that had been denied when the program was last idle.
     known_denials: usize,
+    /// Whether its supervisor announced the wait in which it last became idle.
+    is_announced: bool,
     links: BTreeMap<ConnectionId, Link>,
     sessions: usize,
     /// The calls that have not been reported in a [`Behavior`] yet.
@@ -141,6 +146,7 @@ impl Run {
             greeting: greeting.clone(),
             denials,
             known_denials: 0,
+            is_announced: false,
             links: BTreeMap::new(),
             sessions: 0,
             new_calls: Vec::new(),
@@ -164,7 +170,7 @@ impl Run {
     /// Returns whether the program has acted on its own since it became idle, as it does when a
     /// timeout expires.
     pub(super) fn has_moved_on(&mut self) -> bool {
-        !matches!(self.receive(), Ok(false))
+        (self.instance.poll(Duration::ZERO)).map_or(true, |activities| self.receive(activities))
     }
 
     /// Queues the reply to the outstanding request of a session.
@@ -223,15 +229,24 @@ impl Run {
     fn follow_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
         let start = Instant::now();
         let mut slept = Duration::ZERO;
-        let mut interval = POLL_INTERVALS.0;
+        let first_interval = match std::mem::take(&mut self.is_announced) {
+            true => ANNOUNCEMENT_PATIENCE,
+            false => POLL_INTERVALS.0,
+        };
+        let mut interval = first_interval;
         loop {
             limits.check()?;
             if slept > limits.timeout || start.elapsed() > limits.timeout * BUSY_FACTOR {
                 return Err((self.instance.server_state()).map_or(Stop::Hangs, Stop::ServerHangs));
             }
             let is_idle = self.exit.is_some() || self.instance.is_idle()?;
-            if self.receive()? || (is_idle && self.answer_one()?) {
+            let activities = self.instance.take_activities();
+            if self.receive(activities) {
                 interval = POLL_INTERVALS.0;
+                continue;
+            }
+            if is_idle && self.answer_one()? {
+                interval = first_interval;
                 continue;
             }
             if is_idle && self.stop_finished_server() {
@@ -252,7 +267,9 @@ impl Run {
                 break;
             }
             let before = Instant::now();
-            interval = match self.instance.wait(interval)? {
+            let is_announced = self.instance.wait(interval)?;
+            self.is_announced |= is_announced;
+            interval = match is_announced {
                 true => POLL_INTERVALS.0,
                 false => (interval * 2).min(POLL_INTERVALS.1),
             };
@@ -307,11 +324,7 @@ impl Run {
     }
 
     /// Buffers what the program has sent. Returns whether anything has happened.
-    fn receive(&mut self) -> Result<bool, Stop> {
-        if self.exit.is_some() {
-            return Ok(false);
-        }
-        let activities = self.instance.poll(Duration::ZERO)?;
+    fn receive(&mut self, activities: Vec<Activity>) -> bool {
         let calls = self.instance.take_calls();
         let has_activity = !activities.is_empty() || !calls.is_empty();
         self.new_calls.extend(calls);
@@ -341,7 +354,7 @@ impl Run {
                 Activity::Exited(exit) => self.exit = Some(exit),
             }
         }
-        Ok(has_activity)
+        has_activity
     }
 
     /// Processes buffered messages, up to the first connection on which the program must be told

@@ -8,10 +8,10 @@ use std::mem::discriminant;
 use std::ops::Range;
 use std::sync::Arc;
 
-use rowlock_engine::database::Response;
 use rowlock_program::seed;
 
 use super::{Input, NodeId, Recording, Sharing, Step, describe};
+use crate::explore::durations::results;
 use crate::explore::run::{Behavior, Run, Waking};
 use crate::explore::tokens::{Token, Tokens};
 use crate::explore::{ProgramLimits, Stop, http};
@@ -94,12 +94,7 @@ fn received(input: &Input) -> Vec<String> {
     let (Input::Reply(_, reply) | Input::Notification(_, reply)) = input else {
         return Vec::new();
     };
-    let results = match &reply.response {
-        Response::Exec(Ok(result)) => std::slice::from_ref(result),
-        Response::Batch(Ok(batch)) => &batch.replies[..],
-        Response::Exec(Err(_)) | Response::Batch(Err(_)) => &[],
-    };
-    let rows = results.iter().flat_map(|result| result.rows.iter());
+    let rows = (results(&reply.response).iter()).flat_map(|result| result.rows.iter());
     let values = rows.flat_map(|row| row.iter().map(ToString::to_string));
     let payloads = (reply.report.notifications.iter()).map(|n| n.payload.to_string());
     values
@@ -299,12 +294,13 @@ impl Recording {
         for (at, id) in survey.path.iter().enumerate() {
             let node = &self.nodes[*id];
             let (_, input) = node.parent.as_ref().expect("only the root has no parent");
-            let behavior = match self.driver().deliver(&mut run, input, node.time) {
+            let mut behavior = match self.driver().deliver(&mut run, input, node.time) {
                 Ok(behavior) => behavior,
                 Err(stop @ (Stop::Limit(_) | Stop::Failed(_))) => return Err(stop),
                 // A search with this seed reports the cause.
                 Err(_) => return Ok(Some((at, Vec::new()))),
             };
+            (self.measurements).adopt(&self.recorded(*id).behavior, &mut behavior, false);
             let words = outline(&behavior, &survey.offered);
             if !agree(&words, &survey.outlines[at]) {
                 return Ok(Some((at, words)));

@@ -24,6 +24,10 @@ const FOREVER: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// How many of a thread's readings of the wall clock are distinct, until the clock is set again.
 const WALL_TICKS_MAX: u64 = 700;
 
+/// The grid to which the monotonic clock moves when a timer expires, in microseconds. It absorbs the
+/// steps of the readings in between, whose number depends on the timing of a runtime's threads.
+const EXPIRY_GRID: u64 = 20;
+
 /// The kernel's internal results for a call that it may restart: `ERESTARTSYS` and its relatives.
 const RESTARTS: std::ops::RangeInclusive<i64> = -516..=-512;
 
@@ -345,7 +349,8 @@ impl State {
             return;
         };
         // An event loop that finds its deadline not yet passed, after rounding, would spin.
-        self.clock.elapsed = self.clock.elapsed.max(deadline + Duration::from_micros(1));
+        let passed = (deadline.as_micros() as u64 + 1).next_multiple_of(EXPIRY_GRID);
+        self.clock.elapsed = self.clock.elapsed.max(Duration::from_micros(passed));
         let (_, interval) = self.clock.remaining(timer);
         (self.clock).arm(timer, (!interval.is_zero()).then_some(interval), interval);
         let delivered: Result<(), Errno> = match timer {
