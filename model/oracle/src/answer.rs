@@ -73,8 +73,8 @@ impl Answer {
     /// errors that the database sent it. It has not handled an error if it printed a stack trace or
     /// one of those messages, or has a status that a shell reserves (126 and above).
     pub fn of_exit(status: Result<i32, &str>, output: &str, errors: &[Arc<str>]) -> Answer {
-        let shows_error =
-            || STACK_TRACE.is_match(output) || errors.iter().any(|error| output.contains(&**error));
+        let has_trace = status != Ok(0) && STACK_TRACE.is_match(output);
+        let shows_error = || has_trace || errors.iter().any(|error| output.contains(&**error));
         let (kind, exceptions) = match status {
             Ok(0) => (AnswerKind::Accepted, BTreeSet::new()),
             Ok(1..126) if !shows_error() => (AnswerKind::Refused, BTreeSet::new()),
@@ -87,7 +87,7 @@ impl Answer {
             exceptions,
             is_deliberate: match status {
                 // After an uncaught exception, most runtimes exit with 1, Go with 2 and Rust with 101.
-                Ok(1 | 2 | 101) => !STACK_TRACE.is_match(output),
+                Ok(1 | 2 | 101) => !has_trace,
                 status => matches!(status, Ok(0..126)),
             },
         }

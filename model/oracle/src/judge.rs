@@ -291,6 +291,9 @@ impl Oracle {
         let writers = |processes: &[Participant]| processes.iter().filter(has_written).count();
         let each = equal.iter().map(|at| writers(&self.processes[*at]));
         let (own, most) = (writers(&run.processes), each.max()?);
+        if own <= most {
+            return None;
+        }
         let is_update = |new: &&Line| {
             new.sign > 0 && (lines.iter()).any(|old| old.sign < 0 && old.table == new.table)
         };
@@ -300,7 +303,7 @@ impl Oracle {
         let rows = lines
             .iter()
             .filter(|l| l.sign > 0 && l.table == place.table);
-        (own > most.max(rows.count())).then(|| {
+        (own > rows.count()).then(|| {
             format!(
                 "a row of {} can be claimed twice: {own} processes write to it and one value of \
                  `{}` is lost, but only {most} would write if they ran one after another",

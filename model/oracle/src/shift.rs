@@ -3,7 +3,7 @@
 //! Times are compared with a tolerance, which would hide the loss of a short interval. The sum of
 //! the intervals that were added does not depend on the clock, so it becomes part of the outcome.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -78,7 +78,8 @@ impl Shifts {
         };
         let removed = base.lines.iter().filter(|line| line.sign < 0);
         let times = (removed.flat_map(Line::atoms)).filter(|a| matches!(a.1, Atom::Time(_)));
-        let shifted = times.filter_map(|(place, _)| {
+        let places: BTreeSet<&Place> = times.map(|(place, _)| place).collect();
+        let shifted = places.into_iter().filter_map(|place| {
             let own = shift(&base.lines, place)?;
             let repeated = probe.map_or(Some(own), |lines| shift(lines, place))?;
             let agrees = own.abs_diff(repeated) < TRUNCATION_MICROS;

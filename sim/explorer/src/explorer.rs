@@ -548,10 +548,7 @@ impl Explorer {
             global.config.initial_writes = global.write_count();
             let started = global.start_checking_setup(&self.specs);
             output = global.initial_output();
-            started.and_then(|()| global.learn_serial_runs())?;
-            if !self.defers_probe {
-                global.run_probe()?;
-            }
+            started.and_then(|()| global.learn_serial_runs(self.defers_probe))?;
             Ok(global)
         });
         match started {

@@ -164,8 +164,8 @@ impl GlobalState {
     }
 
     /// Runs the processes one after another from the current state, which must be the initial one.
-    /// Generated keys are recognized only after [`run_probe`](Self::run_probe).
-    pub(crate) fn learn_serial_runs(&mut self) -> Result<(), PathAbort> {
+    /// With `defers_probe`, generated keys are recognized only after [`run_probe`](Self::run_probe).
+    pub(crate) fn learn_serial_runs(&mut self, defers_probe: bool) -> Result<(), PathAbort> {
         if self.race.is_none() {
             return Ok(());
         }
@@ -186,12 +186,17 @@ impl GlobalState {
             (Err(reason), _) => race.shortfall = Some(reason),
             (_, Some(cutoff)) => race.shortfall = Some(VacuousReason::NotExercised(cutoff.reason)),
             (Ok((runs, steps)), None) => {
-                let oracle = Oracle::new(&runs, None, &race.ignore);
-                race.oracle = Some(oracle.map_err(ExploreError::Setup)?);
+                if defers_probe {
+                    let oracle = Oracle::new(&runs, None, &race.ignore);
+                    race.oracle = Some(oracle.map_err(ExploreError::Setup)?);
+                }
                 race.unprobed = Some((runs, steps));
             }
         }
-        Ok(())
+        match defers_probe {
+            true => Ok(()),
+            false => self.run_probe(),
+        }
     }
 
     /// Repeats a serial run with other generated keys, unless that has been done.
@@ -213,11 +218,7 @@ impl GlobalState {
             return;
         };
         *used = plans.to_vec();
-        if self
-            .learn_serial_runs()
-            .and_then(|()| self.run_probe())
-            .is_err()
-        {
+        if self.learn_serial_runs(false).is_err() {
             // The search meets the same error.
             let reason = "the serial runs fail with this plan".to_owned();
             let race = self.race();
