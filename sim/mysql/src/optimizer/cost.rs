@@ -136,9 +136,12 @@ pub(crate) fn prefers_index_merge(
     parts: &[(bool, u64)],
     all: u64,
     covered: bool,
+    limit: Option<u64>,
 ) -> bool {
     let whole = match (server, covered) {
         (Server::MySql97, false) => 2_350 + 100 * all,
+        // A `LIMIT` inflates the cost of a table scan.
+        (Server::MariaDb1011, false) if limit.is_some_and(|n| n < all) => 1_000 + 1_200 * all,
         (Server::MySql97, true) => 250 + 100 * all,
         (Server::MariaDb1011, false) => 3_000 + 200 * all,
         (Server::MariaDb1011, true) => 1_000 + 200 * all,

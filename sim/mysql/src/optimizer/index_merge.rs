@@ -41,6 +41,18 @@ impl PathChooser<'_> {
         }
     }
 
+    /// Returns whether MySQL plans an unordered query again, and then finds no union, because its
+    /// `LIMIT` is below the estimated rows. It takes the branches to be independent.
+    fn drops_union_for_limit(&self, parts: &[(bool, u64)]) -> bool {
+        let all = (self.row_count as f64).max(1.0);
+        let unmatched: f64 = parts.iter().map(|part| 1.0 - part.1 as f64 / all).product();
+        let rows = (all * (1.0 - unmatched) + 1e-6) as u64;
+        self.server == Server::MySql97
+            && self.reads
+            && !self.wants_order
+            && self.plan.limit.is_some_and(|limit| limit < rows)
+    }
+
     /// Returns the access path for a union, if there is one and it is forced or cheap enough.
     pub(super) fn union_access(&self, is_forced: bool) -> Option<AccessPath> {
         let (layout, range) = (self.layout, self.range);
@@ -63,8 +75,14 @@ impl PathChooser<'_> {
                 parts.push((best.index == 0, best.rows as u64));
             }
             let covered = self.has_covering_index();
-            let is_cheap =
-                cost::prefers_index_merge(self.server, &parts, self.row_count as u64, covered);
+            let is_cheap = cost::prefers_index_merge(
+                self.server,
+                &parts,
+                self.row_count as u64,
+                covered,
+                self.plan.limit,
+            );
+            let is_cheap = is_cheap && !self.drops_union_for_limit(&parts);
             let several = merged.iter().any(|index| *index != merged[0]);
             (several && (is_forced || is_cheap)).then_some(AccessPath {
                 conditions: vec![at],
