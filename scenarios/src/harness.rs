@@ -269,7 +269,8 @@ pub trait Plans {
     fn set_plans(&mut self, plans: &[PlanChoice]);
 
     /// Announces a statement that the run is going to send, after [`set_plans`](Self::set_plans).
-    /// A live harness needs its arguments to force [`PlanChoice::Cached`].
+    /// A live harness needs it to force [`PlanChoice::Cached`], and to choose triggers that leave
+    /// its locks unchanged.
     fn announce(&mut self, _statement: &Statement) {}
 
     /// Returns the alternative plans of the statements that have run since the last reset, provided

@@ -15,10 +15,11 @@ type Test = (&'static str, fn(&Client) -> TestResult);
 const RUNS_ONCE: [&str; 2] = ["--never", "SELECT id FROM job WHERE runs > 1"];
 const REAL: [&str; 2] = ["--on", "postgres"];
 
-const TESTS: [Test; 13] = [
+const TESTS: [Test; 14] = [
     ("confirms_a_race", confirms_a_race),
     ("confirms_faults", confirms_faults),
     ("confirms_a_preemption", confirms_a_preemption),
+    ("forces_a_cached_plan", forces_a_cached_plan),
     ("refutes_a_false_finding", refutes_a_false_finding),
     ("refutes_a_wrong_rule", refutes_a_wrong_rule),
     ("runs_the_serial_orders", runs_the_serial_orders),
@@ -118,6 +119,15 @@ fn confirms_a_preemption(client: &Client) -> TestResult {
     let insert =
         "INSERT INTO job (runs) SELECT 7 WHERE NOT EXISTS (SELECT FROM job WHERE runs = 7)";
     let lines = client.run(&[&once], &["-c", insert], 1)?;
+    assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
+    Ok(())
+}
+
+fn forces_a_cached_plan(client: &Client) -> TestResult {
+    let lines = client.rowlock(
+        &["check", "--allow-programs", "cached.toml", "--confirm"],
+        0,
+    )?;
     assert_eq!(lines[1]["verdict"], "confirmed", "{lines:?}");
     Ok(())
 }

@@ -2,9 +2,12 @@
 
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
+use rowlock::internals::model::preemption::PauseAt;
+use rowlock::internals::model::schedule::Statement;
 use rowlock::internals::real::server::Installed;
+use rowlock::internals::scenarios::harness::{Harness as _, Pauses as _, Plans as _};
 use rowlock::internals::scenarios::replay::ReplaySource;
-use rowlock::internals::scenarios::replay::free::{Evidence, reproduce};
+use rowlock::internals::scenarios::replay::free::{Evidence, FreeHarness as _, reproduce};
 use rowlock::live::LiveHarness;
 use rowlock::run::{Scenario, ScheduleFile, Source};
 use serde_json::Value;
@@ -17,6 +20,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     let trials = [
         Trial::test("unforced::late_waiter", late_waiter_is_not_a_disagreement),
         Trial::test("unforced::rounds", rounds_reproduce_only_possible_results),
+        Trial::test("unforced::replace", triggers_leave_replace_unchanged),
     ];
     let is_ignored = !is_installed && !crate::is_live_required();
     trials.map(|t| t.with_ignored_flag(is_ignored)).into()
@@ -89,5 +93,31 @@ fn rounds_reproduce_only_possible_results() -> Result<(), Failed> {
     // A statement with one key cannot deadlock, and it is not the scenario's statement.
     let impossible = schedule.replace("(1), (2)\n", "(1)\n");
     assert_eq!(run(&impossible, case, 4)?, (false, Evidence::Outcomes));
+    Ok(())
+}
+
+/// The first `DELETE` trigger of a table would make `REPLACE` take shared locks.
+fn triggers_leave_replace_unchanged() -> Result<(), Failed> {
+    const TABLES: &str = "CREATE TABLE plain (id int PRIMARY KEY);
+        CREATE TABLE audited (id int PRIMARY KEY);
+        CREATE TRIGGER audit AFTER DELETE ON audited FOR EACH ROW DO 0;";
+    const ROUTINE: &str = "CREATE PROCEDURE save() REPLACE INTO plain VALUES (1)";
+    const ADDED: &str = "SELECT count(*) FROM information_schema.triggers
+        WHERE trigger_schema = DATABASE() AND event_manipulation = 'DELETE' AND trigger_name <> 'audit'";
+    let mut harness = LiveHarness::open(&"mariadb".parse()?)?;
+    let pause = PauseAt::from_point(Some(&"changing plain".parse()?)).ok_or("no pause")?;
+    // Each table can get a delay, and `plain` also a gate.
+    for (routine, sql, expected) in [
+        ("", "DELETE FROM plain", 3),
+        ("", "REPLACE INTO plain VALUES (1)", 1),
+        (ROUTINE, "CALL save()", 1),
+    ] {
+        harness.set_plans(&[]);
+        harness.announce(&Statement::batch(sql));
+        harness.reset_free(&[format!("{TABLES}{routine}")], true)?;
+        harness.prepare_pauses(std::slice::from_ref(&pause))?;
+        let added = harness.query(ADDED)??;
+        assert_eq!(added.rows[0][0].as_int(), Some(expected), "{sql}");
+    }
     Ok(())
 }

@@ -9,6 +9,7 @@ use rowlock_model::{Dialect, Isolation, QueryResult, Session};
 use rowlock_scenarios::harness::{Completion, Harness, HarnessError};
 use rowlock_scenarios::replay::free::FreeHarness;
 
+use super::delete_triggers::{DeleteTriggers, STORED_PROGRAMS};
 use super::{LiveHarness, POLL, Server, harness_error, session_id, with_context};
 
 /// How long a session whose client has disconnected may keep running before it is terminated.
@@ -48,11 +49,12 @@ pub(crate) const MYSQL_TABLES: &str = "SELECT CAST(table_name AS CHAR) \
     FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE'";
 
 /// Returns statements that create triggers, which sleep for up to 2 ms before a row is written.
-pub(crate) fn mysql_delays(tables: &QueryResult) -> Vec<String> {
+pub(crate) fn mysql_delays(tables: &QueryResult, deletes: &DeleteTriggers) -> Vec<String> {
     let mut statements = Vec::new();
     for (number, row) in tables.rows.iter().enumerate() {
-        let table = row[0].to_string().replace('`', "``");
-        statements.extend(["INSERT", "UPDATE", "DELETE"].map(|event| {
+        let name = row[0].to_string();
+        let table = name.replace('`', "``");
+        statements.extend(["INSERT"].iter().chain(deletes.events(&name)).map(|event| {
             format!(
                 "CREATE TRIGGER rowlock_delay_{event}_{number} BEFORE {event} ON `{table}` \
                  FOR EACH ROW DO SLEEP(IF(@rowlock_restores, 0, RAND() * 0.002))"
@@ -68,7 +70,11 @@ impl LiveHarness {
     fn add_delays(&mut self) -> Result<(), HarnessError> {
         let statements = match self.dialect() {
             Dialect::Postgres => vec![POSTGRES_DELAYS.to_owned()],
-            Dialect::MySql | Dialect::MariaDb => mysql_delays(&self.own_query(MYSQL_TABLES)?),
+            Dialect::MySql | Dialect::MariaDb => {
+                let deletes =
+                    DeleteTriggers::new(&self.own_query(STORED_PROGRAMS)?, self.may_replace);
+                mysql_delays(&self.own_query(MYSQL_TABLES)?, &deletes)
+            }
             // Only one connection writes at a time.
             Dialect::Sqlite => Vec::new(),
         };
@@ -145,6 +151,7 @@ impl FreeHarness for LiveHarness {
     }
 
     fn restore_rows(&mut self) -> bool {
+        self.plans.unsent = self.plans.announced;
         self.copy_rows_back().is_some()
     }
 

@@ -24,6 +24,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{Dialect, QueryResult, Session, Value};
 use rowlock_scenarios::harness::{HarnessError, Paused};
 
+use super::delete_triggers::{DeleteTriggers, STORED_PROGRAMS};
 use super::{foreign_key_gate, index_gate, with_context};
 use crate::session::LiveSession;
 
@@ -121,10 +122,11 @@ fn counted_name(dialect: Dialect, point: &PreemptionPoint) -> String {
 }
 
 impl Gates {
-    /// Adds the gates for `points` to the schema.
+    /// Adds the gates for `points` to the schema. See [`DeleteTriggers::new`] for `clients_replace`.
     pub(crate) async fn install(
         keeper: LiveSession,
         points: &[PreemptionPoint],
+        clients_replace: bool,
     ) -> Result<Gates, HarnessError> {
         let dialect = keeper.dialect();
         let mut gates = Gates {
@@ -139,15 +141,15 @@ impl Gates {
         if dialect == Dialect::Postgres {
             gates.run_script(POSTGRES_FUNCTIONS).await?;
             gates.run_script(foreign_key_gate::FUNCTIONS).await?;
-        }
-        for (number, point) in points.into_iter().enumerate() {
-            match dialect {
-                Dialect::Postgres => gates.install_on_postgres(point).await?,
-                _ => {
-                    gates
-                        .run_script(&innodb_triggers(dialect, point, number))
-                        .await?
-                }
+            for point in points {
+                gates.install_on_postgres(point).await?;
+            }
+        } else {
+            let programs = gates.query(STORED_PROGRAMS, &[]).await?;
+            let deletes = DeleteTriggers::new(&programs, clients_replace);
+            for (number, point) in points.into_iter().enumerate() {
+                let script = innodb_triggers(dialect, point, number, &deletes);
+                gates.run_script(&script).await?;
             }
         }
         Ok(gates)
@@ -320,11 +322,16 @@ enum LockFunction {
 }
 
 /// Returns the script that creates the triggers for a point on MySQL or MariaDB.
-fn innodb_triggers(dialect: Dialect, point: &PreemptionPoint, number: usize) -> String {
-    let events: &[&str] = match point.kind {
-        PointKind::Insert => &["BEFORE INSERT"],
-        PointKind::Change => &["BEFORE UPDATE", "BEFORE DELETE"],
-        _ => &["AFTER UPDATE", "AFTER DELETE"],
+fn innodb_triggers(
+    dialect: Dialect,
+    point: &PreemptionPoint,
+    number: usize,
+    deletes: &DeleteTriggers,
+) -> String {
+    let (timing, events) = match point.kind {
+        PointKind::Insert => ("BEFORE", &["INSERT"][..]),
+        PointKind::Change => ("BEFORE", deletes.events(table(dialect, point))),
+        _ => ("AFTER", deletes.events(table(dialect, point))),
     };
     let table = table(dialect, point).replace('`', "``");
     let name = counted_name(dialect, point).replace('\'', "''");
@@ -336,7 +343,7 @@ fn innodb_triggers(dialect: Dialect, point: &PreemptionPoint, number: usize) -> 
     for (at, event) in events.iter().enumerate() {
         let _ = write!(
             script,
-            "CREATE TRIGGER rowlock_gate_{number}_{at} {event} ON `{table}` FOR EACH ROW BEGIN
+            "CREATE TRIGGER rowlock_gate_{number}_{at} {timing} {event} ON `{table}` FOR EACH ROW BEGIN
                 DECLARE gate VARCHAR(64);
                 SET {count} = IF({start} <=> CONCAT(NOW(6)), {count} + 1, 1), {start} = CONCAT(NOW(6));
                 SET gate = CONCAT('rowlock ', CONNECTION_ID(), ' ', CRC32(CONCAT('{name} #', {count})));

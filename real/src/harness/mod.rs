@@ -4,10 +4,12 @@
 //! statement is sent, [`settle`](Harness::settle) waits until every busy session has either responded
 //! or is reported as blocked. A slow statement that is not blocked is awaited.
 
-mod cached;
+pub(crate) mod cached;
+pub(crate) mod delete_triggers;
 mod foreign_key_gate;
 pub(crate) mod free;
 pub(crate) mod gate;
+mod index_gate;
 pub(crate) mod mysql;
 mod plans;
 mod pooled;
@@ -91,6 +93,8 @@ pub struct LiveHarness {
     /// The backends that are known to have exited.
     exited_backends: Vec<i64>,
     plans: plans::ForcedPlans,
+    /// Whether an announced statement [may replace](delete_triggers::may_replace) rows.
+    may_replace: bool,
     /// The copy of the rows that free rounds start from, if there is one.
     saved_rows: Option<Vec<restore::SavedTable>>,
     server: Server,
@@ -116,7 +120,6 @@ macro_rules! on {
 }
 
 // Declared here because it uses the macro.
-mod index_gate;
 mod preempt;
 
 /// A session of the harness.
@@ -282,6 +285,7 @@ impl LiveHarness {
             pauses: Vec::new(),
             exact_pauses: Vec::new(),
             may_terminate: false,
+            may_replace: false,
             exited_backends: Vec::new(),
             saved_rows: None,
             plans: plans::ForcedPlans::default(),
@@ -780,10 +784,13 @@ impl Plans for LiveHarness {
     fn set_plans(&mut self, plans: &[PlanChoice]) {
         self.plans.requested = plans.to_vec();
         self.plans.cached.clear();
+        self.plans.announced = 0;
+        self.may_replace = false;
     }
 
     fn announce(&mut self, statement: &Statement) {
         self.plans.announce(statement);
+        self.may_replace |= delete_triggers::may_replace(&statement.sql);
     }
 
     fn alternative_plans(&self) -> Vec<PlanChoice> {

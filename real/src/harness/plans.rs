@@ -21,6 +21,10 @@ pub(super) struct ForcedPlans {
     pub(super) requested: Vec<PlanChoice>,
     /// The statements of the run that every session must have cached.
     pub(super) cached: Vec<Statement>,
+    /// How many times a run sends a statement with such parts.
+    pub(super) announced: usize,
+    /// How many of those the current run has yet to send.
+    pub(super) unsent: usize,
     /// The requested plans whose statement was sent without forcing.
     pub(super) unforced: Vec<PlanChoice>,
     /// For each session, the statements that restore its settings. They are sent before its next
@@ -32,6 +36,7 @@ impl ForcedPlans {
     /// Starts a run, and returns `setup` followed by the setup that the plans need.
     pub(super) fn begin_run(&mut self, setup: &[String]) -> Vec<String> {
         self.unforced.clear();
+        self.unsent = self.announced;
         // No statement is sent for the purge, so `rewrite` would not notice it.
         let purge = PlanChoice::PurgeDuringWait;
         if self.requested.contains(&purge) {
@@ -54,11 +59,11 @@ impl ForcedPlans {
         let mut before = self.pending_cleanup.remove(&session).unwrap_or_default();
         let mut rewritten = statement.clone();
         for choice in &self.requested {
-            if matches!(choice, PlanChoice::Cached(sql) if *sql == statement.sql)
-                && (is_pooled || self.cached.is_empty())
-                && !self.unforced.contains(choice)
-            {
-                self.unforced.push(choice.clone());
+            if matches!(choice, PlanChoice::Cached(sql) if *sql == statement.sql) {
+                if (is_pooled || self.cached.is_empty()) && !self.unforced.contains(choice) {
+                    self.unforced.push(choice.clone());
+                }
+                self.unsent = self.unsent.saturating_sub(1);
             }
             let Some(plan) = choice.statement_plan() else {
                 continue;

@@ -96,7 +96,8 @@ impl Pauses for LiveHarness {
             let keeper = on!(&mut self.server, server => {
                 self.runtime.block_on(server.connect(id, "rowlock keeper", None))
             })?;
-            self.gates = Some(self.runtime.block_on(Gates::install(keeper, &gated))?);
+            let gates = Gates::install(keeper, &gated, self.may_replace);
+            self.gates = Some(self.runtime.block_on(gates)?);
             // The gates have invalidated the cached plans, and none of them is closed yet.
             self.cache_statements()?;
         }

@@ -83,7 +83,7 @@ pub(super) fn execute(
 }
 
 /// Builds the message that closes a prepared statement, which need not exist.
-pub(super) fn close_statement(name: &str) -> Vec<u8> {
+pub(crate) fn close_statement(name: &str) -> Vec<u8> {
     frame(b'C', &[&b"S"[..], &c_string(name)[..]].concat())
 }
 

@@ -210,8 +210,8 @@ impl PostgresTarget {
             target: self.clone(),
             received: Vec::new(),
             is_abandoned: false,
-            prepared: None,
-            kept: BTreeSet::new(),
+            caching: Caching::Listed(BTreeSet::new()),
+            prepared: BTreeMap::new(),
             notifications: VecDeque::new(),
         })
     }
@@ -219,6 +219,24 @@ impl PostgresTarget {
 
 fn socket_in(directory: &Path, port: u16) -> Endpoint {
     Endpoint::Socket(directory.join(format!(".s.PGSQL.{port}")))
+}
+
+/// The statements that stay prepared after their execution.
+#[derive(Debug)]
+enum Caching {
+    /// All that have arguments.
+    WithArguments,
+    /// Those with these texts.
+    Listed(BTreeSet<String>),
+}
+
+impl Caching {
+    fn applies(&self, sql: &str, args: &[Value]) -> bool {
+        match self {
+            Caching::WithArguments => !args.is_empty(),
+            Caching::Listed(texts) => texts.contains(sql),
+        }
+    }
 }
 
 /// The connection of a session.
@@ -230,11 +248,9 @@ pub(crate) struct PostgresConn {
     received: Vec<Message>,
     /// Whether the client has left in the middle of a response.
     is_abandoned: bool,
-    /// The number in the name of each prepared statement, by its text and its argument types. If
-    /// `None`, each statement is prepared for one execution.
-    prepared: Option<BTreeMap<(String, Vec<u32>), usize>>,
-    /// If not empty, the only statements that `prepared` applies to.
-    kept: BTreeSet<String>,
+    caching: Caching,
+    /// The number in the name of each prepared statement, by its text and its argument types.
+    prepared: BTreeMap<(String, Vec<u32>), usize>,
     /// The channel and payload of each notification that the client has not taken, oldest first.
     notifications: VecDeque<(Arc<str>, Arc<str>)>,
 }
@@ -244,7 +260,7 @@ impl PostgresConn {
     /// if the server chooses a generic plan. This is intended for services; a replay plans every
     /// statement for its arguments.
     pub(crate) fn with_statement_cache(mut self) -> PostgresConn {
-        self.prepared = Some(BTreeMap::new());
+        self.caching = Caching::WithArguments;
         self
     }
 
@@ -321,8 +337,9 @@ impl PostgresConn {
         let key = (sql.to_owned(), args.iter().map(encode::oid).collect());
         let (mut name, mut request) = (String::new(), Vec::new());
         let mut is_prepared = false;
-        let is_cached = self.kept.is_empty() || self.kept.contains(sql);
-        if let Some(prepared) = self.prepared.as_mut().filter(|_| is_cached) {
+        let is_cached = self.caching.applies(sql, args);
+        if is_cached {
+            let prepared = &mut self.prepared;
             is_prepared = prepared.contains_key(&key);
             if !is_prepared && prepared.len() == PREPARED_MAX {
                 prepared.clear();
@@ -340,10 +357,8 @@ impl PostgresConn {
         request.extend(frontend::execute("", &name, args, Format::Binary)?);
         request.extend(frontend::sync());
         let messages = self.exchange(&request, sql).await?;
-        if let Some(prepared) = self.prepared.as_mut().filter(|_| is_cached)
-            && messages.iter().any(|m| m.kind == message::PARSE_COMPLETE)
-        {
-            prepared.insert(key, prepared.len());
+        if is_cached && messages.iter().any(|m| m.kind == message::PARSE_COMPLETE) {
+            self.prepared.insert(key, self.prepared.len());
         }
         Ok(messages)
     }
@@ -438,14 +453,15 @@ impl DriverConnection for PostgresConn {
         // Send multiple statements with the extended protocol so that the server rejects them. The
         // simple protocol would run them all.
         let is_single = sql_text::statements(sql, Dialect::Postgres).len() <= 1;
-        let (messages, format) = if args.is_empty() && is_single && !self.kept.contains(sql) {
+        let is_cached = self.caching.applies(sql, args);
+        let (messages, format) = if args.is_empty() && is_single && !is_cached {
             (self.request(sql).await?, Format::Text)
         } else {
             let mut messages = self.request_extended(sql, args).await?;
-            if let Some(prepared) = self.prepared.as_mut().filter(|_| is_stale(&messages)) {
+            if is_cached && is_stale(&messages) {
                 // The table has changed since the statement was prepared, or the prepared
                 // statements were discarded.
-                prepared.clear();
+                self.prepared.clear();
                 let status = messages.last().map(|ready| message::status(&ready.body));
                 if status == Some(TransactionStatus::Idle) {
                     // Retrying is safe, because nothing was executed and no transaction was
@@ -473,8 +489,9 @@ impl DriverConnection for PostgresConn {
     }
 
     fn keep_prepared(&mut self, sql: &str) {
-        self.prepared.get_or_insert_default();
-        self.kept.insert(sql.to_owned());
+        if let Caching::Listed(texts) = &mut self.caching {
+            texts.insert(sql.to_owned());
+        }
     }
 
     async fn close(mut self) -> Result<(), DbError> {

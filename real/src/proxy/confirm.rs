@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
 use rowlock_model::program::WAKE_STEP;
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement};
@@ -30,6 +31,8 @@ use super::process::{Member, Phase};
 use super::request::Request;
 use super::runner::{AGREEMENT_INTERVAL, Histories};
 use super::{Halt, Interrupt, ProxyError, check_interrupt, serializable};
+use crate::harness::cached::cacheable_parts;
+use crate::harness::delete_triggers::{DeleteTriggers, STORED_PROGRAMS, may_replace};
 use crate::harness::free::{MYSQL_TABLES, POSTGRES_DELAYS, mysql_delays};
 
 /// The `deadlock_timeout` of the planned victims in successive attempts. The server checks once per
@@ -356,18 +359,23 @@ fn attempt<'a>(
     let mut histories = Histories::default();
     let mut run = Execution::new(database, policy, &mut histories, interrupt)?;
     let mut points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
+    let statements = || events.iter().flat_map(|event| &event.statement);
+    let replaces = statements().any(|statement| may_replace(&statement.sql));
     if let Mode::Racing(_) = mode {
         points.clear();
         // The delays only make races more likely, so a server that rejects them runs without.
         let delays = match database.mysql() {
-            Some(_) => mysql_delays(&run.query(MYSQL_TABLES)?),
+            Some(_) => {
+                let deletes = DeleteTriggers::new(&run.query(STORED_PROGRAMS)?, replaces);
+                mysql_delays(&run.query(MYSQL_TABLES)?, &deletes)
+            }
             None => vec![POSTGRES_DELAYS.to_owned()],
         };
         for sql in delays {
             let _ = run.observer.query(&sql, &[]);
         }
     }
-    let pauses = Pauses::install(&mut run, &database.runtime, &points)?;
+    let pauses = Pauses::install(&mut run, &database.runtime, &points, replaces)?;
     let mut checks = Checks::new(case, Some(&violation.property), baseline, &mut run)?;
     let guarantee = guarantee(case, violation);
     let is_serializable = guarantee == Some(Guarantee::Serializable);
@@ -381,6 +389,7 @@ fn attempt<'a>(
         run,
         pauses,
         events,
+        plans: &violation.schedule.plans,
         mode,
         holds_waiters: database.can_suspend_backends(),
         sessions: BTreeMap::new(),
@@ -448,6 +457,7 @@ struct Follower<'a, 'b> {
     run: Execution<'a>,
     pauses: Pauses<'a>,
     events: &'a [Event],
+    plans: &'a [PlanChoice],
     mode: Mode,
     /// Whether backends can be suspended.
     holds_waiters: bool,
@@ -472,6 +482,7 @@ impl Follower<'_, '_> {
     /// Performs one event. Returns whether the run can follow the schedule any further.
     fn follow(&mut self, number: usize) -> Result<bool, Halt> {
         let event = &self.events[number];
+        self.cache_statements(number)?;
         self.hold_late_waiters(number)?;
         let action = event.action().cloned();
         if let (Choice::Step(id, _), Some(ClientAction::Receive(title))) = (event.choice, action) {
@@ -519,6 +530,20 @@ impl Follower<'_, '_> {
             (_, _, None) => {}
         }
         Ok(true)
+    }
+
+    /// Makes the idle connections cache the statements from this event on that need a cached plan,
+    /// unless a request is in flight.
+    fn cache_statements(&mut self, number: usize) -> Result<(), Halt> {
+        let later = self.events[number..].iter().flat_map(|e| &e.statement);
+        let cached: Vec<Statement> = later.flat_map(|s| cacheable_parts(s, self.plans)).collect();
+        if cached.is_empty() || self.run.connections.iter().any(|c| c.is_busy()) {
+            return Ok(());
+        }
+        for connection in &mut self.run.connections {
+            connection.cache(&self.run.database.runtime, &cached)?;
+        }
+        Ok(())
     }
 
     /// Sends an HTTP request once its server listens. Returns whether the server did.

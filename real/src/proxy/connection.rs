@@ -5,14 +5,18 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::{ProtocolStep, Statement};
 use rowlock_model::{
-    BatchResult, DbError, Dialect, Outcome, QueryResult, Row, TransactionStatus, sql_text,
+    BatchResult, DbError, Dialect, ErrorClass, Outcome, QueryResult, Row, TransactionStatus, Value,
+    sql_text,
 };
 use rowlock_program::ConnectionId;
+use tokio::runtime::Runtime;
 
-use super::mysql;
 use super::request::{Frontend, Request, RequestEnd, read_values};
+use super::{Halt, mysql};
 use crate::client::Backend;
-use crate::postgres::frontend::frame;
+use crate::harness::cached;
+use crate::postgres::decode::Format;
+use crate::postgres::frontend::{close_statement, encode_extended, frame};
 use crate::postgres::message::{self, Message, Reader};
 use crate::postgres::types::TypeNames;
 
@@ -186,6 +190,47 @@ impl Connection {
     pub(super) fn is_ready(&self) -> bool {
         let is_in_copy = self.frontend.copy.is_some();
         self.running.is_none() && !self.is_in_pipeline && !self.skips && !is_in_copy
+    }
+
+    /// Runs a statement of the proxy. A simple query would destroy the unnamed prepared statement.
+    pub(super) fn run_hidden(
+        &mut self,
+        sql: &str,
+        args: &[Value],
+    ) -> Result<Vec<Message>, DbError> {
+        let Some(backend) = &mut self.backend else {
+            return Ok(Vec::new());
+        };
+        // A statement that has failed is not closed, and its portal lasts until the rollback.
+        let name = &format!("rowlock {sql}");
+        backend.request(&[close_statement(name), encode_extended(name, sql, args)?].concat())
+    }
+
+    /// Makes the server [cache](crate::harness::cached) the plans of the functions and triggers that
+    /// these statements run, if the client cannot notice.
+    pub(super) fn cache(
+        &mut self,
+        runtime: &Runtime,
+        statements: &[Statement],
+    ) -> Result<(), Halt> {
+        let is_idle = self.is_ready() && self.status == TransactionStatus::Idle;
+        // The replies could include notifications, which the client would never get.
+        if !is_idle || self.listens || self.is_orphan {
+            return Ok(());
+        }
+        let execute = async |sql: &str, args: &[Value]| {
+            let messages = self.run_hidden(sql, args)?;
+            let mut batch = message::batch(&messages, sql, Format::Text, &TypeNames::default());
+            batch
+                .error
+                .map_or_else(|| Ok(batch.replies.pop().unwrap_or_default()), Err)
+        };
+        match runtime.block_on(cached::cache(execute, statements)) {
+            Err(error) if error.class != ErrorClass::ConnectionLost => {
+                Err(Halt::server("cannot cache a statement")(error))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether the held request is released at once.

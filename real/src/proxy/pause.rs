@@ -14,9 +14,11 @@ use super::database::Database;
 use super::execution::Execution;
 use super::request::RequestEnd;
 use crate::harness::gate::{Gates, has_gate};
-use crate::postgres::frontend::{encode_extended, frame};
-use crate::postgres::message::{self, Message};
+use crate::postgres::frontend::frame;
+use crate::postgres::message;
 use crate::session::LiveSession;
+
+const CANNOT_PAUSE: &str = "cannot pause a statement";
 
 /// Returns whether a statement can be held at this point.
 pub(super) fn can_pause(database: &Database, point: &PreemptionPoint) -> bool {
@@ -38,6 +40,7 @@ impl<'a> Pauses<'a> {
         run: &mut Execution<'_>,
         runtime: &'a Runtime,
         points: &[PreemptionPoint],
+        clients_replace: bool,
     ) -> Result<Pauses<'a>, Halt> {
         let mut gates = None;
         if points.iter().any(has_gate) {
@@ -56,7 +59,7 @@ impl<'a> Pauses<'a> {
                     }
                 };
                 // Without gates, the run differs from the schedule, and the caller falls back.
-                Ok::<_, Halt>(Gates::install(keeper, points).await.ok())
+                Ok::<_, Halt>(Gates::install(keeper, points, clients_replace).await.ok())
             });
             gates = installed?;
         }
@@ -104,7 +107,8 @@ impl Connection {
         if self.status == TransactionStatus::Idle
             && matches!(end, Some(RequestEnd::Query | RequestEnd::Sync))
         {
-            self.run_hidden("BEGIN")?;
+            self.run_hidden("BEGIN", &[])
+                .map_err(Halt::server(CANNOT_PAUSE))?;
             self.defers_commit = true;
         }
         Ok(())
@@ -115,7 +119,9 @@ impl Connection {
         if self.is_busy() || !std::mem::take(&mut self.defers_commit) {
             return Ok(());
         }
-        let messages = self.run_hidden("COMMIT")?;
+        let messages = self
+            .run_hidden("COMMIT", &[])
+            .map_err(Halt::server(CANNOT_PAUSE))?;
         let ready = frame(message::READY_FOR_QUERY, b"T");
         (self.output).truncate(self.output.len().saturating_sub(ready.len()));
         if let Some(running) = &mut self.running {
@@ -128,15 +134,5 @@ impl Connection {
             }
         }
         Ok(())
-    }
-
-    /// Runs a statement of the proxy. A simple query would destroy the unnamed prepared statement.
-    fn run_hidden(&mut self, sql: &str) -> Result<Vec<Message>, Halt> {
-        let Some(backend) = &mut self.backend else {
-            return Ok(Vec::new());
-        };
-        let bytes = encode_extended(&format!("rowlock {sql}"), sql, &[]);
-        let messages = bytes.and_then(|bytes| backend.request(&bytes));
-        messages.map_err(Halt::server("cannot pause a statement"))
     }
 }
