@@ -30,6 +30,13 @@ type Case = (&'static str, &'static str, &'static [&'static str]);
 
 const WRITE: &str = "UPDATE job SET prio = 0 WHERE id = 1";
 const FIRST_NEW: &str = "SELECT id FROM job WHERE state = 'new' LIMIT 1";
+const PARTITIONS: &str = "
+    CREATE TABLE p (k int) PARTITION BY LIST (k);
+    CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1);
+    CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2);
+    CREATE FUNCTION count_of(wanted int) RETURNS bigint LANGUAGE plpgsql
+        AS 'BEGIN RETURN (SELECT count(*) FROM p WHERE k = wanted); END'";
+const PREPARE_COUNT: &str = "PREPARE q AS SELECT count(*) FROM p WHERE k = $1; !EXECUTE q (1)";
 
 #[rustfmt::skip]
 const POSTGRES: &[Case] = &[
@@ -83,6 +90,23 @@ const POSTGRES: &[Case] = &[
     ),
     ("Privileges during a schema change", "", &["!GRANT ALL ON job TO PUBLIC", "ALTER TABLE job ADD c int"]),
     ("", "", &["GRANT ALL ON team TO PUBLIC", "ALTER TABLE job ADD c int"]),
+    ("Table locks of one statement", "", &["!SELECT 1 FROM job, team", "!TRUNCATE team, job"]),
+    (
+        "Table locks of one statement",
+        "ALTER TABLE job ADD FOREIGN KEY (team) REFERENCES team",
+        &["!INSERT INTO job (id, team) VALUES (4, 1)", "BEGIN; !LOCK team, job IN EXCLUSIVE MODE; COMMIT"],
+    ),
+    ("", "", &["SELECT 1 FROM job, team", "TRUNCATE job, team"]),
+    ("", "", &["SELECT 1 FROM job, team", "BEGIN; LOCK team, job IN EXCLUSIVE MODE; COMMIT"]),
+    ("", "", &["SELECT 1 FROM job, team; TRUNCATE team, job"]),
+    ("", "", &["SELECT 1 FROM visit, job, team", "BEGIN; LOCK visit, team, job; COMMIT"]),
+    ("", "", &["SELECT 1 FROM job, team", "BEGIN; LOCK job; TRUNCATE team, job; COMMIT"]),
+    ("Generic plans", PARTITIONS, &["!SELECT count_of(1)", "TRUNCATE p2"]),
+    ("Generic plans", PARTITIONS, &[PREPARE_COUNT, "BEGIN; LOCK p2; COMMIT"]),
+    ("", PARTITIONS, &["SELECT count_of(2)", "TRUNCATE p2"]),
+    ("", PARTITIONS, &["SELECT count_of(1)", "DROP TABLE p2"]),
+    ("", PARTITIONS, &["SELECT count_of(1)", "CREATE INDEX ON p2 (k)"]),
+    ("", PARTITIONS, &["SELECT count(*) FROM p WHERE k = 1", "TRUNCATE p2"]),
 ];
 
 const READ_COMMITTED: &str = "SET GLOBAL transaction_isolation = 'READ-COMMITTED'";

@@ -1,7 +1,7 @@
 //! The [known differences](rowlock_engine::difference) from PostgreSQL that can hide a violation.
 //!
 //! The code that tests a condition refers to its difference by name. `exec/limit.rs` has the
-//! conditions on `LIMIT`.
+//! conditions on `LIMIT`, and `lock/differences.rs` those on table locks.
 
 use rowlock_engine::difference::KnownDifference;
 
@@ -13,6 +13,8 @@ pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &LOCKS_AFTER_ERROR,
     &CONCURRENT_UNIQUE_INDEX,
     &GRANT_DURING_ALTER,
+    &ADJACENT_TABLE_LOCKS,
+    &GENERIC_PLAN,
 ];
 
 pub(crate) static SPACE_REUSE: KnownDifference = KnownDifference {
@@ -72,4 +74,26 @@ pub(crate) static GRANT_DURING_ALTER: KnownDifference = KnownDifference {
     condition: "it changes the privileges on a table that a process alters",
     note: "may wait or fail on a real server during an ALTER TABLE of the same table, which is not \
         checked",
+};
+
+pub(crate) static ADJACENT_TABLE_LOCKS: KnownDifference = KnownDifference {
+    name: "Table locks of one statement",
+    description: "A statement is not preempted between two table locks that are both available. A \
+        deadlock between two single statements can therefore be missed.",
+    condition: "it and a statement of another session lock two tables in opposite orders and \
+        conflicting modes, or both strengthen a lock on one table, unless they first \
+        take another lock that makes them take turns",
+    note: "may deadlock on a real server, because another session can run between the table locks \
+        of one statement, which is not checked; lock the tables in the same order first",
+};
+
+pub(crate) static GENERIC_PLAN: KnownDifference = KnownDifference {
+    name: "Generic plans",
+    description: "After five executions, the server may switch a cached statement to a generic plan, \
+        which also locks the partitions that its parameters exclude. The simulator always plans \
+        with their values.",
+    condition: "it can be cached, its parameters or variables exclude a partition, and a process \
+        locks that partition in a conflicting mode without so locking its parent",
+    note: "may lock every partition on a real server after running several times as a prepared \
+        statement, and then conflict with the lock on another partition, which is not checked",
 };

@@ -52,3 +52,26 @@ UPDATE sample SET meter_id = 1 WHERE week = 10
 INSERT INTO sample VALUES (1, 10)
 INSERT INTO card VALUES (1)
 DELETE FROM meter WHERE id = 2
+SELECT 1 FROM shards x, shards y WHERE x.number = 1 AND y.number = 1
+SELECT 1 FROM totals WHERE number = 2 AND n > 0
+SELECT 1 FROM totals WHERE n = 2
+SELECT 1 FROM (SELECT id FROM account LIMIT 5) s WHERE id = 1
+SELECT 1 FROM (SELECT id FROM account UNION SELECT day FROM entry) s WHERE id = 2
+SELECT 1 FROM (SELECT id FROM account EXCEPT SELECT day FROM entry) s WHERE id = 2
+SELECT max(n) FROM (SELECT id, rank() OVER (PARTITION BY id) AS n FROM account) s WHERE id = 2
+SELECT max(n) FROM (SELECT id, rank() OVER (ORDER BY id) AS n FROM account) s WHERE id = 2
+SELECT 1 FROM (SELECT DISTINCT ON (id / 10) id FROM account) s WHERE id = 2
+WITH w AS (SELECT id FROM account) SELECT 1 FROM w WHERE id = 1
+SELECT number FROM d LEFT JOIN shards ON number = d.n WHERE d.n = 2
+SELECT 1 FROM d LEFT JOIN shards ON number = d.n WHERE number IS NULL
+SELECT 1 FROM account WHERE id = 2 OR id > 5
+SELECT 1 FROM account WHERE id = 2 OR id % 2 = 1
+SELECT by_variable(1)
+SELECT by_using(1)
+SELECT in_sql(1)
+SELECT 1 FROM entry WHERE day <> 1
+SELECT 1 FROM entry WHERE day NOT IN (2, 3)
+SELECT 1 FROM visit WHERE at >= '2023-06-01' AND at < '2025-01-01'
+SELECT 1 FROM visit WHERE at >= '2024-06-01' AND at <= '2025-01-01'
+SELECT 1 FROM visit WHERE at < '2024-06-01'
+SELECT 1 FROM visit WHERE at < timestamptz '2023-06-01' + interval '1 day'

@@ -53,3 +53,16 @@ CREATE TABLE region_rest PARTITION OF region DEFAULT PARTITION BY RANGE (id);
 CREATE TABLE region_9 PARTITION OF region_rest FOR VALUES FROM (9) TO (10);
 CREATE TABLE office (region_id int REFERENCES region);
 CREATE TABLE area (id int PRIMARY KEY, meter_id int);
+-- Views and functions through which a condition reaches a partitioned table.
+CREATE TABLE shard (id int) PARTITION BY LIST (id);
+CREATE TABLE shard_1 PARTITION OF shard FOR VALUES IN (1);
+CREATE TABLE shard_2 PARTITION OF shard FOR VALUES IN (2);
+CREATE VIEW shards AS SELECT id AS number FROM shard;
+CREATE VIEW totals AS SELECT number, count(*) AS n FROM shards GROUP BY number;
+CREATE FUNCTION by_variable(wanted int) RETURNS void LANGUAGE plpgsql AS 'BEGIN PERFORM FROM shards WHERE number = wanted + 1; END';
+CREATE FUNCTION by_using(wanted int) RETURNS void LANGUAGE plpgsql AS 'BEGIN EXECUTE ''SELECT FROM account WHERE id = $1'' USING wanted; END';
+CREATE FUNCTION in_sql(wanted int) RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM account WHERE id = wanted';
+CREATE TABLE visit (at timestamptz) PARTITION BY RANGE (at);
+CREATE TABLE visit_old PARTITION OF visit FOR VALUES FROM (MINVALUE) TO ('2024-01-01');
+CREATE TABLE visit_new PARTITION OF visit FOR VALUES FROM ('2024-01-01') TO ('2025-01-01');
+CREATE TABLE visit_rest PARTITION OF visit DEFAULT;

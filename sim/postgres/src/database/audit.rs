@@ -69,7 +69,7 @@ impl Audit for Postgres {
     }
 
     fn applied_differences(&self) -> Vec<AppliedDifference> {
-        self.store.differences.applied()
+        self.store.applied_differences()
     }
 
     fn observations(&self) -> Arc<[Observation]> {

@@ -1,6 +1,7 @@
 //! Runs a request until it completes, fails or must wait, and resumes it after a wait.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_engine::database::{Progress, Request, Response, StatementId};
 use rowlock_model::preemption::PointKind;
@@ -34,10 +35,14 @@ impl Postgres {
         self.store.plans.may_be_prepared = matches!(work.request,
             Request::Exec(id, _) if !matches!(self.extended.get(id.0 as usize), Some(Some(_))));
         let result = self.run_request(session, work);
-        self.store.observations.attribute(match work.request {
+        let sql = match work.request {
             Request::Exec(id, _) => &self.texts[id.0 as usize],
             Request::Batch(text) => text,
-        });
+        };
+        self.store.observations.attribute(sql);
+        self.store
+            .lock_sequences
+            .finish(session, sql, !work.attempt.fresh);
         match result {
             Ok(response) => {
                 self.mark_idle(session);
@@ -179,7 +184,7 @@ impl Postgres {
     fn run_batch(
         &mut self,
         session: SessionId,
-        text: &str,
+        text: &Arc<str>,
         results: &mut Vec<QueryResult>,
         attempt: &mut Attempt,
     ) -> Result<Response, WaitReason> {
@@ -210,6 +215,9 @@ impl Postgres {
             }
             self.describe_statement(session, at, &statements[at], None);
             let result = self.statement(session, &statements[at], &[], attempt, last);
+            self.store
+                .lock_sequences
+                .finish(session, text, !attempt.fresh);
             let result = match result {
                 Ok(query_result) => Ok(query_result),
                 Err(Interrupt::Wait(waiting)) => return Err(waiting),

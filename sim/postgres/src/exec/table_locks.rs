@@ -111,6 +111,12 @@ impl Exec<'_> {
         has_waited: bool,
     ) -> Result<(), Stop> {
         use Preparation::{InFunction, New, Prepared, Unknown, Unprepared};
+        if !matches!(preparation, Unprepared) {
+            for lock in &planned.plan.generic_locks {
+                self.store
+                    .record_generic_lock((lock.table.id, lock_mode(lock.mode)));
+            }
+        }
         let Some(cached_locks) = &planned.plan.cached_locks else {
             return self.lock_tables(&planned.plan.locks);
         };

@@ -104,6 +104,9 @@ impl Store {
         if held && !matches!(tag, Tag::Advisory(_)) {
             return LockRequestResult::Granted;
         }
+        if let (Tag::Relation(table), WaitPolicy::Block) = (tag, policy) {
+            self.record_table_lock(session, (table, mode));
+        }
         let existing = self.world.find(tag.key());
         if existing.is_none() && tag.is_weak(mode) {
             if self.world.footprint.is_on() {

@@ -8,6 +8,7 @@
 
 mod acquire;
 mod deadlock;
+pub(crate) mod differences;
 mod listing;
 pub(crate) mod pause;
 mod queue;

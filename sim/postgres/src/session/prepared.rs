@@ -9,7 +9,7 @@ use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::{
-    Plan, PlanError, TableLock, bind, bind_argument, bind_prepared, convert_argument,
+    Plan, PlanError, bind, bind_argument, bind_prepared, convert_argument,
 };
 
 use super::statement::{Attempt, CachedPlan, Interrupt, Parsed, Planned};
@@ -88,8 +88,7 @@ impl Parsed {
     ) -> BoundPlan {
         let mut planned = self.generic_plan(arguments.declared, schema, stamp)?;
         let values = convert_arguments(&planned.plan, arguments.values, schema)?;
-        let is_partitioned = |lock: &TableLock| lock.table.partitioned.is_some();
-        if !values.is_empty() && planned.plan.locks.iter().any(is_partitioned) {
+        if !planned.plan.pruning_params.is_empty() {
             let converted = Arguments {
                 values: &values,
                 ..arguments
@@ -115,7 +114,7 @@ impl Parsed {
         }
         let planned = bind_prepared(&self.statement, schema, declared, values)
             .map(|plan| Rc::new(Planned::new(plan, schema)));
-        let is_generic = (planned.as_ref()).is_ok_and(|p| !p.plan.is_parameter_specific);
+        let is_generic = (planned.as_ref()).is_ok_and(|p| p.plan.pruning_params.is_empty());
         *cache.borrow_mut() = Some(CachedPlan {
             stamp,
             types: declared.to_vec(),

@@ -2,6 +2,7 @@
 //! and error handling.
 
 use std::cell::{OnceCell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -155,12 +156,13 @@ impl Planned {
         let plan = Plan {
             kind: PlanKind::Ddl(Box::new(ddl)),
             params: Vec::new(),
-            is_parameter_specific: false,
+            pruning_params: BTreeSet::new(),
             columns: Vec::new(),
             tag: "",
             locks: Vec::new(),
             analysis_lock_count: 0,
             cached_locks: None,
+            generic_locks: Vec::new(),
             cte_count: 0,
             is_deep: false,
         };
@@ -212,6 +214,7 @@ pub(crate) fn plan_function_statement(
     schema: &Schema,
     types: &[Type],
     variables: &Variables,
+    values: &[Value],
 ) -> Result<Planned, PlanError> {
     let statements = parse::parse(text)
         .map_err(|error| parse::newer::refine_error(error, text, schema.server_version))?;
@@ -226,7 +229,7 @@ pub(crate) fn plan_function_statement(
         )
         .into());
     }
-    let plan = bind_in_routine(statement, schema, types, variables)?;
+    let plan = bind_in_routine(statement, schema, types, variables, values)?;
     Ok(Planned::new(plan, schema))
 }
 
@@ -276,7 +279,9 @@ impl Parsed {
         let types: Vec<Type> = values.iter().map(argument_type).collect();
         let planned = bind_with_values(&self.statement, schema, &types, values)
             .map(|plan| Rc::new(Planned::new(plan, schema)));
-        let for_values = planned.as_ref().is_ok_and(|p| p.plan.is_parameter_specific);
+        let for_values = planned
+            .as_ref()
+            .is_ok_and(|p| !p.plan.pruning_params.is_empty());
         *self.plan.borrow_mut() = Some(CachedPlan {
             values: for_values.then(|| values.to_vec()),
             stamp,

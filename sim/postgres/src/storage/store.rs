@@ -14,8 +14,8 @@ use rowlock_engine::preemption::Preemptor;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::{Digest, Renaming, Slot, World};
 use rowlock_engine::{server_ids, stamp};
-use rowlock_model::PostgresVersion;
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{PostgresVersion, Value};
 use rowlock_sql_postgres::plan::catalog::Catalog as _;
 use rowlock_sql_postgres::plan::qualified::{self, PUBLIC};
 use rowlock_sql_postgres::plan::routine::RoutineId;
@@ -26,6 +26,7 @@ use rustc_hash::FxHashMap;
 use super::catalog::{Schema, temporary_schema};
 use super::object::{Key, Object, name};
 use crate::difference::STOPPED_CLOCK;
+use crate::lock::differences::LockSequences;
 use crate::optimizer::choices::PlanChoices;
 use crate::session::settings::Settings;
 use crate::session::state::PendingRequest;
@@ -89,6 +90,7 @@ pub struct Store {
     pub(crate) tracks_only_observed: bool,
     pub(crate) observations: Observations,
     pub(crate) differences: Differences,
+    pub(crate) lock_sequences: LockSequences,
     /// The number of OIDs that the setup has assigned.
     pub(crate) setup_oids: u32,
     /// Whether any session had a timeout configured at the end of a statement.
@@ -123,6 +125,8 @@ pub(crate) struct FunctionPlanKey {
     pub(crate) owner: Option<RoutineId>,
     /// The stamp of the schema.
     pub(crate) stamp: u64,
+    /// The values that the partitions were pruned with. Empty for the plan that is valid for all.
+    pub(crate) pruning_values: Vec<Value>,
 }
 
 /// The maximum number of entries in the plan cache and in the search path cache.
@@ -194,6 +198,7 @@ impl Store {
             tracks_only_observed: false,
             observations: Observations::default(),
             differences: Differences::default(),
+            lock_sequences: LockSequences::default(),
             setup_oids: 0,
             has_timers: false,
             is_clock_unbounded: false,

@@ -51,6 +51,7 @@ use super::bound::OuterScope;
 use super::select::RowSink;
 use super::{Exec, Flow, Preparation, Stop};
 use crate::session::statement::{Planned, plan_function_statement, reject_writes};
+use crate::storage::store::FunctionPlanKey;
 use crate::{Entry, StatementJournal, Store, errors};
 
 /// The maximum call depth. Deeper calls are unsupported; the server's limit is its stack size.
@@ -341,18 +342,17 @@ impl Exec<'_> {
         routine: &Routine,
         statements: &[Statement],
         types: &[Type],
+        args: &[Value],
     ) -> Result<Vec<Rc<Planned>>, Stop> {
         let variables = argument_variables(routine, types);
         // Since version 18, each statement is analyzed when it is reached, and is then cached.
         let owner = (self.store.server_version >= PostgresVersion::V18).then_some(routine.id);
+        // Earlier versions plan it without the values of the arguments.
+        let values = if owner.is_some() { args } else { &[] };
         let mut plans = Vec::with_capacity(statements.len());
         for statement in statements {
-            plans.push(self.plan_body_statement(
-                &statement_text(statement),
-                types,
-                &variables,
-                owner,
-            )?);
+            let text = statement_text(statement);
+            plans.push(self.plan_body_statement(&text, (&variables, types, values), owner)?);
         }
         if owner.is_none() {
             // Analysis locks the tables of all statements before the first one runs.
@@ -371,7 +371,7 @@ impl Exec<'_> {
         types: &[Type],
         args: &[Value],
     ) -> Result<Value, Stop> {
-        let plans = self.sql_plans(routine, statements, types)?;
+        let plans = self.sql_plans(routine, statements, types, args)?;
         let mut first = None;
         for (i, planned) in plans.iter().enumerate() {
             let last = i + 1 == plans.len();
@@ -401,7 +401,7 @@ impl Exec<'_> {
         types: &[Type],
         args: &[Value],
     ) -> Result<Vec<Row>, Stop> {
-        let plans = self.sql_plans(routine, statements, types)?;
+        let plans = self.sql_plans(routine, statements, types, args)?;
         let mut rows = Vec::new();
         for (i, planned) in plans.iter().enumerate() {
             let last = i + 1 == plans.len();
@@ -430,36 +430,54 @@ impl Exec<'_> {
         Ok(converted)
     }
 
-    /// Plans a statement of a function, with the given variables in scope. `owner` is the function, if
-    /// the server caches the statement for it.
+    /// Plans a statement of a function, with the given variables in scope. Their `values`, if given,
+    /// prune partitions. `owner` is the function, if the server caches the statement for it.
     fn plan_body_statement(
         &mut self,
         text: &Arc<str>,
-        types: &[Type],
-        variables: &Variables,
+        (variables, types, values): (&Variables, &[Type], &[Value]),
         owner: Option<RoutineId>,
     ) -> Result<Rc<Planned>, Stop> {
-        let stamp = self.visible_schema().1;
-        let key = crate::storage::store::FunctionPlanKey {
+        let mut key = FunctionPlanKey {
             text: Arc::clone(text),
             types: types.to_vec(),
             variables: variables.clone(),
             owner,
-            stamp,
+            stamp: self.visible_schema().1,
+            pruning_values: Vec::new(),
         };
-        if let Some(planned) = self.store.cached_function_plan(&key) {
-            planned.record_usage(self.store, &[], ResultUse::Observed);
+        let mut planned = self.function_plan(&key, &[]);
+        if let Ok(generic) = &planned {
+            let params = generic.plan.pruning_params.iter();
+            key.pruning_values = params.filter_map(|at| values.get(*at).cloned()).collect();
+            if !key.pruning_values.is_empty() {
+                planned = self.function_plan(&key, values);
+            }
+        }
+        match planned {
+            Ok(planned) => {
+                planned.record_usage(self.store, &[], ResultUse::Observed);
+                Ok(planned)
+            }
+            Err(rejected) => self.handle_rejected(rejected),
+        }
+    }
+
+    /// Returns the cached plan for `key`, or makes one with these values.
+    fn function_plan(
+        &mut self,
+        key: &FunctionPlanKey,
+        values: &[Value],
+    ) -> Result<Rc<Planned>, PlanError> {
+        if let Some(planned) = self.store.cached_function_plan(key) {
             return Ok(planned);
         }
-        let planned = match plan_function_statement(text, &self.schema, types, variables) {
-            Ok(mut planned) => {
-                planned.cache_key = owner.map(|id| format!("{} {text}", id.0));
-                Rc::new(planned)
-            }
-            Err(rejected) => return self.handle_rejected(rejected),
-        };
-        self.store.cache_function_plan(key, Rc::clone(&planned));
-        planned.record_usage(self.store, &[], ResultUse::Observed);
+        let mut planned =
+            plan_function_statement(&key.text, &self.schema, &key.types, &key.variables, values)?;
+        planned.cache_key = key.owner.map(|id| format!("{} {}", id.0, key.text));
+        let planned = Rc::new(planned);
+        self.store
+            .cache_function_plan(key.clone(), Rc::clone(&planned));
         Ok(planned)
     }
 

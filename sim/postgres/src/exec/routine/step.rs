@@ -792,7 +792,7 @@ impl Exec<'_> {
             numbered: types.len(),
         };
         Ok((
-            self.plan_body_statement(&text, &types, &variables, None)?,
+            self.plan_body_statement(&text, (&variables, &types, &values), None)?,
             values,
         ))
     }
@@ -818,7 +818,7 @@ impl Exec<'_> {
         // The statements of `DO` are not cached beyond the block.
         let owner = Some(frame.routine.id).filter(|id| id.0 != 0);
         Ok((
-            self.plan_body_statement(text, &types, &variables, owner)?,
+            self.plan_body_statement(text, (&variables, &types, &values), owner)?,
             values,
         ))
     }

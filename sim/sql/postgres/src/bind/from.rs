@@ -445,7 +445,8 @@ impl Binder<'_> {
             _ => columns,
         };
         self.check_alias(display_name, at)?;
-        let entry = entry(display_name, RangeKind::Table(table.clone()), columns, at);
+        let mut entry = entry(display_name, RangeKind::Table(table.clone()), columns, at);
+        entry.reference = self.references.id_of_last(table.id);
         Ok(self.add_entry(entry, declared))
     }
 

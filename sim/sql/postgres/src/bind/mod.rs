@@ -7,6 +7,7 @@
 //! to compile.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_engine::{interrupt, stack};
@@ -58,6 +59,7 @@ mod operator;
 mod parameters;
 mod partition;
 mod predicate;
+mod prune;
 mod pull_up;
 mod query;
 mod record;
@@ -110,11 +112,11 @@ pub fn bind(
         columns_first: true,
         numbered: usize::MAX,
     };
-    bind_in_routine(statement, catalog, params, &NONE)
+    bind_in_routine(statement, catalog, params, &NONE, &[])
 }
 
 /// Like [`bind`], for a statement that is sent with parameter values. The values are used for
-/// partition pruning ([`Plan::is_parameter_specific`]). If there are no values, the statement uses
+/// partition pruning ([`Plan::pruning_params`]). If there are no values, the statement uses
 /// the simple query protocol and cannot have parameters.
 ///
 /// # Errors
@@ -162,7 +164,7 @@ pub(crate) fn builtin_type(name: &str, catalog: &dyn Catalog) -> Option<Type> {
 }
 
 /// Like [`bind`], for a statement inside a function. Names may refer to `variables`, which are
-/// passed as parameters.
+/// passed as parameters. Their `values`, if given, are used for partition pruning.
 ///
 /// # Errors
 /// See [`bind`].
@@ -171,8 +173,9 @@ pub fn bind_in_routine(
     catalog: &dyn Catalog,
     params: &[Type],
     variables: &Variables,
+    values: &[Value],
 ) -> Result<Plan, PlanError> {
-    bind_statement(statement, catalog, params, variables, &[], false)
+    bind_statement(statement, catalog, params, variables, values, false)
 }
 
 fn bind_statement(
@@ -324,8 +327,8 @@ struct Binder<'c> {
     untyped_references: Vec<(usize, usize)>,
     /// The parameter values, if known.
     values: &'c [Value],
-    /// Whether the plan is valid only for these parameter values.
-    for_values: bool,
+    /// See [`Plan::pruning_params`].
+    pruning_params: BTreeSet<usize>,
     /// The enclosing query levels, innermost last.
     levels: Vec<Level>,
     ctes: Vec<VisibleCte>,
@@ -443,7 +446,7 @@ impl<'c> Binder<'c> {
             is_prepared: false,
             untyped_references: Vec::new(),
             values: &[],
-            for_values: false,
+            pruning_params: BTreeSet::new(),
             levels: Vec::new(),
             ctes: Vec::new(),
             references: References::default(),
@@ -525,15 +528,17 @@ impl Binder<'_> {
         let cached_locks = matches!(kind, PlanKind::Query(_) | PlanKind::Write(_))
             .then(|| references.with_planner_locks(references.cached_locks()))
             .filter(|cached| !cached.iter().zip(&locks).all(is_same));
+        let generic_locks = references.generic_locks(&locks);
         Ok(Plan {
             kind,
             params,
-            is_parameter_specific: self.for_values,
+            pruning_params: std::mem::take(&mut self.pruning_params),
             columns,
             tag,
             locks,
             analysis_lock_count,
             cached_locks,
+            generic_locks,
             cte_count: self.cte_count,
             is_deep: self.deepest > SHALLOW_DEPTH,
         })

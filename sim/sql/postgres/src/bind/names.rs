@@ -158,6 +158,7 @@ pub(super) fn entry(
         only: false,
         members: None,
         position,
+        reference: None,
     }
 }
 

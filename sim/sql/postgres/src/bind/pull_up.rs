@@ -136,7 +136,7 @@ fn to_outer_level(expr: &Expr, at: usize) -> Expr {
 }
 
 /// Replaces references to a subquery's columns with their expressions.
-fn substitute_targets(expr: &mut Expr, at: usize, targets: &[Expr]) {
+pub(super) fn substitute_targets(expr: &mut Expr, at: usize, targets: &[Expr]) {
     walk::expr(expr, 0, &mut |e, depth| {
         if let Expr::Column {
             level,

@@ -15,7 +15,7 @@ use crate::parse::control::TableLockMode;
 use crate::parse::locks::LockingClause;
 use crate::plan::TableLock;
 use crate::plan::catalog::{RelationId, Table};
-use crate::plan::query::SubqueryKind;
+use crate::plan::query::{ReferenceId, SubqueryKind};
 
 /// The part of a query that contains a reference. The variants are in the order in which the server
 /// walks a query tree.
@@ -93,6 +93,8 @@ struct Reference {
     block: Option<usize>,
     /// The descendants of the table that the plan scans.
     members: Vec<Arc<Table>>,
+    /// The further ones that a generic plan locks.
+    generic_members: Vec<Arc<Table>>,
 }
 
 /// The references of one query level.
@@ -159,6 +161,7 @@ impl References {
             relation: Some((Arc::clone(table), mode)),
             block: None,
             members: Vec::new(),
+            generic_members: Vec::new(),
         });
     }
 
@@ -221,6 +224,7 @@ impl References {
             relation: None,
             block: Some(inner),
             members: Vec::new(),
+            generic_members: Vec::new(),
         });
         self.current = inner;
         outer
@@ -270,19 +274,38 @@ impl References {
         }
     }
 
-    /// Records the descendants that the current block scans for a table. The table is named `alias`
-    /// in the block, or comes from a subquery that was merged into it.
-    pub(super) fn set_members(&mut self, table: RelationId, alias: &str, members: &[Arc<Table>]) {
-        let mut found = self.items(self.current, |item| {
-            item.block.is_some() || item.alias.as_deref() == Some(alias)
-        });
-        found.retain(|(block, at)| self.blocks[*block].references[*at].is_to(table));
-        // If there are several candidates in subqueries, each keeps the members that it has.
-        if let Some(&(block, at)) = found.first()
-            && (block == self.current || found.len() == 1)
-        {
-            self.blocks[block].references[at].members = members.to_vec();
+    /// Identifies the latest reference of the current block to a table.
+    pub(super) fn id_of_last(&self, table: RelationId) -> Option<ReferenceId> {
+        let block = self.current;
+        let index = (self.blocks[block].references.iter()).rposition(|r| r.is_to(table))?;
+        Some(ReferenceId { block, index })
+    }
+
+    /// Records the descendants that the plan scans for a reference.
+    pub(super) fn set_members(&mut self, id: Option<ReferenceId>, members: Vec<Arc<Table>>) {
+        if let Some(ReferenceId { block, index }) = id {
+            self.blocks[block].references[index].members = members;
         }
+    }
+
+    /// Records partitions of a reference that only the values of parameters exclude.
+    pub(super) fn add_generic_members(&mut self, id: Option<ReferenceId>, more: Vec<Arc<Table>>) {
+        if let Some(ReferenceId { block, index }) = id {
+            (self.blocks[block].references[index].generic_members).extend(more);
+        }
+    }
+
+    /// Returns the locks that a generic plan takes in addition to `locks`.
+    pub(super) fn generic_locks(&self, locks: &[TableLock]) -> Vec<TableLock> {
+        let mut all = locks.to_vec();
+        for reference in self.blocks.iter().flat_map(|block| &block.references) {
+            if let Some((_, mode)) = reference.relation {
+                for table in &reference.generic_members {
+                    push(&mut all, table, mode);
+                }
+            }
+        }
+        all.split_off(locks.len())
     }
 
     /// Returns the references that are written in a block, ordered by `rank`.

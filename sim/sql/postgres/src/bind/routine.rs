@@ -348,7 +348,7 @@ impl Binder<'_> {
             if let StatementKind::Control(_) = statement.kind {
                 return unsupported("this statement in an SQL function", statement.offset);
             }
-            let plan = super::bind_in_routine(statement, self.catalog, &types, &variables)?;
+            let plan = super::bind_in_routine(statement, self.catalog, &types, &variables, &[])?;
             if matches!(plan.kind, PlanKind::Ddl(_)) {
                 return unsupported("DDL in a function", statement.offset);
             }

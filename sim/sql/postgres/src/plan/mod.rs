@@ -10,6 +10,7 @@
 //! [`query::Query`] and every write (`INSERT`, `UPDATE`, `DELETE`) opens one level**, and `level`
 //! in an expression counts outward from the innermost level.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::DbError;
@@ -106,9 +107,9 @@ pub struct Plan {
     pub kind: PlanKind,
     /// The types of `$1`, `$2`, ...
     pub params: Vec<types::Type>,
-    /// Whether partitions were pruned using parameter values, so that the plan is valid only for
-    /// those values.
-    pub is_parameter_specific: bool,
+    /// The positions of the parameters whose values can exclude partitions. A plan that was made
+    /// with values is valid only while these are the same.
+    pub pruning_params: BTreeSet<usize>,
     /// The result columns. Empty if the statement does not return a result set.
     pub columns: Vec<query::OutputColumn>,
     /// The command tag: `SELECT`, `INSERT`, `CREATE TABLE`.
@@ -121,6 +122,9 @@ pub struct Plan {
     /// The same locks in the order in which the server takes them for a cached statement, if that
     /// order differs.
     pub cached_locks: Option<Vec<TableLock>>,
+    /// The further locks that a generic plan would take, on the partitions that only the values of
+    /// parameters exclude.
+    pub generic_locks: Vec<TableLock>,
     /// The number of common table expressions. Every [`query::CteId`] is less than this.
     pub cte_count: u32,
     /// Whether the plan needs additional stack space ([`crate::nesting::with_room`]).

@@ -17,6 +17,15 @@ pub struct CteId(pub u32);
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct SubPlanId(pub u32);
 
+/// Identifies a reference to a table within a statement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct ReferenceId {
+    /// The query block that contains it.
+    pub(crate) block: usize,
+    /// Its position in the block.
+    pub(crate) index: usize,
+}
+
 /// A column of a result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OutputColumn {
@@ -215,6 +224,8 @@ pub struct RangeEntry {
     pub members: Option<Vec<Member>>,
     /// Byte offset of the name in the text.
     pub position: usize,
+    /// For a table that the statement locks, the binder's record of that lock.
+    pub(crate) reference: Option<ReferenceId>,
 }
 
 impl RangeEntry {
