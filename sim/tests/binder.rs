@@ -57,6 +57,7 @@ impl Schema {
                         on_update: key.on_update,
                         deferrable: key.deferrable,
                         deferred: key.deferred,
+                        delete_set: key.delete_set,
                         match_full: key.match_full,
                         validated: key.validated,
                         inherited: key.inherited,

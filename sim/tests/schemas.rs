@@ -112,3 +112,39 @@ fn grants_to_roles_that_the_setup_creates_are_kept() {
          SET ROLE reader; SELECT count(*) FROM u => 42501",
     );
 }
+
+#[test]
+fn what_a_client_defines_is_checked_or_unsupported() {
+    let setup = "CREATE FUNCTION loaded() RETURNS int AS 'library' LANGUAGE c;
+        CREATE FUNCTION loaded(text) RETURNS int AS 'SELECT 1' LANGUAGE sql;
+        CREATE FUNCTION folded(text) RETURNS text AS 'SELECT lower($1)' LANGUAGE sql;
+        CREATE FUNCTION noisy(text) RETURNS text AS 'SELECT $1 || random()' LANGUAGE sql;
+        CREATE TABLE t (a int, b text DEFAULT folded('A'), r int4range, CONSTRAINT apart EXCLUDE USING gist (r WITH &&));
+        CREATE TABLE p (k int) PARTITION BY LIST (k);
+        CREATE TABLE p1 PARTITION OF p DEFAULT;
+        CREATE TRIGGER same BEFORE UPDATE ON p FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
+        CREATE TABLE plain (a int, b int);
+        CREATE VIEW guarded WITH (security_barrier) AS SELECT 1";
+    check(
+        &load(setup).unwrap_or_else(|error| panic!("{error}")),
+        "CREATE FUNCTION f() RETURNS int AS 'library' LANGUAGE c => unsupported: functions in c
+         CREATE RULE r AS ON DELETE TO t DO ALSO WITH w AS (SELECT old.a) TABLE w => unsupported: RULE
+         DROP FUNCTION loaded() => unsupported: function loaded
+         DROP FUNCTION folded => 2BP01
+         DROP FUNCTION folded CASCADE => unsupported: CASCADE
+         CREATE INDEX ON t (noisy(b)) => 42P17
+         CREATE INDEX ON t (folded(b)); INSERT INTO t VALUES (1) => unsupported: IMMUTABLE
+         INSERT INTO t VALUES (1) ON CONFLICT ON CONSTRAINT apart DO NOTHING => unsupported: exclusion
+         CREATE TABLE u (ip inet PRIMARY KEY, gateway inet, FOREIGN KEY (gateway) REFERENCES u) =>
+         ALTER TABLE plain ALTER a TYPE text, ALTER b TYPE int USING a + 1 => unsupported: USING
+         BEGIN; LOCK guarded => unsupported: view guarded
+         SELECT 1234::numeric(3, -2) => unsupported: a negative scale
+         SELECT interval(1) '1.25 seconds' => unsupported: precision
+         SELECT unnest(array_agg(1)) => unsupported: an aggregate
+         CREATE TABLE d (k int UNIQUE DEFERRABLE); SELECT 1 FROM pg_trigger WHERE tgrelid::regclass IN ('d') => unsupported: pg_trigger
+         DROP TRIGGER same ON p1 => 2BP01
+         ALTER TABLE p1 DISABLE TRIGGER same => unsupported: trigger same on p
+         ALTER TABLE p DETACH PARTITION p1; DROP TRIGGER same ON p1 => 42704
+         CREATE SEQUENCE s; SELECT nextval('s'); DROP SEQUENCE s; SELECT lastval() => 55000",
+    );
+}

@@ -10,7 +10,7 @@ use rowlock_engine::{interrupt, uncommitted};
 use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence};
+use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation, Sequence, TEMPORARY};
 use rowlock_sql_postgres::plan::expr::catalog::CatalogFunction;
 use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SetFunction, json};
 use rowlock_sql_postgres::plan::qualified;
@@ -297,9 +297,9 @@ impl Exec<'_> {
             let feature = format!("sequence {} (a sequence cache)", sequence.name);
             return Err(DbError::unsupported(feature, None).into());
         }
-        let modes = self.context.modes;
+        let read_only = self.context.modes.read_only && !sequence.schema.starts_with(TEMPORARY);
         self.run.once_value(|| {
-            if modes.read_only {
+            if read_only {
                 return Err(errors::read_only_transaction("nextval()").into());
             }
             let (last, called) = self
@@ -336,7 +336,10 @@ impl Exec<'_> {
 
     fn last_value(&mut self) -> Result<Value, Stop> {
         let drawn = &self.store.session(self.session).generated;
-        match drawn.last.and_then(|id| drawn.values.get(&id)) {
+        let last = drawn
+            .last
+            .filter(|id| self.schema.sequences.contains_key(id));
+        match last.and_then(|id| drawn.values.get(&id)) {
             Some(value) => Ok(Value::Int(*value)),
             None => Err(errors::lastval_undefined().into()),
         }
@@ -344,7 +347,7 @@ impl Exec<'_> {
 
     fn set_value(&mut self, name: &str, value: i64, called: bool) -> Result<Value, Stop> {
         let sequence = self.open_sequence(name)?;
-        let read_only = self.context.modes.read_only;
+        let read_only = self.context.modes.read_only && !sequence.schema.starts_with(TEMPORARY);
         self.run.once_value(|| {
             if read_only {
                 return Err(errors::read_only_transaction("setval()").into());

@@ -45,6 +45,10 @@ impl Exec<'_> {
         };
         let parent = self.table(key.parent);
         let sought = search_key(&parent, &key.parent_columns, &old_values);
+        let assigned = || match new {
+            None if !key.delete_set.is_empty() => key.delete_columns(),
+            _ => key.columns.clone(),
+        };
         match action {
             ReferentialAction::NoAction
                 if self.is_deferred(&key.name, key.deferrable, key.deferred) =>
@@ -83,7 +87,7 @@ impl Exec<'_> {
                 }
             },
             ReferentialAction::SetNull => {
-                let set = key.columns.iter().map(|c| (*c, Value::Null)).collect();
+                let set = assigned().iter().map(|c| (*c, Value::Null)).collect();
                 self.set_children(child, key, &sought, set)
             }
             ReferentialAction::SetDefault => {
@@ -92,7 +96,7 @@ impl Exec<'_> {
                     outer: None,
                 };
                 let mut set = Vec::new();
-                for c in &key.columns {
+                for c in &assigned() {
                     let value = match &child.columns[*c].default {
                         Some(default) => self.evaluate(default, &[], outer)?,
                         None => Value::Null,

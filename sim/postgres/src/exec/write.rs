@@ -9,13 +9,15 @@ use std::sync::Arc;
 
 use rowlock_engine::uncommitted;
 use rowlock_model::preemption::PointKind;
-use rowlock_model::{Row, Value};
+use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Table, Timing};
-use rowlock_sql_postgres::plan::expr::Host as _;
+use rowlock_sql_postgres::plan::expr::SystemColumn::{Xmax, Xmin};
+use rowlock_sql_postgres::plan::expr::{Expr, Host as _};
 use rowlock_sql_postgres::plan::query::{Cte, RangeEntry, Source};
 use rowlock_sql_postgres::plan::write::{
     Assignment, ConflictAction, Delete, Insert, OnConflict, Returning, Update, Write,
 };
+use rowlock_sql_postgres::plan::{column_map, walk};
 use smallvec::SmallVec;
 
 use super::bound::{BoundRow, BoundRows, OuterScope};
@@ -130,6 +132,9 @@ impl Exec<'_> {
             }
         };
         if let Some((old, version)) = written {
+            if old.is_none() && insert.table.partitioned.is_some() && leaf.map.is_none() {
+                self.check_routed_returning(&insert.returning)?;
+            }
             *affected += 1;
             let bound = [self.bind_for_leaf(&leaf, version)];
             let change = match old {
@@ -139,6 +144,29 @@ impl Exec<'_> {
             self.returning(&insert.returning, &bound, change, outer, sink)?;
         }
         Ok(())
+    }
+
+    /// Returns 0A000 if `RETURNING` reads `xmin` or `xmax` of a row that was routed to a partition
+    /// with the layout of the partitioned table. The server then has only the values of the row.
+    fn check_routed_returning(&self, returning: &Returning) -> Result<(), DbError> {
+        let mut reads_ids = false;
+        for expr in returning
+            .exprs
+            .iter()
+            .filter(|_| self.info.reads_system_columns)
+        {
+            walk::expr(&mut expr.clone(), 0, &mut |e, depth| {
+                reads_ids |= matches!(e, Expr::System { level, entry: 0, column: Xmin | Xmax } if *level == depth);
+                true
+            });
+        }
+        match reads_ids {
+            true => Err(DbError::postgres(
+                "0A000",
+                "cannot retrieve a system column in this context",
+            )),
+            false => Ok(()),
+        }
     }
 
     /// Records that an `INSERT` locks the table's indexes from its first row until the statement
@@ -207,6 +235,13 @@ impl Exec<'_> {
                         affected += 1;
                         if update.returning.columns.is_empty() {
                             return Ok(Flow::Continue);
+                        }
+                        let stored = exec.store.version(new).table;
+                        if stored != leaf.table.id
+                            && leaf.map.is_some()
+                            && column_map(table, &exec.table(stored)).is_none()
+                        {
+                            exec.check_routed_returning(&update.returning)?;
                         }
                         let new = exec.bind_written(&update.table, target, new);
                         let change = RowChange::Update(std::mem::replace(&mut bound[0], new));
@@ -361,7 +396,7 @@ impl Exec<'_> {
         // The row moved to a partition that the statement did not scan.
         let table = self.table(stored);
         let leaf = Leaf {
-            map: rowlock_sql_postgres::plan::column_map(root, &table),
+            map: column_map(root, &table),
             table,
         };
         self.bind_for_leaf(&leaf, version)

@@ -14,7 +14,9 @@ use rowlock_model::preemption::PointKind;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, Isolation, QueryResult, Value};
 use rowlock_sql_postgres::nesting::with_room;
+use rowlock_sql_postgres::parse::control::TableLockMode;
 use rowlock_sql_postgres::parse::{self, Statement, StatementKind};
+use rowlock_sql_postgres::plan::catalog::TEMPORARY;
 use rowlock_sql_postgres::plan::dataflow::statement_flow;
 use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::types::Type;
@@ -569,7 +571,7 @@ impl Postgres {
         }
         let modes = self.modes(session);
         if modes.read_only {
-            reject_writes(&planned)?;
+            reject_permanent_writes(&planned)?;
         }
         let snapshot = self.first_snapshot(session, modes)?;
         let context = self.statement_context(session, attempt, modes);
@@ -864,7 +866,22 @@ fn to_interrupt(stop: Stop, sleeps_until: Option<i64>, run: &StatementJournal) -
     }
 }
 
-/// Rejects a statement that modifies data or locks rows with 25006, for read-only transactions.
+/// Like [`reject_writes`], but allows what a read-only transaction may do to temporary tables.
+pub(crate) fn reject_permanent_writes(planned: &Planned) -> Result<(), DbError> {
+    let locks = planned.plan.locks.iter();
+    let mut written = locks
+        .filter(|lock| lock.mode != TableLockMode::AccessShare)
+        .peekable();
+    let is_allowed = !matches!(planned.plan.kind, PlanKind::Ddl(_))
+        && written.peek().is_some()
+        && written.all(|lock| lock.table.schema.starts_with(TEMPORARY));
+    match is_allowed {
+        true => Ok(()),
+        false => reject_writes(planned),
+    }
+}
+
+/// Rejects a statement that modifies data or locks rows with 25006.
 pub(crate) fn reject_writes(planned: &Planned) -> Result<(), DbError> {
     let command = match &planned.plan.kind {
         PlanKind::Query(_) => match planned.info.locks_rows {

@@ -13,8 +13,8 @@ use std::sync::Arc;
 
 use rowlock_engine::stamp;
 use rowlock_engine::world::{Digest, World};
-use rowlock_model::PostgresVersion;
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{DbError, PostgresVersion};
 use rowlock_sql_postgres::parse::control::Privilege;
 use rowlock_sql_postgres::plan::catalog::{
     self, Domain, EnumType, Relation, RelationId, Sequence, TEMPORARY, Table,
@@ -23,7 +23,7 @@ use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 use rowlock_sql_postgres::plan::types::composite::RowType;
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
-use rowlock_sql_postgres::plan::unmodeled::Unmodeled;
+use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
 
 use crate::{Object, RelId};
 
@@ -299,6 +299,62 @@ impl Schema {
             (None, None) => find(PUBLIC),
             (None, Some(path)) => path.iter().find_map(|schema| find(schema)),
         }
+    }
+
+    /// Resolves a name in `SET CONSTRAINTS`, which means the constraints in the first schema of the
+    /// search path that has any. Returns their name and those of their copies in partitions.
+    pub(crate) fn constraints_to_set(
+        &self,
+        name: &Arc<str>,
+        defers: bool,
+    ) -> Result<Vec<Arc<str>>, DbError> {
+        // Whether each constraint with this name is deferrable.
+        let named = |table: &Table| -> Vec<bool> {
+            let keys = table.foreign_keys.iter().map(|k| (&k.name, k.deferrable));
+            let unique = table.indexes.iter().filter(|i| i.constraint);
+            let triggers = table.triggers.iter().filter(|t| t.is_constraint);
+            let checks = table.checks.iter().map(|c| &c.name);
+            let immediate = checks.chain(table.exclusions.iter().map(|e| &e.name));
+            keys.chain(unique.map(|i| (&i.name, i.deferrable)))
+                .chain(triggers.map(|t| (&t.name, t.deferrable)))
+                .chain(immediate.map(|name| (name, false)))
+                .filter_map(|(own, deferrable)| (own == name).then_some(deferrable))
+                .collect()
+        };
+        let owners = self.search_schemas(None, |schema| {
+            let tables = self.tables.values().filter(|t| *t.schema == *schema);
+            let owners: Vec<_> = tables.filter(|t| !named(t).is_empty()).collect();
+            (!owners.is_empty()).then_some(owners)
+        });
+        let mut unmodeled = self.tables.values().flat_map(|table| &table.unmodeled);
+        if let Some(object) = unmodeled.find(|object| {
+            matches!(object.kind, ObjectKind::Constraint | ObjectKind::Trigger)
+                && (object.name == *name || (object.name.is_empty() && owners.is_none()))
+        }) {
+            return Err(DbError::unsupported(object, None));
+        }
+        let owners = owners.ok_or_else(|| crate::errors::undefined_constraint(name))?;
+        if defers && owners.iter().any(|table| named(table).contains(&false)) {
+            return Err(crate::errors::constraint_not_deferrable(name));
+        }
+        let members: Vec<_> = owners.iter().flat_map(|t| self.inheritors(t)).collect();
+        // A session records the mode of a constraint under its name alone.
+        let mut others = self
+            .tables
+            .values()
+            .filter(|t| members.iter().all(|m| m.id != t.id));
+        if others.any(|table| named(table).contains(&true)) {
+            let feature = "SET CONSTRAINTS for a name that several schemas use";
+            return Err(DbError::unsupported(feature, None));
+        }
+        let (mut names, mut ids) = (vec![Arc::clone(name)], Vec::new());
+        for index in members.iter().flat_map(|member| &member.indexes) {
+            if index.name == *name || index.parent.is_some_and(|id| ids.contains(&id)) {
+                ids.push(index.id);
+                names.push(Arc::clone(&index.name));
+            }
+        }
+        Ok(names)
     }
 
     /// Looks up a user-defined relation.

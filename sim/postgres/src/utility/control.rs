@@ -25,6 +25,7 @@ use rowlock_sql_postgres::parse::control::{
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Relation};
 use rowlock_sql_postgres::plan::qualified;
 use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::unmodeled::ObjectKind;
 
 use crate::exec::CacheKey;
 use crate::session::notify::ListenAction;
@@ -706,27 +707,11 @@ impl Postgres {
         let names: Vec<Arc<str>> = match constraints {
             Constraints::All => vec!["".into()],
             Constraints::Named(names) => {
+                let mut all = Vec::new();
                 for name in names {
-                    let keys = schema.tables.values().flat_map(|t| &t.foreign_keys);
-                    let mut keys = keys.map(|k| (&k.name, k.deferrable));
-                    let unique = schema.tables.values().flat_map(|t| &t.indexes);
-                    let mut unique = unique
-                        .filter(|i| i.constraint)
-                        .map(|i| (&i.name, i.deferrable));
-                    let triggers = schema.tables.values().flat_map(|t| &t.triggers);
-                    let mut triggers = triggers.map(|t| (&t.name, t.deferrable));
-                    let found = keys
-                        .find(|(n, _)| *n == name)
-                        .or_else(|| triggers.find(|(n, deferrable)| *n == name && *deferrable))
-                        .or_else(|| unique.find(|(n, _)| *n == name));
-                    let Some((_, deferrable)) = found else {
-                        return Err(errors::undefined_constraint(name).into());
-                    };
-                    if !deferrable {
-                        return Err(errors::constraint_not_deferrable(name).into());
-                    }
+                    all.extend(schema.constraints_to_set(name, deferred)?);
                 }
-                names.clone()
+                all
             }
         };
         if matches!(
@@ -810,6 +795,19 @@ impl Postgres {
         }
         self.reject_if_not_superuser(session, "LOCK TABLE")?;
         self.open_transaction(session, attempt);
+        // The server also locks the tables of a view, which are unknown if it is not modeled.
+        let schema = self.schema(session);
+        for name in tables {
+            if let Some(Relation::Table(table)) =
+                schema.relation(name.schema.as_deref(), &name.name)
+                && let Some(object) = table
+                    .unmodeled
+                    .iter()
+                    .find(|o| o.kind == ObjectKind::Relation)
+            {
+                return Err(DbError::unsupported(object, Some(name.position)).into());
+            }
+        }
         let policy = if nowait {
             WaitPolicy::Error
         } else {

@@ -1,10 +1,18 @@
 //! A client for PostgreSQL's simple query protocol, used for both sides. A driver would hide the
 //! command tags, the column types and the transaction status.
 
-use std::io::{self, BufReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+use bytes::BytesMut;
+use postgres_protocol::message::backend::Message;
+use postgres_protocol::message::frontend;
+use tokio_postgres::fallible_iterator::FallibleIterator;
+
+/// `FirstGenbkiObjectId`. Only smaller OIDs are the same in every installation.
+const FIRST_VARIABLE_OID: u32 = 10_000;
 
 /// The longest wait for a message. It ends a statement that blocks forever.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -61,7 +69,8 @@ impl Reply {
 
 /// A session of the user `postgres` in the database `postgres`.
 pub(super) struct Client {
-    socket: BufReader<UnixStream>,
+    socket: UnixStream,
+    received: BytesMut,
     directory: PathBuf,
     pub(super) status: Status,
 }
@@ -69,15 +78,20 @@ pub(super) struct Client {
 impl Client {
     /// Connects to the socket in `directory`.
     pub(super) fn connect(directory: &Path) -> io::Result<Client> {
-        let mut socket = UnixStream::connect(directory.join(".s.PGSQL.5432"))?;
+        let socket = UnixStream::connect(directory.join(".s.PGSQL.5432"))?;
         socket.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
-        let startup = b"\0\x03\0\0user\0postgres\0database\0postgres\0TimeZone\0UTC\0\0";
-        socket.write_all(&frame(0, startup)[1..])?;
         let mut client = Client {
-            socket: BufReader::new(socket),
+            socket,
+            received: BytesMut::new(),
             directory: directory.to_owned(),
             status: Status::Idle,
         };
+        let parameters = [
+            ("user", "postgres"),
+            ("database", "postgres"),
+            ("TimeZone", "UTC"),
+        ];
+        client.send(|out| frontend::startup_message(parameters, out))?;
         client.receive("", &mut Reply::default())?;
         Ok(client)
     }
@@ -91,7 +105,7 @@ impl Client {
     /// Sends a query. `input` is the data for `COPY FROM STDIN`.
     pub(super) fn query(&mut self, sql: &str, input: &str) -> Reply {
         let mut reply = Reply::default();
-        let sent = self.send(b'Q', &[sql.as_bytes(), b"\0"].concat());
+        let sent = self.send(|out| frontend::query(sql, out));
         if let Err(error) = sent.and_then(|()| self.receive(input, &mut reply)) {
             reply.status = Status::Disconnected;
             reply.error.get_or_insert(Error {
@@ -103,42 +117,62 @@ impl Client {
         reply
     }
 
-    fn send(&mut self, kind: u8, body: &[u8]) -> io::Result<()> {
-        self.socket.get_mut().write_all(&frame(kind, body))
+    fn send(&mut self, write: impl FnOnce(&mut BytesMut) -> io::Result<()>) -> io::Result<()> {
+        let mut out = BytesMut::new();
+        write(&mut out)?;
+        self.socket.write_all(&out)
     }
 
-    /// Reads up to `ReadyForQuery` (PostgreSQL manual, "Message Formats").
+    fn next_message(&mut self) -> io::Result<Message> {
+        loop {
+            if let Some(message) = Message::parse(&mut self.received)? {
+                return Ok(message);
+            }
+            let mut chunk = [0; 8192];
+            match self.socket.read(&mut chunk)? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                length => self.received.extend_from_slice(&chunk[..length]),
+            }
+        }
+    }
+
+    /// Reads up to `ReadyForQuery`.
     fn receive(&mut self, input: &str, reply: &mut Reply) -> io::Result<()> {
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let mut current = Completion::default();
         loop {
-            let mut header = [0; 5];
-            self.socket.read_exact(&mut header)?;
-            let mut body = vec![0; Fields(&header[1..]).number(4) as usize - 4];
-            self.socket.read_exact(&mut body)?;
-            let mut fields = Fields(&body);
-            match header[0] {
-                b'T' => current.columns = fields.list(Fields::column),
-                b'D' => current.rows.push(fields.list(Fields::value)),
-                b'd' => current.rows.push(vec![Some(fields.text(body.len()))]),
-                b'C' => {
-                    current.tag = fields.string();
+            match self.next_message()? {
+                Message::RowDescription(body) => {
+                    let fields = body.fields();
+                    let columns = fields
+                        .map(|f| Ok((f.name().to_owned(), f.type_oid().min(FIRST_VARIABLE_OID))));
+                    current.columns = columns.collect()?;
+                }
+                Message::DataRow(body) => {
+                    let value = |range| text(&body.buffer()[range]);
+                    let values = body.ranges().map(|range| Ok(range.map(value)));
+                    current.rows.push(values.collect()?);
+                }
+                Message::CopyData(body) => current.rows.push(vec![Some(text(body.data()))]),
+                Message::CommandComplete(body) => {
+                    body.tag()?.clone_into(&mut current.tag);
                     reply.completions.push(std::mem::take(&mut current));
                 }
-                b'G' => {
-                    self.send(b'd', input.as_bytes())?;
-                    self.send(b'c', &[])?;
-                }
-                b'E' => {
-                    let field = |kind: u8| {
-                        let mut all = body.split(|byte| *byte == 0);
-                        let found = all.find_map(|field| field.strip_prefix(&[kind]));
-                        String::from_utf8_lossy(found.unwrap_or_default()).into_owned()
+                Message::CopyInResponse(_) => self.send(|out| {
+                    frontend::CopyData::new(input.as_bytes())?.write(out);
+                    frontend::copy_done(out);
+                    Ok(())
+                })?,
+                Message::ErrorResponse(body) => {
+                    let field = |kind| {
+                        let found = body.fields().find(|field| Ok(field.type_() == kind));
+                        found.map(|field| field.map(|f| text(f.value_bytes())).unwrap_or_default())
                     };
-                    let (code, message) = (field(b'C'), field(b'M'));
+                    let (code, message) = (field(b'C')?, field(b'M')?);
                     reply.error = Some(Error { code, message });
                 }
-                b'Z' => {
-                    reply.status = match body[0] {
+                Message::ReadyForQuery(body) => {
+                    reply.status = match body.status() {
                         b'I' => Status::Idle,
                         b'T' => Status::InTransaction,
                         _ => Status::Aborted,
@@ -148,54 +182,5 @@ impl Client {
                 _ => {}
             }
         }
-    }
-}
-
-fn frame(kind: u8, body: &[u8]) -> Vec<u8> {
-    [&[kind][..], &(body.len() as u32 + 4).to_be_bytes(), body].concat()
-}
-
-/// The unread part of a message.
-struct Fields<'m>(&'m [u8]);
-
-impl<'m> Fields<'m> {
-    fn take(&mut self, length: usize) -> &'m [u8] {
-        let (taken, rest) = self.0.split_at(length);
-        self.0 = rest;
-        taken
-    }
-
-    fn number(&mut self, length: usize) -> u32 {
-        let bytes = self.take(length).iter();
-        bytes.fold(0, |number, byte| (number << 8) | u32::from(*byte))
-    }
-
-    fn text(&mut self, length: usize) -> String {
-        String::from_utf8_lossy(self.take(length)).into_owned()
-    }
-
-    fn string(&mut self) -> String {
-        let text = self.text(self.0.iter().take_while(|byte| **byte != 0).count());
-        self.take(1);
-        text
-    }
-
-    fn list<T>(&mut self, item: fn(&mut Self) -> T) -> Vec<T> {
-        (0..self.number(2)).map(|_| item(self)).collect()
-    }
-
-    fn value(&mut self) -> Option<String> {
-        let length = self.number(4);
-        (length != u32::MAX).then(|| self.text(length as usize))
-    }
-
-    fn column(&mut self) -> (String, u32) {
-        /// `FirstGenbkiObjectId`. Only smaller OIDs are the same in every installation.
-        const FIRST_VARIABLE_OID: u32 = 10_000;
-        let name = self.string();
-        self.take(6);
-        let oid = self.number(4);
-        self.take(8);
-        (name, oid.min(FIRST_VARIABLE_OID))
     }
 }

@@ -38,6 +38,9 @@ pub(super) struct Divergence {
     /// The value of `diverged` at the start of the transaction.
     committed: BTreeMap<String, Origin>,
     changed_in_transaction: BTreeSet<String>,
+    /// What each object used when the server dropped it. If it diverges, the simulator may still
+    /// have it and refuse to drop those.
+    dropped: BTreeMap<String, BTreeSet<String>>,
     /// Set while the transaction status differs.
     transaction: Option<Origin>,
 }
@@ -80,7 +83,15 @@ impl Divergence {
 
     /// Returns the earlier statement that may make `sql` differ.
     pub(super) fn origin(&self, sql: &str) -> Option<Origin> {
-        let reached = self.reach(sql);
+        let mut reached = self.reach(sql);
+        if outer_words(sql)
+            .first()
+            .is_some_and(|(_, word)| word == "drop")
+        {
+            let name = target(sql).unwrap_or_default();
+            let users = self.dropped.iter().filter(|(_, uses)| uses.contains(&name));
+            reached.extend(users.map(|(name, _)| name.clone()));
+        }
         let origins = reached.iter().filter_map(|name| self.diverged.get(name));
         self.transaction.or(origins.min().copied())
     }
@@ -102,6 +113,10 @@ impl Divergence {
         let differs = |name: &&String| {
             old.get(*name).map(|o| &o.versions) != new.get(*name).map(|o| &o.versions)
         };
+        self.dropped.retain(|name, _| !new.contains_key(name));
+        let gone = old.iter().filter(|(name, _)| !new.contains_key(*name));
+        self.dropped
+            .extend(gone.map(|(name, o)| (name.clone(), o.uses.clone())));
         let all = old.keys().chain(new.keys());
         Ok(all.filter(differs).cloned().collect())
     }

@@ -71,8 +71,10 @@ pub(super) fn target(sql: &str) -> Option<String> {
         table view index sequence type domain function procedure schema role user operator class \
         if not exists into from only analyze";
     let words = outer_words(sql);
-    let is_on_table = words.iter().take(4).any(|(_, word)| word == "trigger");
-    let verb = words.iter().position(|(_, w)| !is_on_table || w == "on")?;
+    let verb = match words.iter().take(4).position(|(_, word)| word == "trigger") {
+        Some(at) => at + words[at..].iter().position(|(_, word)| word == "on")?,
+        None => 0,
+    };
     let mut rest = words.into_iter().skip(verb + 1);
     let found = rest.find(|(at, word)| {
         !BEFORE_NAME.split(' ').any(|known| known == word)

@@ -202,6 +202,12 @@ impl Locks<'_> {
             other => matches!(other, AlterTable::AddForeignKey(_)),
         };
         let root = match steps {
+            // The other partitions are not involved in attaching one.
+            [Ddl::AlterTable { actions, .. }, ..]
+                if matches!(actions[..], [AlterTable::Attach { .. }]) =>
+            {
+                None
+            }
             [Ddl::AlterTable { table, actions }, _, ..] if !actions.iter().all(is_lazy) => {
                 (actions.iter().map(required_mode).max()).map(|mode| (table, mode))
             }

@@ -296,7 +296,7 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         let missing = missing.iter().map(|f| format!("function {f}").into());
         self.report_missing(&missing.collect::<Vec<_>>());
-        self.drop_routines(routines, cascade)
+        self.drop_routines(routines, cascade, &[])
     }
 
     /// Executes `CREATE EXTENSION`.
@@ -577,6 +577,7 @@ pub(super) fn resolve_foreign_key(
         on_update: key.on_update,
         deferrable: key.deferrable,
         deferred: key.deferred,
+        delete_set: key.delete_set.clone(),
         match_full: key.match_full,
         validated: key.validated,
         inherited: key.inherited,

@@ -126,7 +126,7 @@ impl Exec<'_> {
 
     /// Rejects a change for which the server may wait for another transaction's row in a system
     /// catalog.
-    pub(super) fn check_sole_editor(&mut self, subject: &str) -> Result<(), Stop> {
+    pub(in crate::exec) fn check_sole_editor(&mut self, subject: &str) -> Result<(), Stop> {
         if self
             .store
             .catalog()

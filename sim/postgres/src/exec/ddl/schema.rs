@@ -149,7 +149,7 @@ impl Exec<'_> {
         }
         // The cascaded drops have already been reported, so discard their notices.
         let notice_count = self.notices.len();
-        self.drop_routines(&contents.routines, true)?;
+        self.drop_routines(&contents.routines, true, names)?;
         self.drop_tables(&contents.tables, true)?;
         self.notices.truncate(notice_count);
         for sequence in contents.sequences {

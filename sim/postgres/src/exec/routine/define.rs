@@ -4,8 +4,10 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Value};
 use rowlock_sql_postgres::plan::catalog::{Table, Trigger};
+use rowlock_sql_postgres::plan::expr::Expr;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::walk;
 
 use crate::exec::{Exec, Stop};
 use crate::storage::catalog::{CatalogRow, Edit, NewName};
@@ -22,6 +24,22 @@ fn check_replaceable(existing: &Routine, new: &Routine, replace: bool) -> Result
         return Ok(Value::Int(i64::from(existing.id.0)));
     };
     Err(error.into())
+}
+
+/// Makes the calls of a function use this version of it. Returns whether there are any.
+fn redirect_calls<'e>(exprs: impl Iterator<Item = &'e mut Expr>, new: &Arc<Routine>) -> bool {
+    let mut found = false;
+    for expr in exprs {
+        walk::expr(expr, 0, &mut |e, _| {
+            if let Expr::Routine { routine, .. } = e
+                && routine.id == new.id
+            {
+                (*routine, found) = (Arc::clone(new), true);
+            }
+            true
+        });
+    }
+    found
 }
 
 impl Exec<'_> {
@@ -52,8 +70,56 @@ impl Exec<'_> {
             self.reserve_name(NewName::Routine(new))?;
             RoutineId(self.new_id().0)
         };
-        self.edit(Edit::Routine(Arc::new(Routine { id, ..new.clone() })));
+        let new = Arc::new(Routine { id, ..new.clone() });
+        if !existing.is_null() {
+            self.update_callers(&new)?;
+        }
+        self.edit(Edit::Routine(new));
         Ok(())
+    }
+
+    /// Makes the expressions in the definitions of tables call the new version of a function.
+    fn update_callers(&mut self, new: &Arc<Routine>) -> Result<(), Stop> {
+        if !self.calling_domains(new).is_empty() {
+            let feature = "replacing a function that a domain uses";
+            return Err(DbError::unsupported(feature, None).into());
+        }
+        for table in self.callers(new) {
+            self.check_sole_editor("replacing a function that a table uses")?;
+            self.edit(Edit::Table(Arc::new(table)));
+        }
+        Ok(())
+    }
+
+    /// Returns the tables whose definitions call a function, changed to call this version of it.
+    fn callers(&self, routine: &Arc<Routine>) -> Vec<Table> {
+        let tables = self.schema.tables.values();
+        let changed = tables.filter_map(|table| {
+            let mut table = Table::clone(table);
+            let columns = table.columns.iter_mut().filter(|column| !column.dropped);
+            let keys = table.partitioned.iter_mut().flat_map(|p| &mut p.keys);
+            let exprs = columns
+                .flat_map(|c| c.default.iter_mut().chain(&mut c.generated))
+                .chain(table.checks.iter_mut().map(|check| &mut check.expr))
+                .chain(table.indexes.iter_mut().flat_map(|index| {
+                    let keys = index.keys.iter_mut().map(|key| &mut key.expr);
+                    keys.chain(&mut index.predicate)
+                }))
+                .chain(table.triggers.iter_mut().flat_map(|t| &mut t.when))
+                .chain(keys.map(|key| &mut key.expr));
+            redirect_calls(exprs, routine).then_some(table)
+        });
+        changed.collect()
+    }
+
+    /// Returns the schema of each domain whose definition calls a function.
+    fn calling_domains(&self, routine: &Arc<Routine>) -> Vec<Arc<str>> {
+        let calling = self.schema.domains.iter().filter(|domain| {
+            let checks = domain.checks.iter().map(|check| &check.expr);
+            let mut exprs: Vec<Expr> = checks.chain(&domain.default).cloned().collect();
+            redirect_calls(exprs.iter_mut(), routine)
+        });
+        calling.map(|domain| Arc::clone(&domain.schema)).collect()
     }
 
     /// Updates the functions whose signature uses the row type of a table that has been altered.
@@ -81,12 +147,13 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Drops functions. Fails if a trigger calls one of them; `CASCADE` is unsupported in that
-    /// case.
+    /// Drops functions. Fails if a trigger calls one of them, or a table or domain that is not in
+    /// `dropped_schemas`; `CASCADE` is unsupported in that case.
     pub(in crate::exec) fn drop_routines(
         &mut self,
         routines: &[Arc<Routine>],
         cascade: bool,
+        dropped_schemas: &[Arc<str>],
     ) -> Result<(), Stop> {
         for routine in routines {
             let signature = routine.signature();
@@ -113,6 +180,17 @@ impl Exec<'_> {
                     "trigger {trigger} on table {table} depends on function {signature}"
                 ))
                 .into());
+            }
+            let tables = self.callers(routine).into_iter().map(|table| table.schema);
+            let mut schemas = tables.chain(self.calling_domains(routine));
+            if schemas.any(|schema| !dropped_schemas.contains(&schema)) {
+                let feature = "DROP FUNCTION .. CASCADE of a function that a table or domain uses";
+                let message =
+                    format!("cannot drop function {signature} because other objects depend on it");
+                return Err(match cascade {
+                    true => DbError::unsupported(feature, None).into(),
+                    false => DbError::postgres("2BP01", message).into(),
+                });
             }
             self.store
                 .await_catalog_row(self.run, CatalogRow::Routine(routine.id))?;

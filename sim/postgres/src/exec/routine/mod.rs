@@ -50,7 +50,9 @@ use self::frame::{Datum, Frame, Record};
 use super::bound::OuterScope;
 use super::select::RowSink;
 use super::{Exec, Flow, Preparation, Stop};
-use crate::session::statement::{Planned, plan_function_statement, reject_writes};
+use crate::session::statement::{
+    Planned, plan_function_statement, reject_permanent_writes, reject_writes,
+};
 use crate::storage::store::FunctionPlanKey;
 use crate::{Entry, StatementJournal, Store, errors};
 
@@ -419,11 +421,15 @@ impl Exec<'_> {
             return Ok(rows);
         };
         let from: Vec<Type> = planned.plan.columns.iter().map(|c| c.ty).collect();
+        let to = match &routine.result_table {
+            Some(table) => table.types.clone(),
+            None => columns.iter().map(|column| column.ty.into()).collect(),
+        };
         let mut converted = Vec::with_capacity(rows.len());
         for row in rows {
             let mut values = Vec::with_capacity(columns.len());
-            for ((value, from), column) in row.iter().zip(&from).zip(columns.iter()) {
-                values.push(self.coerce_for_assignment(value, *from, column.ty.into())?);
+            for ((value, from), to) in row.iter().zip(&from).zip(&to) {
+                values.push(self.coerce_for_assignment(value, *from, *to)?);
             }
             converted.push(values.into());
         }
@@ -536,7 +542,7 @@ impl Exec<'_> {
             return Err(errors::not_allowed_in_non_volatile(&error).into());
         }
         if self.context.modes.read_only {
-            reject_writes(planned)?;
+            reject_permanent_writes(planned)?;
         }
         if !self.runs_as_owner {
             self.store

@@ -14,6 +14,7 @@ use rowlock_sql_postgres::plan::catalog::Relation;
 use rowlock_sql_postgres::plan::expr::{Expr, Volatility};
 use rowlock_sql_postgres::plan::query::{Body, OutputColumn, Query};
 use rowlock_sql_postgres::plan::routine::Returns;
+use rowlock_sql_postgres::plan::types::composite::RowType;
 use rowlock_sql_postgres::plan::types::{Type, output};
 use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{PlanKind, variable_type, walk};
@@ -585,7 +586,16 @@ impl Exec<'_> {
                 }
                 _ => {
                     let TypedValue { value, ty } = self.eval_fragment(frame, text)?;
-                    self.coerce_result_row(&[value].into(), &[ty], &columns)?
+                    match (ty, &columns[..]) {
+                        (Type::Row(row), _) if has_columns(row, &columns) => {
+                            row.values(&value).into()
+                        }
+                        (Type::Row(_) | Type::Record, [_, _, ..]) => {
+                            let feature = "RETURN NEXT of a row of another type";
+                            return Err(DbError::unsupported(feature, None).into());
+                        }
+                        _ => self.coerce_result_row(&[value].into(), &[ty], &columns)?,
+                    }
                 }
             },
         };
@@ -612,6 +622,13 @@ impl Exec<'_> {
                 };
                 let from: Vec<Type> = record.columns.iter().map(|c| c.ty).collect();
                 self.coerce_result_row(row, &from, columns).map(Some)
+            }
+            Some((Datum::Value(value), Type::Row(row))) if has_columns(*row, columns) => {
+                Ok(Some(row.values(value).into()))
+            }
+            Some((Datum::Value(_), Type::Row(_))) => {
+                let message = "returned record type does not match expected record type";
+                Err(DbError::postgres("42804", message).into())
             }
             Some((Datum::Value(_), Type::Record)) => {
                 Err(DbError::unsupported("RETURN of a row that is not a variable", None).into())
@@ -939,4 +956,11 @@ fn as_simple_expr(query: &Query) -> Option<&Expr> {
         [expr] if plain => Some(expr),
         _ => None,
     }
+}
+
+/// Returns whether the fields of a row type have the types of `columns`.
+fn has_columns(row: RowType, columns: &[OutputColumn]) -> bool {
+    row.fields()
+        .map(|(_, ty)| ty)
+        .eq(columns.iter().map(|column| column.ty))
 }

@@ -291,9 +291,45 @@ pub(crate) fn implies(premises: &[&Expr], conclusion: &Expr, entry: u32) -> bool
             one => vec![*one],
         })
         .collect();
-    parts
-        .into_iter()
-        .all(|part| flat.contains(&part) || is_implied(&flat, part, entry))
+    parts.into_iter().all(|part| {
+        flat.contains(&part)
+            || is_implied(&flat, part, entry)
+            || flat.iter().any(|premise| is_tighter_bound(premise, part))
+    })
+}
+
+/// Returns whether two conditions compare the same expression with constants, and the first implies
+/// the second, as `x > 1` implies `x > 0`.
+fn is_tighter_bound(premise: &Expr, conclusion: &Expr) -> bool {
+    use Compare::{Ge, Gt, Le, Lt};
+    let (
+        Expr::Compare {
+            op: known,
+            by,
+            sides,
+        },
+        Expr::Compare {
+            op: needed,
+            by: other_by,
+            sides: other,
+        },
+    ) = (premise, conclusion)
+    else {
+        return false;
+    };
+    let between_bounds = match (known, needed) {
+        (Gt, Gt | Ge) | (Ge, Ge) => Ge,
+        (Lt, Lt | Le) | (Le, Le) => Le,
+        (Ge, Gt) => Gt,
+        (Le, Lt) => Lt,
+        _ => return false,
+    };
+    let (Expr::Const(bound), Expr::Const(other_bound)) = (&sides.1, &other.1) else {
+        return false;
+    };
+    sides.0 == other.0
+        && by == other_by
+        && crate::plan::expr::compare::compare(between_bounds, bound, other_bound, by) == Some(true)
 }
 
 /// Returns whether `part` holds for every value that the known conditions allow for its column.

@@ -1,5 +1,6 @@
 //! Binds `ALTER TABLE`.
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use rowlock_model::DbError;
@@ -275,7 +276,7 @@ impl Binder<'_> {
                     let name = ident(name);
                     match new.table.column(&name) {
                         Some(column) => {
-                            new.table.columns[column].dropped = true;
+                            new.drop_column(column);
                             actions.push(AlterTable::DropColumn {
                                 column,
                                 cascade: cascades(*drop_behavior),
@@ -312,8 +313,15 @@ impl Binder<'_> {
             } => {
                 let cascade = cascades(*drop_behavior);
                 actions.extend(drop_constraint(&new.table, name, *if_exists, cascade)?);
+                new.remove_constraint(&ident(name));
             }
             AlterTableOperation::AlterColumn { column_name, op } => {
+                if let AlterColumnOperation::SetDataType {
+                    using: Some(tree), ..
+                } = op
+                {
+                    reject_retyped_inputs(&new.table, tree, actions, at)?;
+                }
                 actions.push(self.alter_named_column(new, column_name, op, at)?);
             }
             AlterTableOperation::RenameColumn {
@@ -575,6 +583,30 @@ impl Binder<'_> {
             _ => return unsupported("this ALTER COLUMN action", at),
         })
     }
+}
+
+/// Rejects a `USING` expression that names a column whose type an earlier action has changed. The
+/// server evaluates all such expressions on the original row.
+fn reject_retyped_inputs(
+    table: &Table,
+    using: &ast::Expr,
+    earlier: &[AlterTable],
+    at: usize,
+) -> Result<(), DbError> {
+    let is_retyped = |name: &ast::Ident| {
+        let named = table.column(&ident(name));
+        let mut actions = earlier.iter();
+        actions.any(|a| matches!(a, AlterTable::SetType { column, .. } if Some(*column) == named))
+    };
+    let found = ast::visit_expressions(using, |tree| match tree {
+        ast::Expr::Identifier(name) if is_retyped(name) => ControlFlow::Break(()),
+        ast::Expr::CompoundIdentifier(parts) if parts.iter().any(is_retyped) => {
+            ControlFlow::Break(())
+        }
+        _ => ControlFlow::Continue(()),
+    });
+    let feature = "USING with a column whose type the same statement changes";
+    reject_if(found.is_break(), feature, at)
 }
 
 fn cascades(behavior: Option<ast::DropBehavior>) -> bool {

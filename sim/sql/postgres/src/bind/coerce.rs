@@ -86,11 +86,19 @@ impl Binder<'_> {
         if !can_coerce(typed.ty, target.ty, context) {
             return Ok(None);
         }
-        self.apply_cast(typed, target, context).map(Some)
+        let from = typed.ty;
+        let cast = self.apply_cast(typed, target, context)?;
+        match target.ty {
+            // Only the fields of a row constructor are cast, and not assigned.
+            Type::Row(row) if from == Type::Record => self.fit_fields(cast, row, context),
+            Type::Row(row) if from != target.ty => self.fit_fields(cast, row, Context::Assignment),
+            _ => Ok(cast),
+        }
+        .map(Some)
     }
 
     /// Inserts the cast, unless it is a no-op.
-    fn apply_cast(
+    pub(super) fn apply_cast(
         &mut self,
         typed: Typed,
         target: DeclaredType,

@@ -1,6 +1,6 @@
 //! Derives the names of result columns, like PostgreSQL's `FigureColname`.
 
-use sqlparser::ast::{AccessExpr, DataType, Expr, SelectItem, SetExpr};
+use sqlparser::ast::{AccessExpr, ArrayElemTypeDef, DataType, Expr, SelectItem, SetExpr};
 
 use super::ident;
 
@@ -34,14 +34,7 @@ fn name_with_strength(e: &Expr) -> Option<(String, u8)> {
             _ => Some(("case".to_owned(), 1)),
         },
         Expr::Exists { negated: false, .. } => sure("exists"),
-        Expr::Subquery(query) => match &*query.body {
-            SetExpr::Select(select) => match select.projection.first()? {
-                SelectItem::UnnamedExpr(e) => name_with_strength(e).filter(|(_, s)| *s == 2),
-                SelectItem::ExprWithAlias { alias, .. } => Some((ident(alias), 2)),
-                _ => None,
-            },
-            _ => None,
-        },
+        Expr::Subquery(query) => sure(&first_column(&query.body)?),
         Expr::Array(_) => sure("array"),
         Expr::Extract { .. } => sure("extract"),
         Expr::Ceil { .. } => sure("ceil"),
@@ -59,6 +52,25 @@ fn name_with_strength(e: &Expr) -> Option<(String, u8)> {
     }
 }
 
+/// Returns the name of the first column of a query, unless that comes from `*`.
+fn first_column(mut body: &SetExpr) -> Option<String> {
+    loop {
+        body = match body {
+            SetExpr::Query(query) => &query.body,
+            SetExpr::SetOperation { left, .. } => left,
+            SetExpr::Values(_) => return Some("column1".to_owned()),
+            SetExpr::Select(select) => {
+                return match select.projection.first()? {
+                    SelectItem::UnnamedExpr(e) => Some(column_name(e)),
+                    SelectItem::ExprWithAlias { alias, .. } => Some(ident(alias)),
+                    _ => None,
+                };
+            }
+            _ => return None,
+        };
+    }
+}
+
 /// Returns the name of a result column that has no alias.
 pub(super) fn column_name(e: &Expr) -> String {
     name_with_strength(e).map_or_else(|| "?column?".to_owned(), |(name, _)| name)
@@ -66,6 +78,11 @@ pub(super) fn column_name(e: &Expr) -> String {
 
 /// Returns the catalog name of a type, which a cast uses as its column name.
 fn type_name(ty: &DataType) -> String {
+    match ty {
+        DataType::Custom(name, _) => return super::table::last_ident(name),
+        DataType::Array(ArrayElemTypeDef::SquareBracket(element, _)) => return type_name(element),
+        _ => {}
+    }
     let text = ty.to_string().to_ascii_lowercase();
     let base = text.split('(').next().unwrap_or_default();
     let base = base.trim_end_matches("[]").trim();

@@ -128,6 +128,15 @@ impl Binder<'_> {
                         at,
                     ),
                     Some(i) => Ok(vec![i]),
+                    None if table.exclusions.iter().any(|e| *e.name == *name) => {
+                        unsupported("an exclusion constraint as conflict target", at)
+                    }
+                    None if table.checks.iter().any(|c| *c.name == *name)
+                        || table.foreign_keys.iter().any(|k| *k.name == *name) =>
+                    {
+                        let message = "constraint in ON CONFLICT clause has no associated index";
+                        Err(DbError::postgres("42809", message))
+                    }
                     // The server may have chosen this name for a constraint that is not modeled.
                     None if let Some(object) = table
                         .unmodeled

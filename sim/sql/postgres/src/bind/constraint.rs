@@ -5,11 +5,12 @@ use sqlparser::ast::{self, TableConstraint};
 
 use super::ddl::plain_column;
 use super::from::name_offset;
-use super::table::{NewTable, deferral};
+use super::table::{NewTable, SYSTEM_COLUMNS, deferral};
 use super::version::reject_virtual_columns;
 use super::{Binder, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::control::TableLockMode;
 use crate::parse::newer::{NOT_NULL_MARKER, marked};
+use crate::parse::referential;
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{
     Check, Column, Index, IndexKey, IndexMethod, ReferentialAction, RelationId, Table,
@@ -229,20 +230,13 @@ impl Binder<'_> {
             let column = KeyColumn::Named(ident(name), start_of(name.span));
             match self.key_column(new, &column) {
                 Ok(index) => own_constraints.push(index),
-                Err(_) => {
-                    return error(
-                        "42703",
-                        format!(
-                            "column \"{}\" referenced in foreign key constraint does not exist",
-                            ident(name)
-                        ),
-                        start_of(name.span),
-                    );
-                }
+                Err(_) => return Err(missing_key_column(&ident(name)).at(start_of(name.span))),
             }
         }
         let own_columns = own_constraints.iter().copied();
         reject_virtual_columns(&new.table, own_columns, "foreign key constraints")?;
+        let delete_set = self.delete_set(&new.table, key, &own_constraints, at)?;
+        check_generated_actions(&new.table, key, &own_constraints)?;
         let (schema, parent_name) = self.split_name(foreign_table, at)?;
         let is_self_reference = *parent_name == *new.table.name
             && schema.is_none_or(|schema| *schema == *new.table.schema);
@@ -266,6 +260,14 @@ impl Binder<'_> {
         if referenced.len() == own_constraints.len() {
             for (child, parent) in own_constraints.iter().zip(referenced) {
                 self.check_comparable(&shown, &new.table.columns[*child], &target.columns[parent])?;
+            }
+            if is_self_reference
+                && self
+                    .parent_key(target, referred_columns, own_constraints.len())
+                    .is_err()
+            {
+                let keys = target.unmodeled.iter().filter(|o| o.leading.is_some());
+                keys.for_each(|key| self.depend_on(key));
             }
         }
         let (parent_columns, parent_index) =
@@ -295,6 +297,7 @@ impl Binder<'_> {
             None => self.choose_name(new, &names, "fkey"),
         };
         new.foreign_keys.push(NewForeignKey {
+            delete_set,
             name: name.into(),
             columns: own_constraints,
             parent,
@@ -309,6 +312,36 @@ impl Binder<'_> {
             inherited: false,
         });
         Ok(())
+    }
+
+    /// Binds the column list of `ON DELETE SET`, for a key whose referenced table is named at `at`.
+    fn delete_set(
+        &self,
+        table: &Table,
+        key: &ast::ForeignKeyConstraint,
+        columns: &[usize],
+        at: usize,
+    ) -> Result<Vec<usize>, DbError> {
+        use ReferentialAction::{SetDefault, SetNull};
+        let mut set = Vec::new();
+        if !matches!(action(key.on_delete.as_ref()), SetNull | SetDefault) {
+            return Ok(set);
+        }
+        for name in referential::delete_columns(self.text.get(at..self.end).unwrap_or_default())? {
+            let column = table
+                .column(&name)
+                .ok_or_else(|| missing_key_column(&name))?;
+            let Some(position) = columns.iter().position(|c| *c == column) else {
+                let message = format!(
+                    "column \"{name}\" referenced in ON DELETE SET action must be part of foreign key"
+                );
+                return Err(DbError::postgres("42P10", message));
+            };
+            if !set.contains(&position) {
+                set.push(position);
+            }
+        }
+        Ok(set)
     }
 
     /// Returns 42804 if the foreign key `name` certainly cannot compare these columns. The types
@@ -328,7 +361,10 @@ impl Binder<'_> {
                     || can_coerce(a, b, Context::Implicit)
                     || (can_coerce(b, a, Context::Implicit) && !is_lossy)
             }
-            (Some(_), Some(_)) => true,
+            (Some(_), Some(_)) => {
+                let is_array = |c: &Column| c.unmodeled_type.iter().any(|ty| ty.ends_with("[]"));
+                !(is_isolated(child) && is_array(parent) || is_array(child) && is_isolated(parent))
+            }
             _ => !is_isolated(child) && !is_isolated(parent),
         };
         if is_comparable {
@@ -380,15 +416,7 @@ impl Binder<'_> {
         for name in names {
             match parent.column(&ident(name)) {
                 Some(column) => columns.push(column),
-                None => {
-                    return Err(DbError::postgres(
-                        "42703",
-                        format!(
-                            "column \"{}\" referenced in foreign key constraint does not exist",
-                            ident(name)
-                        ),
-                    ));
-                }
+                None => return Err(missing_key_column(&ident(name))),
             }
         }
         if columns.len() != count {
@@ -553,6 +581,41 @@ fn referenced_columns(parent: &Table, names: &[ast::Ident]) -> Vec<usize> {
             .collect(),
         _ => Vec::new(),
     }
+}
+
+/// Returns the error for a name in a foreign key that is not a column of its table.
+fn missing_key_column(name: &str) -> DbError {
+    if SYSTEM_COLUMNS.contains(&name) {
+        return DbError::postgres("0A000", "system columns cannot be used in foreign keys");
+    }
+    let message = format!("column \"{name}\" referenced in foreign key constraint does not exist");
+    DbError::postgres("42703", message)
+}
+
+/// Returns 42601 if an action of a foreign key on `columns` would assign a generated column.
+fn check_generated_actions(
+    table: &Table,
+    key: &ast::ForeignKeyConstraint,
+    columns: &[usize],
+) -> Result<(), DbError> {
+    use ReferentialAction::{Cascade, SetDefault, SetNull};
+    let event = match (
+        action(key.on_update.as_ref()),
+        action(key.on_delete.as_ref()),
+    ) {
+        _ if columns
+            .iter()
+            .all(|c| table.columns[*c].generated.is_none()) =>
+        {
+            return Ok(());
+        }
+        (Cascade | SetNull | SetDefault, _) => "UPDATE",
+        (_, SetNull | SetDefault) => "DELETE",
+        _ => return Ok(()),
+    };
+    let message =
+        format!("invalid ON {event} action for foreign key constraint containing generated column");
+    Err(DbError::postgres("42601", message))
 }
 
 /// Joins the names of columns as they appear in a generated name.

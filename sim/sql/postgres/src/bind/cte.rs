@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use rowlock_engine::interrupt;
 use rowlock_model::{DbError, PostgresVersion};
-use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier, visit_relations};
+use sqlparser::ast::{self, SetExpr, SetOperator, SetQuantifier, Visit, Visitor, visit_relations};
 
 use super::names::{ExprContext, Level};
 use super::query::{apply_column_aliases, convert_column, parse_tail};
@@ -47,7 +47,7 @@ impl<'c> Binder<'c> {
                 );
             }
             let mut later = cte_tables[i + 1..].iter().map(|c| ident(&c.alias.name));
-            let refers_ahead = *recursive && later.any(|n| count_references(&cte.query, &n) > 0);
+            let refers_ahead = *recursive && later.any(|n| count_references(&*cte.query, &n) > 0);
             reject_if(refers_ahead, "a reference to a later WITH query", at)?;
             if let Some(cte) = self.cte(cte, &name, *recursive, whole)? {
                 list.push(cte);
@@ -88,6 +88,15 @@ impl<'c> Binder<'c> {
                     "WITH clause containing a data-modifying statement must be at the top level",
                     at,
                 );
+            }
+            if recursive
+                && self.catalog.relation(None, name).is_none()
+                && refers_to_outer(&**query, name)
+            {
+                let message = format!(
+                    "recursive query \"{name}\" must not contain data-modifying statements"
+                );
+                return error("42P19", message, at);
             }
             return self
                 .in_block(|this| this.write_cte(name, tree, query, alias))
@@ -211,6 +220,12 @@ impl<'c> Binder<'c> {
             && tail.offset.is_none()
             && tail.locks.is_empty();
         reject_if(!plain, "clauses around a recursive query", at)?;
+        if refers_to_outer(&**left, name) {
+            let message = format!(
+                "recursive reference to query \"{name}\" must not appear within its non-recursive term"
+            );
+            return error("42P19", message, at);
+        }
         let reads = self.correlated_cte_reads;
         let mut first = self.arm(left)?;
         for i in 0..first.columns.len() {
@@ -342,7 +357,7 @@ fn is_inlinable(query: &Query) -> bool {
 }
 
 /// Counts the references to a relation with the given unqualified name in a query.
-fn count_references(query: &ast::Query, name: &str) -> usize {
+fn count_references(query: &impl Visit, name: &str) -> usize {
     let mut count = 0;
     let _ = visit_relations(query, |relation| {
         if let [part] = relation.0.as_slice()
@@ -353,4 +368,21 @@ fn count_references(query: &ast::Query, name: &str) -> usize {
         ControlFlow::<()>::Continue(())
     });
     count
+}
+
+/// Returns whether a query names a relation that none of its own `WITH` clauses defines.
+fn refers_to_outer(query: &impl Visit, name: &str) -> bool {
+    struct Definitions<'n>(&'n str);
+    impl Visitor for Definitions<'_> {
+        type Break = ();
+
+        fn pre_visit_query(&mut self, query: &ast::Query) -> ControlFlow<()> {
+            let mut ctes = query.with.iter().flat_map(|with| &with.cte_tables);
+            match ctes.any(|cte| ident(&cte.alias.name) == self.0) {
+                true => ControlFlow::Break(()),
+                false => ControlFlow::Continue(()),
+            }
+        }
+    }
+    count_references(query, name) > 0 && query.visit(&mut Definitions(name)).is_continue()
 }

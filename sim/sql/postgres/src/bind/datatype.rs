@@ -100,6 +100,9 @@ impl Binder<'_> {
                 plain(if *p <= 24 { Type::Float4 } else { Type::Float8 })
             }
             DataType::Numeric(info) | DataType::Decimal(info) | DataType::Dec(info) => {
+                if matches!(info, ExactNumberInfo::PrecisionAndScale(_, ..0)) {
+                    return unsupported("a negative scale", at);
+                }
                 with(Type::Numeric, numeric(info))
             }
             DataType::Text => plain(Type::Text),
@@ -254,7 +257,7 @@ fn numeric(info: &ExactNumberInfo) -> Option<Modifier> {
         }),
         ExactNumberInfo::PrecisionAndScale(p, s) => Some(Modifier::Decimal {
             precision: saturate(*p),
-            scale: saturate((*s).max(0).unsigned_abs()),
+            scale: saturate(s.unsigned_abs()),
         }),
     }
 }

@@ -42,7 +42,7 @@ impl Binder<'_> {
             } => {
                 reject_if(*temporary, "temporary sequences", at)?;
                 let (schema, name) = self.new_name(name, at)?;
-                let ty = sequence_type(sequence_options);
+                let ty = self.sequence_type(sequence_options, at)?;
                 let sequence = self.sequence(&schema, &name, ty, sequence_options)?;
                 let ddl = Ddl::CreateSequence {
                     sequence,
@@ -186,6 +186,24 @@ impl Binder<'_> {
             },
             "COMMENT",
         ))
+    }
+
+    /// Returns the data type in the options of a sequence, which is `bigint` by default.
+    fn sequence_type(&self, options: &[ast::SequenceOptions], at: usize) -> Result<Type, DbError> {
+        let declared = options.iter().find_map(|option| match option {
+            ast::SequenceOptions::DataType(ty) => Some(self.data_type(ty, at)),
+            _ => None,
+        });
+        match declared
+            .transpose()?
+            .map_or(Type::Int8, |declared| declared.ty)
+        {
+            ty @ (Type::Int2 | Type::Int4 | Type::Int8) => Ok(ty),
+            _ => {
+                let message = "sequence type must be smallint, integer, or bigint";
+                Err(DbError::postgres("22023", message))
+            }
+        }
     }
 
     /// Builds a sequence from its options.
@@ -607,18 +625,6 @@ struct DropTargets {
     indexes: Vec<(Arc<Table>, Arc<str>)>,
     sequences: Vec<Arc<Sequence>>,
     enums: Vec<Arc<EnumType>>,
-}
-
-fn sequence_type(options: &[ast::SequenceOptions]) -> Type {
-    let declared = options.iter().find_map(|o| match o {
-        ast::SequenceOptions::DataType(ty) => Some(ty.to_string().to_ascii_lowercase()),
-        _ => None,
-    });
-    match declared.as_deref() {
-        Some("smallint" | "int2") => Type::Int2,
-        Some("int" | "integer" | "int4") => Type::Int4,
-        _ => Type::Int8,
-    }
 }
 
 /// Parses the integer value of an option.

@@ -402,6 +402,8 @@ impl Binder<'_> {
                     self.depend_on(object);
                 }
             }
+            // A partition has copies of the row triggers of its ancestors.
+            self.depend_on_family(table, |object| object.is_row_trigger && names(object));
         }
     }
 

@@ -9,7 +9,7 @@ use super::inherit::column_map;
 use super::partition::remap_columns;
 use super::table::NewTable;
 use super::{Binder, ident, reject_if, unsupported};
-use crate::plan::catalog::{Index, Table};
+use crate::plan::catalog::{Index, RelationId, Table};
 use crate::plan::ddl::{AlterTable, Ddl, NewForeignKey};
 use crate::plan::expr::Expr;
 
@@ -166,7 +166,7 @@ impl Binder<'_> {
         let recurses = !has_children || (table.partitioned.is_some() && !only);
         let is_supported = match operation {
             _ if is_root && !has_children && table.partitioned.is_none() => true,
-            Op::DetachPartitionOf { .. } => table.unmodeled.is_empty(),
+            Op::DetachPartitionOf { .. } => table.unmodeled.iter().all(|o| o.is_row_trigger),
             Op::AttachPartitionOf { .. }
             | Op::EnableTrigger { .. }
             | Op::DisableTrigger { .. }
@@ -233,6 +233,23 @@ impl Binder<'_> {
         let children = self.catalog.children(table.id);
         if table.partitioned.is_some() {
             self.check_partitioned_keys(altered)?;
+        }
+        if let [
+            AlterTable::Attach {
+                partition, indexes, ..
+            },
+        ] = &actions[..]
+            && partition.partitioned.is_some()
+        {
+            let mut attached = Table::clone(partition);
+            let mut steps = Vec::new();
+            for index in indexes.iter().filter(|index| index.id == RelationId(0)) {
+                attached.indexes.push(index.clone());
+                self.check_partitioned_keys(&attached)?;
+                self.index_partitions(partition, index, &mut steps)?;
+            }
+            steps.insert(0, Ddl::AlterTable { table, actions });
+            return Ok(Ddl::Group(steps));
         }
         if only || table.partitioned.is_none() {
             let sets_not_null = |action: &AlterTable| {

@@ -18,6 +18,8 @@ use crate::plan::types::Type;
 use crate::plan::unmodeled::ObjectKind;
 use crate::plan::walk;
 
+const INLINED: &str = "an index on an SQL function that is not declared IMMUTABLE";
+
 impl Binder<'_> {
     pub(super) fn create_index(
         &mut self,
@@ -84,6 +86,7 @@ impl Binder<'_> {
                     start_offset(tree, at),
                 )?;
                 if walk::volatility(&expr) != Volatility::Immutable {
+                    reject_if(self.is_immutable_when_inlined(&expr), INLINED, at)?;
                     return error(
                         "42P17",
                         "functions in index predicate must be marked IMMUTABLE",
@@ -273,6 +276,7 @@ impl Binder<'_> {
             part
         };
         if walk::volatility(&typed.expr) != Volatility::Immutable {
+            reject_if(self.is_immutable_when_inlined(&typed.expr), INLINED, at)?;
             return error(
                 "42P17",
                 "functions in index expression must be marked IMMUTABLE",

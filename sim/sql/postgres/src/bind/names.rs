@@ -243,21 +243,23 @@ impl Binder<'_> {
     /// Resolves a qualified column reference.
     pub(super) fn qualified_column(&mut self, parts: &[ast::Ident]) -> Result<Typed, DbError> {
         let at = parts.first().map_or(0, |p| start_of(p.span));
-        let (table, column) = match parts {
-            [table, column] => (table, column),
-            [_, table, column] => (table, column),
+        let (label, table, column) = match parts {
+            [table, column] => (None, table, column),
+            [label, table, column] => (Some(ident(label)), table, column),
             _ => return unsupported("a column reference with more than three parts", at),
         };
         let (table, column) = (ident(table), ident(column));
         let Some((index, distance, entry)) = self.find_table(&table) else {
-            if let Some(typed) = self.qualified_variable(&table, &column, at)? {
+            if let Some(typed) = self.qualified_variable(label.as_deref(), &table, &column, at)? {
                 return Ok(typed);
             }
             return Err(self.no_such_table(&table, at));
         };
         let level = &self.levels[index];
         if level.returning.is_some_and(|extra| entry >= extra.first)
-            && self.qualified_variable(&table, &column, at)?.is_some()
+            && self
+                .qualified_variable(label.as_deref(), &table, &column, at)?
+                .is_some()
         {
             return unsupported(format!("RETURNING {table}, which is also a variable"), at);
         }

@@ -29,6 +29,11 @@ impl Binder<'_> {
         for name in parents {
             let at = name_offset(name, self.begin);
             let parent = self.existing_table(name)?;
+            reject_if(parent.is_unmodeled(), "a child of an unmodeled table", at)?;
+            if parent.schema.starts_with(TEMPORARY) {
+                let message = format!("cannot inherit from temporary relation \"{}\"", parent.name);
+                return Err(DbError::postgres("42809", message));
+            }
             if parent.partitioned.is_some() {
                 return Err(DbError::postgres(
                     "42809",
@@ -136,8 +141,13 @@ impl Binder<'_> {
                 "a partition key of this type",
                 at,
             )?;
-            if column.is_some_and(|c| table.columns[c].generated.is_some()) {
-                return error("42P17", "cannot use generated column in partition key", at);
+            let read = super::version::columns_read(&typed.expr);
+            let mut read = read.into_iter().map(|column| &table.columns[column]);
+            if let Some(column) = read.find(|column| column.generated.is_some()) {
+                let detail = format!("Column \"{}\" is a generated column.", column.name);
+                let error =
+                    DbError::postgres("42P17", "cannot use generated column in partition key");
+                return Err(error.with_detail(detail).at(at));
             }
             keys.push(PartitionKey {
                 ty: typed.ty,
@@ -314,6 +324,7 @@ impl Binder<'_> {
             on_update: key.on_update,
             deferrable: key.deferrable,
             deferred: key.deferred,
+            delete_set: key.delete_set.clone(),
             match_full: key.match_full,
             validated: key.validated,
             inherited: true,
@@ -333,7 +344,7 @@ impl Binder<'_> {
                 return unsupported("a partition of an unmodeled table", at);
             }
             return Err(DbError::postgres(
-                "42809",
+                "42P17",
                 format!("\"{}\" is not partitioned", parent.name),
             ));
         };
@@ -403,7 +414,7 @@ impl Binder<'_> {
             {
                 let message =
                     "every hash partition modulus must be a factor of the next larger modulus";
-                return Err(DbError::postgres("42P16", message));
+                return Err(DbError::postgres("42P17", message));
             }
             if bound.overlaps(taken) {
                 let message = match bound {
@@ -444,7 +455,7 @@ impl Binder<'_> {
                 ast::PartitionBoundValue::Expr(tree) => {
                     let value = self.bound_value(key, tree)?;
                     if value.is_null() {
-                        return error("42P16", "cannot specify NULL in range bound", at);
+                        return error("42P17", "cannot specify NULL in range bound", at);
                     }
                     RangeDatum::Value(value)
                 }
@@ -498,7 +509,7 @@ impl Binder<'_> {
         let table = self.existing_table(partition)?;
         if parent.partitioned.is_none() {
             return Err(DbError::postgres(
-                "42809",
+                "42P17",
                 format!("table \"{}\" is not partitioned", parent.name),
             ));
         }
@@ -513,6 +524,10 @@ impl Binder<'_> {
                 "42809",
                 "cannot attach inheritance child as partition",
             ));
+        }
+        if table.partitioned.is_none() && !self.catalog.children(table.id).is_empty() {
+            let message = "cannot attach inheritance parent as partition";
+            return Err(DbError::postgres("42809", message));
         }
         if super::descendants(self.catalog, &table)
             .iter()
@@ -687,7 +702,7 @@ impl Binder<'_> {
         let table = self.existing_table(partition)?;
         if parent.partitioned.is_none() {
             return Err(DbError::postgres(
-                "42809",
+                "42P17",
                 format!("table \"{}\" is not partitioned", parent.name),
             ));
         }

@@ -5,6 +5,8 @@
 //! outer `ORDER BY`, are locked. A subquery with its own `LIMIT`, `ORDER BY` or locking clause is
 //! not pulled up, and all of its rows are locked.
 
+use rowlock_model::Value;
+
 use super::Binder;
 use super::names::shift_levels;
 use super::select::conjuncts;
@@ -61,6 +63,52 @@ impl Binder<'_> {
             if let Some(from) = from {
                 substitute_in_joins(from, at, &targets);
             }
+        }
+    }
+}
+
+/// Replaces by NULL the scalar subqueries that the `FROM` items of a query select and nothing uses.
+/// The server does not run them, so they neither fail nor read rows.
+pub(super) fn drop_unused_subqueries(query: &mut Query) {
+    let Body::Select(select) = &query.body else {
+        return;
+    };
+    let mut unused = Vec::new();
+    for (at, entry) in select.source.range.iter().enumerate() {
+        if let RangeKind::Subquery(inner) = &entry.kind
+            && let Body::Select(select) = &inner.body
+            && select.distinct == Distinct::No
+        {
+            let is_optional = |(column, target): &(usize, &Expr)| {
+                matches!(target, Expr::Subquery(plan) if !plan.query.locks_rows())
+                    && inner.sort.iter().all(|key| key.target != *column)
+                    && walk::volatility(target) != Volatility::Volatile
+            };
+            let optional = select.targets.iter().enumerate().filter(is_optional);
+            unused.extend(optional.map(|(column, _)| (at, column)));
+        }
+    }
+    if unused.is_empty() {
+        return;
+    }
+    walk::query(query, 0, &mut |e, depth| {
+        if let Expr::Column {
+            level,
+            entry,
+            column,
+        } = *e
+            && level == depth
+        {
+            unused.retain(|other| *other != (entry as usize, column as usize));
+        }
+        true
+    });
+    for (at, column) in unused {
+        if let Body::Select(select) = &mut query.body
+            && let RangeKind::Subquery(inner) = &mut select.source.range[at].kind
+            && let Body::Select(select) = &mut inner.body
+        {
+            select.targets[column] = Expr::Const(Value::Null);
         }
     }
 }

@@ -127,6 +127,7 @@ impl<'c> Binder<'c> {
                         let with = this.ctes(query.with.as_ref(), query)?;
                         let mut bound = this.body(&query.body, &tail, expected, keep_untyped)?;
                         bound.with = with;
+                        super::pull_up::drop_unused_subqueries(&mut bound);
                         Ok(bound)
                     })
                 })

@@ -78,7 +78,7 @@ impl Binder<'_> {
             Ok(bound) => return Ok(bound),
             Err(error) => error,
         };
-        let Some(outline) = outline else {
+        let Some(outline) = outline.filter(|o| !o.is_doubtful || self.catalog.is_loading()) else {
             return Err(error);
         };
         let is_unparsed_body = error.is_parser_failure()

@@ -16,14 +16,16 @@ use super::{
     unsupported,
 };
 use crate::parse::{self, Statement, StatementKind, plpgsql};
-use crate::plan::catalog::{Relation, RelationId, TEMPORARY};
+use crate::plan::catalog::{Relation, TEMPORARY};
 use crate::plan::ddl::Ddl;
 use crate::plan::expr::{Expr, Volatility};
-use crate::plan::query::{OutputColumn, RangeKind};
-use crate::plan::routine::{Argument, ArgumentType, Body, Returns, Routine, RoutineId};
+use crate::plan::query::{self, OutputColumn, RangeKind};
+use crate::plan::routine::{
+    Argument, ArgumentType, Body, ResultTable, Returns, Routine, RoutineId,
+};
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{DeclaredType, Type};
-use crate::plan::{PlanKind, qualified};
+use crate::plan::{PlanKind, qualified, walk};
 
 /// A resolved call: the function, and the types and expressions of its arguments.
 type RoutineCall = (Arc<Routine>, Vec<Type>, Vec<Expr>);
@@ -220,6 +222,10 @@ impl Binder<'_> {
                         return unsupported("functions that return SETOF record", at);
                     }
                     Returns::Rows(from_outputs(routine))
+                } else if let [(_, only)] = &routine.outputs[..]
+                    && only.ty == self.data_type(ty, at)?.ty
+                {
+                    Returns::Rows(from_outputs(routine))
                 } else {
                     let declared = self.data_type(ty, at)?;
                     Returns::Rows(
@@ -232,6 +238,11 @@ impl Binder<'_> {
                 }
             }
         };
+        let is_record = matches!(&routine.returns, Returns::Row(c) | Returns::Rows(c) if *c == from_outputs(routine));
+        if routine.outputs.len() > 1 && !is_record {
+            let message = "function result type must be record because of OUT parameters";
+            return Err(DbError::postgres("42P13", message));
+        }
         Ok(())
     }
 
@@ -239,13 +250,13 @@ impl Binder<'_> {
     fn table_columns(
         &self,
         name: &str,
-        id: &mut Option<RelationId>,
+        result: &mut Option<ResultTable>,
     ) -> Option<Arc<[OutputColumn]>> {
         let (schema, name) = qualified::split(name);
         let Some(Relation::Table(table)) = self.catalog.relation(schema.as_deref(), &name) else {
             return None;
         };
-        *id = Some(table.id);
+        *result = Some(ResultTable::of(&table));
         Some(
             table
                 .columns
@@ -295,7 +306,14 @@ impl Binder<'_> {
                 let block = plpgsql::parse(text).map_err(relocate)?;
                 body_error = block.check_returns(self.result_kind(routine)).err();
                 if body_error.is_none() && !self.catalog.is_loading() {
-                    body_error = block.check_syntax().err();
+                    let rows = routine.args.iter().filter(
+                        |arg| matches!(arg.ty, ArgumentType::Declared(d) if matches!(d.ty, Type::Row(_))),
+                    );
+                    let rows: Vec<_> = rows.filter_map(|arg| arg.name.clone()).collect();
+                    body_error = block
+                        .check_syntax()
+                        .and(block.check_diagnostics(&rows))
+                        .err();
                 }
                 Body::Plpgsql(Arc::new(block))
             }
@@ -415,6 +433,17 @@ impl Binder<'_> {
             let named = self.catalog.routines(schema.as_deref(), &name);
             let types = match &function.args {
                 None => None,
+                // The types of the arguments need not exist either.
+                Some(args)
+                    if drop.if_exists
+                        && named.is_empty()
+                        && args.iter().any(|arg| {
+                            self.argument_type(&arg.data_type, at)
+                                .is_err_and(|e| &*e.code == "42704")
+                        }) =>
+                {
+                    None
+                }
                 Some(args) => {
                     let types: Result<Vec<ArgumentType>, DbError> = args
                         .iter()
@@ -443,6 +472,9 @@ impl Binder<'_> {
                     format!("{name}({})", types.join(", "))
                 }
             };
+            if found.is_empty() && !drop.if_exists {
+                self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, &name);
+            }
             match &found[..] {
                 [one] => routines.push(Arc::clone(one)),
                 [] if drop.if_exists => missing.push(signature.into()),
@@ -580,6 +612,63 @@ impl Binder<'_> {
             entry.lateral = true;
         }
         Ok(item)
+    }
+
+    /// Returns the alias that names the column of a scalar function in `FROM` after its `OUT`
+    /// argument, if it has one and `alias` does not name the column.
+    pub(super) fn output_alias(
+        call: &Expr,
+        alias: Option<&ast::TableAlias>,
+    ) -> Option<ast::TableAlias> {
+        let Expr::Routine { routine, .. } = call else {
+            return None;
+        };
+        let ([(output, _)], None) = (&routine.outputs[..], alias.and_then(|a| a.columns.first()))
+        else {
+            return None;
+        };
+        let quoted = |name: &str| ast::Ident::with_quote('"', name);
+        Some(ast::TableAlias {
+            explicit: true,
+            name: alias.map_or_else(|| quoted(&routine.name), |alias| alias.name.clone()),
+            columns: vec![ast::TableAliasColumnDef {
+                name: quoted(output),
+                data_type: None,
+            }],
+            at: None,
+        })
+    }
+
+    /// Returns whether the server may find an expression immutable once it has inlined the SQL
+    /// functions in it, whatever their declared volatility.
+    pub(super) fn is_immutable_when_inlined(&self, expr: &Expr) -> bool {
+        let mut expr = expr.clone();
+        walk::expr(&mut expr, 0, &mut |e, _| {
+            if let Expr::Routine {
+                routine,
+                types,
+                args,
+            } = e
+                && let Body::Sql(statements) = &routine.body
+                && let [statement] = &statements[..]
+                && !routine.security_definer
+                && routine.search_path.is_none()
+                && let variables = argument_variables(routine, types)
+                && let Ok(plan) = super::bind_in_routine(statement, self.catalog, types, &variables)
+                && let PlanKind::Query(query) = plan.kind
+                && let query::Body::Select(select) = query.body
+                && select.source.range.is_empty()
+                && select
+                    .targets
+                    .iter()
+                    .all(|t| walk::volatility(t) == Volatility::Immutable)
+            {
+                // Only the arguments remain to be examined.
+                *e = Expr::Array(std::mem::take(args));
+            }
+            true
+        });
+        walk::volatility(&expr) == Volatility::Immutable
     }
 
     /// Puts named arguments in positional order and fills gaps with their defaults.

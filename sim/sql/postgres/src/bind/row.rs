@@ -7,10 +7,12 @@ use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
 use super::{Binder, Typed, error, unsupported};
-use crate::plan::expr::{Compare, Expr, Function};
+use crate::plan::expr::{Compare, Expr, Function, Volatility};
 use crate::plan::query::RangeKind;
 use crate::plan::types::Type;
+use crate::plan::types::coerce::Context;
 use crate::plan::types::composite::RowType;
+use crate::plan::walk;
 
 /// The quoted field name that represents `row.*`, which the parser does not support.
 pub(crate) const STAR: &str = "*";
@@ -127,6 +129,35 @@ fn is_comparable_field(ty: Type) -> bool {
 }
 
 impl Binder<'_> {
+    /// Applies the type modifiers of the fields of `row` to a value that was converted to that type.
+    pub(super) fn fit_fields(
+        &mut self,
+        value: Typed,
+        row: RowType,
+        context: Context,
+    ) -> Result<Typed, DbError> {
+        let owner = self
+            .catalog
+            .row_type_owner(row)
+            .and_then(|id| self.catalog.table(id));
+        let columns = owner.iter().flat_map(|table| &table.columns);
+        let types: Vec<_> = columns.filter(|c| !c.dropped).map(|c| c.declared).collect();
+        if types.iter().all(|ty| ty.modifier.is_none()) || value.expr == Expr::Const(Value::Null) {
+            return Ok(value);
+        }
+        // Each field evaluates the value again.
+        if walk::volatility(&value.expr) == Volatility::Volatile {
+            return unsupported("a volatile value for a row with type modifiers", value.at);
+        }
+        let mut fields = Vec::new();
+        for ((field, _), declared) in all_fields(&value)?.into_iter().zip(types) {
+            let fitted = self.apply_cast(field, declared, context)?;
+            fields.push((fitted.expr, fitted.ty));
+        }
+        let expr = unless_null(value.expr, Expr::Record(fields));
+        Ok(Typed { expr, ..value })
+    }
+
     /// Binds a comparison of two composite values, which treats NULL fields as equal.
     pub(super) fn compare_composites(
         &self,

@@ -246,7 +246,13 @@ impl Binder<'_> {
         let earlier = level.target_srf.and_then(|_| level.range.pop());
         level.declared.truncate(level.range.len());
         let index = level.range.len();
-        self.function_item(&f.name, &list.args, false, None, at)?;
+        match self.function_item(&f.name, &list.args, false, None, at) {
+            // An aggregate is allowed here, although it is not in `FROM`.
+            Err(error) if &*error.code == "42803" => {
+                return unsupported("an aggregate in a set-returning function", at);
+            }
+            result => result?,
+        };
         self.level().target_srf = Some(index);
         let entry = &mut self.level().range[index];
         if let Some(earlier) = earlier {

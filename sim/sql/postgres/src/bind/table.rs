@@ -10,6 +10,7 @@ use super::ddl::bound_ddl;
 use super::from::name_offset;
 use super::names::{ExprContext, Level};
 use super::record::{make_opaque, record_generated};
+use super::version::columns_read;
 use super::{Binder, BoundStatement, error, ident, reject_if, start_offset, unsupported};
 use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Column, Identity, OnCommit, RelationId, Sequence, TEMPORARY, Table};
@@ -20,6 +21,9 @@ use crate::plan::types::coerce::Context;
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::walk;
 
+/// The names of the system columns (manual, "System Columns").
+pub(super) const SYSTEM_COLUMNS: [&str; 6] = ["tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"];
+
 /// A table definition that is being built.
 #[derive(Clone)]
 pub(super) struct NewTable {
@@ -28,6 +32,8 @@ pub(super) struct NewTable {
     pub(super) sequences: Vec<Sequence>,
     /// The constraint and index names that are already in use.
     pub(super) used_names: Vec<String>,
+    /// The names of the indexes that earlier actions of the statement have dropped.
+    freed_names: Vec<Arc<str>>,
 }
 
 impl NewTable {
@@ -46,7 +52,38 @@ impl NewTable {
             foreign_keys: Vec::new(),
             sequences: Vec::new(),
             used_names: taken,
+            freed_names: Vec::new(),
         }
+    }
+
+    /// Drops a column, and the primary key and unique constraints that contain it.
+    pub(super) fn drop_column(&mut self, column: usize) {
+        self.table.columns[column].dropped = true;
+        for index in self.table.indexes.clone() {
+            if index.keys.iter().any(|key| key.column == Some(column)) {
+                self.remove_constraint(&index.name);
+            }
+        }
+    }
+
+    /// Removes a constraint if it exists, so that a later action can replace it.
+    pub(super) fn remove_constraint(&mut self, name: &str) {
+        let table = &mut self.table;
+        if table
+            .indexes
+            .iter()
+            .any(|index| !index.constraint && *index.name == *name)
+        {
+            return;
+        }
+        table.indexes.retain(|index| *index.name != *name);
+        table.checks.retain(|check| *check.name != *name);
+        table
+            .exclusions
+            .retain(|exclusion| *exclusion.name != *name);
+        table.foreign_keys.retain(|key| *key.name != *name);
+        self.used_names.retain(|used| used != name);
+        self.freed_names.push(name.into());
     }
 }
 
@@ -86,7 +123,14 @@ impl Binder<'_> {
     ) -> Result<BoundStatement, DbError> {
         let at = name_offset(&create.name, self.begin);
         reject_unsupported_options(create, at)?;
-        let (schema, name) = match create.temporary {
+        let is_temporary =
+            create.temporary || self.split_name(&create.name, at)?.0.as_deref() == Some(TEMPORARY);
+        reject_if(
+            is_temporary && create.unlogged,
+            "an unlogged temporary table",
+            at,
+        )?;
+        let (schema, name) = match is_temporary {
             true => self.temporary_name(&create.name, at)?,
             false => self.new_name(&create.name, at)?,
         };
@@ -105,7 +149,7 @@ impl Binder<'_> {
         // Each session would see only its own temporary children, which is not modeled.
         let inherits = create.inherits.is_some() || create.partition_of.is_some();
         reject_if(
-            create.temporary && inherits,
+            is_temporary && inherits,
             "a temporary table that inherits",
             at,
         )?;
@@ -246,7 +290,7 @@ impl Binder<'_> {
                 at,
             );
         }
-        if ["tableoid", "xmin", "cmin", "xmax", "cmax", "ctid"].contains(&&*folded) {
+        if SYSTEM_COLUMNS.contains(&&*folded) {
             let message = format!("column name \"{folded}\" conflicts with a system column name");
             return Err(DbError::postgres("42701", message));
         }
@@ -511,6 +555,7 @@ impl Binder<'_> {
                 if walk::volatility(&typed.expr) != Volatility::Immutable {
                     return error("42P17", "generation expression is not immutable", at);
                 }
+                check_generation_inputs(&new.table, column, &typed.expr, at)?;
                 if self.dependencies.borrow().is_empty() {
                     new.table.columns[column].deparsed =
                         self.deparse_over(&new.table, tree, target.ty, &typed.expr);
@@ -556,7 +601,8 @@ impl Binder<'_> {
         let taken = |name: &str| {
             let schema = Some(&*new.table.schema);
             new.used_names.iter().any(|t| t == name)
-                || self.catalog.relation(schema, name).is_some()
+                || (self.catalog.relation(schema, name).is_some()
+                    && new.freed_names.iter().all(|freed| **freed != *name))
         };
         let mut name = generated_name(&new.table.name, columns, label);
         let mut number = 0;
@@ -594,6 +640,38 @@ pub(super) fn reject_subqueries(typed: &super::Typed, place: &str) -> Result<(),
         true => error("0A000", format!("cannot use subquery in {place}"), typed.at),
         false => Ok(()),
     }
+}
+
+/// Returns 42P17 if the expression of the generated column `own` reads a generated column, or if an
+/// earlier expression reads `own`.
+fn check_generation_inputs(
+    table: &Table,
+    own: usize,
+    expr: &Expr,
+    at: usize,
+) -> Result<(), DbError> {
+    let is_generated =
+        |column: &usize| *column == own || table.columns[*column].generated.is_some();
+    let mut earlier = table
+        .columns
+        .iter()
+        .filter(|c| !c.dropped)
+        .filter_map(|c| c.generated.as_ref());
+    let read_earlier = earlier
+        .any(|expr| columns_read(expr).contains(&own))
+        .then_some(own);
+    let Some(column) = columns_read(expr)
+        .into_iter()
+        .find(is_generated)
+        .or(read_earlier)
+    else {
+        return Ok(());
+    };
+    let name = &table.columns[column].name;
+    let message = format!("cannot use generated column \"{name}\" in column generation expression");
+    Err(DbError::postgres("42P17", message)
+        .with_detail("A generated column cannot reference another generated column.")
+        .at(at))
 }
 
 /// Returns 22023 unless an identity column can have this type.

@@ -89,7 +89,8 @@ impl Binder<'_> {
                     return self.routine_item(&chosen, bound, ordinality, alias, at);
                 }
                 let typed = self.call_in(schema, &function, bound, at)?;
-                let args = vec![typed.expr];
+                let named = Self::output_alias(&typed.expr, alias);
+                let (args, alias) = (vec![typed.expr], named.as_ref().or(alias));
                 self.set_item(
                     &function,
                     SetFunction::Scalar,

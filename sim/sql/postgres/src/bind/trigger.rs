@@ -132,6 +132,16 @@ pub(super) fn duplicate_trigger(name: &str, table: &Table, problem: &str) -> DbE
     DbError::postgres("42710", message)
 }
 
+/// Returns the plan of a `DROP TRIGGER IF EXISTS` that only reports a missing object.
+fn skip_drop(missing: &str) -> BoundStatement {
+    let ddl = Ddl::DropTables {
+        tables: Vec::new(),
+        missing: vec![missing.into()],
+        cascade: false,
+    };
+    bound_ddl(ddl, "DROP TRIGGER")
+}
+
 impl Binder<'_> {
     /// Resolves the table or view of a trigger.
     fn trigger_target(
@@ -213,7 +223,7 @@ impl Binder<'_> {
         if let Some(condition) = &create.condition {
             trigger.when = Some(self.trigger_condition(&mut trigger, &table, condition, at)?);
         }
-        let is_cloned = self.inherits_trigger(&table, &trigger.name);
+        let is_cloned = self.trigger_owner(&table, &trigger.name).is_some();
         if is_cloned && create.or_replace {
             return Err(duplicate_trigger(
                 &trigger.name,
@@ -237,16 +247,14 @@ impl Binder<'_> {
         ))
     }
 
-    /// Returns whether a partition has a copy of a row trigger of one of its ancestors.
-    fn inherits_trigger(&self, table: &Table, name: &str) -> bool {
+    /// Returns the parent of a partition that has a copy of a row trigger of one of its ancestors.
+    fn trigger_owner(&self, table: &Table, name: &str) -> Option<Arc<Table>> {
         let parent = table.parents.first().filter(|_| table.partition.is_some());
-        parent
-            .and_then(|id| self.catalog.table(*id))
-            .is_some_and(|parent| {
-                let mut objects = parent.unmodeled.iter();
-                objects.any(|o| o.is_row_trigger && *o.name == *name)
-                    || self.inherits_trigger(&parent, name)
-            })
+        self.catalog.table(*parent?).filter(|parent| {
+            let mut objects = parent.unmodeled.iter();
+            objects.any(|o| o.is_row_trigger && *o.name == *name)
+                || self.trigger_owner(parent, name).is_some()
+        })
     }
 
     fn trigger_function(
@@ -354,9 +362,11 @@ impl Binder<'_> {
                 Ok(expr)
             },
         )?;
-        let mut reads_new_system_column = false;
+        let (mut reads_new_system_column, mut reads_new_generated_column) = (false, false);
         crate::plan::walk::expr(&mut expr, 0, &mut |e, _| {
             reads_new_system_column |= matches!(e, Expr::System { entry: 1, .. });
+            reads_new_generated_column |= matches!(e, Expr::Column { entry: 1, column, .. }
+                if table.columns[*column as usize].generated.is_some());
             true
         });
         if reads_new_system_column && trigger.timing == Timing::Before {
@@ -365,6 +375,11 @@ impl Binder<'_> {
         }
         let used = crate::plan::walk::entries_used(&expr);
         let reject = |message: &str| Err(DbError::postgres("42P17", message));
+        if reads_new_generated_column && trigger.timing == Timing::Before && trigger.each_row {
+            return reject(
+                "BEFORE trigger's WHEN condition cannot reference NEW generated columns",
+            );
+        }
         if !trigger.each_row && used != 0 {
             return reject("statement trigger's WHEN condition cannot reference column values");
         }
@@ -393,10 +408,25 @@ impl Binder<'_> {
         let Some(table_name) = table_name else {
             return unsupported("DROP TRIGGER without a table", at);
         };
+        let (schema, bare) = self.split_name(table_name, at)?;
+        if *if_exists && self.catalog.relation(schema.as_deref(), &bare).is_none() {
+            let missing = match schema {
+                Some(schema) if !self.catalog.has_schema(&schema) => format!("schema \"{schema}\""),
+                Some(schema) => format!("relation \"{schema}.{bare}\""),
+                None => format!("relation \"{bare}\""),
+            };
+            return Ok(skip_drop(&missing));
+        }
         let table = self.trigger_target(table_name, TableLockMode::AccessShare)?;
         let mut actions = Vec::new();
         if table.triggers.iter().any(|t| *t.name == *name) {
             actions.push(AlterTable::DropTrigger { name: name.into() });
+        } else if let Some(owner) = self.trigger_owner(&table, &name) {
+            let message = format!(
+                "cannot drop trigger {name} on table {} because trigger {name} on table {} requires it",
+                table.name, owner.name
+            );
+            return Err(DbError::postgres("2BP01", message));
         } else if !if_exists {
             return Err(DbError::postgres(
                 "42704",
@@ -409,12 +439,7 @@ impl Binder<'_> {
             self.references
                 .add(&table, TableLockMode::AccessShare, false);
             let missing = format!("trigger \"{name}\" for relation \"{}\"", table.name);
-            let ddl = Ddl::DropTables {
-                tables: Vec::new(),
-                missing: vec![missing.into()],
-                cascade: false,
-            };
-            return Ok(bound_ddl(ddl, "DROP TRIGGER"));
+            return Ok(skip_drop(&missing));
         }
         Ok(bound_ddl(
             Ddl::AlterTable { table, actions },

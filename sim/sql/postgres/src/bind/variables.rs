@@ -98,17 +98,20 @@ impl Binder<'_> {
         variable_value(variable, at).map(Some)
     }
 
-    /// Resolves `qualifier.name` to a variable or to a field of one.
+    /// Resolves `[label.]qualifier.name` to a variable or to a field of one.
     pub(super) fn qualified_variable(
         &self,
+        label: Option<&str>,
         qualifier: &str,
         name: &str,
         at: usize,
     ) -> Result<Option<Typed>, DbError> {
-        if let Some(variable) = self.find_variable(Some(qualifier), name) {
+        if label.is_none()
+            && let Some(variable) = self.find_variable(Some(qualifier), name)
+        {
             return variable_value(variable, at).map(Some);
         }
-        let Some(variable) = self.find_variable(None, qualifier) else {
+        let Some(variable) = self.find_variable(label, qualifier) else {
             return Ok(None);
         };
         match &variable.kind {

@@ -58,6 +58,22 @@ pub(super) fn reject_foreign_syntax(
     Ok(())
 }
 
+/// Rejects `INTERVAL (p) 'text'`, whose precision `sqlparser` discards.
+///
+/// # Errors
+/// Returns `unsupported`.
+pub(super) fn reject_interval_precision(tokens: &[TokenWithSpan]) -> Result<(), DbError> {
+    let found = tokens.windows(5).find(|run| {
+        run[1].token == Token::LParen
+            && is_keyword(&run[0].token, "INTERVAL")
+            && matches!(run[4].token, Token::SingleQuotedString(_))
+    });
+    found.map_or(Ok(()), |run| {
+        let feature = "an interval constant with a precision";
+        Err(DbError::unsupported(feature, Some(start_of(run[0].span))))
+    })
+}
+
 /// Removes the planner hints of `CREATE FUNCTION` (`COST`, `ROWS`, `LEAKPROOF`), which `sqlparser`
 /// does not support.
 pub(super) fn drop_planner_hints(tokens: &mut Vec<TokenWithSpan>) {

@@ -41,13 +41,8 @@ pub(super) fn has_misleading_word(statement: &[TokenWithSpan]) -> bool {
 /// Returns the statement with quotes around each name that is a keyword for `sqlparser`. Returns
 /// `None` unless the statement is known to be grammatical.
 pub(super) fn quote_names(text: &str, statement: &[TokenWithSpan]) -> Option<Vec<TokenWithSpan>> {
-    if statement.len() > MAX_TOKENS {
-        return None;
-    }
-    let bytes = statement.len() * BYTES_PER_TOKEN;
-    interrupt::reserve(bytes).ok()?;
-    let (skeleton, offsets) = skeleton(text, statement)?;
-    let names = stack::with_headroom(bytes, || name_offsets(&skeleton))?;
+    let (offsets, names) = check(text, statement)?;
+    let names = names?;
     let mut quoted = statement.to_vec();
     for (token, offset) in quoted.iter_mut().zip(offsets) {
         if let Token::Word(word) = &token.token
@@ -58,6 +53,26 @@ pub(super) fn quote_names(text: &str, statement: &[TokenWithSpan]) -> Option<Vec
         }
     }
     Some(quoted)
+}
+
+/// Returns whether the statement is known not to be grammatical.
+pub(super) fn rejects(text: &str, statement: &[TokenWithSpan]) -> bool {
+    matches!(check(text, statement), Some((_, None)))
+}
+
+/// Returns the offsets of the tokens in the statement's [`skeleton`] and, if it is grammatical,
+/// those of its names. Returns `None` if the statement cannot be checked.
+fn check(text: &str, statement: &[TokenWithSpan]) -> Option<(Vec<usize>, Option<Vec<usize>>)> {
+    if statement.len() > MAX_TOKENS {
+        return None;
+    }
+    let bytes = statement.len() * BYTES_PER_TOKEN;
+    interrupt::reserve(bytes).ok()?;
+    let (skeleton, offsets) = skeleton(text, statement)?;
+    Some((
+        offsets,
+        stack::with_headroom(bytes, || name_offsets(&skeleton)),
+    ))
 }
 
 /// Parses `sql`, and returns the offsets of the names of tables, columns and parameters in order.

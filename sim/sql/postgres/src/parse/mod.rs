@@ -30,7 +30,9 @@ pub mod newer;
 pub mod outline;
 pub mod plpgsql;
 pub mod procedure;
+pub mod referential;
 pub mod schema;
+mod search_cycle;
 pub mod tokens;
 pub mod trigger;
 
@@ -167,7 +169,16 @@ fn parse_checked(
     if quoted != part {
         result = parse_one(text, &quoted, next, depth);
     }
-    result.map_err(|error| doubt::classify_grammatical(error, text, part))
+    result.map_err(|error| {
+        let misuse = search_cycle::misuse(text, part);
+        misuse.unwrap_or_else(|| doubt::classify_grammatical(error, text, part))
+    })
+}
+
+/// Returns whether the server's grammar certainly rejects the single statement in `text`.
+fn is_ungrammatical(text: &str) -> bool {
+    tokens::tokenize(text)
+        .is_ok_and(|all| !newer::has_unmodeled_syntax(&all) && grammar::rejects(text, &all))
 }
 
 /// Parses one statement, and raises `depth` to that of its syntax tree.
@@ -218,10 +229,12 @@ fn parse_one(
     arbiter::encode(&mut folded);
     newer::encode(&mut folded);
     compat::reject_foreign_syntax(text, &mut folded, next)?;
+    compat::reject_interval_precision(&folded)?;
     let gap = compat::unsupported_syntax_error(&folded);
     procedure::rewrite_as_function(&mut folded);
     trigger::drop_arguments(&mut folded);
     like::drop_options(&mut folded);
+    referential::drop_column_lists(&mut folded)?;
     schema::rewrite_clauses(&mut folded);
     compat::alter_attributes_as_columns(&mut folded);
     compat::drop_planner_hints(&mut folded);

@@ -51,6 +51,8 @@ pub struct Outline {
     pub leading: Option<Arc<str>>,
     /// The tables named after `REFERENCES`.
     pub references: Vec<RelationName>,
+    /// Whether the server may well reject the definition, so that only a setup can record it.
+    pub is_doubtful: bool,
     /// The command tag.
     pub tag: &'static str,
 }
@@ -125,6 +127,7 @@ pub fn outline(text: &str) -> Option<Outline> {
         words: Vec::new(),
         leading: None,
         references: Vec::new(),
+        is_doubtful: false,
         tag: "",
     };
     tokens.advance();
@@ -164,6 +167,29 @@ fn has_list(tokens: &Tokens<'_>) -> bool {
     })
 }
 
+/// Returns whether a function is written in C. The server must then have its library.
+fn loads_library(tokens: &Tokens<'_>) -> bool {
+    let mut pairs = tokens.remaining().zip(tokens.remaining().skip(1));
+    pairs.any(|(keyword, name)| {
+        is_keyword(keyword, "LANGUAGE")
+            && (is_keyword(name, "C") || matches!(name, Token::SingleQuotedString(n) if n == "c"))
+    })
+}
+
+/// Returns whether a `WITH` query in a rule names `OLD` or `NEW`, which it cannot see.
+fn has_rule_row_in_cte(tokens: &Tokens<'_>) -> bool {
+    let mut depth = 0;
+    let mut pairs = tokens.remaining().zip(tokens.remaining().skip(1));
+    pairs.any(|(previous, token)| {
+        match token {
+            Token::LParen if depth > 0 || is_keyword(previous, "AS") => depth += 1,
+            Token::RParen if depth > 0 => depth -= 1,
+            _ => {}
+        }
+        depth > 0 && (is_keyword(token, "OLD") || is_keyword(token, "NEW"))
+    })
+}
+
 impl Outline {
     fn object_type(&mut self, tokens: &mut Tokens<'_>, verb: Verb) -> Option<()> {
         let (words, kind, [create, alter, drop]) = object_type(tokens)?;
@@ -192,6 +218,11 @@ impl Outline {
             tokens.eat_word(modifier);
         }
         self.object_type(tokens, Verb::Create)?;
+        self.is_doubtful = match self.kind {
+            ObjectKind::Function => loads_library(tokens),
+            ObjectKind::Rule => has_rule_row_in_cte(tokens),
+            _ => false,
+        };
         match self.kind {
             ObjectKind::Cast => return contains(tokens, &["INOUT"]).then_some(()),
             ObjectKind::Operator => return self.operator_symbol(tokens),

@@ -307,6 +307,15 @@ impl<'t> Tokens<'t> {
         }
     }
 
+    /// Consumes one or more names that are separated by commas.
+    pub(super) fn names(&mut self) -> Result<Vec<String>, DbError> {
+        let mut names = vec![self.name()?];
+        while self.eat(&Token::Comma) {
+            names.push(self.name()?);
+        }
+        Ok(names)
+    }
+
     /// Consumes a string literal.
     pub(super) fn string(&mut self) -> Result<String, DbError> {
         match self.peek() {

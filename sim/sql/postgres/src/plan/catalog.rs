@@ -284,6 +284,8 @@ pub struct ForeignKey {
     pub deferrable: bool,
     /// `INITIALLY DEFERRED`.
     pub deferred: bool,
+    /// The column list of `ON DELETE SET`, as positions in `columns`. Empty means all of them.
+    pub delete_set: Vec<usize>,
     /// `MATCH FULL`.
     pub match_full: bool,
     /// Whether all rows are known to satisfy the constraint. `false` after `NOT VALID`, until it is
@@ -294,6 +296,13 @@ pub struct ForeignKey {
     /// Greater than that of every foreign key that existed when this one was created. The actions of
     /// the keys that reference one row run in this order.
     pub creation_order: u32,
+}
+
+impl ForeignKey {
+    /// Returns the columns in the list of `ON DELETE SET`, if it has one.
+    pub fn delete_columns(&self) -> Vec<usize> {
+        self.delete_set.iter().map(|at| self.columns[*at]).collect()
+    }
 }
 
 /// When a trigger fires.

@@ -408,6 +408,8 @@ pub struct NewForeignKey {
     pub deferrable: bool,
     /// `INITIALLY DEFERRED`.
     pub deferred: bool,
+    /// The column list of `ON DELETE SET`, as positions in `columns`. Empty means all of them.
+    pub delete_set: Vec<usize>,
     /// `MATCH FULL`.
     pub match_full: bool,
     /// Whether existing rows have been or will be checked. False for `NOT VALID`.
@@ -426,6 +428,7 @@ impl NewForeignKey {
             && self.parent_columns == existing.parent_columns
             && (self.on_delete, self.on_update) == (existing.on_delete, existing.on_update)
             && (self.deferrable, self.deferred) == (existing.deferrable, existing.deferred)
+            && self.delete_set == existing.delete_set
             && self.match_full == existing.match_full
     }
 }

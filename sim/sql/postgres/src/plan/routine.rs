@@ -62,6 +62,27 @@ pub enum Returns {
     Rows(Arc<[OutputColumn]>),
 }
 
+/// The table or composite type whose rows a function returns.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ResultTable {
+    id: RelationId,
+    row: RowType,
+    /// The types of the columns, with their modifiers.
+    pub types: Vec<DeclaredType>,
+}
+
+impl ResultTable {
+    /// Describes the rows of a table.
+    pub fn of(table: &Table) -> ResultTable {
+        let columns = table.columns.iter().filter(|column| !column.dropped);
+        ResultTable {
+            id: table.id,
+            row: table.row_type(),
+            types: columns.map(|column| column.declared).collect(),
+        }
+    }
+}
+
 /// The body.
 #[derive(Clone, PartialEq)]
 pub enum Body {
@@ -87,7 +108,7 @@ pub struct Routine {
     /// The return type.
     pub returns: Returns,
     /// The table or composite type whose rows the function returns.
-    pub result_table: Option<RelationId>,
+    pub result_table: Option<ResultTable>,
     /// `IMMUTABLE`, `STABLE`, `VOLATILE`.
     pub volatility: Volatility,
     /// `STRICT`: if any argument is NULL, the result is NULL and the function is not called.
@@ -125,7 +146,10 @@ impl Routine {
         }
         match &mut routine.returns {
             Returns::Value(ArgumentType::Declared(declared)) => replace(&mut declared.ty),
-            Returns::Row(columns) | Returns::Rows(columns) if self.result_table == Some(old.id) => {
+            Returns::Row(columns) | Returns::Rows(columns)
+                if self.result_table.as_ref().is_some_and(|t| t.id == old.id) =>
+            {
+                routine.result_table = Some(ResultTable::of(new));
                 let fields = new.row_type().fields();
                 *columns = fields
                     .map(|(name, ty)| OutputColumn {
@@ -212,7 +236,10 @@ impl Routine {
                     .unwrap_or(Type::Text)
             }
             Returns::Void | Returns::Trigger => Type::Void,
-            Returns::Row(columns) | Returns::Rows(columns) => Type::Row(row_type(columns)),
+            Returns::Row(columns) | Returns::Rows(columns) => Type::Row(match &self.result_table {
+                Some(table) => table.row,
+                None => row_type(columns),
+            }),
         }
     }
 }

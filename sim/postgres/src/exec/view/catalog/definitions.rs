@@ -283,6 +283,9 @@ fn foreign_key_text(schema: &Schema, table: &Table, key: &ForeignKey) -> Option<
             text += &format!(" ON {event} {}", action_name(action));
         }
     }
+    if !key.delete_set.is_empty() {
+        text += &format!(" ({})", column_list(table, key.delete_columns()));
+    }
     Some(text)
 }
 

@@ -63,8 +63,20 @@ impl NamedOids {
     }
 
     fn next(&mut self, name: &str) -> u32 {
+        self.numbered(hash_text(name.as_bytes()).unsigned_abs())
+    }
+
+    /// Like [`next`](Self::next), but the OIDs increase with `order` until they wrap around. The name
+    /// still counts, because a later object can reuse the `order` of a dropped one.
+    fn next_in_order(&mut self, name: &str, order: u32) -> u32 {
+        const STRIDE: u32 = 16;
+        let offset = hash_text(name.as_bytes()).unsigned_abs() % STRIDE;
+        self.numbered(order.wrapping_mul(STRIDE) + offset)
+    }
+
+    fn numbered(&mut self, number: u32) -> u32 {
         let count = SLOTS - FIRST_NAMED_SLOT;
-        let mut slot = hash_text(name.as_bytes()).unsigned_abs() % count;
+        let mut slot = number % count;
         while self.taken.contains(&slot) {
             slot = (slot + 1) % count;
         }
@@ -610,7 +622,10 @@ pub(super) fn constraints<'a>(schema: &Schema, table: &'a Table) -> Vec<Constrai
     named.extend(others.map(|name| (name.into(), Kind::Unmodeled)));
     let mut oids = NamedOids::of(table.id.0);
     let constraint = |(name, kind): (Arc<str>, Kind<'a>)| Constraint {
-        oid: oids.next(&name),
+        oid: match kind {
+            Kind::Foreign(key) => oids.next_in_order(&name, key.creation_order),
+            _ => oids.next(&name),
+        },
         name,
         table,
         kind,

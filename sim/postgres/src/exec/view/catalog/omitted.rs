@@ -77,8 +77,8 @@ fn rows_named(schema: &Schema, catalog: &str, column: &str, name: &str) -> Vec<K
     is_omitted.then(Vec::new).into_iter().collect()
 }
 
-/// Returns the triggers of a table that implement its foreign keys, or that are copies of the
-/// triggers of a partitioned table.
+/// Returns the triggers of a table that implement its foreign and deferrable keys, or that are copies
+/// of the triggers of a partitioned table.
 fn trigger_rows(schema: &Schema, oid: u32) -> Vec<KnownValues> {
     let row = |name: &str, is_internal| {
         vec![
@@ -89,7 +89,9 @@ fn trigger_rows(schema: &Schema, oid: u32) -> Vec<KnownValues> {
     let mut rows = Vec::new();
     let mut next = schema.tables.get(&RelationId(oid));
     while let Some(table) = next {
-        if !table.foreign_keys.is_empty() || schema.has_referencing_keys(table.id) {
+        let rechecks_keys = table.indexes.iter().any(|index| index.deferrable);
+        if rechecks_keys || !table.foreign_keys.is_empty() || schema.has_referencing_keys(table.id)
+        {
             rows.push(row("RI_ConstraintTrigger_a_16384", true));
         }
         let copied = table
@@ -163,6 +165,14 @@ fn selection(condition: &Expr) -> Option<(usize, &Expr)> {
     };
     let orders = [(&sides.0, &sides.1), (&sides.1, &sides.0)];
     orders.into_iter().find_map(|(key, operand)| {
+        // Values of `regclass` are compared by their OIDs.
+        let key = match key {
+            Expr::Host {
+                function: HostFunction::RelationOid,
+                args,
+            } => args.first()?,
+            other => other,
+        };
         let key = match key {
             Expr::Cast { expr, .. } => &**expr,
             Expr::Host {

@@ -214,7 +214,9 @@ pub(super) static CATALOGS: &[Definition] = &[
             .filter(|columns| !columns.is_empty()),
         confkey: INT2S = c.foreign_key()?
             .map(|key| key.parent_columns.iter().map(|at| at + 1).collect::<Vec<_>>()),
-        confdelsetcols: INT2S = c.known().map(|_| NULL)?,
+        confdelsetcols: INT2S = c.foreign_key()?
+            .filter(|key| !key.delete_set.is_empty())
+            .map(|key| key.delete_columns().iter().map(|at| at + 1).collect::<Vec<_>>()),
         conbin: NODE_TREE = (c.letter()? == "c").then(|| NodeTree::Check.of(c.oid)),
     }),
     catalog!("pg_type", 1_247, Partial, |schema| objects::types(schema), |t| {

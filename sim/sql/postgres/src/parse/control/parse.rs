@@ -323,11 +323,7 @@ fn set_constraints(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     let constraints = if tokens.eat_word("ALL") {
         Constraints::All
     } else {
-        let mut names = vec![tokens.name()?.into()];
-        while tokens.eat(&Token::Comma) {
-            names.push(tokens.name()?.into());
-        }
-        Constraints::Named(names)
+        Constraints::Named(tokens.names()?.into_iter().map(Into::into).collect())
     };
     let deferred = tokens.eat_word("DEFERRED");
     if !deferred {

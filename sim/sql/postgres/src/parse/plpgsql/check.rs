@@ -1,9 +1,12 @@
 //! The checks that the server makes when it compiles a PL/pgSQL body.
 
+use std::cell::Cell;
+use std::sync::Arc;
+
 use rowlock_engine::stack;
 use rowlock_model::DbError;
 
-use super::{Block, RowSource, Stmt};
+use super::{Block, RowSource, Stmt, Target};
 
 /// What a body returns, which determines the valid forms of `RETURN`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,13 +51,49 @@ impl Block {
                 return Ok(());
             };
             match crate::parse::parse(text) {
-                Err(error) if &*error.code == "42601" && !error.is_parser_failure() => {
+                Err(error)
+                    if &*error.code == "42601"
+                        && (!error.is_parser_failure() || crate::parse::is_ungrammatical(text)) =>
+                {
                     // Its position is relative to the embedded statement.
                     Err(DbError::postgres("42601", error.message))
                 }
                 _ => Ok(()),
             }
         })
+    }
+
+    /// Checks the targets of `GET DIAGNOSTICS`. `rows` names the arguments of a composite type.
+    ///
+    /// # Errors
+    /// Returns 42601 if a target is such an argument.
+    pub fn check_diagnostics(&self, rows: &[Arc<str>]) -> Result<(), DbError> {
+        visit_block(self, &|statement| {
+            let Stmt::GetDiagnostics(items) = statement else {
+                return Ok(());
+            };
+            for (target, _) in items {
+                if let Target::Variable(name) = target
+                    && rows.contains(name)
+                    && !self.declares(name)
+                {
+                    let message = format!("\"{name}\" is not a scalar variable");
+                    return Err(DbError::postgres("42601", message));
+                }
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns whether this block or one inside it declares a variable.
+    fn declares(&self, name: &str) -> bool {
+        let declares = |block: &Block| block.declarations.iter().any(|d| *d.name == *name);
+        let found = Cell::new(declares(self));
+        let _ = visit_block(self, &|statement| {
+            found.set(found.get() || matches!(statement, Stmt::Block(block) if declares(block)));
+            Ok(())
+        });
+        found.get()
     }
 }
 

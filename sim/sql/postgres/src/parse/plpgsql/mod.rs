@@ -8,6 +8,7 @@ use std::sync::Arc;
 use sqlparser::ast::DataType;
 
 mod check;
+mod cursor;
 mod parse;
 
 pub use check::ResultKind;

@@ -20,7 +20,9 @@ use crate::plan::qualified;
 /// # Errors
 /// Returns a syntax error (42601) with its position in `text`, or an `unsupported` error.
 pub fn parse(text: &str) -> Result<Block, DbError> {
-    parse_body(text).map_err(crate::parse::doubt::classify_token)
+    parse_body(text).map_err(|error| {
+        super::cursor::misuse(text).unwrap_or_else(|| crate::parse::doubt::classify_token(error))
+    })
 }
 
 fn parse_body(text: &str) -> Result<Block, DbError> {

@@ -139,7 +139,9 @@ fn evaluate(function: Function, args: &[&Value]) -> Result<Value, DbError> {
             if !matches!(whole, Json::Array(_) | Json::Object(_)) {
                 return Err(invalid_parameter("cannot delete path in scalar"));
             }
-            modify_path(&mut whole, items(args[1]), 1, &Change::Delete)?;
+            if !is_empty(&whole) {
+                modify_path(&mut whole, items(args[1]), 1, &Change::Delete)?;
+            }
             Value::text(whole.to_string())
         }
         F::JsonbSet => {
@@ -149,12 +151,10 @@ fn evaluate(function: Function, args: &[&Value]) -> Result<Value, DbError> {
             }
             let create = args.get(3).is_none_or(|c| c.as_bool() == Some(true));
             let value = parse_value(args[2])?;
-            modify_path(
-                &mut whole,
-                items(args[1]),
-                1,
-                &Change::Set { value, create },
-            )?;
+            if create || !is_empty(&whole) {
+                let change = Change::Set { value, create };
+                modify_path(&mut whole, items(args[1]), 1, &change)?;
+            }
             Value::text(whole.to_string())
         }
         F::JsonStripNulls(Type::Json) => Value::text(strip_null_members(string(args[0]))),
@@ -535,6 +535,16 @@ fn delete_element(whole: Json, at: i64) -> Result<Value, DbError> {
             "cannot delete from object using integer index",
         )),
         _ => Err(invalid_parameter("cannot delete from scalar")),
+    }
+}
+
+/// Returns whether a document is `[]` or `{}`. The server does not examine a path into it, unless
+/// the path may add a member.
+fn is_empty(whole: &Json) -> bool {
+    match whole {
+        Json::Array(items) => items.is_empty(),
+        Json::Object(fields) => fields.is_empty(),
+        _ => false,
     }
 }
 
