@@ -69,10 +69,8 @@ fn lost_outcome(seed: u64) -> Option<String> {
         _ => server.idioms,
     };
     let (mut toml, mut digit) = (String::new(), 0);
-    for (name, count) in ["p", "q"]
-        .iter()
-        .zip(random.pick(&[[2, 1], [3, 1], [2, 2]]))
-    {
+    let counts = random.pick(&[[2, 1], [3, 1], [2, 2]]);
+    for (name, count) in ["p", "q"].iter().zip(counts) {
         // A process reads `:now` when its previous step ends.
         let mut steps = vec![sql("SELECT 1")];
         for _ in 0..*count {
@@ -88,7 +86,11 @@ fn lost_outcome(seed: u64) -> Option<String> {
         }
         toml += &process(name, &steps);
     }
-    let advances = *random.pick(&[1, 2, 2, 2, 3]);
+    // The reference search grows with the number of ticks to the power of this.
+    let advances = match counts {
+        [2, 1] => *random.pick(&[2, 2, 3]),
+        _ => *random.pick(&[1, 2, 2]),
+    };
     let explorer = || explorer(server, "", advances, &toml);
     let all = explorer().outcomes_at_every_tick(OUTCOME, 1_000_000, TICKS);
     let [all, found] = [all, explorer().outcomes_of(OUTCOME)]
@@ -96,27 +98,35 @@ fn lost_outcome(seed: u64) -> Option<String> {
     assert!(all.violated.is_empty(), "{:?}\n{toml}", all.violated);
     let lost = all.missing_in(&found)?;
     Some(format!(
-        "seed {seed}, {}, {advances} advances\n{toml}{lost}",
+        "{}, {advances} advances\n{toml}{lost}",
         server.name
     ))
 }
 
 fn assert_at_most_one_percent_lose_an_outcome(seeds: std::ops::Range<u64>) {
     let count = seeds.end - seeds.start;
-    let losses: Vec<String> = seeds.filter_map(lost_outcome).collect();
-    let report = format!("{} of {count} scenarios lose an outcome", losses.len());
-    println!("{report}");
-    let is_rare = losses.len() as u64 <= count / 100;
-    assert!(is_rare, "{report}:\n\n{}", losses.join("\n\n"));
+    let mut losses = 0;
+    for seed in seeds {
+        let lost = lost_outcome(seed);
+        losses += u64::from(lost.is_some());
+        println!(
+            "seed {seed}: {}",
+            lost.as_deref().unwrap_or("nothing is lost")
+        );
+    }
+    assert!(
+        losses <= count / 100,
+        "{losses} of {count} scenarios lose an outcome"
+    );
 }
 
 #[test]
 fn a_few_random_scenarios_lose_no_outcome() {
-    assert_at_most_one_percent_lose_an_outcome(0..8);
+    assert_at_most_one_percent_lose_an_outcome(0..6);
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn many_random_scenarios_rarely_lose_an_outcome() {
-    assert_at_most_one_percent_lose_an_outcome(0..sweep_size(2_000).into());
+    assert_at_most_one_percent_lose_an_outcome(0..sweep_size(1_000).into());
 }

@@ -66,9 +66,12 @@ impl Lookahead<'_> {
             subjects.push(Subject::Processes(Vec::new()));
         }
         for first in &others {
-            subjects.push(Subject::Processes(vec![*first]));
+            let count = subjects.len();
             let seconds = (others.iter()).filter(|at| actors[**at].trie != actors[*first].trie);
             subjects.extend(seconds.map(|second| Subject::Processes(vec![*first, *second])));
+            if subjects.len() == count {
+                subjects.push(Subject::Processes(vec![*first]));
+            }
         }
         for process in programs {
             self.add_statements(process, &mut subjects);

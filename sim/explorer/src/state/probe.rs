@@ -16,6 +16,9 @@ use super::global::GlobalState;
 use super::hash::digest_of;
 use super::lookahead::Lookahead;
 
+const SECOND_MS: i64 = 1_000;
+const DAY_MS: i64 = 86_400 * SECOND_MS;
+
 /// The last time that is tried, in milliseconds from now: 866 days, 13:37:23.457. It differs from
 /// the current time in every field of a date.
 const HORIZON_MS: i64 = (((866 * 24 + 13) * 60 + 37) * 60 + 23) * 1_000 + 457;
@@ -80,7 +83,8 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
     let mut changes = Changes::default();
     let mut current = run(0).outcomes;
     let mut seen = vec![current];
-    let (mut low, mut next) = (0, 1);
+    // The times start close together again after each change, which may be the first of a series.
+    let (mut origin, mut low, mut next) = (0, 0, SECOND_MS);
     while low < HORIZON_MS && !interrupt::is_pending() {
         let is_new = |outcomes: u64| match changes.list.len() < REPEATS_AFTER {
             true => outcomes != current,
@@ -94,7 +98,7 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
             }
             let mut high = next;
             while high - low > 1 {
-                let middle = low.midpoint(high);
+                let middle = split(low, high);
                 match is_new(run(middle).outcomes) {
                     true => high = middle,
                     false => low = middle,
@@ -103,21 +107,47 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
             // The first execution of a statement also plans it, which may compare values.
             let sides = [run(low), run(high)];
             current = sides[1].outcomes;
-            seen.push(current);
             if sides[0].outcomes != current {
+                // Only a periodic comparison returns to an outcome, and then does so forever.
+                changes.is_partial |= seen.contains(&current);
+                origin = high / SECOND_MS * SECOND_MS;
+                next = (origin + SECOND_MS).min(HORIZON_MS);
                 let after_ms = high;
                 changes.list.push(Change { after_ms, sides });
             }
+            seen.push(current);
             low = high;
         } else {
             changes.is_partial |= outcomes != current;
             low = next;
         }
         if low == next {
-            next = (next * 19 / 10 + 1).min(HORIZON_MS);
+            next = (origin + next_time(next - origin)).min(HORIZON_MS);
         }
     }
     changes
+}
+
+/// Returns the distance to try after `ms`. The steps are shortest within a day, where the fields of
+/// a time wrap around.
+fn next_time(ms: i64) -> i64 {
+    let tenths = if ms < DAY_MS { 19 } else { 73 };
+    (ms * tenths / 10 / SECOND_MS + 1) * SECOND_MS
+}
+
+/// Returns the next time to try between two others. Most deadlines are very close to a whole number
+/// of seconds from now, which needs fewer attempts than halving.
+fn split(low: i64, high: i64) -> i64 {
+    const CLOSE_MS: i64 = 2;
+    let middle = low.midpoint(high);
+    let whole = (middle + SECOND_MS / 2) / SECOND_MS * SECOND_MS;
+    match () {
+        () if low < whole && whole < high => whole,
+        () if high - low <= 2 * CLOSE_MS => middle,
+        () if low % SECOND_MS == 0 => low + CLOSE_MS,
+        () if high % SECOND_MS == 0 => high - CLOSE_MS,
+        () => middle,
+    }
 }
 
 impl GlobalState {
@@ -189,7 +219,6 @@ mod tests {
 
     #[test]
     fn a_periodic_comparison_does_not_hide_a_later_deadline() {
-        const DAY_MS: i64 = 86_400_000;
         let (times, is_partial) =
             probe(|ms| (ms / 10_000 % 2 + 2 * i64::from(ms > DAY_MS)).unsigned_abs());
         assert_eq!(times[..2], [10_000, 20_000]);

@@ -18,7 +18,6 @@ const SECOND_MICROS: i64 = 1_000_000;
 
 /// A clock that knows no deadlines and can stop at every tick, as a reference for tests.
 #[derive(Clone, Copy, Debug)]
-#[cfg_attr(not(feature = "selfcheck"), expect(dead_code))]
 pub(crate) struct Ticks {
     pub(crate) length_micros: i64,
     /// The time beyond which the clock does not advance.
