@@ -53,7 +53,8 @@ impl<S: RandomStatement + Clone + 'static> Script<S> {
     pub(crate) fn process(&self, label: String) -> ProcessSpec {
         let shared = Rc::new(self.clone());
         let step = move |worker: Worker, (): ()| Rc::clone(&shared).work(worker);
-        ProcessSpec::steps(label, (), step)
+        // These programs are searched many times over. `clock::random` tests the slow probe.
+        ProcessSpec::steps(label, (), step).with_stored_deadlines()
     }
 
     async fn work(self: Rc<Self>, mut worker: Worker) -> Control<()> {
