@@ -28,6 +28,10 @@ const WALL_TICKS_MAX: u64 = 700;
 /// steps of the readings in between, whose number depends on the timing of a runtime's threads.
 const EXPIRY_GRID: u64 = 20;
 
+/// The grid for a timeout in milliseconds. An event loop drops the fraction of a millisecond, so if
+/// that added up, the number of readings would decide at which timer it carries over.
+const MILLIS_EXPIRY_GRID: u64 = 1_000;
+
 /// The kernel's internal results for a call that it may restart: `ERESTARTSYS` and its relatives.
 const RESTARTS: std::ops::RangeInclusive<i64> = -516..=-512;
 
@@ -348,8 +352,16 @@ impl State {
         let Some((deadline, timer)) = self.next_timer() else {
             return;
         };
+        let is_in_millis = |tid: Pid| match self.threads[&tid].pending {
+            Some((_, OnExit::EndWait(wait))) => matches!(wait.timeout, Timeout::Millis(_)),
+            _ => false,
+        };
+        let grid = match timer {
+            Timer::Wait(tid) if is_in_millis(tid) => MILLIS_EXPIRY_GRID,
+            _ => EXPIRY_GRID,
+        };
         // An event loop that finds its deadline not yet passed, after rounding, would spin.
-        let passed = (deadline.as_micros() as u64 + 1).next_multiple_of(EXPIRY_GRID);
+        let passed = (deadline.as_micros() as u64 + 1).next_multiple_of(grid);
         self.clock.elapsed = self.clock.elapsed.max(Duration::from_micros(passed));
         let (_, interval) = self.clock.remaining(timer);
         (self.clock).arm(timer, (!interval.is_zero()).then_some(interval), interval);
