@@ -264,6 +264,26 @@ fn the_time_limit_stops_a_setup_command() {
 }
 
 #[test]
+fn a_deadline_from_the_setup_command_is_shown_as_an_offset() {
+    let setup = shell_command(
+        "CREATE TABLE job (due timestamptz); INSERT INTO job VALUES (now() + interval '1 hour')",
+    );
+    let options = [
+        "--count=1",
+        "--setup-command",
+        &setup,
+        "--at-end",
+        "SELECT 1",
+    ];
+    let checked = run(
+        directory().path(),
+        &options,
+        &shell_command("SELECT due FROM job"),
+    );
+    assert_reports(&checked, 1, &["setup+01:00:00"]);
+}
+
+#[test]
 fn errors_point_into_the_setup_file() {
     let directory = directory();
     let broken = format!("{SCHEMA}INSERT INTO countr VALUES (1);\n");

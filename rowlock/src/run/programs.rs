@@ -75,10 +75,10 @@ fn search(
     }
     let mut start = StartTime::now();
     if let Some(command) = &case.setup_command {
-        if let Err(outcome) = run_setup_command(path, command, case, &options.programs, &mut db) {
-            return *outcome;
+        match run_setup_command(path, command, case, &options.programs, &mut db) {
+            Ok(readings) => start = start.after_setup(readings),
+            Err(outcome) => return *outcome,
         }
-        start = start.after_setup();
     }
     let Some(server) = db.protocol() else {
         let message = "external programs need PostgreSQL without a pooler, or MySQL".to_owned();
@@ -132,13 +132,14 @@ fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client
         })
 }
 
+/// Runs the setup command, and returns the times that its statements may have read.
 fn run_setup_command(
     path: &str,
     line: &Launch,
     case: &Case,
     limits: &ProgramLimits,
     db: &mut BoxedEngine,
-) -> Result<(), Box<CaseOutcome>> {
+) -> Result<Vec<i64>, Box<CaseOutcome>> {
     let invalid = |message: String| {
         let message = format!("the setup command `{line}` {message}");
         Box::new(CaseOutcome::Invalid(Diagnostic::file(path, message)))
@@ -182,7 +183,7 @@ fn run_setup_command(
         for denial in &served.denials {
             denial.warn("the setup command");
         }
-        return Ok(());
+        return Ok(served.readings);
     }
     let tail = output_tail(&served.output);
     Err(invalid(format!("failed ({}){tail}", served.status)))

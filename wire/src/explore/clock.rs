@@ -18,6 +18,14 @@ pub(super) const START_FRACTION: i64 = 17_000;
 /// The distance from a multiple of 50 ms up to which a timestamp counts as derived from the clock.
 const TICKS_MAX: i64 = 10_000;
 
+/// The distance from a reading up to which a timestamp counts as derived from it: ten years.
+const OFFSET_MAX: u64 = 3_660 * civil::DAY_MICROS.unsigned_abs();
+
+fn with_offset(origin: &str, offset_micros: i64) -> String {
+    let sign = if offset_micros < 0 { '-' } else { '+' };
+    format!("{origin}{sign}{}", civil::time(offset_micros.abs()))
+}
+
 /// Returns the system time in microseconds since 1970-01-01 UTC.
 pub(super) fn real_time_micros() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
@@ -30,10 +38,12 @@ pub(super) fn start_of_second(micros: i64) -> i64 {
 }
 
 /// The time at which an exploration of programs starts.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StartTime {
     /// When the setup command started.
     setup_micros: i64,
+    /// The times that its statements have read, oldest first.
+    setup_readings: Vec<i64>,
     micros: i64,
 }
 
@@ -43,6 +53,7 @@ impl StartTime {
         let micros = start_of_second(real_time_micros());
         StartTime {
             setup_micros: micros,
+            setup_readings: Vec::new(),
             micros,
         }
     }
@@ -50,21 +61,22 @@ impl StartTime {
     /// Returns the start time to use once a setup command has run on the real clock. It is later
     /// than all readings of that command, and at most one second in the future.
     #[must_use]
-    pub fn after_setup(self) -> StartTime {
+    pub fn after_setup(self, setup_readings: Vec<i64>) -> StartTime {
         StartTime {
+            setup_readings,
             micros: StartTime::now().micros + SECOND,
             ..self
         }
     }
 
     /// Returns the time in microseconds since 1970-01-01 UTC.
-    pub fn micros(self) -> i64 {
+    pub fn micros(&self) -> i64 {
         self.micros
     }
 
     /// Rewrites the timestamps of a counterexample relative to this time, as in `start+00:00:30`,
     /// so that equal counterexamples are displayed identically. The result cannot be replayed.
-    pub fn make_relative(self, violation: &mut Violation) {
+    pub fn make_relative(&self, violation: &mut Violation) {
         violation.detail = self.in_text(&violation.detail);
         for (_, output) in &mut violation.output {
             *output = self.in_text(output);
@@ -101,21 +113,24 @@ impl StartTime {
         }
     }
 
-    fn relative(self, micros: i64) -> Option<String> {
+    fn relative(&self, micros: i64) -> Option<String> {
         if (self.setup_micros..self.micros).contains(&micros) {
             return Some("setup time".to_owned());
+        }
+        // The fraction of a second tells from which reading a deadline was computed.
+        let offsets = (self.setup_readings.iter().rev()).filter_map(|at| micros.checked_sub(*at));
+        let mut offsets = offsets.filter(|offset| offset.unsigned_abs() < OFFSET_MAX);
+        if let Some(offset) = offsets.find(|offset| offset % SECOND == 0) {
+            return Some(with_offset("setup", offset));
         }
         let offset = micros.checked_sub(self.micros)?;
         // The sleeps of programs are multiples of 10 ms.
         let is_round = offset.rem_euclid(SECOND / 20) < TICKS_MAX
             || offset.rem_euclid(SECOND / 100) < TICKS_MAX / 4;
-        let is_derived =
-            is_round && offset.unsigned_abs() < 3_660 * civil::DAY_MICROS.unsigned_abs();
-        let sign = if offset < 0 { '-' } else { '+' };
-        is_derived.then(|| format!("start{sign}{}", civil::time(offset.abs())))
+        (is_round && offset.unsigned_abs() < OFFSET_MAX).then(|| with_offset("start", offset))
     }
 
-    fn in_text(self, text: &str) -> String {
+    fn in_text(&self, text: &str) -> String {
         rewrite_text(text, &|token| match token {
             Token::Timestamp(micros) => self.relative(micros),
             Token::Uuid(uuid) => {
@@ -130,7 +145,7 @@ impl StartTime {
         })
     }
 
-    fn in_value(self, value: &Value) -> Value {
+    fn in_value(&self, value: &Value) -> Value {
         match value {
             Value::Timestamp(micros) | Value::TimestampTz(micros) => self
                 .relative(*micros)

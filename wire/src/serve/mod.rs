@@ -52,6 +52,9 @@ pub enum ServeError {
     Panic(String),
 }
 
+/// The number of readings of the clock that are recorded for one request.
+const READINGS_MAX: usize = 16;
+
 /// The activity on the server while a command ran.
 #[derive(Clone, Debug)]
 pub struct Served {
@@ -63,6 +66,8 @@ pub struct Served {
     pub denials: Vec<Denial>,
     /// Each distinct statement that was answered with `unsupported`, and its error.
     pub unsupported: Vec<(Arc<str>, DbError)>,
+    /// The times that its statements may have read, in microseconds since 1970, oldest first.
+    pub readings: Vec<i64>,
 }
 
 /// Receives a statement and its error when it is first answered with `unsupported`.
@@ -87,9 +92,11 @@ pub fn serve_command(
     let listener = Listener::tcp(protocol_of(engine.dialect()), 0).map_err(ServeError::Socket)?;
     let endpoint = listener.endpoint();
     let mut unsupported = Vec::new();
-    let server = Server::new(engine, listener, |sql, error| {
+    let mut readings = Vec::new();
+    let mut server = Server::new(engine, listener, |sql, error| {
         unsupported.push((Arc::clone(sql), error.clone()));
     })?;
+    server.readings = Some(&mut readings);
     let mut child = Supervised::start(program, endpoint, allows_network)?;
     server.run(|| !matches!(child.try_wait(), Ok(None)) || should_stop())?;
     let status = child.try_wait()?;
@@ -98,6 +105,7 @@ pub fn serve_command(
         output: child.output(),
         denials: child.denials(),
         unsupported,
+        readings,
     })
 }
 
@@ -114,6 +122,9 @@ pub struct Server<'a> {
     accepted: u32,
     /// An instant, and the server's time at that instant.
     start: (Instant, i64),
+    /// The time up to which the ticks of the clock are known, and where to record later ones.
+    seen_micros: i64,
+    readings: Option<&'a mut Vec<i64>>,
     reported: BTreeSet<Arc<str>>,
     read_buffer: Vec<u8>,
 }
@@ -154,6 +165,8 @@ impl<'a> Server<'a> {
             closed_sessions: VecDeque::new(),
             accepted: 0,
             start: (Instant::now(), now_micros),
+            seen_micros: now_micros,
+            readings: None,
             reported: BTreeSet::new(),
             read_buffer: vec![0; 64 << 10],
         })
@@ -219,6 +232,7 @@ impl<'a> Server<'a> {
             }
             // A client may have sent its last request and exited without waiting for the reply.
             self.serve_ready_clients();
+            self.advance_clock();
             let message = "terminating connection due to administrator command";
             self.disconnect_all(&DbError::postgres("57P01", message));
             (0..self.clients.len()).for_each(|index| self.end_session(index));
@@ -282,10 +296,16 @@ impl<'a> Server<'a> {
     }
 
     fn advance_clock(&mut self) {
+        // The clock ticks at each reading.
+        let ticked = self.engine.now_micros();
+        if let Some(readings) = self.readings.as_mut().filter(|_| ticked > self.seen_micros) {
+            readings.extend((self.seen_micros..=ticked).take(READINGS_MAX));
+        }
         let now_micros = self.real_now_micros();
-        if now_micros > self.engine.now_micros() {
+        if now_micros > ticked {
             self.engine.set_now_micros(now_micros);
         }
+        self.seen_micros = self.engine.now_micros();
     }
 
     /// Waits until a socket is ready or a timer is due.
