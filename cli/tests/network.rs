@@ -54,15 +54,9 @@ fn the_network_is_denied_unless_allowed() {
 fn a_check_does_not_hold_if_a_program_ignores_a_denied_connection() {
     let (listener, connect) = own_server();
     let worker = shell_command("SELECT 1");
-    for level in ["off", "wall-clock"] {
-        let options = ["--count=1", "--virtual-time", level];
-        let checked = run(
-            directory().path(),
-            &options,
-            &format!("{connect}; {worker}"),
-        );
-        assert_reports(&checked, 3, &[&denied(&listener), "--allow-service"]);
-    }
+    let script = format!("{connect}; {worker}");
+    let checked = run(directory().path(), &["--count=1"], &script);
+    assert_reports(&checked, 3, &[&denied(&listener), "--allow-service"]);
     assert!(listener.accept().is_err());
     let metric = format!("bash -c 'echo 1 >/dev/udp/127.0.0.1/8125'; {worker}");
     let checked = run(directory().path(), &["--count=1"], &metric);

@@ -210,10 +210,10 @@ fn a_program_without_timers_or_random_choices_gets_no_note() {
 
 #[test]
 fn hints_name_flags_instead_of_the_keys_of_a_file() {
-    let command = shell_command("UPDATE counter SET n = n + 1 WHERE due IS NULL OR due < now()");
+    let command = shell_command("UPDATE counter SET n = n + 1 WHERE n < 0");
     let checked = run(directory().path(), &[], &command);
-    assert_reports(&checked, 0, &["`--clock 1`"]);
-    assert!(!checked.1.contains("bounds"), "{}", checked.1);
+    assert_reports(&checked, 3, &["`--setup`"]);
+    assert!(!checked.1.contains("contention"), "{}", checked.1);
 }
 
 #[test]
@@ -244,15 +244,16 @@ fn a_program_that_never_connects_is_inconclusive() {
 #[test]
 fn a_hanging_program_is_incomplete_and_leaves_no_child() {
     let directory = directory();
-    let command = "sleep 600 & echo $! >> children; wait";
-    let options = ["--program-timeout", "300ms", "--virtual-time", "off"];
+    let command = "mkfifo $$; (read pid rest < /proc/self/stat; echo $pid >> children; exec cat $$) & \
+                   wait";
+    let options = ["--program-timeout", "300ms"];
     let hung = run(directory.path(), &options, command);
     assert_reports(&hung, 3, &["incomplete: `sh` hangs"]);
     let children = fs::read_to_string(directory.path().join("children")).unwrap();
     for pid in children.lines() {
         // An orphan stays a zombie until its new parent reaps it.
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        assert!(!stat.contains("(sleep) S"), "{stat}");
+        assert!(!stat.contains("(cat) S"), "{stat}");
     }
 }
 

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::programs::{assert_reports, directory, run, shell_command};
+use crate::programs::{assert_reports, directory, rowlock, run, shell_command};
 
 /// Takes a lease of 30 seconds, works for 5, and reports. It never exits.
 const WORKER: &str = "UPDATE counter SET n = n + 1, due = now() + interval '30 s' \
@@ -15,40 +15,149 @@ const WORKER: &str = "UPDATE counter SET n = n + 1, due = now() + interval '30 s
 fn a_lease_expires_while_workers_poll() {
     let (directory, worker) = (directory(), shell_command(WORKER));
     let check = |options: &[&str]| run(directory.path(), options, &worker);
-    let expires = check(&["--sleeps=0", "--never-reports", "lease 2"]);
+    let options = ["--delays=0", "--never-reports", "lease 2"];
+    let expires = check(&options);
     assert_reports(&expires, 1, &["(report lease 2)"]);
-    assert_eq!(
-        check(&["--sleeps=0", "--never-reports", "lease 2"]),
-        expires
+    assert_eq!(check(&options), expires);
+    let holds = check(&["--at-most-once", "lease *", "--at-least-once", "lease 2"]);
+    assert_reports(
+        &holds,
+        0,
+        &["of up to 1 h; ", "polling ends after 60 s idle"],
     );
-    let holds = check(&[
-        "--sleeps=0",
-        "--at-most-once",
-        "lease *",
-        "--at-least-once",
-        "lease 2",
-    ]);
-    let expected = ["polling ends after 60 s idle", "saw monotonic time pass"];
-    assert_reports(&holds, 0, &expected);
+}
+
+/// Returns a worker that polls every 20 seconds for a job whose lease `has_expired`, works for this
+/// many seconds, and acknowledges the job without checking its lease.
+fn unfenced_worker(has_expired: &str, seconds: u32) -> String {
+    shell_command(&format!(
+        "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR {has_expired}) \
+         RETURNING n; poll 20; sleep {seconds}; UPDATE counter SET n = 1; report acknowledged"
+    ))
+}
+
+const ACKNOWLEDGED_ONCE: [&str; 2] = ["--at-most-once", "acknowledged"];
+
+#[test]
+fn a_lease_that_outlasts_the_polling_expires_during_a_long_job() {
+    for has_expired in [
+        "due < now() - interval '140 s'",
+        "extract(epoch FROM now() - due) > 140",
+    ] {
+        let options = [&ACKNOWLEDGED_ONCE[..], &["--delays=0"]].concat();
+        let found = run(
+            directory().path(),
+            &options,
+            &unfenced_worker(has_expired, 200),
+        );
+        assert_reports(&found, 1, &["violated: acknowledged"]);
+        assert!(!found.1.contains("pauses for"), "{}", found.1);
+    }
 }
 
 #[test]
-fn a_lease_that_outlasts_the_polling_is_not_ignored() {
-    let check = |has_expired: &str, idle_after: &str| {
-        let worker = shell_command(&format!(
-            "UPDATE counter SET n = n + 1, due = now() WHERE n < 2 AND (due IS NULL OR {has_expired}) \
-             RETURNING n; poll 30; sleep 200; UPDATE counter SET n = 2; report acknowledged"
-        ));
-        let options = ["--sleeps=0", "--at-most-once", "acknowledged", idle_after];
-        run(directory().path(), &options, &worker)
+fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
+    let worker = unfenced_worker("due < now() - interval '30 s'", 5);
+    let check = |option| {
+        run(
+            directory().path(),
+            &[&ACKNOWLEDGED_ONCE[..], option].concat(),
+            &worker,
+        )
     };
-    let derived = "due < now() - interval '140 s'";
-    for has_expired in [derived, "extract(epoch FROM now() - due) > 140"] {
-        let missed = ["had stopped polling", "use `--idle-after`"];
-        assert_reports(&check(has_expired, "--idle-after=40s"), 3, &missed);
+    assert_reports(&check(&[]), 1, &["pauses for", "`--max-delay` below"]);
+    assert_reports(&check(&["--delays=0"]), 0, &["no delays"]);
+    let short = check(&["--delays=1", "--max-delay=10s"]);
+    assert_reports(&short, 0, &["1 delay of up to 10 s"]);
+}
+
+#[test]
+fn a_pause_outlasts_a_lease_that_is_longer_than_the_polling() {
+    let worker = unfenced_worker("due < now() - interval '5 min'", 5);
+    let found = run(directory().path(), &ACKNOWLEDGED_ONCE, &worker);
+    assert_reports(&found, 1, &["pauses for"]);
+    assert!(!found.1.contains("pauses for 1 h"), "{}", found.1);
+}
+
+#[test]
+fn a_long_lease_of_a_crashed_worker_is_taken_over() {
+    let check = |lease: &str| {
+        let worker = shell_command(&format!(
+            "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR due < now() - interval \
+             '{lease}') RETURNING n; poll 20; UPDATE counter SET n = 1; again"
+        ));
+        let is_done = "--at-end=SELECT n FROM counter WHERE n = 0";
+        run(
+            directory().path(),
+            &["--crashes=1", "--delays=0", is_done],
+            &worker,
+        )
+    };
+    assert_reports(&check("15 min"), 0, &[" holds "]);
+    assert_reports(&check("2 h"), 1, &["violated: at end"]);
+}
+
+#[test]
+fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
+    let worker = shell_command(
+        "UPDATE counter SET n = :epoch WHERE n + 30 < :epoch RETURNING n; exit-unless-row; \
+         report leased",
+    );
+    let check = |delays| {
+        run(
+            directory().path(),
+            &["--at-most-once=leased", delays],
+            &worker,
+        )
+    };
+    assert_reports(&check("--delays=0"), 0, &["no delays"]);
+    assert_reports(
+        &check("--delays=1"),
+        1,
+        &["  start\n", "`--max-delay` below 31 s"],
+    );
+}
+
+#[test]
+fn a_stopped_search_says_what_multiplies() {
+    let worker = unfenced_worker("due < now() - interval '30 s'", 5);
+    let options = [
+        "--never=SELECT WHERE false",
+        "--delays=9",
+        "--max-states=600",
+    ];
+    let expected = [
+        "no violation w",
+        "reruns of `sh` were for",
+        "set `--delays` to",
+    ];
+    assert_reports(&run(directory().path(), &options, &worker), 3, &expected);
+}
+
+#[test]
+fn removed_options_name_their_replacements() {
+    for option in [
+        "--clock=1",
+        "--sleeps=0",
+        "--virtual-time=off",
+        "--iterative",
+    ] {
+        assert_reports(
+            &run(directory().path(), &[option], "true"),
+            2,
+            &["--delays"],
+        );
     }
-    let found = check(derived, "--idle-after=180s");
-    assert_reports(&found, 1, &["violated: acknowledged"]);
+    for (top, own) in [("bounds = { clock = 1 }", ""), ("", "virtual_time = 'off'")] {
+        let directory = directory();
+        let file = format!(
+            "title = 't'\ndatabases = ['postgres']\n{top}\n\
+             [[process]]\nname = 'p'\ncommand = ['true']\n{own}"
+        );
+        fs::write(directory.path().join("old.toml"), file).unwrap();
+        let checked = rowlock(directory.path(), &["check", "--allow-programs", "old.toml"]);
+        assert_reports(&checked, 2, &["delays"]);
+    }
 }
 
 /// Checks one instance, which must not report a line of this form.
@@ -108,28 +217,20 @@ fn the_verdict_says_when_an_idle_worker_was_still_busy() {
 }
 
 #[test]
-fn each_level_shows_more_of_the_servers_time() {
+fn both_clocks_of_a_program_follow_the_servers() {
     let worker = shell_command("SELECT pg_sleep(10); sleep 5; report at :wall :monotonic");
-    for (level, seen) in [
-        ("timers", "(report at 5 5)"),
-        ("wall-clock", "(report at 15 5)"),
-        ("full", "(report at 15 15)"),
-    ] {
-        let checked = check_alone(&worker, "at * *", &["--clock=1", "--virtual-time", level]);
-        assert_reports(&checked, 1, &[seen]);
-    }
+    let checked = check_alone(&worker, "at * *", &[]);
+    assert_reports(&checked, 1, &["(report at 15 15)"]);
 }
 
 #[test]
 fn a_program_that_wakes_late_sees_the_servers_time() {
     let worker = shell_command(
         "UPDATE counter SET due = now() + interval '30 s' WHERE due IS NULL OR due < now(); \
-         sleep 5; report at :wall",
+         sleep 5; report at :wall :monotonic",
     );
-    for level in ["wall-clock", "full"] {
-        let checked = check_alone(&worker, "at 30", &["--clock=1", "--virtual-time", level]);
-        assert_reports(&checked, 1, &["(report at 30)"]);
-    }
+    let checked = check_alone(&worker, "at 30 30", &[]);
+    assert_reports(&checked, 1, &["(report at 30 30)"]);
 }
 
 #[test]
@@ -193,6 +294,8 @@ fn instances_have_different_random_numbers_and_the_servers_time() {
          UPDATE counter SET n = 0 WHERE n = 0",
     );
     let options = [
+        // A pause would come between the reading and the statement.
+        "--delays=0",
         "--never",
         "SELECT n FROM counter GROUP BY n HAVING count(*) > 1",
         "--never",

@@ -173,13 +173,19 @@ fn a_handler_sleeps_in_virtual_time() {
     assert_reports(&send(&[body], &NO_LOST_UPDATE), 1, &["violated: at end"]);
     let body = "BEGIN; UPDATE counter SET n = n + 1; sleep; COMMIT";
     let locked = send_to_single_server(&[body], NO_LOST_UPDATE);
-    assert_reports(
-        &locked,
-        0,
-        &[" holds ", "no timer fire between its requests"],
-    );
+    assert_reports(&locked, 0, &[" holds "]);
     let deaf = run(directory().path(), &["--request=GET /"], "sleep 5");
     assert_reports(&deaf, 2, &["exited before it listened"]);
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+fn timers_fire_after_the_last_response() {
+    let check = |work: &str| send(&[&format!("respond 202; sleep; {work}")], &NO_LOST_UPDATE);
+    assert_reports(&check(INCREMENT), 1, &["violated: at end", "wake up"]);
+    assert_reports(&check("UPDATE counter SET n = n + 1"), 0, &[" holds "]);
+    let periodic = "UPDATE counter SET n = n + 1; sleep; SELECT 1; sleep; SELECT 1";
+    assert_reports(&check(periodic), 0, &["was stopped with work pending"]);
 }
 
 #[test]

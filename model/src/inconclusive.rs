@@ -45,6 +45,8 @@ pub enum SearchStage {
     Delays(u32),
     /// The pass after the one that allowed this many preemptions and found no violation.
     AfterPreemptions(u32),
+    /// The search of programs after the one that allowed this many delays and found no violation.
+    AfterDelays(u32),
     /// The search with this alternative plan.
     Plan(PlanChoice),
     /// After this many runs on a real server.
@@ -117,7 +119,11 @@ impl SearchStage {
             SearchStage::AfterPreemptions(count) => {
                 write!(f, "; no violation with up to {count} preemptions")
             }
-
+            SearchStage::AfterDelays(0) => f.write_str("; no violation without delays"),
+            SearchStage::AfterDelays(1) => f.write_str("; no violation with up to 1 delay"),
+            SearchStage::AfterDelays(count) => {
+                write!(f, "; no violation with up to {count} delays")
+            }
             SearchStage::Plan(PlanChoice::Statement(plan)) => {
                 write!(f, ", with the plan `{}`", plan.name)
             }

@@ -36,8 +36,10 @@ pub enum NoteKind {
 pub enum Setting {
     /// Recommends changing the time after which a polling program counts as finished.
     IdleAfter,
-    /// Recommends exploring all timers of a program.
-    FullVirtualTime,
+    /// Names the bound on the delays of programs.
+    DelayBound,
+    /// Names the longest pause of a program.
+    MaxDelay,
     /// Recommends allowing one clock advance.
     OneClockAdvance,
     /// Recommends declaring that the processes need not conflict.
@@ -61,7 +63,8 @@ impl Setting {
     pub fn file_phrase(self) -> &'static str {
         match self {
             Setting::IdleAfter => "set `idle_after`",
-            Setting::FullVirtualTime => "set `virtual_time = \"full\"`",
+            Setting::DelayBound => "`bounds.delays`",
+            Setting::MaxDelay => "`bounds.max_delay`",
             Setting::OneClockAdvance => "set `bounds = { clock = 1 }`",
             Setting::NoContention => "if this is intended, set `contention = \"none\"`",
             Setting::SleepBound => "`bounds.sleeps`",

@@ -1,6 +1,5 @@
 //! The settings and the reports of an unmodified program that runs as a process.
 
-use std::str::FromStr;
 use std::time::Duration;
 
 use crate::{Column, QueryResult, Row, Value};
@@ -16,45 +15,33 @@ pub const CALL_STEP: &str = "call";
 /// The name of the step in which a program's sleep ends.
 pub const WAKE_STEP: &str = "wake up";
 
+/// The name of the step in which a timer of a program expires while its statements are blocked. The
+/// program may have no reaction to it.
+pub const TIMER_STEP: &str = "timer";
+
+/// The name of the step in which a program starts later than the others.
+pub const START_STEP: &str = "start";
+
 /// The number of words of a report that have a column of their own.
 pub const REPORT_WORDS_MAX: usize = 12;
 
-/// How closely the clocks of a program follow the simulated server's. Each level needs more runs of
-/// the program than the one before.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum VirtualTime {
-    /// The program has real clocks, timers and randomness.
-    Off,
-    /// Its timers are explored, and its clocks advance only by its own sleeps.
-    Timers,
-    /// Its wall clock also shows the time that has passed in any other way.
-    #[default]
-    WallClock,
-    /// So does its monotonic clock, and its timers also fire while it awaits a reply.
-    Full,
-}
+/// The resolution of the time that a program is given, in microseconds. The server's clock ticks at
+/// every reading, so its exact value differs in nearly every interleaving.
+pub const TIME_GRID: i64 = 10_000;
 
-impl FromStr for VirtualTime {
-    type Err = String;
+/// The fraction of a second at which the clock starts when programs run, in microseconds. The clock
+/// ticks in microseconds and programs add round offsets, so the fraction marks a timestamp as derived
+/// from the clock.
+pub const START_FRACTION: i64 = 17_000;
 
-    fn from_str(text: &str) -> Result<VirtualTime, String> {
-        match text {
-            "off" => Ok(VirtualTime::Off),
-            "timers" => Ok(VirtualTime::Timers),
-            "wall-clock" => Ok(VirtualTime::WallClock),
-            "full" => Ok(VirtualTime::Full),
-            _ => Err(format!(
-                "expected `off`, `timers`, `wall-clock` or `full`, found `{text}`"
-            )),
-        }
-    }
+/// Rounds a time of the server down to the [`TIME_GRID`].
+pub fn coarse_time(micros: i64) -> i64 {
+    micros - (micros - START_FRACTION).rem_euclid(TIME_GRID)
 }
 
 /// How a program is supervised, where that is possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Supervision {
-    /// Which of its clocks are virtual.
-    pub virtual_time: VirtualTime,
     /// Whether it may connect to addresses other than Rowlock's.
     pub allows_network: bool,
     /// The simulated time after which a worker that only repeats itself counts as finished.
@@ -64,7 +51,6 @@ pub struct Supervision {
 impl Default for Supervision {
     fn default() -> Supervision {
         Supervision {
-            virtual_time: VirtualTime::default(),
             allows_network: false,
             idle_after: Duration::from_secs(60),
         }

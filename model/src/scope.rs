@@ -41,6 +41,9 @@ pub struct Scope {
     /// Whether the timers of all external programs were explored.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_virtual_time: bool,
+    /// The number of delays of programs that was explored, if there are programs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub delays: Option<DelayLevel>,
     /// The shortest time after which a program that only repeated itself was taken to be finished,
     /// in milliseconds, if one was.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -57,6 +60,24 @@ pub struct Scope {
     pub compares_outcomes: bool,
     /// The number of random schedules that were run, or `None` if the search was systematic.
     pub random_runs: Option<u64>,
+}
+
+/// The level of delays that a search of programs has finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DelayLevel {
+    /// The number of delays per run.
+    pub count: u32,
+    /// Whether no run could have used more.
+    pub is_exhaustive: bool,
+}
+
+/// Formats a duration in the largest unit that keeps it exact, such as `90 s` or `1 h`.
+pub fn duration_text(ms: u64) -> String {
+    match ms {
+        1.. if ms.is_multiple_of(3_600_000) => format!("{} h", ms / 3_600_000),
+        61_000.. if ms.is_multiple_of(60_000) => format!("{} min", ms / 60_000),
+        _ => format!("{} s", ms as f64 / 1_000.0),
+    }
 }
 
 /// Formats a count with the singular or the plural of a noun.
@@ -106,7 +127,8 @@ impl Scope {
             clauses.push("clock stops around deadlines".to_owned());
         }
         let has_faults = bounds.crashes + bounds.kills + bounds.losses + bounds.cancels > 0;
-        let uncompared = match (has_faults, bounds.clock > 0) {
+        let has_pauses = self.delays.is_some_and(|level| level.count > 0);
+        let uncompared = match (has_faults, bounds.clock > 0 || has_pauses) {
             (true, true) => Some("a fault or a clock advance"),
             (true, false) => Some("a fault"),
             (false, true) => Some("a clock advance"),
@@ -115,18 +137,23 @@ impl Scope {
         if let Some(cause) = uncompared.filter(|_| self.compares_outcomes) {
             clauses.push(format!("outcomes after {cause} not compared"));
         }
-        match bounds.sleeps {
-            _ if self.has_programs && !self.has_virtual_time => {
-                clauses.push("timers and threads of programs not explored".to_owned());
-            }
-            sleeps if self.has_programs => {
-                let sleeps = counted(sleeps, "sleep ends", "sleeps end");
-                clauses.push(format!("{sleeps} out of turn{each}"));
-                clauses.push("threads of programs not explored".to_owned());
-            }
-            0 => clauses.push("no sleeps".to_owned()),
-            sleeps => clauses.push(counted(sleeps, "sleep", "sleeps") + each),
+        if let Some(level) = self.delays {
+            let longest = duration_text(bounds.max_delay_ms);
+            clauses.push(match (level.count, level.is_exhaustive) {
+                (0, true) => "any order of replies".to_owned(),
+                (0, false) => "no delays".to_owned(),
+                (_, true) => format!("any delays of up to {longest}"),
+                (count, false) => {
+                    format!("{} of up to {longest}", counted(count, "delay", "delays"))
+                }
+            });
         }
+        clauses.push(match bounds.sleeps {
+            _ if self.has_virtual_time => "threads of programs not explored".to_owned(),
+            _ if self.has_programs => "timers and threads of programs not explored".to_owned(),
+            0 => "no sleeps".to_owned(),
+            sleeps => counted(sleeps, "sleep", "sleeps") + each,
+        });
         if let Some(ms) = self.idle_after_ms {
             clauses.push(format!("polling ends after {} s idle", ms as f64 / 1_000.0));
         }

@@ -36,6 +36,18 @@ pub struct Bounds {
     /// The maximum number of times per run that a statement is preempted although it is not
     /// blocked (Musuvathi and Qadeer, PLDI 2007). 0 makes statements atomic.
     pub preemptions: u32,
+    /// The maximum number of delays of unmodified programs per run. A delay is a reply that
+    /// overtakes an earlier one to the same instance, or a pause of an instance while time passes.
+    /// With `None`, one delay is required, and more are tried while that is cheap.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub delays: Option<u32>,
+    /// The longest pause of an instance of a program, in milliseconds. Defaults to one hour.
+    #[serde(skip_serializing_if = "is_default_max_delay")]
+    pub max_delay_ms: u64,
+}
+
+fn is_default_max_delay(ms: &u64) -> bool {
+    *ms == Bounds::default().max_delay_ms
 }
 
 impl Default for Bounds {
@@ -49,6 +61,8 @@ impl Default for Bounds {
             rounds: 0,
             sleeps: 2,
             preemptions: 2,
+            delays: None,
+            max_delay_ms: 3_600_000,
         }
     }
 }

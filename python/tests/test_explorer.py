@@ -138,12 +138,13 @@ def test_a_process_may_be_allowed_to_fail(rowlock):
 
 
 @pytest.mark.parametrize("token", [secrets.token_hex, lambda: str(random.random())])
-def test_an_unseeded_token_is_nondeterministic(rowlock, token):
+def test_an_unseeded_token_is_nondeterministic(rowlock, token, monkeypatch):
     def worker(url):
         with psycopg.connect(url) as connection:
             connection.execute("UPDATE counter SET n = n + 1, note = %s", [token()])
 
-    result = two(rowlock, worker, virtual_time="off").check()
+    monkeypatch.setenv("ROWLOCK_SUPERVISOR", "off")
+    result = two(rowlock, worker).check()
     assert result.verdict == "incomplete"
     assert "nondeterministic" in result.report
 
@@ -151,6 +152,16 @@ def test_an_unseeded_token_is_nondeterministic(rowlock, token):
 def test_faults_are_injected():
     two(Explorer(), increment).crashes(1).assert_violated(LOST_UPDATE[0])
     two(Explorer(), increment, may_fail=True).drops(1).assert_violated(LOST_UPDATE[0])
+
+
+def test_removed_settings_name_their_replacements():
+    for removed in [
+        lambda: Explorer().clock(1),
+        lambda: Explorer().sleeps(0),
+        lambda: Explorer().process(increment, virtual_time="timers"),
+    ]:
+        with pytest.raises(TypeError, match="delays"):
+            removed()
 
 
 def test_the_isolation_level_applies(rowlock):
@@ -215,13 +226,14 @@ def test_a_child_cannot_use_the_sockets_of_the_parent(rowlock):
         assert theirs.recv(100) == b"parent"
 
 
-def test_a_hanging_program_is_incomplete_and_killed(rowlock, tmp_path):
+def test_a_hanging_program_is_incomplete_and_killed(rowlock, tmp_path, monkeypatch):
     def worker():
         (tmp_path / str(os.getpid())).touch()
         threading.Event().wait()
 
     # Under virtual time, the process ID would be virtual too.
-    two(rowlock, worker, virtual_time="off")
+    monkeypatch.setenv("ROWLOCK_SUPERVISOR", "off")
+    two(rowlock, worker)
     result = rowlock.options("--program-timeout=500ms").check()
     assert result.verdict == "incomplete"
     pids = [int(file.name) for file in tmp_path.iterdir()]

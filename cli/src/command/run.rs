@@ -17,8 +17,8 @@ use crate::{args, config};
 /// Find race conditions in an unmodified program
 ///
 /// Several instances of the program connect to a simulated PostgreSQL, or to the database that
-/// --on names, through DATABASE_URL or the PG* or MYSQL_* variables. The program must exit when its
-/// work is done. It is run many times, and so are its effects outside the database.
+/// --on names, through DATABASE_URL or the PG* or MYSQL_* variables. The program may exit or poll
+/// forever. It is run many times, and so are its effects outside the database.
 ///
 /// Without --never or --at-end, every run must end with rows that the instances also produce when
 /// they run one after another, and without a deadlock, a leaked lock or an unhandled error.
@@ -65,15 +65,20 @@ pub(crate) struct Args {
     /// Maximum number of connections that are dropped in one run
     #[arg(long, value_name = "N", default_value_t = 0, alias = "losses")]
     drops: u8,
-    /// Maximum number of times that the server's clock jumps to a stored deadline in one run
-    #[arg(long, value_name = "N", default_value_t = 0)]
-    clock: u8,
-    /// Maximum number of sleeps of each instance that end while something else could happen first
-    #[arg(long, value_name = "N", default_value_t = 2)]
-    sleeps: u8,
-    /// How closely the program's clocks follow the simulated server's
-    #[arg(long, value_name = "LEVEL", default_value = "wall-clock", value_parser = ["off", "timers", "wall-clock", "full"])]
-    virtual_time: String,
+    /// Maximum number of delays in one run: replies that overtake others, and pauses of an
+    /// instance [default: 1, and more while that is cheap]
+    #[arg(long, value_name = "N")]
+    delays: Option<u8>,
+    /// Longest pause of an instance
+    #[arg(long, value_name = "DURATION", default_value = "1h")]
+    max_delay: String,
+    // These have been removed, and are accepted only to name their replacements.
+    #[arg(long, hide = true)]
+    clock: Option<String>,
+    #[arg(long, hide = true)]
+    sleeps: Option<String>,
+    #[arg(long, hide = true)]
+    virtual_time: Option<String>,
     /// Simulated time after which a worker that only repeats itself counts as finished
     #[arg(long, value_name = "DURATION", default_value = "60s")]
     idle_after: String,
@@ -114,6 +119,7 @@ pub(crate) struct Args {
 
 /// Checks the program.
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    reject_removed_options(&args)?;
     let mut program = program_scenario(&args)?;
     let databases = databases(&args);
     let mut config = config::Check::from_args(args.options, true)?;
@@ -134,6 +140,32 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             })?)];
         check::report(Suite::select(&files, options), &config, output)
     })
+}
+
+fn reject_removed_options(args: &Args) -> Result<(), Failure> {
+    let removed = [
+        (
+            args.clock.is_some(),
+            "--clock has been removed: leases expire by default, within --delays and --max-delay",
+        ),
+        (
+            args.sleeps.is_some(),
+            "--sleeps has been removed: --delays bounds how often an instance is slow",
+        ),
+        (
+            args.virtual_time.is_some(),
+            "--virtual-time has been removed: the clocks of a program always follow the server's; \
+             use --delays 0 for a smaller search, or ROWLOCK_SUPERVISOR=off for real clocks",
+        ),
+        (
+            args.options.iterative,
+            "--iterative does not apply to programs: runs with few --delays come first by default",
+        ),
+    ];
+    match removed.into_iter().find(|(is_given, _)| *is_given) {
+        Some((_, message)) => Err(Failure::Usage(message.to_owned())),
+        None => Ok(()),
+    }
 }
 
 /// Returns the databases that `--on` names, or else PostgreSQL.
@@ -164,12 +196,12 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         false if properties.is_empty() => vec![Guarantee::NoLeak, Guarantee::NoDeadlock],
         false => Vec::new(),
     };
+    let duration = |option: &str, text: &str| {
+        parse_duration(text).map_err(|error| Failure::Usage(format!("{option}: {error}")))
+    };
     let supervision = Supervision {
-        virtual_time: (args.virtual_time.parse())
-            .map_err(|error| Failure::Usage(format!("--virtual-time: {error}")))?,
         allows_network: args.allow_network,
-        idle_after: parse_duration(&args.idle_after)
-            .map_err(|error| Failure::Usage(format!("--idle-after: {error}")))?,
+        idle_after: duration("--idle-after", &args.idle_after)?,
     };
     let shell = |command: &String| ["sh", "-c", command].map(str::to_owned);
     Ok(ProgramScenario {
@@ -190,8 +222,8 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         bounds: Bounds {
             crashes: args.crashes.into(),
             losses: args.drops.into(),
-            clock: args.clock.into(),
-            sleeps: args.sleeps.into(),
+            delays: args.delays.map(u32::from),
+            max_delay_ms: duration("--max-delay", &args.max_delay)?.as_millis() as u64,
             ..Bounds::default()
         },
         guarantees,

@@ -41,7 +41,7 @@ class Explorer:
         self._properties: list[tuple[str, dict[str, object]]] = []
         self._guarantees: list[str] = []
         self._ignored: list[str] = []
-        self._bounds: dict[str, int] = {}
+        self._bounds: dict[str, int | str] = {}
         self._keys: dict[str, object] = {}
         self._options: dict[str, str] = {}
         self._arguments: list[str] = []
@@ -81,8 +81,7 @@ class Explorer:
             count: The number of processes, at most 16.
             name: Their name in reports. The default is the name of the function.
             may_fail: Whether to accept an uncaught exception or a nonzero exit status.
-            virtual_time: ``"off"``, ``"timers"``, ``"wall-clock"`` or ``"full"``. With ``"off"``,
-                the program has real clocks and real randomness.
+            virtual_time: Removed. Any value raises `TypeError`.
             idle_after: The simulated seconds after which a worker that only repeats itself
                 counts as finished. The default is 60.
             allow_services: The services that it may use, each as ``HOST:PORT`` or a URL. Plain
@@ -94,7 +93,11 @@ class Explorer:
         keys: dict[str, object] = {"count": count, "may_fail": may_fail}
         keys |= _network.keys(allow_services, ignore_services, allow_network)
         if virtual_time is not None:
-            keys["virtual_time"] = virtual_time
+            raise TypeError(
+                "virtual_time has been removed: the clocks of a program always follow the "
+                "server's; use delays(0) for a smaller search, or set ROWLOCK_SUPERVISOR=off "
+                "for real clocks"
+            )
         if idle_after is not None:
             keys["idle_after"] = f"{round(idle_after * 1000)}ms"
         return self._add_process(program, name, keys)
@@ -201,15 +204,26 @@ class Explorer:
         self._bounds["losses"] = count
         return self
 
-    def clock(self, count: int) -> Explorer:
-        """Lets the server's clock jump to a stored deadline up to `count` times in each run."""
-        self._bounds["clock"] = count
+    def delays(self, count: int) -> Explorer:
+        """Allows `count` delays in each run: replies that overtake others, and pauses of a process.
+
+        By default one delay is explored, and more while that is cheap.
+        """
+        self._bounds["delays"] = count
         return self
 
-    def sleeps(self, count: int) -> Explorer:
-        """Lets up to `count` sleeps of each process end while something else could go first."""
-        self._bounds["sleeps"] = count
+    def max_delay(self, seconds: float) -> Explorer:
+        """Limits the length of a pause of a process. The default is one hour."""
+        self._bounds["max_delay"] = f"{round(seconds * 1000)}ms"
         return self
+
+    def clock(self, count: int) -> Explorer:
+        """Removed. Raises `TypeError`."""
+        raise TypeError("clock() has been removed: leases expire by default; see delays()")
+
+    def sleeps(self, count: int) -> Explorer:
+        """Removed. Raises `TypeError`."""
+        raise TypeError("sleeps() has been removed: delays() bounds how often a process is slow")
 
     def isolation(self, level: str) -> Explorer:
         """Sets the default isolation level, such as ``"repeatable read"``."""

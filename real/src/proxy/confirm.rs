@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PointKind, PreemptionPoint};
-use rowlock_model::program::WAKE_STEP;
+use rowlock_model::program::{START_STEP, WAKE_STEP};
 use rowlock_model::schedule::{Choice, Event, Loss, ProtocolStep, Statement};
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::Violation;
@@ -293,7 +293,11 @@ fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
     Policy {
         deadlock_timeouts: (case.processes.iter().map(|p| deadlock_timeout(&p.label))).collect(),
         patience: PATIENCE,
-        controls_timers: events.iter().any(is_wake) || violation.property == STUCK,
+        // A timer must not fire on its own while its program is paused.
+        controls_timers: events
+            .iter()
+            .any(|e| is_wake(e) || matches!(e.choice, Choice::Advance(_)))
+            || violation.property == STUCK,
         seeds: counterexample.seeds(),
         ..Policy::default()
     }
@@ -312,6 +316,15 @@ fn chosen_seed(event: &Event) -> Option<u64> {
 /// Returns whether the event ends the sleep of a program.
 fn is_wake(event: &Event) -> bool {
     event.statement.is_none() && event.step.as_deref() == Some(WAKE_STEP)
+}
+
+/// Returns the program that starts in this event, later than the others.
+fn late_start(event: &Event) -> Option<usize> {
+    let is_start = event.statement.is_none() && event.step.as_deref() == Some(START_STEP);
+    match event.choice {
+        Choice::Step(id, _) if is_start => Some(id.0.into()),
+        _ => None,
+    }
 }
 
 /// Returns whether the event applies the options of a MySQL handshake, which a real server has done
@@ -355,7 +368,10 @@ fn attempt<'a>(
     let (case, violation) = (counterexample.case, counterexample.violation);
     database.reset(case, interrupt)?;
     let events = &violation.schedule.events[..];
-    let policy = policy(counterexample, mode);
+    let policy = Policy {
+        late_starts: events.iter().filter_map(late_start).collect(),
+        ..policy(counterexample, mode)
+    };
     let mut histories = Histories::default();
     let mut run = Execution::new(database, policy, &mut histories, interrupt)?;
     let mut points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
@@ -522,8 +538,7 @@ impl Follower<'_, '_> {
                     let reason = format!("the schedule advances the clock by {seconds} s");
                     return Err(Halt::Limit(reason));
                 }
-                self.run.sleep(duration)?;
-                self.run.settle()?;
+                self.run.advance(duration)?;
             }
             (choice, _, Some(at)) => self.follow_session(number, choice, at)?,
             // The session has sent nothing, so it holds nothing.
@@ -578,6 +593,7 @@ impl Follower<'_, '_> {
                 self.run.await_activity(NOTIFICATION_DELAY)?;
                 self.run.settle()?;
             }
+            None if late_start(event).is_some() => self.run.start_late(process)?,
             None if is_wake(event) => drop(self.run.wake(process)?),
             _ => return Ok(false),
         }
@@ -827,6 +843,7 @@ impl Follower<'_, '_> {
         self.run.holds_reports = false;
         for process in 0..self.run.members.len() {
             self.run.release_reports(process, usize::MAX)?;
+            self.run.start_late(process)?;
         }
         for at in 0..self.run.connections.len() {
             self.run.connections[at].is_racing = false;

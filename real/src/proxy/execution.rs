@@ -85,6 +85,8 @@ pub(super) struct Policy {
     pub(super) reuses_histories: bool,
     /// Whether the timers of programs expire only on demand.
     pub(super) controls_timers: bool,
+    /// The programs that start only when they are told to.
+    pub(super) late_starts: Vec<usize>,
     /// The seed of each process. Without one, a program has real randomness and real timers.
     pub(super) seeds: Vec<u64>,
     /// Whether an HTTP server with only one request gets it as soon as it listens.

@@ -91,13 +91,20 @@ impl Execution<'_> {
         self.feed(process, Input::Request(title), true).map(drop)
     }
 
+    /// Returns whether a process is a server that has answered all its requests, and awaits no reply.
+    pub(super) fn has_responded(&self, process: usize) -> bool {
+        let state = self.members[process].server.state.as_ref();
+        state.is_some_and(|state| state.has_responded()) && !self.has_outstanding(process)
+    }
+
     /// Does what an idle server needs that is not a choice. Returns whether there was anything.
     pub(super) fn drive_server(&mut self, process: usize) -> Result<bool, Halt> {
         let member = &self.members[process];
-        let (Some(state), Phase::Asleep) = (&member.server.state, member.phase) else {
+        if member.server.state.is_none() || member.phase != Phase::Asleep {
             return Ok(false);
-        };
-        if state.has_responded() && !self.has_outstanding(process) {
+        }
+        // Timers may start more work. A server on which they no longer do is stopped by `wake`.
+        if self.has_responded(process) && !self.policy.controls_timers {
             return self.feed(process, Input::Stop, true);
         }
         match self.arrivals(process) {

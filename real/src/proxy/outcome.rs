@@ -167,7 +167,10 @@ impl Execution<'_> {
         let before = responses(self);
         self.send_request(process, Arc::clone(title))?;
         self.settle()?;
-        self.run_alone(process, |run| responses(run) > before)
+        self.run_alone(process, |run| {
+            // The work that its timers start after the last response belongs to the turn.
+            responses(run) > before && !(run.policy.controls_timers && run.has_responded(process))
+        })
     }
 
     fn skip_keys(&mut self) -> Result<(), Halt> {

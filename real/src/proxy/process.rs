@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use rowlock_model::program::VirtualTime;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_mysql_packets::Login;
@@ -147,11 +146,11 @@ impl Execution<'_> {
                         .using(&external.services)
                         .speaking(self.database.protocol());
                     let group = self.policy.reuses_histories.then_some(&process.group);
-                    let is_virtual = external.supervision.virtual_time != VirtualTime::Off
-                        && program.supports_virtual_time();
+                    let is_virtual = program.supports_virtual_time();
                     let mut runner =
                         Runner::new(Arc::clone(&label), program, group, self.histories);
                     runner.allows_network = external.supervision.allows_network;
+                    runner.is_late = self.policy.late_starts.contains(&self.members.len());
                     // The wall clock stays real, like the server's.
                     let seed = self.policy.seeds.get(self.members.len());
                     runner.environment = seed.filter(|_| is_virtual).map(|&seed| Environment {
@@ -303,6 +302,10 @@ impl Execution<'_> {
         if member.phase == Phase::Ended {
             return Ok(false);
         }
+        if runner.is_late {
+            member.phase = Phase::Asleep;
+            return Ok(false);
+        }
         let is_self_contained = runner.has_virtual_time() && !runner.may_use_network();
         let patience = if is_self_contained {
             Duration::ZERO
@@ -368,8 +371,37 @@ impl Execution<'_> {
 
     /// Ends the sleep of a program whose timers are virtual. Returns whether it acted.
     pub(super) fn wake(&mut self, process: usize) -> Result<bool, Halt> {
-        let has_acted = self.feed(process, Input::Wake, false)?;
+        let mut has_acted = self.feed(process, Input::Wake, false)?;
+        if !has_acted && self.has_responded(process) {
+            has_acted = self.feed(process, Input::Stop, false)?;
+        }
         self.settle().map(|()| has_acted)
+    }
+
+    /// Starts a program that the policy starts late, unless it has started.
+    pub(super) fn start_late(&mut self, process: usize) -> Result<(), Halt> {
+        let member = &mut self.members[process];
+        if let Client::Program { runner, .. } = &mut member.client
+            && std::mem::take(&mut runner.is_late)
+            && member.phase != Phase::Ended
+        {
+            member.phase = Phase::Running;
+            return self.settle();
+        }
+        Ok(())
+    }
+
+    /// Waits in real time, and moves the virtual clocks of the programs that have started.
+    pub(super) fn advance(&mut self, duration: Duration) -> Result<(), Halt> {
+        self.sleep(duration)?;
+        for member in &mut self.members {
+            if let Client::Program { runner, .. } = &mut member.client
+                && !runner.is_late
+            {
+                runner.elapsed += duration;
+            }
+        }
+        self.settle()
     }
 
     /// Collects what a program has done on its own. Returns whether there is anything.

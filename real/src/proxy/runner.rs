@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_model::http::Response;
+use rowlock_model::program::TIME_GRID;
 use rowlock_program::{
     Activity, ConnectionId, Environment, Exit, Instance, Program, ProgramError, ServerState,
     WireProtocol,
@@ -29,6 +30,9 @@ const MAX_RECORDED_BYTES: usize = 256 << 20;
 
 /// The number of virtual timers without an effect after which a program is left asleep.
 const SILENT_TIMERS_MAX: u32 = 20_000;
+
+/// That number for a server that has responded: a minute of the 100 ms ticks of some servers.
+const SILENT_TIMERS_AFTER_RESPONSE: u32 = 600;
 
 const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
@@ -177,6 +181,10 @@ pub(super) struct Runner {
     pub(super) allows_network: bool,
     /// Whether it is the setup command, which is not under test.
     pub(super) is_setup: bool,
+    /// Whether it must not start yet.
+    pub(super) is_late: bool,
+    /// The time that has passed for it in a schedule, which its virtual clock follows.
+    pub(super) elapsed: Duration,
     instance: Option<Instance>,
     /// The position in the trie, or `None` after the program has left it.
     node: Option<usize>,
@@ -231,6 +239,8 @@ impl Runner {
             environment: None,
             allows_network: false,
             is_setup: false,
+            is_late: false,
+            elapsed: Duration::ZERO,
             instance: None,
             node: group.map(|group| histories.root(group)),
             skipped: Vec::new(),
@@ -336,6 +346,11 @@ impl Runner {
         let Some(instance) = &mut self.instance else {
             return Ok(reaction);
         };
+        if let Some(supervisor) = instance.supervisor() {
+            // The timers that are due about now expire one by one, as they do on the simulator.
+            let margin = Duration::from_micros(TIME_GRID as u64) * u32::from(*input == Input::Wake);
+            supervisor.set_elapsed(self.elapsed.saturating_sub(margin));
+        }
         match input {
             Input::Send(id, bytes) => instance.send(*id, bytes),
             Input::Close(id) => instance.close(*id),
@@ -343,10 +358,12 @@ impl Runner {
             Input::Stop => instance.stop_server(),
             Input::Wake | Input::Wait => {}
         }
-        let mut timers = if *input == Input::Wake {
-            SILENT_TIMERS_MAX
-        } else {
-            0
+        let mut timers = match input {
+            Input::Wake if instance.server_state().is_some_and(|s| s.has_responded()) => {
+                SILENT_TIMERS_AFTER_RESPONSE
+            }
+            Input::Wake => SILENT_TIMERS_MAX,
+            _ => 0,
         };
         let start = Instant::now();
         let no_reaction = Reaction {

@@ -336,6 +336,7 @@ impl<'a> Explorer<'a> {
             awaits_deadlocks: true,
             reuses_histories: true,
             controls_timers: false,
+            late_starts: Vec::new(),
             seeds: Vec::new(),
             sends_sole_requests: true,
         };

@@ -81,7 +81,7 @@ use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions,
 };
-pub use rowlock_model::program::{Supervision, VirtualTime};
+pub use rowlock_model::program::Supervision;
 pub use rowlock_reports::check::CaseReport;
 pub use rowlock_scenarios::files::allow_outside_files;
 pub use rowlock_scenarios::scenario::{

@@ -16,11 +16,13 @@ pub enum Origin {
 fn flag_phrase(setting: Setting) -> &'static str {
     match setting {
         Setting::IdleAfter => "use `--idle-after`",
-        Setting::FullVirtualTime => "add `--virtual-time full`",
-        Setting::OneClockAdvance => "add `--clock 1`",
+        Setting::DelayBound => "`--delays`",
+        Setting::MaxDelay => "`--max-delay`",
         Setting::NoContention => "make sure that `--setup` creates the rows that they compete for",
-        Setting::SleepBound => "`--sleeps`",
-        Setting::ClockBound => "`--clock`",
+        // These concern the steps of a file.
+        Setting::OneClockAdvance | Setting::SleepBound | Setting::ClockBound => {
+            setting.file_phrase()
+        }
         Setting::AllowService => "add `--allow-service ADDRESS`",
         Setting::IgnoreService => "add `--ignore-service ADDRESS`",
         Setting::IgnoreColumn => "add `--ignore TABLE` or `--ignore TABLE.COLUMN`",

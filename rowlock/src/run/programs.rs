@@ -132,7 +132,6 @@ fn clients(case: &Case, options: &ExploreOptions) -> impl Iterator<Item = Client
         })
 }
 
-/// Runs the setup command, and returns the times that its statements may have read.
 fn run_setup_command(
     path: &str,
     line: &Launch,

@@ -119,7 +119,6 @@ pub(super) fn external(
         reader.problem(may_fail_span, "`may_fail` requires a `command`");
     }
     for key in [
-        "virtual_time",
         "allow_network",
         "allow_services",
         "ignore_services",
@@ -129,9 +128,14 @@ pub(super) fn external(
             reader.problem(table.key_span(key), format!("`{key}` requires a `command`"));
         }
     }
+    if table.has("virtual_time") {
+        let message = "`virtual_time` has been removed, because the clocks of a program always \
+                       follow the server's; for a smaller search, set `bounds = { delays = 0 }`";
+        reader.problem(table.key_span("virtual_time"), message);
+        table.ignore(&["virtual_time"]);
+    }
     let default = Supervision::default();
     let supervision = Supervision {
-        virtual_time: (table.parse_value(reader, "virtual_time")).unwrap_or(default.virtual_time),
         allows_network: table.boolean(reader, "allow_network").unwrap_or(false),
         idle_after: (table.duration(reader, "idle_after")).unwrap_or(default.idle_after),
     };

@@ -145,6 +145,10 @@ struct Bounds {
     sleeps: Option<Bound>,
     /// The number of times per run that a statement may be preempted. The default is 2.
     preemptions: Option<Bound>,
+    /// The number of delays of programs per run. By default 1, and more while that is cheap.
+    delays: Option<Bound>,
+    /// The longest pause of a program, such as `"20s"`. The default is one hour.
+    max_delay: Option<String>,
 }
 
 #[derive(JsonSchema)]
@@ -175,8 +179,6 @@ struct Process {
     command: Option<Vec<String>>,
     /// With `command`: whether an unsuccessful exit is accepted.
     may_fail: Option<bool>,
-    /// With `command`: `"off"`, `"timers"`, `"wall-clock"` (the default) or `"full"`.
-    virtual_time: Option<String>,
     /// With `command`: whether the program may connect to addresses other than Rowlock's.
     allow_network: Option<bool>,
     /// With `command`: the services that the program may use, each as `HOST:PORT` or a URL.

@@ -247,6 +247,7 @@ fn case(
         Vec::new()
     };
     check_external(&table, &processes, setup_command.is_some(), reader);
+    check_time_bounds(&table, &bounds, &processes, reader);
     let pinned = if processes_are_valid {
         pinned_schedules(&mut table, context, declared, &processes, reader)
     } else {
@@ -354,6 +355,10 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, Vec<Text>) {
             *field = value as u32;
         }
     }
+    bounds.delays = (table.integer(reader, "delays", 0..=1000)).map(|delays| delays as u32);
+    if let Some(duration) = table.duration(reader, "max_delay") {
+        bounds.max_delay_ms = duration.as_millis() as u64;
+    }
     let span = table.key_span("crash_only");
     let crash_only = table.texts(reader, "crash_only");
     if crash_only
@@ -365,6 +370,32 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, Vec<Text>) {
     }
     table.finish(reader);
     (bounds, crash_only.unwrap_or_default())
+}
+
+/// Rejects the bounds on time that apply to none of the processes.
+fn check_time_bounds(
+    table: &Table<'_>,
+    bounds: &Bounds,
+    processes: &[Process],
+    reader: &mut Reader,
+) {
+    let is_program = |process: &Process| matches!(process.body, Body::External(_));
+    let default = Bounds::default();
+    let message = if !processes.iter().any(is_program) {
+        (bounds.delays.is_some() || bounds.max_delay_ms != default.max_delay_ms).then_some(
+            "`delays` and `max_delay` require a process with a `command`; for steps, use `clock` \
+             and `sleeps`",
+        )
+    } else {
+        let has_step_bounds = bounds.clock != default.clock || bounds.sleeps != default.sleeps;
+        (has_step_bounds && processes.iter().all(is_program)).then_some(
+            "`clock` and `sleeps` apply only to steps; for a `command`, time passes by default, \
+             within `delays` and `max_delay`",
+        )
+    };
+    if let Some(message) = message.filter(|_| !processes.is_empty()) {
+        reader.problem(table.key_span("bounds"), message);
+    }
 }
 
 /// Rejects what cannot work with external programs, whose steps have no names.

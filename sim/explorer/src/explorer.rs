@@ -11,7 +11,6 @@ use rowlock_engine::database::{Abstraction, BoxedEngine, Engine, MemoMode, State
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::inconclusive::IncompleteReason;
-use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::{PlanChoice, PlanCoverage, PlanMode};
 use rowlock_model::schedule::{Choice, Granularity, Schedule};
 use rowlock_model::scope::Scope;
@@ -20,7 +19,7 @@ use rowlock_model::{Dialect, Guarantee, Isolation};
 
 use crate::error::ExploreError;
 use crate::memo::Memoized;
-use crate::program::{Cutoff, ExternalProgram, ProcessResult, ProcessSpec, StepResult, Worker};
+use crate::program::{ExternalProgram, ProcessResult, ProcessSpec, StepResult, Worker};
 use crate::property::check::PropertyChecker;
 use crate::property::dependency_graph::History;
 use crate::property::monitor::{
@@ -31,6 +30,8 @@ use crate::reduction::abstraction::{StateAbstraction, usage_options};
 use crate::reduction::reduce::{InjectedBug, Reducer, Reductions};
 use crate::reduction::symmetry::Symmetry;
 use crate::search::dfs::{OnProgress, Search, SearchResult, StopCondition};
+use crate::search::levels::MINIMIZE_RUNS;
+use crate::search::modes::MINIMIZE_STATES_MAX;
 use crate::search::parallel::{Parallelism, Spawner};
 use crate::search::plan_share::PlanShare;
 use crate::search::random::Random;
@@ -508,7 +509,8 @@ impl Explorer {
             outcome_query: None,
         };
         checks.prepare(&mut self.db);
-        if self.bounds.clock > 0 || self.reductions.needs_usage() {
+        let needs_deadlines = self.bounds.clock > 0 || scope.has_programs;
+        if needs_deadlines || self.reductions.needs_usage() {
             self.db
                 .track_usage(usage_options(self.reductions, &self.specs));
         }
@@ -542,7 +544,7 @@ impl Explorer {
                 global.use_plans(&[]);
             }
             global.config.property_queries = checks.properties.iter().map(|p| p.query).collect();
-            if self.bounds.clock > 0 {
+            if needs_deadlines {
                 checks.learn_deadlines(&mut global.db);
             }
             global.config.initial_writes = global.write_count();
@@ -653,6 +655,7 @@ impl Explorer {
             deployment: None,
             has_programs: self.specs.iter().any(|spec| spec.external.is_some()),
             has_virtual_time: programs.peek().is_some() && programs.all(|p| p.has_virtual_time()),
+            delays: None,
             idle_after_ms: None,
             seeds: None,
             ignored_services: Vec::new(),
@@ -705,7 +708,7 @@ impl ActiveExploration {
         }
     }
 
-    fn programs(&self) -> impl Iterator<Item = &dyn ExternalProgram> {
+    pub(crate) fn programs(&self) -> impl Iterator<Item = &dyn ExternalProgram> {
         self.specs
             .iter()
             .filter_map(|spec| spec.external.as_deref())
@@ -715,28 +718,7 @@ impl ActiveExploration {
         self.programs().map(ExternalProgram::runs).sum()
     }
 
-    /// Explains why the search is incomplete if a program stopped polling before a lease expired.
-    /// With a clock budget, the expiry is also explored while the program still polls.
-    fn missed_deadline(&self) -> Option<Cutoff> {
-        let idle =
-            (self.global.learned.missed_deadlines().iter()).find_map(|(process, micros)| {
-                let actor = &self.global.config.actors[*process];
-                // A program that only listens has no timer to miss.
-                let idle_after_ms = self.specs[actor.trie].external.as_ref()?.idle_after_ms()?;
-                (micros.unsigned_abs() / 1_000 > idle_after_ms).then_some(actor)
-            })?;
-        (self.bounds.clock == 0).then(|| {
-            let reason = format!(
-                "`{}` had stopped polling while another process slept past a possible deadline",
-                idle.name
-            );
-            let advice = Note::hint("")
-                .setting(Setting::IdleAfter, " to exceed the longest lease, or ")
-                .setting(Setting::OneClockAdvance, "");
-            Cutoff::new(&reason).notes([advice])
-        })
-    }
-
+    /// Assembles the result. A program that was cut off makes it incomplete, unless it is conclusive.
     pub(crate) fn exploration(&self, mut verdict: Verdict, counts: Counts) -> Exploration {
         // A process that was cut off never finishes, which is no evidence against liveness.
         let is_conclusive = match &verdict {
@@ -745,7 +727,7 @@ impl ActiveExploration {
             _ => false,
         };
         let cutoff = self.programs().find_map(ExternalProgram::cutoff);
-        let notes = match cutoff.or_else(|| self.missed_deadline()) {
+        let notes = match cutoff {
             Some(cutoff) if !is_conclusive => {
                 verdict = Verdict::Incomplete(IncompleteReason::Program(cutoff.reason));
                 cutoff.notes
@@ -758,7 +740,9 @@ impl ActiveExploration {
             bounds: self.bounds.clone(),
             counts,
             scope: Scope {
-                idle_after_ms: self.programs().filter_map(|p| p.idle_after_ms()).min(),
+                idle_after_ms: (self.programs().filter(|p| p.has_idled()))
+                    .map(|p| p.idle_after().as_millis() as u64)
+                    .min(),
                 seeds: self.programs().filter_map(ExternalProgram::seeds).max(),
                 ..self.scope.clone()
             },
@@ -773,6 +757,7 @@ impl ActiveExploration {
         progress: &mut OnProgress<'_>,
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {
+        let refusals = self.refusals();
         let reducer = self.reducer(self.reductions, self.injected_bug);
         let reduced = reducer.is_some();
         // Skip the state graph, which is needed only for detailed statistics and counterexamples.
@@ -781,24 +766,15 @@ impl ActiveExploration {
             true => StopCondition::AnyViolation,
             false => StopCondition::SmallViolation,
         };
-        let mut found = self.search_with_threads(limits, until, reducer, progress)?;
+        let found = self.search_with_threads(limits, until, reducer, progress)?;
         self.global.db.set_clock_abstraction(Abstraction::Exact);
         if quick && !found.violations.is_empty() {
-            // The reductions may have pruned the smallest counterexample, so search again without
-            // them.
-            self.global.counters = Counters::default();
-            self.global.db.set_row_order(Abstraction::Exact);
-            let witness = std::mem::take(&mut found.witness);
-            let until = StopCondition::SmallViolation;
-            let search = Search::new(&mut self.global, &mut self.checks, limits, until, None);
-            found = search.run(progress)?;
-            if found.violations.is_empty() {
-                return self.conclude_witness(witness, &found);
-            }
+            let minimize = |run: &mut Self| run.minimize(found, limits, progress);
+            return self.with_more_runs(MINIMIZE_RUNS, minimize).0;
         }
         let complete =
             found.violations.is_empty() && found.unsupported.is_none() && found.stopped.is_none();
-        let liveness = match complete {
+        let liveness = match complete && self.refusals() == refusals {
             true => self.check_liveness(limits, progress)?,
             false => None,
         };
@@ -827,6 +803,8 @@ impl ActiveExploration {
         // nothing to merge.
         let may_advance = self.bounds.clock > 0 || self.bounds.sleeps > 0;
         reductions.relative_times &= may_advance && !self.global.is_tracing();
+        // The timers of programs are absolute times.
+        reductions.relative_times &= !self.global.config.has_programs;
         if reductions.relative_times {
             self.global
                 .db
@@ -849,13 +827,28 @@ impl ActiveExploration {
         applies.then(|| Reducer::new(reductions, injected_bug, symmetry, abstraction))
     }
 
-    /// Reports a violation whose smallest counterexample was not found within the limits.
-    fn conclude_witness(
+    /// Concludes a search that has found a violation. The reductions may have pruned the smallest
+    /// counterexample, so this searches again without them, or else shrinks the one that is known.
+    fn minimize(
         &mut self,
-        witness: Vec<Choice>,
-        found: &SearchResult,
+        first: SearchResult,
+        limits: &Limits,
+        progress: &mut OnProgress<'_>,
     ) -> Result<DetailedExploration, ExploreError> {
-        let verdict = self.shrunk_verdict(witness)?;
+        self.global.counters = Counters::default();
+        self.global.db.set_row_order(Abstraction::Exact);
+        let mut limits = limits.clone();
+        // Polling multiplies the states that only the reductions merge.
+        if self.programs().any(ExternalProgram::has_idled) {
+            limits.states = limits.states.min(MINIMIZE_STATES_MAX);
+        }
+        let until = StopCondition::SmallViolation;
+        let search = Search::new(&mut self.global, &mut self.checks, &limits, until, None);
+        let found = search.run(progress)?;
+        if !found.violations.is_empty() {
+            return self.conclude_search(found, false);
+        }
+        let verdict = self.shrunk_verdict(first.witness)?;
         let mut counts = self.counts();
         counts.states = found.states;
         counts.transitions = found.transitions;

@@ -63,6 +63,7 @@ pub use property::monitor::{
 pub use recorder::Recorder;
 pub use reduction::reduce::Reductions;
 pub use search::dfs::{OnProgress, Progress};
+pub use search::levels::LongestPause;
 pub use search::parallel::Spawner;
 pub use search::plan_share::{PlanLog, PlanShare};
 pub use search::random::Random;

@@ -151,9 +151,24 @@ pub trait ExternalProgram {
     /// Returns whether its timers are explored.
     fn has_virtual_time(&self) -> bool;
 
-    /// Returns the time after which it was taken to be finished in some run, in milliseconds,
-    /// because it only repeated itself.
-    fn idle_after_ms(&self) -> Option<u64>;
+    /// Returns the time after which it is taken to be finished if it only repeats itself.
+    fn idle_after(&self) -> std::time::Duration;
+
+    /// Returns whether that has happened in some run.
+    fn has_idled(&self) -> bool;
+
+    /// Returns whether it has sent a time of its clock, or has read its clock on receiving one.
+    fn uses_times(&self) -> bool;
+
+    /// Lets it be started only until [`runs`](Self::runs) reaches this number, and returns the
+    /// previous limit. A history that needs another run is cut off, but not remembered as such.
+    fn limit_runs(&self, limit: u64) -> u64;
+
+    /// Returns how often that limit has cut off a history.
+    fn refusals(&self) -> u64;
+
+    /// Describes the steps at which most of its histories branch, for a search that has stopped.
+    fn branch_notes(&self) -> Vec<Note>;
 
     /// Returns the largest number of seeds that an instance was run with, if it depends on them.
     fn seeds(&self) -> Option<u32>;

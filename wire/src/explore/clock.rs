@@ -4,16 +4,12 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use rowlock_model::program::START_FRACTION;
 use rowlock_model::value::civil;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Outcome, Value};
 
 use super::tokens::{SECOND, Token, rewrite_text, uuid_version};
-
-/// The fraction of a second at which the clock starts, in microseconds. The clock ticks in
-/// microseconds and programs add round offsets, so the fraction marks a timestamp as derived from
-/// the clock.
-pub(super) const START_FRACTION: i64 = 17_000;
 
 /// The distance from a multiple of 50 ms up to which a timestamp counts as derived from the clock.
 const TICKS_MAX: i64 = 10_000;

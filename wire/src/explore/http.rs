@@ -14,7 +14,6 @@ use rowlock_model::http::Response;
 use rowlock_model::note::Note;
 
 use super::recording::{Recording, Step};
-use super::supervision;
 use super::symbols::Bindings;
 use super::tokens::Tokens;
 
@@ -79,8 +78,6 @@ fn outcomes(recording: &Recording) -> BTreeMap<&str, BTreeMap<Option<u16>, &Resp
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let describe = |status: &Option<u16>| status.map_or("nothing".to_owned(), |s| s.to_string());
     let outcomes = outcomes(recording);
-    let timers = (supervision::has_timers(recording) && !outcomes.is_empty())
-        .then(|| format!("`{name}` saw no timer fire between its requests or after them"));
     // Changes cannot be attributed to one of several requests.
     let has_effect = outcomes.len() == 1 && recording.has_changed_rows_for_request();
     let is_handled = |response: &&Response| {
@@ -92,8 +89,7 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
         let statuses = statuses.join(" or ");
         format!("`{name}` responded to {request} with {statuses}")
     });
-    let notes = notes.map(Note::coverage);
-    notes.chain(timers.map(Note::assumption)).collect()
+    notes.map(Note::coverage).collect()
 }
 
 /// Explains why a finished search of a server shows nothing, if its requests did not reach the code

@@ -258,9 +258,28 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().has_virtual_time()
     }
 
-    fn idle_after_ms(&self) -> Option<u64> {
-        let recording = self.recording.borrow();
-        (recording.has_idled).then(|| recording.supervision.idle_after.as_millis() as u64)
+    fn idle_after(&self) -> Duration {
+        self.recording.borrow().supervision.idle_after
+    }
+
+    fn has_idled(&self) -> bool {
+        self.recording.borrow().has_idled
+    }
+
+    fn uses_times(&self) -> bool {
+        self.recording.borrow().uses_times()
+    }
+
+    fn limit_runs(&self, limit: u64) -> u64 {
+        std::mem::replace(&mut self.recording.borrow_mut().runs_max, limit)
+    }
+
+    fn refusals(&self) -> u64 {
+        self.recording.borrow().refusals
+    }
+
+    fn branch_notes(&self) -> Vec<Note> {
+        self.recording.borrow().branch_notes()
     }
 
     fn seeds(&self) -> Option<u32> {

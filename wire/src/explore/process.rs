@@ -7,13 +7,12 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_explorer::runtime::{SimHost, SimSession};
+use rowlock_explorer::runtime::{Novelty, SimHost, SimSession};
 use rowlock_explorer::{ProcessResult, Worker};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
@@ -26,6 +25,9 @@ use super::recording::{Input, Recording, Step};
 use super::symbols::{Bindings, Symbol};
 use super::tokens::{SECOND, Token, Tokens};
 use super::{http, listens, waiting};
+
+/// The shortest wait for a reply after which a program may give up, in microseconds.
+const SHORTEST_TIMEOUT: i64 = SECOND;
 
 /// The reason why a program failed, if it did.
 pub(super) struct Ended(Option<String>);
@@ -43,7 +45,7 @@ enum Arrival {
     /// The waiting call at this position is made.
     Call(usize),
     Notification((usize, Arc<ClientReply>)),
-    /// A sleep that began this many microseconds ago is over.
+    /// A sleep that began at this time is over.
     Timer(i64),
 }
 
@@ -57,23 +59,35 @@ pub(super) async fn act(
     let host = &worker.host;
     let mut in_flight = FuturesUnordered::new();
     let mut bindings = Bindings::default();
-    // The requests that are not in flight yet, and the session that got the last reply.
-    let (mut held, mut last) = (BTreeMap::new(), 0);
     let mut calls = Calls::default();
     let mut listening = BTreeSet::new();
     // Its output and the errors that it has got tell whether an exit is deliberate.
     let (mut printed, mut errors) = (String::new(), Vec::new());
+    // The sessions whose outstanding request belongs to a step that was new.
+    let mut new = BTreeSet::new();
+    let (is_server, mut is_excused) = (recording.borrow().is_server(), false);
     let has_virtual_time = recording.borrow().has_virtual_time();
-    let mut node = waiting::start(recording, host).await;
+    let (mut next, start) = waiting::start(recording, host).await;
+    let mut time = start;
     loop {
-        let step = recording.borrow().step(node);
-        let Some(step) = step else {
-            // The process stays where it is, so the explorer treats the run as truncated.
-            host.sleep(Duration::MAX).await;
-            unreachable!("the clock never advances that far");
+        let step = next.and_then(|node| Some((node, recording.borrow().step(node)?)));
+        let Some((node, step)) = step else {
+            return waiting::cut_off(host).await;
         };
-        let is_polling = step.repetition.is_polling();
-        host.set_repeating(is_polling);
+        time += step.behavior.waking.micros();
+        let is_new = is_server || step.repetition.is_new;
+        new.extend(
+            step.behavior
+                .requests
+                .iter()
+                .filter(|_| is_new)
+                .map(|(at, _)| *at),
+        );
+        host.set_novelty(match is_new || !new.is_empty() {
+            true => Novelty::New,
+            false if step.repetition.is_polling() => Novelty::Repeating,
+            false => Novelty::Familiar,
+        });
         bind_symbols(&step, &mut bindings, host).await;
         http::report(host, &step.behavior.responses, &bindings);
         let output = Arc::<str>::from(step.behavior.output.as_str());
@@ -90,23 +104,15 @@ pub(super) async fn act(
             host.answer(Answer::of_exit(exit.status(), &printed, &errors));
             // The explorer looks for leaked locks before it closes these.
             idle.into_values().for_each(SimSession::leave_open);
-            return Ended(exit.failure().filter(|_| !may_fail));
+            return Ended(exit.failure().filter(|_| !may_fail && !is_excused));
         }
         if !calls.add(&step.behavior.calls, &bindings, recording, host) {
-            host.sleep(Duration::MAX).await;
+            return waiting::cut_off(host).await;
         }
         for (at, request) in &step.behavior.requests {
             let request = request.map_tokens(&mut |token| bindings.value_of(token));
             listening.extend((has_virtual_time && listens(&request)).then_some(*at));
-            held.insert(*at, request);
-        }
-        // Each order of the replies is a history of its own, in every round of polls. So a program
-        // that repeats itself gets one reply at a time, and finishes a transaction first.
-        while (!is_polling || in_flight.is_empty())
-            && let Some((at, request)) = (is_polling.then(|| held.remove_entry(&last)).flatten())
-                .or_else(|| held.pop_first())
-        {
-            in_flight.push(send(host, at, idle.remove(&at), request));
+            in_flight.push(send(host, *at, idle.remove(at), request));
         }
         let awaits_reply = !in_flight.is_empty() || calls.is_waiting();
         let reply = async {
@@ -121,28 +127,46 @@ pub(super) async fn act(
         if has_virtual_time {
             let listeners = listening.iter().filter_map(|at| Some((*at, idle.get(at)?)));
             let notification = waiting::notification(listeners).map(Arrival::Notification);
-            let timer = waiting::timer(recording, host, node, awaits_reply).map(Arrival::Timer);
-            waits.extend([notification.boxed_local(), timer.boxed_local()]);
+            let timer = waiting::timer(recording, host, (node, &step), time, awaits_reply);
+            waits.extend([
+                notification.boxed_local(),
+                timer.map(Arrival::Timer).boxed_local(),
+            ]);
         }
         let arrival = select_all(waits).await.0;
         let symbolic = |reply: &ClientReply| reply.map_tokens(&mut |t| bindings.placeholder_of(t));
-        let (input, micros_ago) = match arrival {
+        let (since, now) = (time, host.peek_coarse_time());
+        time = now;
+        // Exiting because of a timeout or an injected fault is like a crash.
+        if let Some(wait) = step.behavior.next_timer.filter(|_| awaits_reply) {
+            host.observe_coarse_time();
+            is_excused |= now - since >= wait.max(SHORTEST_TIMEOUT);
+        }
+        let input = match arrival {
             Arrival::Reply((at, session, reply)) => {
                 idle.insert(at, session);
-                last = at;
-                // Exiting because of an injected fault is like a crash.
+                new.remove(&at);
                 let error = reply.response.error();
                 may_fail |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
-                errors.extend(error.map(|error| Arc::clone(&error.message)));
+                if let Some(error) = error {
+                    is_excused = error.class == ErrorClass::Contention && {
+                        host.observe_coarse_time();
+                        now - start >= SHORTEST_TIMEOUT
+                    };
+                    errors.push(Arc::clone(&error.message));
+                }
                 let reply = recording.borrow_mut().round_durations(node, at, reply);
-                (Input::Reply(at, symbolic(&reply)), 0)
+                Input::Reply(at, symbolic(&reply))
             }
-            Arrival::Call(at) => (calls.complete(at, host), 0),
-            Arrival::Request(title) => (Input::Request(title), 0),
-            Arrival::Notification((at, reply)) => (Input::Notification(at, symbolic(&reply)), 0),
-            Arrival::Timer(micros) => (Input::Timer, micros),
+            Arrival::Call(at) => calls.complete(at, host),
+            Arrival::Request(title) => Input::Request(title),
+            Arrival::Notification((at, reply)) => Input::Notification(at, symbolic(&reply)),
+            Arrival::Timer(since) => {
+                time = since;
+                Input::Timer
+            }
         };
-        node = waiting::follow(recording, host, (node, input), micros_ago);
+        next = waiting::follow(recording, host, (node, input), time);
     }
 }
 

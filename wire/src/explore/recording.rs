@@ -6,8 +6,9 @@
 //!
 //! The runs of a supervised pair have different seeds and slightly different clocks. Where they
 //! differ in more than symbols can express, the trie branches by instance; see [`Sharing`]. Where
-//! the program reads its wall clock, it branches by the time.
+//! the program reads a clock or has a timer, it branches by the time.
 
+mod branches;
 mod measurements;
 mod pair;
 mod repetition;
@@ -23,7 +24,7 @@ use std::time::{Duration, Instant};
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_explorer::Cutoff;
 use rowlock_model::Value;
-use rowlock_model::program::{Supervision, VirtualTime};
+use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program};
 
 use self::measurements::Measurements;
@@ -85,6 +86,17 @@ pub(super) struct Step {
     actions: Vec<Action>,
 }
 
+impl Step {
+    /// Returns whether the step, or the length of the sleep after it, may depend on the time.
+    fn uses_time(&self) -> bool {
+        let behavior = &self.behavior;
+        behavior.has_read_clock
+            || behavior.has_read_monotonic_clock
+            || behavior.next_timer.is_some()
+            || !self.readings.is_empty()
+    }
+}
+
 /// A reading of the clock by the program.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reading {
@@ -121,7 +133,8 @@ struct Node {
     split: HashMap<Input, u64>,
     /// The number of the seed of the second run, if the node is shared.
     companion: u64,
-    /// The time that the program was given with the input.
+    /// The time that the program is given with the input. If the step does not depend on it, that is
+    /// the time of the step before.
     time: i64,
     depends_on_time: bool,
     sharing: Sharing,
@@ -141,10 +154,14 @@ pub(super) struct Recording {
     suspended: VecDeque<(NodeId, [Run; 2])>,
     /// The number of times that the program was started.
     pub(super) runs: u64,
+    /// The number of runs from which no new pair is started, and how often that has been refused.
+    pub(super) runs_max: u64,
+    pub(super) refusals: u64,
+    /// Whether a history was cut off because the program canceled a statement that took long.
+    pub(super) has_timed_out: bool,
     /// The first reason why a history was not followed.
     pub(super) cutoff: Option<Cutoff>,
     pub(super) denials: Denials,
-    /// The settings in effect. Virtual time is off if the program does not support it.
     pub(super) supervision: Supervision,
     /// Whether some history has ended because the program was idle for `idle_after`.
     pub(super) has_idled: bool,
@@ -166,11 +183,8 @@ impl Recording {
         program: Program,
         greeting: Greeting,
         limits: ProgramLimits,
-        mut supervision: Supervision,
+        supervision: Supervision,
     ) -> Recording {
-        if supervision.virtual_time != VirtualTime::Off && !program.supports_virtual_time() {
-            supervision.virtual_time = VirtualTime::Off;
-        }
         let root = Node {
             step: Some(Rc::default()),
             ..Node::default()
@@ -184,6 +198,9 @@ impl Recording {
             nodes: vec![root],
             suspended: VecDeque::new(),
             runs: 0,
+            runs_max: u64::MAX,
+            refusals: 0,
+            has_timed_out: false,
             cutoff: None,
             denials: Denials::default(),
             supervision,
@@ -207,8 +224,12 @@ impl Recording {
         self.nodes.iter().filter_map(|node| node.step.as_deref())
     }
 
+    pub(super) fn is_server(&self) -> bool {
+        self.program.is_server()
+    }
+
     pub(super) fn has_virtual_time(&self) -> bool {
-        self.supervision.virtual_time != VirtualTime::Off
+        self.program.supports_virtual_time()
     }
 
     /// Returns whether some history has this kind of sharing.
@@ -223,14 +244,14 @@ impl Recording {
 
     /// Returns the node that follows an input at `time`, running the program if it is new.
     /// `instance` is given the name of the program and returns the number of the instance's seed. It
-    /// is called only if the node depends on that.
+    /// is called only if the node depends on that. Returns `None` if the limit on runs is in the way.
     pub(super) fn child(
         &mut self,
         node: NodeId,
         input: Input,
         time: i64,
         instance: &dyn Fn(&str) -> u64,
-    ) -> NodeId {
+    ) -> Option<NodeId> {
         let parent = &self.nodes[node];
         let is_timed = parent.timed.contains(&input);
         let mut edge = (input, is_timed.then_some(time), None);
@@ -240,18 +261,19 @@ impl Recording {
         let owner = (is_split || has_chosen).then(|| instance(&self.name));
         edge.2 = owner;
         if let Some(child) = parent.children.get(&edge) {
-            return *child;
+            return Some(*child);
         }
-        let (input, mode) = (edge.0, self.supervision.virtual_time);
-        let given_time = match (mode, &parent.parent) {
-            (VirtualTime::Timers, Some(_)) => {
-                parent.time + self.recorded(node).behavior.waking.micros()
-            }
-            _ => time,
-        };
+        let (input, time_before) = (
+            edge.0,
+            parent.time + self.recorded(node).behavior.waking.micros(),
+        );
         let mut sharing = owner.map_or(parent.sharing, Sharing::Seeded);
         let recorded = loop {
-            let recorded = self.record(node, &input, given_time, sharing);
+            if self.runs >= self.runs_max && self.suspended_at(node, time, sharing).is_none() {
+                self.refusals += 1;
+                return None;
+            }
+            let recorded = self.record(node, &input, time, sharing);
             sharing = match (&recorded, sharing) {
                 (Err(Stop::Differs(..)), Sharing::All) if self.has_virtual_time() => {
                     self.nodes[node].split.insert(input.clone(), self.companion);
@@ -262,16 +284,17 @@ impl Recording {
             };
         };
         let id = self.nodes.len();
-        let step = self.accept(node, &input, recorded);
-        let uses_clock =
-            |step: &Rc<Step>| step.behavior.has_read_clock || !step.readings.is_empty();
-        // All instances start at the same time.
-        let depends_on_time = node != ROOT
-            && match mode {
-                VirtualTime::Off | VirtualTime::Timers => false,
-                VirtualTime::WallClock => is_timed || step.as_ref().is_some_and(uses_clock),
-                VirtualTime::Full => true,
-            };
+        // A client's timeout is a fault, and not a reason to doubt the rest of the search.
+        let is_timeout = matches!(recorded, Err(Stop::Cancels))
+            && self.has_virtual_time()
+            && (input == Input::Timer || time > time_before);
+        self.has_timed_out |= is_timeout;
+        let step = (!is_timeout).then(|| self.accept(node, &input, recorded));
+        let step = step.flatten();
+        let depends_on_time = self.has_virtual_time()
+            && (is_timed
+                || matches!(input, Input::Start | Input::Timer)
+                || step.as_deref().is_none_or(Step::uses_time));
         let parent = &mut self.nodes[node];
         parent.timed.extend(depends_on_time.then(|| input.clone()));
         (parent.children).insert((input.clone(), depends_on_time.then_some(time), owner), id);
@@ -279,13 +302,26 @@ impl Recording {
             signature: step.as_ref().map_or(0, |step| signature(id, &input, step)),
             parent: Some((node, input)),
             step,
-            time: given_time,
+            time: match depends_on_time || node == ROOT {
+                true => time,
+                false => time_before,
+            },
             depends_on_time,
             sharing,
             companion: self.companion,
             ..Node::default()
         });
-        id
+        Some(id)
+    }
+
+    /// Returns the position of the pair that can continue from a node at `time`, if there is one.
+    fn suspended_at(&self, node: NodeId, time: i64, sharing: Sharing) -> Option<usize> {
+        let is_same = sharing == self.nodes[node].sharing;
+        let is_usable = |(at, pair): &(NodeId, [Run; 2])| *at == node && pair[0].is_not_after(time);
+        self.suspended
+            .iter()
+            .position(is_usable)
+            .filter(|_| is_same)
     }
 
     /// Completes the step of the next node, and keeps its pair for the node's first child.
@@ -339,13 +375,13 @@ impl Recording {
             Sharing::Seeded(number) => (number, LEADS[side]),
             Sharing::Concrete(number) => (number, LEADS[0] + number as i64 % 16 * 2),
         };
-        let clock = VirtualClock::new(self.supervision.virtual_time, time, lead);
+        let clock = VirtualClock::new(time, lead);
         let virtuality = (self.has_virtual_time()).then_some((clock, self.seeds.nth(number)));
         Run::start(
             &self.program,
             &self.greeting,
             virtuality,
-            self.supervision.allows_network,
+            self.supervision,
             self.denials.clone(),
         )
     }
@@ -367,8 +403,7 @@ impl Recording {
         }
         let path = &self.path_to(node)[1..];
         self.check_progress(path)?;
-        let is_same = sharing == self.nodes[node].sharing;
-        let position = (self.suspended.iter()).position(|(at, _)| *at == node && is_same);
+        let position = self.suspended_at(node, time, sharing);
         let suspended = position.and_then(|at| self.suspended.remove(at));
         // A pair whose timeout expired while it was suspended is replaced. That depends on the
         // speed of the machine, so it is left out of the count.
@@ -507,6 +542,8 @@ fn compare(pair: &mut [Run; 2], [first, second]: [Behavior; 2]) -> Result<Step, 
         *call = unify_all(&mut sides, call, other).ok_or_else(differs)?;
     }
     behavior.has_read_clock |= second.has_read_clock;
+    behavior.has_read_monotonic_clock |= second.has_read_monotonic_clock;
+    behavior.next_timer = first.next_timer.into_iter().chain(second.next_timer).min();
     let bindings = &pair[0].bindings;
     let responses = [&first.responses[..], &second.responses];
     behavior.responses = http::merge(responses, [bindings, &pair[1].bindings]);

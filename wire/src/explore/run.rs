@@ -3,6 +3,7 @@
 //! Bytes are sent only while the program is idle, and to one connection at a time. Its behavior
 //! then does not depend on how fast Rowlock or the program runs.
 
+mod deferred;
 mod timers;
 
 use std::collections::BTreeMap;
@@ -13,11 +14,13 @@ use std::time::{Duration, Instant};
 use regex::{Captures, Regex};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_model::http::Response;
+use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
 use rowlock_program::{
     Activity, Call, ConnectionId, Environment, Exit, Instance, Program, ProgramError,
 };
 
+use self::deferred::Deferred;
 pub(super) use self::timers::Waking;
 use super::calls::{Exchange, RecordedCall};
 use super::clock::real_time_micros;
@@ -58,17 +61,20 @@ pub(super) struct Behavior {
     pub(super) arrivals: Vec<Arc<str>>,
     /// Whether an HTTP request has arrived, in this step or an earlier one.
     pub(super) has_received_request: bool,
-    /// Whether the program is an HTTP server that listens and has no request in progress.
+    /// Whether the program is an HTTP server that waits for a request and has none in progress.
     pub(super) is_between_requests: bool,
-    /// Whether it has more HTTP requests in progress than statements outstanding, so that a handler
-    /// waits for something else than the database.
-    pub(super) has_paused_handler: bool,
+    /// Whether it is a server that is stopped although a timer has more work for it.
+    pub(super) drops_work: bool,
     pub(super) output: String,
     /// The lines that the program reported.
     pub(super) events: Vec<Arc<str>>,
     pub(super) waking: Waking,
     /// Whether it read its virtual wall clock.
     pub(super) has_read_clock: bool,
+    /// Whether it read its virtual monotonic clock.
+    pub(super) has_read_monotonic_clock: bool,
+    /// The time until its first timer, in microseconds. That timer may have no effect.
+    pub(super) next_timer: Option<i64>,
     /// How long the program was idle without waiting for the database.
     pub(super) slept: Duration,
 }
@@ -114,6 +120,9 @@ pub(super) struct Run {
     /// `None` if the program has the real clocks.
     clock: Option<VirtualClock>,
     has_read_clock: bool,
+    /// How long its timers may have no effect before it counts as idle.
+    idle_after: Duration,
+    deferred: Deferred,
     active_since: i64,
     /// The periods in which the program could run, in microseconds since 1970.
     pub(super) active: Vec<RangeInclusive<i64>>,
@@ -132,7 +141,7 @@ impl Run {
         program: &Program,
         greeting: &Greeting,
         virtuality: Option<(VirtualClock, u64)>,
-        allows_network: bool,
+        supervision: Supervision,
         denials: Denials,
     ) -> Result<Run, Stop> {
         let environment = virtuality.as_ref().map(|(clock, seed)| Environment {
@@ -142,7 +151,7 @@ impl Run {
         });
         let active_since = real_time_micros();
         Ok(Run {
-            instance: program.start_supervised(environment, allows_network)?,
+            instance: program.start_supervised(environment, supervision.allows_network)?,
             greeting: greeting.clone(),
             denials,
             known_denials: 0,
@@ -161,6 +170,8 @@ impl Run {
             listens: false,
             clock: virtuality.map(|(clock, _)| clock),
             has_read_clock: false,
+            idle_after: supervision.idle_after,
+            deferred: Deferred::default(),
             active_since,
             active: Vec::new(),
             bindings: Bindings::default(),
@@ -207,7 +218,8 @@ impl Run {
     /// Lets the program run until it waits for the database or a virtual timer, or has exited.
     pub(super) fn settle(&mut self, limits: &ProgramLimits) -> Result<Behavior, Stop> {
         let slept = self.wait_until_idle(limits)?;
-        Ok(self.take_behavior(slept))
+        let behavior = self.take_behavior(slept);
+        self.look_ahead(behavior, limits)
     }
 
     /// Returns how long the program hung or slept in real time on the way.
@@ -311,11 +323,9 @@ impl Run {
         })
     }
 
-    /// Stops an idle HTTP server once it has responded and has no statement outstanding, since some
-    /// frameworks commit after the response. Returns whether it did.
+    /// Stops an idle HTTP server that has finished and has no timer. Returns whether it did.
     fn stop_finished_server(&mut self) -> bool {
-        let has_responded = (self.instance.server_state()).is_some_and(|s| s.has_responded());
-        let stops = has_responded && self.exit.is_none() && !self.awaits_reply();
+        let stops = self.is_finished_server() && self.next_timer().is_none();
         if stops {
             self.instance.stop_server();
             self.is_stopped = true;
@@ -419,7 +429,6 @@ impl Run {
         closed.sort_unstable();
         self.responses.sort();
         let server = self.instance.server_state().unwrap_or_default();
-        let outstanding = self.links.values().filter(|link| link.awaits_reply).count();
         let all_output = self.instance.output();
         let output = all_output.get(self.printed..).unwrap_or_default();
         self.printed = all_output.len();
@@ -431,12 +440,14 @@ impl Run {
             responses: std::mem::take(&mut self.responses),
             arrivals: self.arrivals(),
             has_received_request: server.sent > 0,
-            is_between_requests: server.is_unoccupied(),
-            has_paused_handler: server.in_progress.len() > outstanding + self.outstanding_calls(),
+            is_between_requests: server.is_unoccupied() && !server.has_responded(),
+            drops_work: false,
             output: hide_port(output, self.instance.endpoint().port),
             events: std::mem::take(&mut self.events),
             waking: Waking::None,
             has_read_clock: std::mem::take(&mut self.has_read_clock),
+            has_read_monotonic_clock: self.take_monotonic_reading(),
+            next_timer: self.next_timer().filter(|_| self.exit.is_none()),
             slept,
         }
     }

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rowlock_explorer::Cutoff;
 use rowlock_model::note::{Note, Setting};
-use rowlock_model::program::VirtualTime;
 use rowlock_program::{Denial, Instance};
 
 use super::recording::{Recording, Sharing};
@@ -87,77 +86,34 @@ fn advise(start: &str, denial: &Denial) -> Note {
     }
 }
 
-/// Returns whether the program has acted on a virtual timer. A timer that is merely set says
-/// nothing, because most runtimes and drivers have some.
-pub(super) fn has_timers(recording: &Recording) -> bool {
-    (recording.steps()).any(|step| step.behavior.waking.micros() > 0)
-}
-
 /// Returns the notes for a verdict without a violation.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let mut notes = Vec::from_iter(recording.denials.note(name));
-    let mode = recording.supervision.virtual_time;
     let note = |text: &str| Note::assumption(format!("`{name}` {text}"));
-    let idle = format!(
-        "was taken to be finished once it had only repeated itself for {:?}, even in the middle \
-         of a job, and no later timer fired; to change that, ",
+    let busy = format!(
+        "was still changing rows, reporting events, sending new values or being notified when it \
+         had only repeated itself for {:?}, and was then taken to be finished; to explore further \
+         rounds, ",
         recording.supervision.idle_after
     );
-    let idle_micros = recording.supervision.idle_after.as_micros();
-    let has_longer_sleep = (recording.steps())
-        .any(|step| u128::from(step.behavior.waking.micros().unsigned_abs()) > idle_micros);
-    let has_polled = recording.steps().any(|step| step.repetition.is_polling());
-    let has_timers = has_timers(recording);
     let assumptions = [
         (
-            recording.has_idled,
-            note(&idle).setting(Setting::IdleAfter, ""),
-        ),
-        (
-            recording.has_idled && has_longer_sleep,
-            note(
-                "has a sleep that is longer than that, so an instance that polls may have stopped \
-                 before another woke up; to explore their race, ",
-            )
-            .setting(Setting::IdleAfter, " above that sleep"),
-        ),
-        (
             recording.has_idled_busy,
+            note(&busy).setting(Setting::IdleAfter, ""),
+        ),
+        (
+            recording.steps().any(|step| step.behavior.drops_work),
             note(
-                "was still changing rows, reporting events, sending new values or being notified \
-                 when it was taken to be finished; the effects of further rounds were not explored",
+                "was stopped with work pending after its last response, once its timers had begun \
+                 to repeat their statements",
             ),
         ),
         (
-            has_polled,
+            recording.has_timed_out,
             note(
-                "got its replies in one order while it repeated itself, and no sleep ended out of \
-                 turn while all processes did so",
+                "canceled a statement that took too long in some runs; what follows that was not \
+                 explored",
             ),
-        ),
-        (
-            has_timers && mode == VirtualTime::Timers,
-            note(
-                "saw time pass only in its own sleeps, and none of its timers fired while it \
-                 awaited a reply; to explore both, ",
-            )
-            .setting(Setting::FullVirtualTime, ""),
-        ),
-        (
-            has_timers && mode == VirtualTime::WallClock,
-            note(
-                "saw monotonic time pass only in sleeps that ran to their end, and no timer fire \
-                 while it awaited a reply; to explore both, ",
-            )
-            .setting(Setting::FullVirtualTime, ""),
-        ),
-        (
-            has_timers && mode == VirtualTime::Full,
-            note(
-                "had timers without a visible effect fire only when it next ran, and others fire \
-                 while it awaited a reply only within ",
-            )
-            .setting(Setting::ClockBound, ""),
         ),
         (
             recording.has_sharing(|sharing| matches!(sharing, Sharing::Concrete(_))),

@@ -7,12 +7,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use rowlock_model::program::VirtualTime;
-
-use super::clock::START_FRACTION;
-
-/// The resolution of the time that a program is given, in microseconds.
-const GRID: i64 = 10_000;
+use rowlock_model::program::TIME_GRID;
 
 /// The step that makes successive readings differ even on a clock that shows milliseconds.
 const MILLISECOND: i64 = 1_000;
@@ -22,21 +17,15 @@ const MILLISECOND: i64 = 1_000;
 /// at which a deadline could fall between them.
 pub(super) const LEADS: [i64; 2] = [13_100, 14_137];
 
-/// Rounds a time of the server down to the grid.
-pub(super) fn coarse_time(micros: i64) -> i64 {
-    micros - (micros - START_FRACTION).rem_euclid(GRID)
-}
-
 /// Rounds the length of a sleep to the grid, in microseconds. Round durations, which may be off by
 /// a little in either direction, are far from the points at which the result changes.
 pub(super) fn coarse_duration(duration: Duration) -> i64 {
-    (duration.as_micros() as i64 + 3_000) / GRID * GRID
+    (duration.as_micros() as i64 + 3_000) / TIME_GRID * TIME_GRID
 }
 
 /// The wall clock of one run.
 #[derive(Debug)]
 pub(super) struct VirtualClock {
-    pub(super) mode: VirtualTime,
     /// The time on the grid at the start, and now.
     pub(super) start: i64,
     pub(super) time: i64,
@@ -49,9 +38,8 @@ pub(super) struct VirtualClock {
 }
 
 impl VirtualClock {
-    pub(super) fn new(mode: VirtualTime, time: i64, lead: i64) -> VirtualClock {
+    pub(super) fn new(time: i64, lead: i64) -> VirtualClock {
         VirtualClock {
-            mode,
             start: time,
             time,
             lead,
@@ -70,9 +58,6 @@ impl VirtualClock {
         self.time = time;
         self.drift = match self.last_reading {
             None => 0,
-            // The server may be further on, so a new reading must not look like an old one plus a
-            // round offset.
-            Some((_, drift)) if self.mode == VirtualTime::Timers => drift + MILLISECOND,
             Some((then, drift)) => (then + drift + MILLISECOND - time).max(0),
         };
         self.largest_drift = self.largest_drift.max(self.drift);
@@ -99,14 +84,14 @@ mod tests {
 
     #[test]
     fn readings_ascend_and_return_to_the_grid() {
-        let mut clock = VirtualClock::new(VirtualTime::WallClock, 0, 100);
+        let mut clock = VirtualClock::new(0, 100);
         let mut read_at = |time| {
             clock.set(time);
             clock.note_reading();
             clock.shown()
         };
-        let readings = [0, 0, 0, GRID].map(&mut read_at);
-        assert_eq!(readings, [100, 1_100, 2_100, GRID + 100]);
+        let readings = [0, 0, 0, TIME_GRID].map(&mut read_at);
+        assert_eq!(readings, [100, 1_100, 2_100, TIME_GRID + 100]);
     }
 
     #[test]

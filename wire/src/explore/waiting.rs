@@ -10,89 +10,100 @@ use futures_util::future::select_all;
 use rowlock_engine::protocol::ClientReply;
 use rowlock_explorer::runtime::{SimHost, SimSession};
 use rowlock_model::Host;
-use rowlock_model::program::{VirtualTime, WAKE_STEP};
+use rowlock_model::program::{TIME_GRID, TIMER_STEP, WAKE_STEP};
 
-use super::recording::{Input, NodeId, ROOT, Recording};
+use super::recording::{Input, NodeId, ROOT, Recording, Step};
 use super::run::Waking;
 use super::seeds::{choose, instance_number};
-use super::virtual_clock::coarse_time;
 
-/// Returns the first node of an instance, after choosing its seed if it has several.
-pub(super) async fn start(recording: &RefCell<Recording>, host: &SimHost) -> NodeId {
-    // All instances start at the same time, whenever they choose.
-    let time = coarse_time(host.peek_now_micros());
+/// Returns the first node of an instance and the time of its start, after choosing its seed if it
+/// has several.
+pub(super) async fn start(recording: &RefCell<Recording>, host: &SimHost) -> (Option<NodeId>, i64) {
+    // The instance starts now, whenever it chooses.
+    let time = host.peek_coarse_time();
+    host.observe_coarse_time();
     let chosen = choose(recording, host).await;
     let number = |name: &str| chosen.unwrap_or_else(|| instance_number(host, name));
-    (recording.borrow_mut()).child(ROOT, Input::Start, time, &number)
+    let node = (recording.borrow_mut()).child(ROOT, Input::Start, time, &number);
+    (node, time)
 }
 
-/// Returns the node that follows an input, which begins `micros_ago` before the current time. Only
-/// a dependency on the time or the instance that the program really has is shown to the explorer.
+/// Returns the node that follows an input at `time`, or `None` if the program may not be run for it.
+/// Only a dependency on the time or the instance that the program really has is shown to the explorer.
 pub(super) fn follow(
     recording: &RefCell<Recording>,
     host: &SimHost,
     (node, input): (NodeId, Input),
-    micros_ago: i64,
-) -> NodeId {
-    let time = coarse_time(host.peek_now_micros()) - micros_ago;
+    time: i64,
+) -> Option<NodeId> {
     let mut recording = recording.borrow_mut();
     let child = recording.child(node, input, time, &|name| instance_number(host, name));
-    if recording.depends_on_time(child) {
-        host.now_micros();
+    if child.is_none_or(|child| recording.depends_on_time(child)) {
+        host.observe_coarse_time();
     }
     child
 }
 
-/// Waits until the program at `node` acts on a timer, and returns how many microseconds ago its
-/// sleep is taken to have begun.
+/// Never returns. The process stays where it is, so the explorer treats the run as truncated.
+pub(super) async fn cut_off<T>(host: &SimHost) -> T {
+    host.sleep(Duration::MAX).await;
+    unreachable!("the clock never advances that far");
+}
+
+/// Waits until the program acts on a timer. It has been at `node`, whose step is `step`, since the
+/// time `since`. Returns the time from which it sleeps: the same, or the present if it wakes up late.
 pub(super) async fn timer(
     recording: &RefCell<Recording>,
     host: &SimHost,
-    node: NodeId,
+    (node, step): (NodeId, &Step),
+    mut since: i64,
     awaits_reply: bool,
 ) -> i64 {
-    let supervision = recording.borrow().supervision;
-    let step = recording.borrow().step(node).unwrap_or_default();
-    let behavior = &step.behavior;
-    // The statement of one HTTP request may wait for a lock that a sleeping one holds.
-    let is_background = awaits_reply && !behavior.has_paused_handler;
-    if behavior.is_between_requests
-        || (is_background && supervision.virtual_time != VirtualTime::Full)
-    {
+    if step.behavior.is_between_requests {
         return pending().await;
     }
-    let slept = step.repetition.slept_micros;
-    let waking = if u128::from(slept.unsigned_abs()) >= supervision.idle_after.as_micros() {
-        Waking::NotSoon
-    } else {
-        let woken = follow(recording, host, (node, Input::Timer), 0);
-        let step = recording.borrow().step(woken);
-        step.map_or(Waking::None, |step| step.behavior.waking)
-    };
-    if waking == Waking::NotSoon && behavior.arrivals.is_empty() {
-        let mut recording = recording.borrow_mut();
-        recording.has_idled = true;
-        recording.has_idled_busy |= step.repetition.is_busy;
-    }
-    match waking {
-        Waking::After(micros) => {
-            let duration = Duration::from_micros(micros.unsigned_abs());
-            let due = coarse_time(host.peek_now_micros()) + micros;
-            host.name_step(WAKE_STEP);
-            match is_background {
-                true => host.background_sleep(duration).await,
-                false => host.sleep(duration).await,
-            }
-            // Below this level, a sleep that ends late is one that began late. Here its deadline
-            // is fixed, so the program finds its timers overdue.
-            let is_overdue = supervision.virtual_time == VirtualTime::Full
-                && coarse_time(host.peek_now_micros()) > due;
-            return if is_overdue { 0 } else { micros };
+    let idle_after = recording.borrow().supervision.idle_after.as_micros() as i64;
+    let has_work = awaits_reply || !step.behavior.arrivals.is_empty();
+    let is_idle = step.repetition.slept_micros >= idle_after;
+    let wait_until = async |name, due, is_optional| {
+        if is_optional {
+            let mut recording = recording.borrow_mut();
+            recording.has_idled = true;
+            recording.has_idled_busy |= step.repetition.is_busy;
         }
-        _ if awaits_reply || !behavior.arrivals.is_empty() => {}
-        // The history was cut off.
-        Waking::None => host.sleep(Duration::MAX).await,
-        Waking::Never | Waking::NotSoon => host.idle().await,
+        host.name_step(name);
+        host.wake_at(due, is_optional).await;
+        host.observe_coarse_time();
+        host.peek_coarse_time()
+    };
+    // Finding out whether a timer has an effect uses up a run. Where something else is likely to
+    // happen first, that is left until the time has come.
+    if let Some(wait) = step.behavior.next_timer.filter(|_| has_work || is_idle) {
+        let due = since + wait.max(TIME_GRID);
+        let now = wait_until(TIMER_STEP, due, is_idle).await;
+        since = if now == due { since } else { now };
+    }
+    let mut is_awake = false;
+    while step.behavior.next_timer.is_some() {
+        let woken = follow(recording, host, (node, Input::Timer), since);
+        let Some(woken) = woken.and_then(|woken| recording.borrow().step(woken)) else {
+            return cut_off(host).await;
+        };
+        let (due, is_optional) = match woken.behavior.waking {
+            Waking::After(0) if is_awake => return since,
+            Waking::After(micros) => (since + micros, is_idle),
+            // It may still have a timer that is due much later.
+            Waking::NotSoon if !has_work => (since + idle_after + TIME_GRID, true),
+            Waking::NotSoon | Waking::Never | Waking::None => break,
+        };
+        let now = wait_until(WAKE_STEP, due, is_optional).await;
+        if now == due && woken.behavior.waking != Waking::NotSoon {
+            return since;
+        }
+        (since, is_awake) = (now, true);
+    }
+    if !has_work {
+        host.idle().await;
     }
     pending().await
 }

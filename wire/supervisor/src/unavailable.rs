@@ -78,6 +78,10 @@ impl Supervisor {
         match self.0 {}
     }
 
+    pub fn take_monotonic_clock_read(&self) -> bool {
+        match self.0 {}
+    }
+
     pub fn next_deadline(&self) -> Option<Duration> {
         match self.0 {}
     }

@@ -130,7 +130,7 @@ impl<'a> Coverage<'a> {
                         let statement = coverage.statement(pending.label.as_ref(), &text);
                         statement.succeeded |= trie.responses(node).next().is_some();
                     }
-                    HostRequest::Connect | HostRequest::Notified(_) => {}
+                    HostRequest::Connect | HostRequest::Notified(_) | HostRequest::Wake(_) => {}
                 }
             }
         }

@@ -7,7 +7,6 @@ use rowlock_model::{DbError, Dialect, ErrorClass};
 
 use super::{Coverage, DeclaredStep, SleepCoverage, StatementCoverage};
 use crate::explorer::ActiveExploration;
-use crate::state::learned::Fact;
 
 /// The SQL functions that read the clock, across all dialects, and the binding that does.
 const CLOCK_READS: [&str; 11] = [
@@ -58,18 +57,18 @@ impl ActiveExploration {
         }
         let bounds = &self.scope.bounds;
         let all = self.coverage();
-        let has_slept = all.iter().any(Coverage::has_slept)
-            || (self.global.config.has_programs && self.global.learned.knows(Fact::Slept));
+        let has_slept = all.iter().any(Coverage::has_slept);
         let mut notes = Vec::new();
         for (coverage, left_asleep) in all.iter().zip(&self.checks.left_asleep) {
             let unexercised = (coverage.error_notes().into_iter())
                 .chain(coverage.skipped_step_notes())
                 .chain(coverage.deadlock_note());
             notes.extend(unexercised.map(Note::coverage));
-            match &coverage.spec.external {
-                Some(program) => notes.extend(program.notes()),
-                None => notes.extend(coverage.uncommitted_note(dialect)),
+            if let Some(program) = &coverage.spec.external {
+                notes.extend(program.notes());
+                continue;
             }
+            notes.extend(coverage.uncommitted_note(dialect));
             notes.extend(coverage.canceled_timer_notes(bounds));
             if *left_asleep && coverage.endless_sleep(bounds).is_none() {
                 let note = Note::assumption(format!(

@@ -10,6 +10,7 @@ use rowlock_model::{Row, Value};
 use super::monitor::{PropertyKind, StateProperty};
 use crate::error::ExploreError;
 use crate::state::global::{GlobalState, PathAbort};
+use crate::state::stops::MARGIN_MICROS;
 use crate::state::trie::Action;
 
 /// The classification of a state in which no work is enabled.
@@ -119,7 +120,7 @@ impl PropertyChecker {
             }
         }
         self.left_to_server_timer |=
-            end == TerminalKind::Truncated && global.state.timers.is_empty();
+            end == TerminalKind::Truncated && global.state.timers.is_empty() && !global.has_pause();
         match end {
             TerminalKind::Finished => {
                 self.check(global, |property| property.kind == PropertyKind::AtEnd)?;
@@ -234,7 +235,8 @@ impl GlobalState {
             return TerminalKind::Finished;
         }
         // A sleeping process, or one that waits for it, continues once the clock advances.
-        if !self.state.timers.is_empty() || self.has_unblocking_timer() {
+        // A process that is still paused has resumed in other runs.
+        if !self.state.timers.is_empty() || self.has_pause() || self.has_unblocking_timer() {
             return TerminalKind::Truncated;
         }
         TerminalKind::Stuck
@@ -244,12 +246,14 @@ impl GlobalState {
     fn has_unblocking_timer(&mut self) -> bool {
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
-        let Some(last) = deadlines.into_iter().max() else {
-            return false;
-        };
+        let last = deadlines.into_iter().max();
+        last.is_some_and(|last| self.has_server_event_at(last + MARGIN_MICROS))
+    }
+
+    /// Returns whether the server would have an event to offer if the clock showed this time.
+    pub(crate) fn has_server_event_at(&mut self, micros: i64) -> bool {
         let mark = self.mark();
-        self.db
-            .set_now_micros(last + crate::state::stops::MARGIN_MICROS);
+        self.db.set_now_micros(micros);
         let mut internals: Vec<ServerEvent> = Vec::new();
         self.db.pending(&mut internals);
         self.undo_to(mark);

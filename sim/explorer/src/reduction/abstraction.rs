@@ -19,6 +19,7 @@ use rowlock_engine::database::Renaming;
 use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary, View};
 use rowlock_engine::world::Digest;
 use rowlock_model::Value;
+use rowlock_model::program::coarse_time;
 use rowlock_model::schedule::{Choice, SessionId};
 use rowlock_model::server_id::UUID_NODE;
 
@@ -245,6 +246,9 @@ impl StateAbstraction {
             None => digest.wide(global.history_digest(process)),
         }
         (state.phase as u8, state.rounds, state.sleeps, state.signals).hash(&mut digest);
+        if state.pause.is_paused() {
+            state.pause.hash(&mut digest);
+        }
         let now = global.db.now_micros();
         for timer in
             (global.state.timers.iter()).filter(|timer| usize::from(timer.process) == process)
@@ -335,6 +339,8 @@ impl StateAbstraction {
         digest.wide(server.abstract_fingerprint(&view.view, renaming, &view.omitted));
         if self.rules.is_clock_observed {
             digest.write_i64(global.db.now_micros());
+        } else if global.config.has_programs {
+            digest.write_i64(coarse_time(global.db.now_micros()));
         }
         global.remaining_budget().hash(&mut digest);
         global.monitor_hashes().for_each(|hash| digest.wide(hash));
@@ -439,7 +445,8 @@ impl GlobalState {
             // A disconnect that the server has yet to detect is an enabled step.
             let is_settled = conn.late.is_none()
                 && !self.db.has_transaction(session)
-                && (conn.client == ClientState::Open || self.db.is_terminated(session));
+                && (matches!(conn.client, ClientState::Open | ClientState::Reserved)
+                    || self.db.is_terminated(session));
             usize::from(conn.process) != process
                 || (is_settled && self.abstract_server().is_inert(session))
         })

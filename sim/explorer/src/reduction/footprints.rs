@@ -56,6 +56,7 @@ pub(crate) enum Fault {
     Loss,
     Cancel,
     Preemption,
+    Delay,
 }
 
 const EXPLORER_PREFIX: u64 = 0xf0f0_f0f0;

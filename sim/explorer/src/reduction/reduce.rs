@@ -36,7 +36,7 @@ use crate::state::choices::RequestSite;
 use crate::state::global::{GlobalState, PathAbort, Phase};
 use crate::state::graph::PackedChoice;
 use crate::state::hash::mix;
-use crate::state::trie::Action;
+use crate::state::trie::sole_statement;
 
 /// The state-space reductions that the exhaustive search uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -478,18 +478,14 @@ impl Reducer {
             return false;
         };
         let process = usize::from(process.0);
-        let Some((node, at)) = global.effects.request else {
+        let (Some((node, _)), Some(conn)) = (global.effects.request, global.effects.session) else {
             return false;
         };
         let trie = global.config.actors[process].trie;
         // With several pending requests, the responses may arrive in any order.
-        let [pending] = &global.tries[trie].node(node).pending[..] else {
+        if sole_statement(&global.tries[trie].node(node).pending).is_none() {
             return false;
-        };
-        debug_assert_eq!(at, 0);
-        let (Action::Run(..), Some(conn)) = (&pending.action, global.effects.session) else {
-            return false;
-        };
+        }
         // A fault may hit the session before the step, and the client would then notice it earlier.
         let budget = global.state.budget;
         let has_timeouts = || global.db.has_timeouts(global.server_id(usize::from(conn)));

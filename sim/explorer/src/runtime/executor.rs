@@ -99,8 +99,8 @@ pub(crate) struct PollResult {
     pub(crate) output: String,
     /// The answers of an external program during this poll.
     pub(crate) answers: Vec<rowlock_oracle::Answer>,
-    /// Whether an external program only repeats what it has done before.
-    pub(crate) is_repeating: bool,
+    /// Whether an external program does something new.
+    pub(crate) novelty: super::Novelty,
     /// How the process ended, if it has.
     pub(crate) finish: Option<Completion>,
 }
@@ -422,7 +422,7 @@ impl RunningProcess {
             ticks: std::mem::take(&mut mailbox.ticks),
             output: std::mem::take(&mut mailbox.output),
             answers: std::mem::take(&mut mailbox.answers),
-            is_repeating: mailbox.is_repeating,
+            novelty: mailbox.novelty,
             finish: self.finish.clone(),
         }
     }

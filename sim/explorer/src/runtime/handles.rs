@@ -11,11 +11,12 @@ use std::time::Duration;
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
 use rowlock_engine::splitmix;
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::program::coarse_time;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
 };
 
-use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse, Sleep};
+use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse, Novelty, Sleep, Wake};
 
 /// A simulated database connection. It is valid only inside the process that it was given to.
 #[derive(Debug)]
@@ -190,15 +191,26 @@ impl SimHost {
         })
     }
 
-    /// Reads the clock without telling the explorer. If the result makes any difference to the
-    /// process, it must call [`Host::now_micros`] as well.
-    pub fn peek_now_micros(&self) -> i64 {
-        mailbox::with_current(|mailbox| mailbox.now_micros)
+    /// Returns the time on the grid without telling the explorer. If the result makes any difference
+    /// to the process, it must call [`observe_coarse_time`](Self::observe_coarse_time) as well.
+    pub fn peek_coarse_time(&self) -> i64 {
+        mailbox::with_current(|mailbox| coarse_time(mailbox.now_micros))
     }
 
-    /// Declares whether the program only repeats what it has done before, from now on.
-    pub fn set_repeating(&self, is_repeating: bool) {
-        mailbox::with_current(|mailbox| mailbox.is_repeating = is_repeating);
+    /// Tells the explorer that the process depends on the time on the grid.
+    pub fn observe_coarse_time(&self) {
+        mailbox::with_current(|mailbox| mailbox.observed.coarse_clock = true);
+    }
+
+    /// Waits until the time on the grid is at least `due` and all statements of the program are
+    /// blocked. While a wait that `is_optional` is pending, the program counts as finished.
+    pub async fn wake_at(&self, due: i64, is_optional: bool) {
+        RequestFuture::new(HostRequest::Wake(Wake { due, is_optional })).await;
+    }
+
+    /// Declares whether the program does something new, from now on.
+    pub fn set_novelty(&self, novelty: Novelty) {
+        mailbox::with_current(|mailbox| mailbox.novelty = novelty);
     }
 
     /// Never returns. While this is pending, the program counts as finished.

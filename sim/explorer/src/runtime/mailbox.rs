@@ -31,6 +31,8 @@ pub(crate) enum HostRequest {
     Connect,
     /// Sleeps on the host clock.
     Sleep(Sleep),
+    /// Waits for the timer of an external program.
+    Wake(Wake),
     /// Performs an action that uses no session.
     Local(ClientAction),
     /// Takes a notification on a session of the process, and blocks until there is one if `waits`.
@@ -47,6 +49,27 @@ pub(crate) struct Sleep {
     pub(crate) caller: &'static Location<'static>,
 }
 
+/// How what an external program does compares with what it has done before.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Novelty {
+    /// It has just learned something, or is about to do something, for the first time.
+    #[default]
+    New,
+    /// It has done this before, but not since it last did something new.
+    Familiar,
+    /// It only repeats itself, as in polling an empty queue.
+    Repeating,
+}
+
+/// The next timer of an external program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Wake {
+    /// The time on the grid at which it is due, in microseconds since 1970.
+    pub(crate) due: i64,
+    /// Whether the program is idle, so that the timer fires only if others have done something new.
+    pub(crate) is_optional: bool,
+}
+
 impl HostRequest {
     /// Returns the session that the request occupies, if any.
     pub(crate) fn session(&self) -> Option<u16> {
@@ -58,6 +81,7 @@ impl HostRequest {
             HostRequest::Connect
             | HostRequest::Notified(_)
             | HostRequest::Sleep(_)
+            | HostRequest::Wake(_)
             | HostRequest::Local(_) => None,
         }
     }
@@ -94,7 +118,7 @@ impl HostRequest {
                 ClientAction::WaitForNotification.to_statement()
             }
             HostRequest::Receive { .. } => ClientAction::PollNotification.to_statement(),
-            HostRequest::Connect | HostRequest::Sleep(_) => return None,
+            HostRequest::Connect | HostRequest::Sleep(_) | HostRequest::Wake(_) => return None,
         })
     }
 
@@ -110,6 +134,7 @@ impl HostRequest {
             | HostRequest::Connect
             | HostRequest::Notified(_)
             | HostRequest::Sleep(_)
+            | HostRequest::Wake(_)
             | HostRequest::Local(_) => None,
         }
     }
@@ -127,7 +152,7 @@ pub(crate) enum HostResponse {
     /// The response to [`HostRequest::Connect`]. The new session takes the process's next free
     /// index.
     Connected(Result<(), DbError>),
-    /// The response to [`HostRequest::Sleep`].
+    /// The response to [`HostRequest::Sleep`] and [`HostRequest::Wake`].
     Slept,
     /// The response to [`HostRequest::Local`].
     Performed,
@@ -166,6 +191,8 @@ pub(crate) struct EmittedEvent {
 pub(crate) struct Observed {
     /// The host's clock.
     pub(crate) clock: bool,
+    /// That clock, rounded to the grid of external programs.
+    pub(crate) coarse_clock: bool,
     /// Its name, or a random number.
     pub(crate) identity: bool,
 }
@@ -221,7 +248,7 @@ pub(crate) struct Mailbox {
     pub(super) ticks: u32,
     pub(super) output: String,
     pub(super) answers: Vec<rowlock_oracle::Answer>,
-    pub(super) is_repeating: bool,
+    pub(super) novelty: Novelty,
 }
 
 impl Mailbox {
@@ -247,7 +274,7 @@ impl Mailbox {
             ticks: 0,
             output: String::new(),
             answers: Vec::new(),
-            is_repeating: false,
+            novelty: Novelty::default(),
         }
     }
 

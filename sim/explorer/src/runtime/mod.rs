@@ -17,4 +17,5 @@ mod mailbox;
 
 pub(crate) use executor::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
 pub use handles::{SimHost, SimSession, SimTask};
-pub(crate) use mailbox::{EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep};
+pub use mailbox::Novelty;
+pub(crate) use mailbox::{EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, Wake};

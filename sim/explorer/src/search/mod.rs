@@ -2,6 +2,7 @@
 
 pub(crate) mod delay_bounded;
 pub(crate) mod dfs;
+pub(crate) mod levels;
 mod limited;
 mod lockstep;
 pub(crate) mod modes;

@@ -19,7 +19,7 @@ use crate::state::choices::is_fault;
 use crate::state::global::{Budget, PathAbort};
 
 /// The state limit of the search that minimizes a counterexample found by another mode.
-const MINIMIZE_STATES_MAX: u64 = 50_000;
+pub(crate) const MINIMIZE_STATES_MAX: u64 = 50_000;
 
 fn is_liveness(guarantee: &Guarantee) -> bool {
     matches!(guarantee, Guarantee::CanFinish | Guarantee::NoStarvation)
@@ -105,6 +105,7 @@ impl ActiveExploration {
         property: &str,
     ) -> Result<Vec<Choice>, ExploreError> {
         let used = |kind: fn(&Choice) -> bool| path.iter().filter(|c| kind(c)).count() as u32;
+        let all = self.global.state.budget;
         let narrow_budget = Budget {
             crashes: used(|c| matches!(c, Choice::Crash(_))),
             kills: used(|c| matches!(c, Choice::Kill(_))),
@@ -112,11 +113,11 @@ impl ActiveExploration {
             clock: used(|c| matches!(c, Choice::Advance(_))).min(self.global.state.budget.clock),
             cancels: used(|c| matches!(c, Choice::Cancel(..))),
             preemptions: used(|c| matches!(c, Choice::Preempt(..))),
+            ..all
         };
         // A fault may be replaceable by one of another kind, or by a clock advance, which costs
         // less.
         let faults = used(|c| is_fault(*c));
-        let all = self.global.state.budget;
         // The exhaustive search prefers any schedule that needs fewer preemptions.
         for preemptions in 0..narrow_budget.preemptions {
             if let Some((other, true)) = self.smallest_within(Budget { preemptions, ..all })? {
@@ -129,9 +130,9 @@ impl ActiveExploration {
                 crashes: all.crashes.min(faults),
                 kills: all.kills.min(faults),
                 losses: all.losses.min(faults),
-                clock: all.clock,
                 cancels: all.cancels.min(faults),
                 preemptions: narrow_budget.preemptions,
+                ..all
             },
         };
         let mut found = self.smallest_within(wide)?;

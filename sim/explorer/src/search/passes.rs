@@ -30,16 +30,23 @@ impl ActiveExploration {
         progress: &mut OnProgress<'_>,
         mut search: impl FnMut(&mut Self, &mut OnProgress<'_>) -> Result<T, ExploreError>,
     ) -> Result<T, ExploreError> {
+        if self.global.config.has_programs {
+            self.begin_level(0);
+        }
         let mut found = match self.try_lockstep()? {
             Some(exploration) => exploration.into(),
             None => {
                 if let Err(PathAbort::Error(error)) = self.global.run_probe() {
                     return Err(error);
                 }
-                self.in_passes(&mut |run| search(run, progress))?
+                match self.global.config.has_programs {
+                    true => self.in_levels(progress, &mut search)?,
+                    false => self.in_passes(&mut |run| search(run, progress))?,
+                }
             }
         };
         self.explore_plans(found.as_mut(), limits, progress)?;
+        self.explain_delays(found.as_mut());
         self.add_traces(found.as_mut());
         Ok(found)
     }

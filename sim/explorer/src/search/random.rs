@@ -7,6 +7,7 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::verdict::{Exploration, Limits, Unsupported, Verdict};
 
 use super::dfs::{OnProgress, Progress};
+use super::levels::REQUIRED_DELAYS;
 use super::strategy::{Coverage, Scheduler, Strategy};
 use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
@@ -76,6 +77,9 @@ impl ActiveExploration {
         progress: &mut OnProgress<'_>,
     ) -> Result<Exploration, ExploreError> {
         self.global.set_preemptions(self.bounds.preemptions);
+        if self.global.config.has_programs {
+            self.begin_level(self.bounds.delays.unwrap_or(REQUIRED_DELAYS));
+        }
         let sampled = loop {
             let sampler = Sampler::new(&mut self.global, &mut self.checks, random, limits);
             let sampled = sampler.run(random.executions, progress)?;
@@ -104,6 +108,7 @@ impl ActiveExploration {
             },
         };
         let mut exploration = self.exploration(verdict, counts);
+        self.explain_delays(&mut exploration);
         self.add_traces(&mut exploration);
         Ok(exploration)
     }
@@ -241,6 +246,7 @@ impl<'a> Sampler<'a> {
             let work = self.global.choices(choices);
             let faults = match self.global.state.budget == Budget::default()
                 && self.global.state.timers.is_empty()
+                && !self.global.config.has_programs
             {
                 true => 0,
                 false => choices.iter().filter(|c| !is_work(**c)).count(),
@@ -346,6 +352,7 @@ impl<'a> Sampler<'a> {
             budget.clock,
             budget.cancels,
             budget.preemptions,
+            budget.delays,
         ];
         let total: usize = all.iter().map(|n| *n as usize).sum();
         if total == 0 {

@@ -3,13 +3,16 @@
 use rowlock_engine::database::Response;
 use rowlock_model::inspection::Trace;
 use rowlock_model::preemption::PausePoint;
-use rowlock_model::schedule::{Choice, Event, Schedule};
+use rowlock_model::program::START_STEP;
+use rowlock_model::schedule::{Choice, Event, RequestId, Schedule};
 use rowlock_model::{Outcome, QueryResult};
 
+use super::levels::{LongestPause, PauseLog};
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::recorder::Recorder;
 use crate::state::global::{GlobalState, PathAbort};
+use crate::state::programs::START_REQUEST;
 use crate::state::trie::NodeId;
 
 /// The result of replaying a schedule.
@@ -25,6 +28,8 @@ pub struct ReplayResult {
     pub output: Vec<(String, String)>,
     /// Whether all processes had finished at the end.
     pub finished: bool,
+    /// The longest pause of a process, if there are programs and one was paused.
+    pub longest_pause: Option<LongestPause>,
     /// The server's state at each step, if the explorer was asked to record it.
     pub trace: Option<Box<Trace>>,
 }
@@ -96,6 +101,7 @@ impl GlobalState {
         let mut replayed = ReplayResult::default();
         let mut histories = vec![self.state.monitor_states.clone()];
         let mut enabled = Vec::new();
+        let mut pauses = PauseLog::default();
         let mut visited: Vec<_> = (0..)
             .zip(self.config.initial_nodes.iter().copied())
             .collect();
@@ -108,8 +114,13 @@ impl GlobalState {
             self.choices(&mut enabled);
             // The search that found the schedule may have learned of deadlines from statements that
             // have not run yet.
-            let has_clock_budget = self.state.budget.clock > 0 && !self.is_complete();
-            if !is_enabled(*choice, &enabled, has_clock_budget) {
+            // Those also decide when a paused program may resume.
+            let has_programs = self.config.has_programs;
+            let has_clock_budget =
+                has_programs || (self.state.budget.clock > 0 && !self.is_complete());
+            if !is_enabled(*choice, &enabled, has_clock_budget)
+                && !(has_programs && self.is_possible(*choice))
+            {
                 return Err(PathAbort::Error(ExploreError::Schedule {
                     number: at + 1,
                     event: self.describe(*choice),
@@ -120,6 +131,7 @@ impl GlobalState {
             let preempted = choice.as_run().zip(*point);
             let preempted = preempted.and_then(|(run, point)| self.preemption_named(run, point));
             abort = self.apply(preempted.unwrap_or(*choice)).err();
+            pauses.record(self, *choice);
             replayed
                 .schedule
                 .events
@@ -132,11 +144,16 @@ impl GlobalState {
                 recorder.add_state(&mut self.db);
             }
             histories.push(self.state.monitor_states.clone());
+            // A program that starts late has not printed anything before.
+            if let Choice::Step(process, RequestId(START_REQUEST)) = choice {
+                visited.retain(|(owner, _)| *owner != process.0);
+            }
             visited.extend(&self.effects.entered);
             if abort.is_none() {
                 abort = checks.check_after_step(self, Some(committed)).err();
             }
         }
+        replayed.longest_pause = pauses.longest();
         replayed.output = self.program_output(&visited);
         replayed.trace = recorder.map(|recorder| self.finish_recording(recorder));
         let was_aborted = abort.is_some();
@@ -226,7 +243,10 @@ impl GlobalState {
         Event {
             choice,
             actor,
-            step: self.step_label(happened),
+            step: match choice {
+                Choice::Step(_, RequestId(START_REQUEST)) => Some(START_STEP.into()),
+                _ => self.step_label(happened),
+            },
             statement,
             outcome: self.last_outcome(session),
         }

@@ -11,12 +11,14 @@ use rowlock_model::preemption::PauseAt;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, Run, SessionId};
 use rowlock_model::verdict::Unsupported;
 
+use super::delays::Pause;
 use super::global::{
     Budget, ClientState, Connection, GlobalState, PathAbort, Phase, ProcessState,
     connection_lost_error, open_session, terminated_error,
 };
 use super::hash::digest_of;
 use super::learned::Fact;
+use super::programs::START_REQUEST;
 use super::trie::{Action, NodeId};
 use crate::error::ExploreError;
 use crate::reduction::footprints::{ExplorerObject, Fault};
@@ -58,6 +60,9 @@ impl GlobalState {
         match is_tracked {
             true => self.apply_tracked(choice)?,
             false => self.dispatch(choice)?,
+        }
+        if self.config.has_programs {
+            self.note_progress();
         }
         match self.effects.waits {
             true => self.check_blockers(),
@@ -206,7 +211,7 @@ impl GlobalState {
     }
 
     #[inline]
-    fn spend_budget(
+    pub(super) fn spend_budget(
         &mut self,
         fault: Option<Fault>,
         counter: impl FnOnce(&mut Budget) -> &mut u32,
@@ -215,10 +220,11 @@ impl GlobalState {
         if let Some(fault) = fault {
             self.touch(ExplorerObject::Budget(fault));
         }
-        if !matches!(fault, Some(Fault::Preemption)) {
-            self.mark_disturbed();
-        }
         let mut budget = self.state.budget;
+        if !matches!(fault, Some(Fault::Preemption | Fault::Delay)) {
+            self.mark_disturbed();
+            budget.awaits_recovery = self.config.has_programs;
+        }
         *counter(&mut budget) -= 1;
         self.set_budget(budget);
     }
@@ -247,6 +253,12 @@ impl GlobalState {
 
     #[inline(never)]
     fn step(&mut self, process: usize, request: u32) -> Result<(), PathAbort> {
+        if self.config.has_programs {
+            self.begin_step(process, request);
+            if request == START_REQUEST {
+                return self.start_late(process);
+            }
+        }
         let node = self.state.processes[process].node;
         let trie = &self.tries[self.config.actors[process].trie];
         let (at, pending) = trie
@@ -294,7 +306,7 @@ impl GlobalState {
             Action::Local(action) => self.perform_local(process, request, &action.clone()),
             &Action::Notified(local) => self.notify_program(process, request, local),
             Action::Connect => self.connect(process, request),
-            Action::Sleep(_) => self.deliver(
+            Action::Sleep(_) | Action::Wake(_) => self.deliver(
                 process,
                 ProcessInput::Response(request, HostResponse::Slept),
             ),
@@ -310,10 +322,16 @@ impl GlobalState {
                 self.config.actors[process].name
             ))));
         }
-        let id = open_session(&mut self.db, &self.config.actors[process], local)?;
-        debug_assert_eq!(self.connection_index(id), self.state.connections.len());
-        self.effects.session = Some(self.state.connections.len() as u8);
-        self.add_connection(Connection::open(process, local));
+        let conn = match self.reserved_connection(process, local)? {
+            Some(conn) => conn,
+            None => {
+                let id = open_session(&mut self.db, &self.config.actors[process], local)?;
+                debug_assert_eq!(self.connection_index(id), self.state.connections.len());
+                self.add_connection(Connection::open(process, local));
+                self.state.connections.len() - 1
+            }
+        };
+        self.effects.session = Some(conn as u8);
         self.deliver(
             process,
             ProcessInput::Response(request, HostResponse::Connected(Ok(()))),
@@ -614,7 +632,8 @@ impl GlobalState {
         self.end_process(process, Phase::Crashed);
         for conn in self.connection_range(process) {
             let state = self.state.connections[conn];
-            if usize::from(state.process) != process || state.client == ClientState::Closed {
+            let is_unused = matches!(state.client, ClientState::Closed | ClientState::Reserved);
+            if usize::from(state.process) != process || is_unused {
                 continue;
             }
             let client = ClientState::Closed;
@@ -645,6 +664,7 @@ impl GlobalState {
                 phase,
                 sleeps: 0,
                 signals: 0,
+                pause: Pause::default(),
                 sole_request: None,
                 ..old
             },

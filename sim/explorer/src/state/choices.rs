@@ -49,6 +49,10 @@ impl GlobalState {
     pub(crate) fn choices(&mut self, out: &mut Vec<Choice>) -> bool {
         let start = out.len();
         self.work_choices(out);
+        let advance = match self.config.has_programs {
+            true => self.bound_delays(out, start),
+            false => None,
+        };
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.state.budget.clock > 0 {
             self.clock_choices(out);
@@ -59,10 +63,10 @@ impl GlobalState {
         } else if !self.state.timers.is_empty() {
             self.sleep_choices(work, out);
         }
-        if self.config.has_programs && !self.state.timers.is_empty() {
-            self.wake_choices(work, start, out);
+        if let Some(advance) = advance.filter(|advance| !out[start..].contains(advance)) {
+            out.push(advance);
         }
-        if self.state.budget.preemptions > 0 {
+        if self.state.budget.preemptions > 0 && !self.only_repeats(&out[start..]) {
             self.preemption_choices(out, start);
         }
         work
@@ -97,7 +101,7 @@ impl GlobalState {
             self.notification_choices(out);
         }
         if self.config.has_programs {
-            self.program_notification_choices(out);
+            self.program_choices(out);
         }
         self.connection_choices(out);
     }
@@ -149,8 +153,8 @@ impl GlobalState {
                         out.push(Choice::Step(id, request));
                     }
                 }
-                // See `program_notification_choices`.
-                Action::Notified(_) => {}
+                // See `program_choices`.
+                Action::Notified(_) | Action::Wake(_) => {}
                 Action::Connect => out.push(Choice::Step(id, request)),
                 Action::Sleep(_) => {
                     if self.has_sleep_elapsed(process, pending.id) {
@@ -175,10 +179,7 @@ impl GlobalState {
             .timers
             .iter()
             .find(|timer| usize::from(timer.process) == process && timer.request == request)
-            .is_none_or(|timer| match self.is_program_sleep(timer) {
-                true => self.is_woken(process),
-                false => timer.due <= now,
-            })
+            .is_none_or(|timer| timer.due <= now)
     }
 
     fn server_event_choices(&mut self, out: &mut Vec<Choice>) {
@@ -216,7 +217,7 @@ impl GlobalState {
             let alive = self.state.processes[process].phase == Phase::Running;
             match conn.client {
                 ClientState::Open if alive => out.push(Choice::Kill(id)),
-                ClientState::Open => {}
+                ClientState::Open | ClientState::Reserved => {}
                 // A server detects a disconnect only between statements.
                 ClientState::Lost | ClientState::Closed => {
                     if !self.db.is_busy(server) && !self.has_orphan(process, at) {

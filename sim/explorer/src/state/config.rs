@@ -40,6 +40,14 @@ pub(crate) struct Config {
     pub(crate) has_notifications: bool,
     /// Whether some process is an external program.
     pub(crate) has_programs: bool,
+    /// The time on the grid at which the processes start.
+    pub(crate) start_time: i64,
+    /// The greatest length of a pause, in steps of the time grid.
+    pub(crate) max_delay_steps: u32,
+    /// For how many such steps programs poll after a process has done something new.
+    pub(crate) polling_steps: u32,
+    /// Whether some program exchanges times with the database. Each level of delays sets this.
+    pub(crate) programs_use_times: bool,
     /// Whether the bounds allow any clock advance other than the end of a sleep.
     pub(crate) has_clock_budget: bool,
     /// Whether the clock may advance only so that sorted timestamps differ.

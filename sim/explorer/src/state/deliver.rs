@@ -245,12 +245,9 @@ impl GlobalState {
             | Action::Connect
             | Action::Receive { .. }
             | Action::Notified(_)
+            | Action::Wake(_)
             | Action::Local(_) => None,
         };
-        // A program drops its sleep whenever anything else happens to it.
-        if self.config.actors[process].is_external && self.is_woken(process) {
-            self.set_woken(process, false);
-        }
         let none = !self
             .node(process)
             .pending

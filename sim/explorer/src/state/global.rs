@@ -11,12 +11,14 @@ use std::sync::Arc;
 use rowlock_engine::database::{BoxedEngine, Mark, MemoMode, Progress, Request, Response};
 use rowlock_engine::interrupt;
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
+use rowlock_model::program::coarse_time;
 use rowlock_model::schedule::{Choice, ProcessId, SessionId};
 use rowlock_model::verdict::{Bounds, SqlOwner, Unsupported};
 use rowlock_model::{DbError, ErrorClass};
 use rustc_hash::FxHashMap;
 
 use super::config::{Actor, Config};
+use super::delays::{Pause, grid_steps};
 use super::hash::mix;
 use super::learned::{Counters, Fact, Findings, Learned};
 use super::probe::ProbeCache;
@@ -49,6 +51,8 @@ pub(crate) struct ProcessState {
     /// For each of [`Actor::signals`], the number of occurrences that the process has not consumed,
     /// packed into one word.
     pub(crate) signals: u32,
+    /// Whether time is passing although it could go on. See [`super::delays`].
+    pub(crate) pause: Pause,
     /// The digest of its part of the outcome, or 0 if it has none. See `property::race`.
     pub(crate) tally: u64,
     /// A copy of [`Node::sole_request`](super::trie::Node::sole_request) for its node, cached
@@ -65,6 +69,14 @@ pub(crate) enum ClientState {
     Lost,
     /// The client closed the connection or crashed.
     Closed,
+    /// The client has not opened it yet. See [`GlobalState::reserved_connection`].
+    Reserved,
+}
+
+impl ClientState {
+    fn is_disconnected(self) -> bool {
+        matches!(self, ClientState::Lost | ClientState::Closed)
+    }
 }
 
 /// The client side of a session.
@@ -90,7 +102,7 @@ pub(crate) struct Timer {
     pub(crate) due: i64,
 }
 
-/// The remaining budgets for faults, clock advances and preemptions.
+/// The remaining budgets for faults, clock advances, preemptions, delays and polling.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Default)]
 pub(crate) struct Budget {
     pub(crate) crashes: u32,
@@ -99,6 +111,11 @@ pub(crate) struct Budget {
     pub(crate) clock: u32,
     pub(crate) cancels: u32,
     pub(crate) preemptions: u32,
+    pub(crate) delays: u32,
+    /// For how many steps of the time grid the programs that only repeat themselves still poll.
+    pub(crate) polling: u32,
+    /// Whether they are yet to poll long after a fault, when the leases of its victim have expired.
+    pub(crate) awaits_recovery: bool,
 }
 
 /// The previous state of a process or connection, with its index and hash. Nearly every step
@@ -291,7 +308,7 @@ impl GlobalState {
             for copy in 1..=spec.count {
                 actors.push(Actor::new(spec, copy, tries.len())?);
             }
-            tries.push(Trie::new(spec.program.clone(), db.dialect(), spec.sessions));
+            tries.push(Trie::new(spec, db.dialect()));
         }
         let mut connections = Vec::new();
         let mut base = None;
@@ -309,6 +326,7 @@ impl GlobalState {
                 rounds: 0,
                 sleeps: 0,
                 signals: 0,
+                pause: Pause::default(),
                 tally: 0,
                 sole_request: None,
             };
@@ -316,6 +334,8 @@ impl GlobalState {
         ];
         let one_session_each = actors.iter().all(|actor| actor.sessions == 1);
         let has_notifications = actors.iter().any(|actor| actor.takes_notifications);
+        let programs = specs.iter().filter_map(|spec| spec.external.as_ref());
+        let polling = programs.map(|p| grid_steps(p.idle_after().as_micros() as u64));
         let config = Config {
             actors,
             initial_nodes: Vec::new(),
@@ -329,6 +349,10 @@ impl GlobalState {
             prunes_preemptions: false,
             has_notifications,
             has_programs: specs.iter().any(|spec| spec.external.is_some()),
+            start_time: coarse_time(db.now_micros()),
+            max_delay_steps: grid_steps(bounds.max_delay_ms.saturating_mul(1_000)),
+            polling_steps: polling.max().unwrap_or(0),
+            programs_use_times: false,
             has_clock_budget: bounds.clock > 0,
             separates_sorted_times: true,
             ticks: None,
@@ -348,8 +372,9 @@ impl GlobalState {
                 losses: bounds.losses,
                 clock: bounds.clock,
                 cancels: bounds.cancels,
-                // Each pass of the search sets this.
-                preemptions: 0,
+                polling: config.polling_steps,
+                // Each pass of the search sets the preemptions and the delays.
+                ..Budget::default()
             },
             monitor_states: vec![0; monitors.len()],
             ..State::default()
@@ -383,14 +408,20 @@ impl GlobalState {
     /// Starts every process. Called once, before the search.
     pub(crate) fn start(&mut self) -> Result<(), PathAbort> {
         for process in 0..self.config.actors.len() {
-            let context = self.poll_context(process);
-            let trie = self.config.actors[process].trie;
-            let root = self.tries[trie].root(0, &context, &mut *self.db)?;
-            self.record_observations(trie, root);
+            let root = self.root(process)?;
             self.config.initial_nodes.push(root);
             self.enter(process, root)?;
         }
         Ok(())
+    }
+
+    /// Returns the first node of a process that starts now.
+    pub(super) fn root(&mut self, process: usize) -> Result<NodeId, PathAbort> {
+        let context = self.poll_context(process);
+        let trie = self.config.actors[process].trie;
+        let root = self.tries[trie].root(0, &context, &mut *self.db)?;
+        self.record_observations(trie, root);
+        Ok(root)
     }
 
     pub(crate) fn poll_context(&self, process: usize) -> PollContext {
@@ -746,8 +777,8 @@ impl GlobalState {
             let hash = new.hash(at);
             self.state.connections[at] = new;
             self.state.connection_hashes[at] = hash;
-            self.state.disconnected -= usize::from(old.client != ClientState::Open);
-            self.state.disconnected += usize::from(new.client != ClientState::Open);
+            self.state.disconnected -= usize::from(old.client.is_disconnected());
+            self.state.disconnected += usize::from(new.client.is_disconnected());
             self.rehash(before, hash);
             self.state.old_connections.push(UndoEntry {
                 at,
@@ -806,7 +837,8 @@ impl ProcessState {
     fn hash(&self, history: u128) -> u128 {
         let counts = u64::from(self.sleeps) << 32 | u64::from(self.rounds);
         let tag = PROCESS << 32 | u64::from(self.signals);
-        mix(tag, self.phase as u64 ^ self.tally, counts).wrapping_add(history)
+        let phase = self.phase as u64 | u64::from(self.pause.0) << 8;
+        mix(tag, phase ^ self.tally, counts).wrapping_add(history)
     }
 }
 
@@ -841,6 +873,8 @@ impl Budget {
             self.clock,
             self.cancels,
             self.preemptions,
+            self.delays,
+            self.polling << 1 | u32::from(self.awaits_recovery),
         ];
         let part = |kind: usize| mix(BUDGET, kind as u64, 0).wrapping_mul(counts[kind].into());
         part(0)
@@ -849,6 +883,8 @@ impl Budget {
             .wrapping_add(part(3))
             .wrapping_add(part(4))
             .wrapping_add(part(5))
+            .wrapping_add(part(6))
+            .wrapping_add(part(7))
     }
 }
 

@@ -3,8 +3,6 @@
 //! The types differ in how the threads of a parallel search combine them. Each thread must know all
 //! that is [`Learned`] while it searches. [`Findings`] and [`Counters`] are merged at the end.
 
-use std::collections::BTreeMap;
-
 use rowlock_engine::discovery;
 
 /// Something that a search assumes never happens, until a step shows that it does.
@@ -28,7 +26,6 @@ pub(crate) enum Fact {
 pub(crate) struct Learned {
     /// One bit for each [`Fact`].
     facts: u8,
-    missed_deadlines: BTreeMap<usize, i64>,
 }
 
 impl Learned {
@@ -47,22 +44,6 @@ impl Learned {
         }
         is_new
     }
-
-    /// Returns the programs that were idle while a deadline may have passed during the work of
-    /// another process, with the longest such advance in microseconds. It is `i64::MAX` if one did
-    /// pass.
-    pub(crate) fn missed_deadlines(&self) -> &BTreeMap<usize, i64> {
-        &self.missed_deadlines
-    }
-
-    /// Adds an advance to the [missed deadlines](Self::missed_deadlines) of a process.
-    pub(crate) fn learn_missed_deadline(&mut self, process: usize, micros: i64) {
-        let longest = self.missed_deadlines.get(&process);
-        if longest.is_none_or(|longest| *longest < micros) {
-            self.missed_deadlines.insert(process, micros);
-            discovery::record();
-        }
-    }
 }
 
 /// Whether something has happened in any execution. No reduction depends on these.
@@ -75,6 +56,8 @@ pub(crate) struct Findings {
     pub(crate) has_preemption: bool,
     /// Whether a probe has found more deadlines than the clock stops at.
     pub(crate) has_skipped_deadlines: bool,
+    /// Whether the bound on delays has disabled a choice.
+    pub(crate) has_more_delays: bool,
     /// For each monitor, whether it has reported its required event.
     pub(crate) occurred: Vec<bool>,
 }
@@ -87,11 +70,17 @@ impl Findings {
             has_contention,
             has_preemption,
             has_skipped_deadlines,
+            has_more_delays,
             occurred,
         } = self;
-        [has_contention, has_preemption, has_skipped_deadlines]
-            .into_iter()
-            .chain(occurred)
+        [
+            has_contention,
+            has_preemption,
+            has_skipped_deadlines,
+            has_more_delays,
+        ]
+        .into_iter()
+        .chain(occurred)
     }
 }
 
@@ -119,10 +108,6 @@ mod tests {
         assert!(is_discovery(|l| assert!(l.learn(Fact::Slept))));
         assert!(!is_discovery(|l| assert!(!l.learn(Fact::Slept))));
         assert!(is_discovery(|l| assert!(l.learn(Fact::ClockObserved))));
-        assert!(is_discovery(|l| l.learn_missed_deadline(0, 5)));
-        assert!(!is_discovery(|l| l.learn_missed_deadline(0, 4)));
-        assert!(is_discovery(|l| l.learn_missed_deadline(0, 6)));
-        assert_eq!(learned.missed_deadlines()[&0], 6);
         assert!(!learned.knows(Fact::NameObserved));
     }
 }

@@ -1,156 +1,142 @@
-//! The sleeps and the notifications of external programs.
+//! The timers, the notifications and the late start of external programs.
 //!
-//! A worker may poll hundreds of times before a lease expires, so its sleeps cannot all end in every
-//! state. A sleep ends *in turn* when no work is enabled and no other program's sleep is due
-//! earlier. That is free, and has one outcome. It ends *out of turn* in any other state, which counts
-//! against `Bounds::sleeps`, and is offered only while some process does more than repeat itself.
-//!
-//! Either way a clock advance ends it, by a microsecond if it is overdue. These conditions on the
-//! whole state thus concern only advances, which every reduction takes to conflict with everything.
+//! A program's timer is part of its trie node, as a time on the grid. When the clock moves is
+//! decided in [`super::delays`].
 
 use std::sync::Arc;
 
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::ClientReply;
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::program::coarse_time;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
-use super::choices::is_work;
-use super::global::{ClientState, GlobalState, PathAbort, Phase, ProcessState, Timer};
-use super::sleeps::FOREVER_MICROS;
+use super::global::{ClientState, Connection, GlobalState, PathAbort, Phase, open_session};
 use super::trie::{Action, Pending};
-use crate::runtime::{HostRequest, HostResponse, ProcessInput};
+use crate::runtime::{HostResponse, ProcessInput, Wake};
+
+/// The request of the step in which a program that has done nothing yet starts at the current time.
+pub(crate) const START_REQUEST: u32 = u32::MAX;
+
+/// The number of sessions from which no more are reserved, to leave room for those in use.
+const RESERVING_MAX: usize = 128;
 
 impl GlobalState {
-    /// Returns whether a timer is a sleep of an external program, and takes time.
-    pub(super) fn is_program_sleep(&self, timer: &Timer) -> bool {
-        let process = usize::from(timer.process);
-        if !self.config.actors[process].is_external {
-            return false;
-        }
-        let node = self.node(process);
-        node.find(timer.request).is_some_and(|(at, _)| {
-            matches!(node.host_request(at), HostRequest::Sleep(sleep)
-                if !sleep.is_timeout && (1..FOREVER_MICROS).contains(&sleep.micros))
+    pub(super) fn is_running_program(&self, process: usize) -> bool {
+        self.config.actors[process].is_external
+            && self.state.processes[process].phase == Phase::Running
+    }
+
+    /// Returns the time on the grid that a program is given with its next input.
+    pub(super) fn program_time(&self, process: usize) -> i64 {
+        coarse_time(self.db.now_micros() + self.config.actors[process].skew_micros)
+    }
+
+    /// Returns the timer of a program with the id of its request.
+    pub(super) fn wake_of(&self, process: usize) -> Option<(u32, Wake)> {
+        let node = self
+            .is_running_program(process)
+            .then(|| self.node(process))?;
+        node.pending
+            .iter()
+            .find_map(|pending| match pending.action {
+                Action::Wake(wake) => Some((pending.id, wake)),
+                _ => None,
+            })
+    }
+
+    /// Returns whether the history of a program is not followed any further. It then sleeps forever.
+    pub(super) fn is_cut_off(&self, process: usize) -> bool {
+        self.config.actors[process].is_external
+            && (self.state.timers.iter()).any(|timer| usize::from(timer.process) == process)
+    }
+
+    pub(super) fn has_statement_in_flight(&self, process: usize) -> bool {
+        let mut connections = self.state.connections.iter();
+        connections.any(|conn| usize::from(conn.process) == process && conn.in_flight.is_some())
+    }
+
+    /// Returns the requests of a program that can complete without waiting, oldest first.
+    pub(super) fn outstanding(&self, process: usize) -> impl Iterator<Item = &Pending> {
+        let pending = self.node(process).pending.iter();
+        pending.filter(move |pending| match &pending.action {
+            Action::Run(local, _) => {
+                let conn = self.find_connection(process, *local);
+                self.state.connections[conn].in_flight.is_none()
+                    || (self.db.pauses().iter()).any(|p| p.session == self.server_id(conn))
+            }
+            Action::Local(ClientAction::Receive(_) | ClientAction::WaitForSignal(_)) => false,
+            Action::Local(_) | Action::Connect => true,
+            Action::Sleep(_) | Action::Wake(_) | Action::Notified(_) | Action::Receive { .. } => {
+                false
+            }
         })
     }
 
-    /// Returns whether an advance has ended the sleep of a program. That is a program's only signal.
-    pub(super) fn is_woken(&self, process: usize) -> bool {
-        self.state.processes[process].signals > 0
-    }
-
-    pub(super) fn set_woken(&mut self, process: usize, is_woken: bool) {
-        let (old, signals) = (self.state.processes[process], u32::from(is_woken));
-        self.set_process(process, ProcessState { signals, ..old });
-    }
-
-    /// Returns whether a process is a program that has nothing to do unless it is notified.
+    /// Returns whether a process is a program that has nothing to do unless something new happens.
     pub(super) fn is_idle_program(&self, process: usize) -> bool {
-        let is_marker =
-            |p: &Pending| matches!(p.action, Action::Local(ClientAction::WaitForSignal(_)));
-        self.config.actors[process].is_external
-            && self.state.processes[process].phase == Phase::Running
+        let is_marker = |pending: &Pending| match &pending.action {
+            Action::Wake(wake) => wake.is_optional,
+            action => matches!(action, Action::Local(ClientAction::WaitForSignal(_))),
+        };
+        self.is_running_program(process)
             && self.node(process).pending.iter().any(is_marker)
+            && !self.has_statement_in_flight(process)
+            && self.outstanding(process).next().is_none()
     }
 
-    /// Returns the sleeps of programs that have not ended, in the order of their turns.
-    fn program_sleeps(&self) -> Vec<Timer> {
-        let is_asleep = |t: &&Timer| self.is_program_sleep(t) && !self.is_woken(t.process.into());
-        let mut sleeps: Vec<Timer> = self
-            .state
-            .timers
-            .iter()
-            .filter(is_asleep)
-            .copied()
-            .collect();
-        // Ties do not depend on the numbering of processes that differ.
-        sleeps.sort_by_key(|timer| {
-            (
-                timer.due,
-                self.state.processes[usize::from(timer.process)].node,
-            )
-        });
-        sleeps
+    pub(crate) fn is_at_start(&self, process: usize) -> bool {
+        self.state.processes[process].node == self.config.initial_nodes[process]
     }
 
-    fn may_wake_out_of_turn(&self, timer: &Timer) -> bool {
-        let is_active = |process: usize| {
-            self.state.processes[process].phase == Phase::Running
-                && !self.is_idle_program(process)
-                && !self.node(process).is_repeating()
+    /// Returns the choice that starts a program now, if it has done nothing and time has passed.
+    pub(crate) fn late_start(&self, process: usize) -> Option<Choice> {
+        let is_late = self.is_running_program(process)
+            && self.is_at_start(process)
+            && coarse_time(self.db.now_micros()) > self.config.start_time;
+        is_late.then_some(Choice::Step(
+            ProcessId(process as u8),
+            RequestId(START_REQUEST),
+        ))
+    }
+
+    /// Puts a program in the state in which it is if it starts now.
+    #[cold]
+    pub(super) fn start_late(&mut self, process: usize) -> Result<(), PathAbort> {
+        let root = self.root(process)?;
+        self.enter(process, root)
+    }
+
+    /// Opens session `local` of a program in a place that does not depend on the other programs, if
+    /// that is possible.
+    ///
+    /// The server numbers its sessions in order, and pools open and close connections all the time.
+    /// So the first program to need its n-th session reserves that of every program. Otherwise each
+    /// order of opening them would remain in the state for the rest of the run.
+    pub(super) fn reserved_connection(
+        &mut self,
+        process: usize,
+        local: u16,
+    ) -> Result<Option<usize>, PathAbort> {
+        let open = Connection::open(process, local);
+        let reserved = |owner: usize| Connection {
+            client: ClientState::Reserved,
+            ..Connection::open(owner, local)
         };
-        self.state.processes[usize::from(timer.process)].sleeps < self.config.sleeps
-            && (0..self.state.processes.len()).any(is_active)
-    }
-
-    /// Appends an advance for each sleep of a program that may end now.
-    #[inline(never)]
-    pub(super) fn wake_choices(&self, has_work: bool, start: usize, out: &mut Vec<Choice>) {
-        let now = self.db.now_micros();
-        for (turn, timer) in self.program_sleeps().iter().enumerate() {
-            let choice = Choice::Advance((timer.due - now).max(1));
-            let is_in_turn = turn == 0 && !has_work;
-            if (is_in_turn || self.may_wake_out_of_turn(timer)) && !out[start..].contains(&choice) {
-                out.push(choice);
+        let find = |all: &[Connection]| all.iter().position(|conn| *conn == reserved(process));
+        let actors = &self.config.actors;
+        let programs = Vec::from_iter((0..actors.len()).filter(|at| actors[*at].is_external));
+        if find(&self.state.connections).is_none()
+            && programs.contains(&process)
+            && programs.iter().all(|at| actors[*at].connect.is_none())
+            && self.state.connections.len() + programs.len() <= RESERVING_MAX
+        {
+            for owner in programs {
+                open_session(&mut self.db, &self.config.actors[owner], local)?;
+                self.add_connection(reserved(owner));
             }
         }
-    }
-
-    /// Ends the sleeps of programs for an advance by `by`. Returns whether it is one of
-    /// [`wake_choices`](Self::wake_choices), which need no clock budget.
-    pub(super) fn wake_programs(&mut self, by: i64) -> bool {
-        let mut sleeps = self.program_sleeps();
-        let now = self.db.now_micros();
-        sleeps.retain(|timer| timer.due <= now + by);
-        let Some(first) = sleeps.first().copied() else {
-            return false;
-        };
-        let mut enabled = Vec::new();
-        self.work_choices(&mut enabled);
-        let has_work = enabled.into_iter().any(is_work);
-        let is_target = |timer: &Timer| (timer.due - now).max(1) == by;
-        if !has_work && is_target(&first) {
-            self.detect_missed_deadline(first.process.into(), now + by);
-            self.set_woken(first.process.into(), true);
-            return true;
-        }
-        let is_free = (sleeps.iter()).any(|t| is_target(t) && self.may_wake_out_of_turn(t));
-        for timer in sleeps {
-            let process = usize::from(timer.process);
-            if !is_free || (!has_work && timer == first) {
-                self.set_woken(process, true);
-            } else if self.may_wake_out_of_turn(&timer) {
-                let old = self.state.processes[process];
-                let sleeps = old.sleeps + 1;
-                self.set_process(process, ProcessState { sleeps, ..old });
-                self.set_woken(process, true);
-            }
-        }
-        is_free
-    }
-
-    /// Records whether a deadline in the database passes while `sleeper` sleeps in the middle of its
-    /// work until `due`, and another program has stopped polling. That program would have noticed.
-    fn detect_missed_deadline(&mut self, sleeper: usize, due: i64) {
-        let is_idle = |process: &usize| self.is_idle_program(*process);
-        let idle: Vec<usize> = (0..self.state.processes.len()).filter(is_idle).collect();
-        if idle.is_empty() || self.node(sleeper).is_repeating() {
-            return;
-        }
-        let mut deadlines = Vec::new();
-        self.db.deadlines(&mut deadlines);
-        let passed = self.db.now_micros() + 1..=due;
-        let micros = if deadlines.iter().any(|deadline| passed.contains(deadline)) {
-            i64::MAX
-        } else if self.db.usage_summary().has_unknown_deadlines {
-            due - self.db.now_micros()
-        } else {
-            return;
-        };
-        for process in idle {
-            self.learned.learn_missed_deadline(process, micros);
-        }
+        Ok(find(&self.state.connections).inspect(|conn| self.set_connection(*conn, open)))
     }
 
     /// Returns whether the server has notifications for an idle session of a program.
@@ -161,14 +147,19 @@ impl GlobalState {
             && (self.db.protocol()).is_some_and(|server| server.has_notifications(session))
     }
 
-    /// Appends a choice for each program that can receive notifications.
+    /// Appends a choice for each program whose timer is due or that can receive notifications.
     #[inline(never)]
-    pub(super) fn program_notification_choices(&mut self, out: &mut Vec<Choice>) {
+    pub(super) fn program_choices(&mut self, out: &mut Vec<Choice>) {
         for process in 0..self.state.processes.len() {
-            if !self.config.actors[process].is_external
-                || self.state.processes[process].phase != Phase::Running
-            {
+            if !self.is_running_program(process) {
                 continue;
+            }
+            if let Some((request, wake)) = self.wake_of(process)
+                && wake.due <= self.program_time(process)
+                && (!wake.is_optional || self.polling_micros() > 0)
+                && self.outstanding(process).next().is_none()
+            {
+                out.push(Choice::Step(ProcessId(process as u8), RequestId(request)));
             }
             for at in 0..self.node(process).pending.len() {
                 let pending = &self.node(process).pending[at];

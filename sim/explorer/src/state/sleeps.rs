@@ -11,7 +11,7 @@
 //!
 //! A timeout expires only if an operation is slow, which the clock budget models. The exception is
 //! a state in which nothing else can happen. There a timeout counts as a sleep. A background
-//! sleep is treated as a timeout. The sleeps of external programs follow the rules in `programs`.
+//! sleep is treated as a timeout. The timers of external programs follow the rules in `delays`.
 
 use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::Choice;
@@ -88,8 +88,8 @@ impl GlobalState {
     pub(super) fn advance_clock(&mut self, by: i64) {
         self.touch(ExplorerObject::Advances);
         let mut charges_timeouts = false;
-        let wakes_program = self.config.has_programs && self.wake_programs(by);
-        if !wakes_program && !self.ends_sleep(Choice::Advance(by)) {
+        let is_for_programs = self.config.has_programs && self.pass_time(by);
+        if !is_for_programs && !self.ends_sleep(Choice::Advance(by)) {
             match self.state.budget.clock.checked_sub(1) {
                 Some(clock) => {
                     self.set_budget(Budget {
@@ -125,32 +125,24 @@ impl GlobalState {
     pub(crate) fn end_next_wait(&mut self, process: usize) -> bool {
         let now = self.db.now_micros();
         let is_own = |t: &&Timer| usize::from(t.process) == process && t.due - now < FOREVER_MICROS;
-        let timer = self
-            .state
-            .timers
-            .iter()
-            .filter(is_own)
-            .min_by_key(|t| t.due)
-            .copied();
+        let sleeps = self.state.timers.iter().filter(is_own).map(|t| t.due);
+        let wake = self.wake_of(process).filter(|(_, wake)| !wake.is_optional);
+        let wake = wake.map(|(_, wake)| now + wake.due - self.program_time(process));
+        let timer = sleeps.chain(wake.filter(|due| *due > now)).min();
         let mut deadlines = Vec::new();
-        let mut connections = self.state.connections.iter();
-        if connections.any(|c| usize::from(c.process) == process && c.in_flight.is_some()) {
+        if self.has_statement_in_flight(process) {
             self.db.deadlines(&mut deadlines);
         }
         let deadlines = deadlines.into_iter().filter(|at| *at > now);
-        let Some(next) = deadlines.chain(timer.map(|timer| timer.due)).min() else {
+        let Some(next) = deadlines.chain(timer).min() else {
             return false;
         };
-        if timer.is_some_and(|timer| timer.due == next && self.is_program_sleep(&timer)) {
-            self.set_woken(process, true);
-        }
         self.db.set_now_micros(next.max(now));
         true
     }
 
     fn has_sleeps_left(&self, timer: &Timer) -> bool {
         self.state.processes[usize::from(timer.process)].sleeps < self.config.sleeps
-            && !self.is_program_sleep(timer)
     }
 
     /// Returns whether a timer belongs to a timeout rather than to a sleep.

@@ -52,7 +52,7 @@ impl GlobalState {
     /// Appends the future times around the deadlines in the database, in ascending order and in
     /// microseconds since 1970. They include the times at which a process with clock skew sees a
     /// deadline, but not the ends of sleeps.
-    pub(crate) fn clock_stops(&mut self, out: &mut Vec<i64>) {
+    fn clock_stops(&mut self, out: &mut Vec<i64>) {
         let now = self.db.now_micros();
         let derived = self.derived_deadlines();
         let is_coarse = !self.learned.knows(Fact::ClockObserved)
@@ -108,7 +108,7 @@ impl GlobalState {
 
     /// Returns whether some code uses the clock in a way from which the server cannot derive
     /// deadlines.
-    fn has_underived_deadlines(&self) -> bool {
+    pub(super) fn has_underived_deadlines(&self) -> bool {
         let usage = self.db.usage_summary();
         usage.has_unknown_deadlines
             || (self.learned.knows(Fact::ClockObserved) && !usage.exchanges_no_times)

@@ -23,13 +23,15 @@ use rowlock_engine::database::{Engine, Request};
 use rowlock_engine::world::Digest;
 use rowlock_model::Dialect;
 use rowlock_model::client_action::ClientAction;
+use rowlock_model::program::coarse_time;
 use rustc_hash::FxHashMap;
 
 use super::hash::Digests;
 use crate::error::ExploreError;
+use crate::program::ProcessSpec;
 use crate::runtime::{
-    Completion, EmittedEvent, HostRequest, HostResponse, Label, Observed, PollResult, ProcessInput,
-    Program, RunningProcess,
+    Completion, EmittedEvent, HostRequest, HostResponse, Label, Novelty, Observed, PollResult,
+    ProcessInput, Program, RunningProcess, Wake,
 };
 use crate::search::replay::response_outcome;
 
@@ -59,6 +61,8 @@ pub(crate) enum Action {
     Connect,
     /// Sleeps for this many microseconds.
     Sleep(i64),
+    /// Waits for the timer of an external program.
+    Wake(Wake),
     /// Takes a notification on a session of the process, and blocks until there is one if `waits`.
     Receive { local: u16, waits: bool },
     /// Waits for notifications on an idle session of an external program.
@@ -88,7 +92,8 @@ pub(crate) struct Node {
     /// Whether entering the node has no other effects: no session is closed, no sleep is pending,
     /// and nothing has finished.
     pub(crate) is_simple: bool,
-    /// The request id, if the only pending request is a statement on the first session.
+    /// The request id, if the only pending request is a statement on the first session. The timer
+    /// of a program does not count, because it waits until that statement has run.
     pub(crate) sole_request: Option<u32>,
     /// Whether none of the harness's sessions has been replaced.
     pub(crate) keeps_sessions: bool,
@@ -161,7 +166,7 @@ impl<K: Eq + Hash + Clone> Edges<K> {
         for (key, mut edge) in std::mem::take(self).list {
             let keeps = match &mut edge {
                 Edge::To(node) => (node.0 as usize) < len,
-                Edge::ByContext(_, list) => {
+                Edge::ByContext(list) => {
                     list.retain(|(.., node)| (node.0 as usize) < len);
                     !list.is_empty()
                 }
@@ -178,19 +183,16 @@ enum Edge {
     /// The event always leads to the same node.
     To(NodeId),
     /// The node depends on the time or identity that the code read while it was polled.
-    ByContext(Observed, Vec<(i64, usize, NodeId)>),
+    ByContext(Vec<(Observed, (i64, usize), NodeId)>),
 }
 
 impl Edge {
     fn to(&self, context: &PollContext) -> Option<NodeId> {
         match self {
             Edge::To(node) => Some(*node),
-            Edge::ByContext(observed, list) => {
-                let (time, process) = observed_context(*observed, context);
-                list.iter()
-                    .find(|(t, w, _)| *t == time && *w == process)
-                    .map(|(_, _, node)| *node)
-            }
+            Edge::ByContext(list) => (list.iter())
+                .find(|(observed, seen, _)| observed_context(*observed, context) == *seen)
+                .map(|(.., node)| *node),
         }
     }
 }
@@ -200,6 +202,8 @@ fn observed_context(observed: Observed, context: &PollContext) -> (i64, usize) {
     (
         if observed.clock {
             context.now_micros
+        } else if observed.coarse_clock {
+            coarse_time(context.now_micros)
         } else {
             0
         },
@@ -216,6 +220,9 @@ pub(crate) struct Trie {
     program: Program,
     pub(crate) dialect: Dialect,
     sessions: usize,
+    /// Whether what the code reads may depend on what it has read in the same poll. The recording of
+    /// an external program checks its determinism.
+    is_external: bool,
     nodes: Vec<Node>,
     /// The digest of the history of each node.
     pub(crate) digests: Digests,
@@ -227,11 +234,12 @@ pub(crate) struct Trie {
 }
 
 impl Trie {
-    pub(crate) fn new(program: Program, dialect: Dialect, sessions: usize) -> Trie {
+    pub(crate) fn new(spec: &ProcessSpec, dialect: Dialect) -> Trie {
         Trie {
-            program,
+            program: spec.program.clone(),
             dialect,
-            sessions,
+            sessions: spec.sessions,
+            is_external: spec.external.is_some(),
             nodes: Vec::new(),
             digests: Digests::default(),
             roots: Edges::default(),
@@ -265,7 +273,7 @@ impl Trie {
         edges.flat_map(move |(input, edge)| {
             let (only, by_context) = match edge {
                 Edge::To(child) => (Some(*child), &[][..]),
-                Edge::ByContext(_, list) => (None, &list[..]),
+                Edge::ByContext(list) => (None, &list[..]),
             };
             let children = only
                 .into_iter()
@@ -283,7 +291,9 @@ impl Trie {
         loop {
             let current = self.node(node);
             let Origin { parent, context } = &current.origin;
-            (current.reads_clock().then_some(context.now_micros)).hash(hasher);
+            let observed = current.poll_result.observed;
+            let (time, _) = observed_context(observed, context);
+            ((observed.clock || observed.coarse_clock).then_some(time)).hash(hasher);
             match parent {
                 Parent::Start(local) => {
                     false.hash(hasher);
@@ -454,16 +464,9 @@ impl Trie {
                 && !pending.iter().any(sleeps),
             keeps_sessions: slots.all(|(at, local)| usize::from(*local) == at),
             memo_edges: Vec::new(),
-            sole_request: match &pending[..] {
-                [
-                    Pending {
-                        id,
-                        action: Action::Run(0, _),
-                        ..
-                    },
-                ] => Some(*id),
-                _ => None,
-            },
+            sole_request: sole_statement(&pending)
+                .filter(|only| matches!(only.action, Action::Run(0, _)))
+                .map(|only| only.id),
             pending,
             closed: poll_result.closed.clone(),
             sessions: poll_result.sessions,
@@ -506,18 +509,18 @@ impl Trie {
         id: NodeId,
     ) -> Result<(), ExploreError> {
         let plain = observed == Observed::default();
-        let (time, process) = observed_context(observed, &origin.context);
+        let entry = (observed, observed_context(observed, &origin.context), id);
         let fresh = || match plain {
             true => Edge::To(id),
-            false => Edge::ByContext(observed, vec![(time, process, id)]),
+            false => Edge::ByContext(vec![entry]),
         };
         let slot = match &origin.parent {
             Parent::Start(local) => self.roots.slot(local),
             Parent::After(parent, event) => self.nodes[parent.0 as usize].edges.slot(event),
         };
         match slot {
-            Some(Edge::ByContext(before, list)) if *before == observed => {
-                list.push((time, process, id))
+            Some(Edge::ByContext(list)) if self.is_external || list[0].0 == observed => {
+                list.push(entry);
             }
             Some(_) => {
                 return Err(ExploreError::nondeterministic(
@@ -609,6 +612,13 @@ impl Trie {
     }
 }
 
+/// Returns the only pending request, if it is a statement. The timer of a program does not count.
+pub(crate) fn sole_statement(pending: &[Pending]) -> Option<&Pending> {
+    let mut requests = (pending.iter()).filter(|p| !matches!(p.action, Action::Wake(_)));
+    let only = requests.next().filter(|_| requests.next().is_none());
+    only.filter(|only| matches!(only.action, Action::Run(..)))
+}
+
 /// Returns whether the n-th node gets a determinism check: the first few, then powers of two and
 /// every 256th.
 fn should_check_determinism(n: usize) -> bool {
@@ -634,6 +644,7 @@ pub(super) fn action(request: &HostRequest, db: &mut dyn Engine) -> Action {
         HostRequest::Notified(session) => Action::Notified(*session),
         HostRequest::Connect => Action::Connect,
         HostRequest::Sleep(sleep) => Action::Sleep(sleep.micros),
+        HostRequest::Wake(wake) => Action::Wake(*wake),
     }
 }
 
@@ -665,9 +676,9 @@ impl Node {
         &self.poll_result.answers
     }
 
-    /// Returns whether an external program only repeats what it has done before.
-    pub(crate) fn is_repeating(&self) -> bool {
-        self.poll_result.is_repeating
+    /// Returns whether an external program does something new.
+    pub(crate) fn novelty(&self) -> Novelty {
+        self.poll_result.novelty
     }
 
     /// Returns whether the code read its name or drew a random number on the way to this node.
@@ -699,6 +710,7 @@ pub(crate) fn describe_request(request: &HostRequest) -> String {
 
         HostRequest::Connect => "connect".to_owned(),
         HostRequest::Sleep(sleep) => format!("sleep {} us", sleep.micros),
+        HostRequest::Wake(wake) => format!("sleep until {}", wake.due),
     }
 }
 

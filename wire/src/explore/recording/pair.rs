@@ -21,7 +21,6 @@ const STACK_BYTES: usize = 8 << 20;
 #[derive(Clone, Copy)]
 pub(super) struct Driver<'a> {
     limits: &'a ProgramLimits,
-    idle_after: Duration,
 }
 
 impl Driver<'_> {
@@ -35,7 +34,7 @@ impl Driver<'_> {
         }
         match input {
             Input::Start => {}
-            Input::Timer => return run.wake(self.limits, self.idle_after),
+            Input::Timer => return run.wake(self.limits),
             Input::Notification(session, reply) => run.notify(*session, &concrete(run, reply)),
             Input::Reply(session, reply) => run.reply(*session, &concrete(run, reply)),
             Input::Request(title) => run.send_request(title),
@@ -63,7 +62,6 @@ impl Recording {
     pub(super) fn driver(&self) -> Driver<'_> {
         Driver {
             limits: &self.limits,
-            idle_after: self.supervision.idle_after,
         }
     }
 

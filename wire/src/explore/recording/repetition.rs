@@ -16,7 +16,7 @@ use crate::explore::tokens::{Token, Tokens};
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::explore) struct Repetition {
     /// Whether one of the step's actions occurs for the first time.
-    is_new: bool,
+    pub(in crate::explore) is_new: bool,
     /// Whether each has already occurred since the last new step. So the handling of a second job is
     /// not a repetition of the first, if any reply about it differs. While the program is polling, an
     /// exact match at any time is enough, so that a rare background task does not count as progress.
@@ -141,8 +141,7 @@ fn reactions(behavior: &Behavior, measurements: &Measurements) -> impl Iterator<
     let calls = (behavior.calls.iter()).map(|c| Action::of(("call", timeless(&c.description()))));
     let events = (behavior.events.iter()).map(|event| Action::of(("event", timeless(event))));
     let exit = behavior.exit.iter().map(|_| Action::of("exit"));
-    let closed = behavior.closed.iter().map(|_| Action::of("close"));
-    sent.chain(calls).chain(events).chain(closed).chain(exit)
+    sent.chain(calls).chain(events).chain(exit)
 }
 
 /// Returns whether an input is a notification, or the reply to a statement that changed rows.

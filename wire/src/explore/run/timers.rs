@@ -5,8 +5,6 @@
 
 use std::time::{Duration, Instant};
 
-use rowlock_model::program::VirtualTime;
-
 use super::{Behavior, Run};
 use crate::explore::virtual_clock::coarse_duration;
 use crate::explore::{ProgramLimits, Stop};
@@ -45,12 +43,29 @@ impl Run {
     /// Sets the clocks for the next input. `time` is the server's, on the grid.
     pub(in crate::explore) fn set_time(&mut self, time: i64) {
         self.set_wall_clock(time);
-        if let (Some(clock), Some(supervisor)) = (&self.clock, self.instance.supervisor())
-            && clock.mode == VirtualTime::Full
-        {
+        if let (Some(clock), Some(supervisor)) = (&self.clock, self.instance.supervisor()) {
             let elapsed = (time - clock.start).max(0).unsigned_abs();
             supervisor.set_elapsed(Duration::from_micros(elapsed));
         }
+    }
+
+    /// Returns whether its clocks have not passed this time on the grid.
+    pub(in crate::explore) fn is_not_after(&self, time: i64) -> bool {
+        self.deferred.ahead.is_some() || self.clock.as_ref().is_none_or(|clock| clock.time <= time)
+    }
+
+    /// Returns the time until the first timer of the idle program, on the grid.
+    pub(super) fn next_timer(&self) -> Option<i64> {
+        let supervisor = self.clock.as_ref().and(self.instance.supervisor())?;
+        let wait = supervisor
+            .next_deadline()?
+            .saturating_sub(supervisor.elapsed());
+        Some(coarse_duration(wait))
+    }
+
+    /// Returns whether the program has read its monotonic clock since the last call.
+    pub(super) fn take_monotonic_reading(&self) -> bool {
+        (self.instance.supervisor()).is_some_and(|s| s.take_monotonic_clock_read())
     }
 
     fn set_wall_clock(&mut self, time: i64) {
@@ -84,12 +99,21 @@ impl Run {
         }
     }
 
+    /// Returns what the program does after its sleep.
+    pub(in crate::explore) fn wake(&mut self, limits: &ProgramLimits) -> Result<Behavior, Stop> {
+        let behavior = match self.deferred.ahead.take() {
+            Some((behavior, periods)) => {
+                self.active = periods;
+                behavior
+            }
+            None => self.expire_timers(limits)?,
+        };
+        self.look_ahead(behavior, limits)
+    }
+
     /// Expires timers until the program does something.
-    pub(in crate::explore) fn wake(
-        &mut self,
-        limits: &ProgramLimits,
-        idle_after: Duration,
-    ) -> Result<Behavior, Stop> {
+    pub(super) fn expire_timers(&mut self, limits: &ProgramLimits) -> Result<Behavior, Stop> {
+        let idle_after = self.idle_after;
         let (Some(clock), Some(supervisor)) = (&self.clock, self.instance.supervisor()) else {
             unreachable!("only a supervised program sleeps");
         };
@@ -120,6 +144,7 @@ impl Run {
                     continue;
                 }
             } else if let Some(state) = &server
+                && !state.has_responded()
                 && !self.awaits_reply()
                 && self.arrivals().is_empty()
             {

@@ -206,6 +206,11 @@ impl Supervisor {
         std::mem::take(&mut lock(&self.state).clock.is_wall_read)
     }
 
+    /// Returns whether the program has read the monotonic clock since the last call.
+    pub fn take_monotonic_clock_read(&self) -> bool {
+        std::mem::take(&mut lock(&self.state).clock.is_monotonic_read)
+    }
+
     /// Returns the value of [`elapsed`](Self::elapsed) at which the first timer is due.
     pub fn next_deadline(&self) -> Option<Duration> {
         lock(&self.state).next_timer().map(|(deadline, _)| deadline)

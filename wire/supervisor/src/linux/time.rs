@@ -109,6 +109,8 @@ pub(super) struct Clock {
     /// The number of readings by each thread since the wall clock was set.
     wall_ticks: BTreeMap<Pid, u64>,
     pub(super) is_wall_read: bool,
+    /// Whether the monotonic clock has been read since this was last reset.
+    pub(super) is_monotonic_read: bool,
     /// The deadline and the interval of each armed alarm and timerfd.
     armed: BTreeMap<Timer, (Duration, Duration)>,
 }
@@ -189,6 +191,7 @@ impl State {
             // The clocks of processor time are answered likewise. The step is too small for the
             // number of readings to matter, unless the thread spins until the clock moves.
             _ => {
+                self.clock.is_monotonic_read = true;
                 self.clock.elapsed += Duration::from_nanos(match streak {
                     0..64 => 1,
                     64..20_000 => 20,

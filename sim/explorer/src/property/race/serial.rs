@@ -143,7 +143,8 @@ impl SerialRuns {
                     .iter()
                     .all(|other| role(other) != role(process))
             {
-                self.branch(global, Turn::new(global, *process), None)?;
+                let start = global.late_start(*process);
+                self.branch(global, Turn::new(global, *process), start)?;
             }
         }
         Ok(())
@@ -394,9 +395,7 @@ pub(super) fn repeat_with_key_gaps(
             let has_followed = match *step {
                 Step::Wait(process) => global.end_next_wait(process),
                 Step::Take(choice) => {
-                    let mut enabled = Vec::new();
-                    global.work_choices(&mut enabled);
-                    enabled.contains(&choice) && global.apply(choice).map(|()| true)?
+                    global.is_possible(choice) && global.apply(choice).map(|()| true)?
                 }
             };
             if !has_followed {

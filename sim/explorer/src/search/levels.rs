@@ -1,0 +1,366 @@
+//! Searches external programs with no delays first, and then with one more delay in each level.
+//!
+//! The runs of the programs cost far more than the states. So the levels beyond the required one get
+//! a limited number of runs, and preemptions are tried early on the histories that are recorded.
+
+use std::ops::ControlFlow;
+use std::sync::Arc;
+
+use rowlock_engine::interrupt;
+use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::note::{Note, Setting};
+use rowlock_model::schedule::Choice;
+use rowlock_model::scope::{DelayLevel, duration_text};
+use rowlock_model::verdict::{Exploration, Verdict, Violation};
+
+use super::dfs::{OnProgress, Progress};
+use super::replay::ReplayResult;
+use crate::error::ExploreError;
+use crate::explorer::ActiveExploration;
+use crate::program::ExternalProgram;
+use crate::state::global::GlobalState;
+use crate::state::learned::Fact;
+
+/// The number of delays that must be explored unless the bounds name one.
+pub(crate) const REQUIRED_DELAYS: u32 = 1;
+
+/// The number of runs of each program, and of states, that all further levels may use.
+const OPTIONAL_RUNS: u64 = 32;
+const OPTIONAL_STATES: u64 = 200_000;
+
+/// The number of runs of each program that the search for a smaller counterexample may use.
+pub(crate) const MINIMIZE_RUNS: u64 = 16;
+
+/// The least number of runs, and the greatest number of states, for an early try of preemptions.
+const EARLY_RUNS: u64 = 4;
+const EARLY_STATES: u64 = 20_000;
+
+/// The lengths to which a long advance of the clock is shortened if possible, in seconds.
+const SHORTER_ADVANCES: [i64; 15] = [
+    2, 3, 6, 11, 16, 21, 31, 46, 61, 91, 121, 301, 601, 901, 1_801,
+];
+
+/// A search for one bound on preemptions and one on delays.
+type Pass<'a, T> =
+    dyn FnMut(&mut ActiveExploration, &mut OnProgress<'_>) -> Result<T, ExploreError> + 'a;
+
+/// The longest time that passes in a run while a process could go on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LongestPause {
+    /// The label of the process.
+    pub process: Arc<str>,
+    /// The length of the pause, in microseconds.
+    pub micros: i64,
+    /// Whether the process had not started.
+    pub is_late_start: bool,
+}
+
+/// Measures the pauses of a run.
+#[derive(Default)]
+pub(super) struct PauseLog {
+    /// For each process, the length of its current pause.
+    current: Vec<i64>,
+    longest: Option<LongestPause>,
+}
+
+impl PauseLog {
+    /// Adds a choice that has just been applied.
+    pub(super) fn record(&mut self, global: &GlobalState, choice: Choice) {
+        self.current.resize(global.state.processes.len(), 0);
+        for (process, micros) in self.current.iter_mut().enumerate() {
+            match choice {
+                _ if !global.state.processes[process].pause.is_paused() => *micros = 0,
+                Choice::Advance(by) => *micros += by,
+                _ => {}
+            }
+            let is_late_start = global.is_at_start(process);
+            // A late start comes with the pause of another process, and is the less surprising.
+            let is_longer =
+                |old: &LongestPause| (*micros, !is_late_start) > (old.micros, !old.is_late_start);
+            if *micros > 0 && self.longest.as_ref().is_none_or(is_longer) {
+                self.longest = Some(LongestPause {
+                    process: Arc::clone(&global.config.actors[process].name),
+                    micros: *micros,
+                    is_late_start,
+                });
+            }
+        }
+    }
+
+    pub(super) fn longest(self) -> Option<LongestPause> {
+        self.longest
+    }
+}
+
+fn is_finding(exploration: &Exploration) -> bool {
+    let verdict = &exploration.verdict;
+    matches!(verdict, Verdict::Violated(_) | Verdict::Unsupported(_))
+}
+
+/// Returns whether a search is incomplete because it has reached a limit.
+fn is_stopped(reason: &IncompleteReason) -> bool {
+    match reason {
+        IncompleteReason::At { cause, .. } => is_stopped(cause),
+        reason => matches!(reason, IncompleteReason::Stopped(_)),
+    }
+}
+
+impl ActiveExploration {
+    /// Returns how often the limit on runs has cut off a history.
+    pub(crate) fn refusals(&self) -> u64 {
+        self.programs().map(ExternalProgram::refusals).sum()
+    }
+
+    /// Calls `body` while each program may be started this many more times. Also returns whether that
+    /// was too few, in which case only a violation that `body` has found means anything.
+    pub(crate) fn with_more_runs<R>(
+        &mut self,
+        runs: u64,
+        body: impl FnOnce(&mut Self) -> R,
+    ) -> (R, bool) {
+        let limit = |program: &dyn ExternalProgram| {
+            let outer = program.limit_runs(0);
+            program.limit_runs(outer.min(program.runs() + runs));
+            outer
+        };
+        let outer: Vec<u64> = self.programs().map(limit).collect();
+        let lengths: Vec<usize> = self.global.tries.iter().map(|trie| trie.len()).collect();
+        let (refusals, left_asleep) = (self.refusals(), self.checks.left_asleep.clone());
+        let result = body(self);
+        for (program, limit) in self.programs().zip(outer) {
+            program.limit_runs(limit);
+        }
+        let is_cut_short = self.refusals() > refusals;
+        if is_cut_short {
+            self.checks.left_asleep = left_asleep;
+            for (trie, length) in self.global.tries.iter_mut().zip(lengths) {
+                trie.truncate(length);
+            }
+        }
+        (result, is_cut_short)
+    }
+
+    /// Like [`with_more_runs`](Self::with_more_runs), with a limit on the states of each search too.
+    fn within<R>(
+        &mut self,
+        (runs, states): (u64, u64),
+        progress: &mut OnProgress<'_>,
+        body: impl FnOnce(&mut Self, &mut OnProgress<'_>) -> R,
+    ) -> (R, bool) {
+        let mut is_too_large = false;
+        let mut limited = |report: &Progress| {
+            progress(report)?;
+            is_too_large |= report.states > states;
+            match report.states > states {
+                true => ControlFlow::Break(format!("{states} states")),
+                false => ControlFlow::Continue(()),
+            }
+        };
+        let (result, is_cut_short) = self.with_more_runs(runs, |run| body(run, &mut limited));
+        (result, is_cut_short || is_too_large)
+    }
+
+    /// Sets the bound on delays for the following searches.
+    pub(crate) fn begin_level(&mut self, count: u32) {
+        self.global.set_delays(count);
+        self.global.findings.has_more_delays = false;
+        let uses_times = self.programs().any(ExternalProgram::uses_times);
+        self.global.config.programs_use_times = uses_times;
+        self.scope.delays = Some(DelayLevel {
+            count,
+            is_exhaustive: false,
+        });
+    }
+
+    /// Runs `search` [in passes](Self::in_passes) once for each bound on delays, until a level finds
+    /// a violation or is the last. Returns the result of the last level that has finished.
+    pub(super) fn in_levels<T: AsMut<Exploration>>(
+        &mut self,
+        progress: &mut OnProgress<'_>,
+        search: &mut Pass<'_, T>,
+    ) -> Result<T, ExploreError> {
+        let required = self.bounds.delays.unwrap_or(REQUIRED_DELAYS);
+        let mut spare = (OPTIONAL_RUNS, OPTIONAL_STATES);
+        self.begin_level(0);
+        let mut runs = self.program_runs();
+        let mut found =
+            self.in_passes(&mut |run| run.trying_preemptions_early(progress, search))?;
+        for level in 0.. {
+            let (last, new_runs) = (found.as_mut(), self.program_runs() - runs);
+            match &mut last.verdict {
+                Verdict::Holds | Verdict::Vacuous(_) => {}
+                Verdict::Incomplete(reason) if level > 0 => {
+                    let cause = match reason.clone() {
+                        IncompleteReason::At { cause, .. } => *cause,
+                        cause => cause,
+                    };
+                    *reason = cause.at(SearchStage::AfterDelays(level - 1));
+                    break;
+                }
+                _ => break,
+            }
+            if !self.global.findings.has_more_delays {
+                (last.scope.delays.iter_mut()).for_each(|level| level.is_exhaustive = true);
+                break;
+            }
+            if level > required {
+                spare.0 = spare.0.saturating_sub(new_runs);
+                spare.1 = spare.1.saturating_sub(last.counts.states);
+            }
+            // A level that cannot finish is wasted, and each costs several times the one before.
+            let is_too_costly = 2 * new_runs > spare.0 || 4 * last.counts.states > spare.1;
+            if level >= required && (self.bounds.delays.is_some() || is_too_costly) {
+                break;
+            }
+            runs = self.program_runs();
+            self.begin_level(level + 1);
+            let mut passes = |run: &mut Self, progress: &mut OnProgress<'_>| {
+                let refusals = run.refusals();
+                run.in_passes(&mut |run| {
+                    let mut found = search(run, progress)?;
+                    if run.refusals() > refusals && !is_finding(found.as_mut()) {
+                        found.as_mut().verdict = Verdict::stopped("program runs".to_owned());
+                    }
+                    Ok(found)
+                })
+            };
+            let (next, is_cut_short) = match level < required {
+                true => (passes(self, progress), false),
+                false => self.within(spare, progress, passes),
+            };
+            let mut next = next?;
+            if is_cut_short && !is_finding(next.as_mut()) {
+                found.as_mut().counts.program_runs = self.program_runs();
+                break;
+            }
+            found = next;
+        }
+        // Each alternative plan repeats the search.
+        self.global.set_delays(0);
+        Ok(found)
+    }
+
+    /// Runs one pass. That with atomic statements can need many runs of a worker, so it is
+    /// interrupted whenever their number has doubled, to try a preemption without new runs.
+    fn trying_preemptions_early<T: AsMut<Exploration>>(
+        &mut self,
+        progress: &mut OnProgress<'_>,
+        search: &mut Pass<'_, T>,
+    ) -> Result<T, ExploreError> {
+        let applies = self.global.state.budget.preemptions == 0
+            && self.bounds.preemptions > 0
+            && self.global.learned.knows(Fact::Slept);
+        if !applies {
+            return search(self, progress);
+        }
+        loop {
+            let runs = self.program_runs().max(EARLY_RUNS);
+            let (found, is_cut_short) = self.with_more_runs(runs, |run| search(run, progress));
+            let mut found = found?;
+            let has_stopped = matches!(found.as_mut().verdict, Verdict::Incomplete(_));
+            if !is_cut_short || has_stopped || is_finding(found.as_mut()) {
+                return Ok(found);
+            }
+            self.global.set_preemptions(1);
+            let mut found = self.within((0, EARLY_STATES), progress, &mut *search).0?;
+            if is_finding(found.as_mut()) {
+                return Ok(found);
+            }
+            self.global.set_preemptions(0);
+        }
+    }
+
+    /// Adds the notes about delays, and shortens the pause that a counterexample needs.
+    pub(crate) fn explain_delays(&mut self, found: &mut Exploration) {
+        let Some(level) = found.scope.delays else {
+            return;
+        };
+        let has_plans = found.plans.explored > 0 || found.plans.delayed_purge;
+        match &mut found.verdict {
+            Verdict::Violated(violation) => {
+                let pause = self.shorten_advances(violation);
+                found.notes.extend(pause.map(|pause| pause.note()));
+                found.counts.program_runs = self.program_runs();
+            }
+            Verdict::Holds if has_plans && level.count > 0 => {
+                let text = "alternative plans were explored without delays";
+                found.notes.push(Note::assumption(text));
+            }
+            Verdict::Incomplete(reason) if is_stopped(reason) || interrupt::is_pending() => {
+                (found.notes).extend(self.programs().flat_map(ExternalProgram::branch_notes));
+                if let Some(lower) = level.count.checked_sub(1) {
+                    let note = Note::hint("each delay multiplies the runs; for a verdict, set ");
+                    (found.notes).push(note.setting(Setting::DelayBound, format!(" to {lower}")));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Replays a counterexample, and returns the result if it still violates its property.
+    fn replay_violation(&mut self, violation: &Violation) -> Option<ReplayResult> {
+        let mark = self.global.mark();
+        let replayed = (self.global).replay_schedule(&mut self.checks, &violation.schedule, None);
+        self.global.undo_to(mark);
+        let is_same = |(property, _): &(String, String)| *property == violation.property;
+        (replayed.ok()).filter(|replayed| replayed.violation.as_ref().is_some_and(is_same))
+    }
+
+    /// Bisects the longest advance of a counterexample if it skips far ahead, which a search does
+    /// when it does not know which deadline matters. Returns the longest pause of the result.
+    fn shorten_advances(&mut self, violation: &mut Violation) -> Option<LongestPause> {
+        let events = violation.schedule.events.iter().enumerate();
+        let advances = events.filter_map(|(at, event)| match event.choice {
+            Choice::Advance(by) => Some((by, at)),
+            _ => None,
+        });
+        let (longest, at) = advances.max()?;
+        let mut best = self.replay_violation(violation)?;
+        let is_skip = longest.unsigned_abs() / 1_000 > self.bounds.max_delay_ms / 2;
+        let shorter = SHORTER_ADVANCES.map(|seconds| seconds * 1_000_000);
+        let mut candidates = &shorter[..shorter.partition_point(|by| is_skip && *by < longest)];
+        while let Some(&by) = candidates.get(candidates.len() / 2) {
+            let middle = candidates.len() / 2;
+            let mut other = violation.clone();
+            other.schedule.events[at].choice = Choice::Advance(by);
+            let Some(replayed) = self.replay_violation(&other) else {
+                candidates = &candidates[middle + 1..];
+                continue;
+            };
+            candidates = &candidates[..middle];
+            violation
+                .schedule
+                .events
+                .clone_from(&replayed.schedule.events);
+            violation
+                .relevant_events
+                .clone_from(&replayed.relevant_events);
+            violation.output.clone_from(&replayed.output);
+            best = replayed;
+            if let Some((_, detail)) = best.violation.take() {
+                violation.detail = detail;
+            }
+            if violation.schedule.events.len() <= at {
+                break;
+            }
+        }
+        best.longest_pause
+    }
+}
+
+impl LongestPause {
+    fn note(&self) -> Note {
+        let length = duration_text(self.micros.unsigned_abs() / 1_000);
+        let (process, what) = match self.is_late_start {
+            true => (&self.process, format!("starts {length} after the others")),
+            false => (&self.process, format!("pauses for {length}")),
+        };
+        Note::hint(format!(
+            "in this run `{process}` {what}, as it can on a busy machine or a slow network; "
+        ))
+        .setting(
+            Setting::MaxDelay,
+            format!(" below {length} excludes this run"),
+        )
+    }
+}

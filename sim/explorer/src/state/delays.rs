@@ -1,0 +1,444 @@
+//! The default order of the inputs of external programs, and the delays that depart from it.
+//!
+//! Each order of its inputs is a history for which a program must run again. So an instance gets
+//! the reply to its oldest request that is not waiting for a lock, and a notification only while it
+//! has no such request. Time passes only when nothing can run, up to the next timer. Two things
+//! cost one delay each (Emmi, Qadeer and Rakamarić, "Delay-bounded scheduling", POPL 2011):
+//!
+//! * Any other input.
+//! * A *pause*, whatever its length: time passes although a process could go on. The process may
+//!   resume once another has done something new, at a deadline, or after `max_delay`.
+//!
+//! The interleavings of different processes cost nothing. A program has delays only where it does
+//! something new, and faults only until it merely repeats itself. While all programs do that, no
+//! statement is preempted.
+//!
+//! Neither kind needs a choice of its own, so schedules and replays do not know of them. A pause
+//! begins with an advance, which every reduction takes to conflict with everything. Between two
+//! advances, the steps of other processes can only enable the choices of a process.
+
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::program::TIME_GRID;
+use rowlock_model::schedule::{Choice, ProcessId, RequestId};
+
+use super::choices::is_work;
+use super::global::{Budget, GlobalState, Phase, ProcessState};
+use super::learned::Fact;
+use super::programs::START_REQUEST;
+use super::stops::MARGIN_MICROS;
+use super::trie::{Action, Pending};
+use crate::reduction::footprints::Fault;
+use crate::runtime::Novelty;
+
+/// Converts microseconds to steps of the time grid, of which a [`Pause`] has room for 30 bits.
+pub(crate) fn grid_steps(micros: u64) -> u32 {
+    (micros / TIME_GRID as u64).min(u64::from(u32::MAX >> 2)) as u32
+}
+
+/// Whether a process is paused, whether it may resume, and for how much longer it may stay paused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Pause(pub(super) u32);
+
+impl Pause {
+    fn new(steps_left: u32, may_resume: bool) -> Pause {
+        Pause(steps_left << 2 | u32::from(may_resume || steps_left == 0) << 1 | 1)
+    }
+
+    pub(crate) fn is_paused(self) -> bool {
+        self.0 != 0
+    }
+
+    /// Returns whether the process is paused and may not resume yet.
+    fn is_held(self) -> bool {
+        self.0 & 3 == 1
+    }
+
+    fn steps_left(self) -> u32 {
+        self.0 >> 2
+    }
+}
+
+/// The reason why the clock stops at the end of an advance.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Target {
+    /// The timer of a program is due.
+    Timer,
+    /// A deadline in the database has passed, or a pause has its greatest length.
+    Deadline,
+    /// Idle programs poll again. The advance skips the polls in which they would find nothing.
+    Polling { is_recovery: bool },
+}
+
+/// The timers of the programs that are not paused.
+#[derive(Default)]
+struct Timers {
+    /// The time until the first one, and whether its program only repeats itself.
+    first: Option<(i64, bool)>,
+    /// Whether some program has a timer that does not count, because it is idle.
+    has_idle: bool,
+}
+
+impl GlobalState {
+    /// Sets the number of delays that a run from the current state may use.
+    pub(crate) fn set_delays(&mut self, delays: u32) {
+        if delays > 0 {
+            self.learned.learn(Fact::Slept);
+        }
+        self.set_budget(Budget {
+            delays,
+            ..self.state.budget
+        });
+    }
+
+    fn pause(&self, process: usize) -> Pause {
+        self.state.processes[process].pause
+    }
+
+    fn set_pause(&mut self, process: usize, pause: Pause) {
+        let old = self.state.processes[process];
+        if old.pause != pause {
+            self.set_process(process, ProcessState { pause, ..old });
+        }
+    }
+
+    fn is_repeating(&self, process: usize) -> bool {
+        self.is_running_program(process) && self.node(process).novelty() == Novelty::Repeating
+    }
+
+    /// Returns whether a process does something new. A script always does, and so does an end.
+    fn is_new(&self, process: usize) -> bool {
+        !self.is_running_program(process) || self.node(process).novelty() == Novelty::New
+    }
+
+    /// Returns whether all enabled work is that of programs which repeat themselves, both before and
+    /// after it.
+    pub(super) fn only_repeats(&mut self, enabled: &[Choice]) -> bool {
+        let work = || enabled.iter().copied().filter(|choice| is_work(*choice));
+        let repeats = |global: &Self, choice| {
+            (global.process_of(choice)).is_some_and(|process| global.is_repeating(process))
+        };
+        if !self.config.has_programs || !work().all(|choice| repeats(self, choice)) {
+            return false;
+        }
+        let (effects, counters) = (std::mem::take(&mut self.effects), self.counters);
+        let tracks_footprints = std::mem::take(&mut self.config.tracks_footprints);
+        let mark = self.mark();
+        let only_repeats = work().all(|choice| {
+            // An error recurs when the search takes the step.
+            let still_repeats = self.apply(choice).is_ok() && repeats(self, choice);
+            self.undo_to(mark);
+            still_repeats
+        });
+        (self.effects, self.counters) = (effects, counters);
+        self.config.tracks_footprints = tracks_footprints;
+        only_repeats
+    }
+
+    /// Returns whether performing this request of a process departs from the default order.
+    fn is_delay(&self, process: usize, request: u32) -> bool {
+        let node = self.node(process);
+        if node.sole_request == Some(request) || !self.config.actors[process].is_external {
+            return false;
+        }
+        let is_free = |pending: &Pending| {
+            let action = &pending.action;
+            matches!(
+                action,
+                Action::Local(ClientAction::Choose(_) | ClientAction::Receive(_))
+            )
+        };
+        // The program has already done these things when it sends its other requests.
+        let is_past = |pending: &Pending| {
+            let action = &pending.action;
+            matches!(
+                action,
+                Action::Local(ClientAction::Choose(_) | ClientAction::Report(_))
+            )
+        };
+        let first = self.outstanding(process).min_by_key(|p| !is_past(p));
+        first.is_some_and(|first| first.id != request)
+            && node.find(request).is_some_and(|(_, p)| !is_free(p))
+    }
+
+    /// Returns whether `cost` more delays are within the bound, and records if they are not.
+    fn can_afford(&mut self, cost: u32) -> bool {
+        let can_afford = cost <= self.state.budget.delays;
+        self.findings.has_more_delays |= !can_afford;
+        can_afford
+    }
+
+    fn is_within_delays(&mut self, choice: Choice) -> bool {
+        let running = |process: &usize| self.state.processes[*process].phase == Phase::Running;
+        let Some(process) = self.process_of(choice).filter(running) else {
+            return true;
+        };
+        let (pause, is_repeating) = (self.pause(process), self.is_repeating(process));
+        match choice {
+            Choice::Step(..) if pause.is_held() => false,
+            Choice::Step(..) if pause.is_paused() && self.late_start(process).is_some() => false,
+            Choice::Step(_, request) if self.is_delay(process, request.0) => {
+                self.is_new(process) && self.can_afford(1)
+            }
+            Choice::LoseConnection(_, request, _) if self.is_delay(process, request.0) => false,
+            // A fault during a pause has the effect of one at its start.
+            Choice::Crash(_)
+            | Choice::Kill(_)
+            | Choice::LoseConnection(..)
+            | Choice::Cancel(..) => !is_repeating && !pause.is_paused(),
+            _ => true,
+        }
+    }
+
+    /// Reduces the choices from `out[start]` on to those within the bound on delays, and appends the
+    /// late starts. Returns the advance of the clock that the programs allow, if there is one.
+    #[inline(never)]
+    pub(super) fn bound_delays(&mut self, out: &mut Vec<Choice>, start: usize) -> Option<Choice> {
+        let pausing = self.processes_to_pause(&out[start..]);
+        let mut kept = start;
+        for at in start..out.len() {
+            if self.is_within_delays(out[at]) {
+                out[kept] = out[at];
+                kept += 1;
+            }
+        }
+        out.truncate(kept);
+        let resumable = |p: &usize| self.pause(*p).is_paused() && !self.pause(*p).is_held();
+        let processes = 0..self.state.processes.len();
+        out.extend(
+            processes
+                .filter(resumable)
+                .filter_map(|p| self.late_start(p)),
+        );
+        let pausing = pausing?;
+        let cost = self.cost_of_pausing(&pausing);
+        if cost > self.state.budget.delays && self.findings.has_more_delays {
+            return None;
+        }
+        let (by, _) = self.next_target(&pausing)?;
+        self.can_afford(cost).then_some(Choice::Advance(by))
+    }
+
+    /// Returns the processes that would begin a pause if time passed although `enabled` could happen,
+    /// or `None` if time cannot pass.
+    fn processes_to_pause(&self, enabled: &[Choice]) -> Option<Vec<usize>> {
+        // What it would have done in that time is unknown.
+        if (0..self.state.processes.len()).any(|process| self.is_cut_off(process)) {
+            return None;
+        }
+        let mut pausing = Vec::new();
+        for choice in enabled.iter().filter(|choice| is_work(**choice)) {
+            let Choice::Step(ProcessId(process), RequestId(request)) = *choice else {
+                return None;
+            };
+            let process = usize::from(process);
+            let action = self.node(process).find(request).map(|(_, p)| &p.action);
+            // A request may arrive at any time while a server's other requests are asleep.
+            let is_optional = matches!(action, Some(Action::Local(ClientAction::Receive(_))))
+                && self.wake_of(process).is_some();
+            if is_optional || self.pause(process).is_paused() || pausing.contains(&process) {
+                continue;
+            }
+            if !self.is_new(process) || self.has_statement_in_flight(process) {
+                return None;
+            }
+            pausing.push(process);
+        }
+        Some(pausing)
+    }
+
+    /// Returns the number of delays for pausing these processes. Those that have not started can
+    /// start later at no further cost, so that one delay lets another instance take over a lease.
+    fn cost_of_pausing(&self, pausing: &[usize]) -> u32 {
+        let started = pausing
+            .iter()
+            .filter(|process| !self.is_at_start(**process));
+        (started.count() as u32).max(u32::from(!pausing.is_empty()))
+    }
+
+    fn timers(&self, pausing: &[usize]) -> Timers {
+        let mut timers = Timers::default();
+        for process in 0..self.state.processes.len() {
+            let is_paused = self.pause(process).is_paused() || pausing.contains(&process);
+            let Some((_, wake)) = self.wake_of(process).filter(|_| !is_paused) else {
+                continue;
+            };
+            let wait = wake.due - self.program_time(process);
+            if wake.is_optional && wait.max(0) >= self.polling_micros() {
+                timers.has_idle = true;
+            } else if wait > 0 {
+                let timer = (wait, self.is_repeating(process));
+                timers.first = timers.first.into_iter().chain([timer]).min();
+            }
+        }
+        timers
+    }
+
+    /// Returns the time for which the programs that only repeat themselves still poll.
+    pub(super) fn polling_micros(&self) -> i64 {
+        i64::from(self.state.budget.polling) * TIME_GRID
+    }
+
+    /// Returns the next advance of the clock once the processes in `pausing` are paused too. It is a
+    /// multiple of the grid, so that no sleep is shorter than it should be.
+    fn next_target(&mut self, pausing: &[usize]) -> Option<(i64, Target)> {
+        let pauses = || self.state.processes.iter().map(|process| process.pause);
+        let max_delay = i64::from(self.config.max_delay_steps) * TIME_GRID;
+        let left = pauses().filter(|pause| pause.is_paused());
+        let left = left.map(|pause| i64::from(pause.steps_left()) * TIME_GRID);
+        let limit = left.chain(pausing.first().map(|_| max_delay)).min();
+        if limit == Some(0) {
+            return None;
+        }
+        let Timers { first, has_idle } = self.timers(pausing);
+        let timer = first.map(|(wait, _)| wait);
+        let horizon = timer.into_iter().chain(limit).min();
+        let is_polled = has_idle || first.is_some_and(|(_, is_repeating)| is_repeating);
+        let stops = self.stops(horizon.unwrap_or(max_delay), limit.is_some(), is_polled);
+        let timeout = stops.iter().copied().find(|by| self.ends_a_wait(*by));
+        if has_idle && timeout.is_none() && first.is_none_or(|(_, is_repeating)| !is_repeating) {
+            let recovery = self.state.budget.awaits_recovery.then_some(max_delay);
+            if let Some(end) = horizon
+                .or(recovery)
+                .filter(|end| *end > self.polling_micros())
+            {
+                let by = end - i64::from(self.config.polling_steps) * TIME_GRID;
+                let is_recovery = timer.is_none();
+                return Some((by.max(TIME_GRID), Target::Polling { is_recovery }));
+            }
+        }
+        let deadline = stops.first().copied().filter(|_| limit.is_some());
+        if let Some(by) = deadline.or(timeout) {
+            return Some((by, Target::Deadline));
+        }
+        match timer {
+            Some(wait) if limit.is_none_or(|limit| wait < limit) => Some((wait, Target::Timer)),
+            // The end of the pause would differ from earlier ones only in the program's clock.
+            None if !self.may_hide_deadlines() => None,
+            _ => Some((limit?, Target::Deadline)),
+        }
+    }
+
+    /// Returns whether a program may compare its clock with a time that this run has stored.
+    fn may_hide_deadlines(&mut self) -> bool {
+        (self.config.programs_use_times || self.db.usage_summary().has_unknown_deadlines)
+            && self.write_count() > self.config.initial_writes
+    }
+
+    /// Returns the ascending advances of up to `horizon` that pass a deadline in the database, if
+    /// they matter because a process is paused or a statement waits. A program that polls finds the
+    /// deadlines that cannot be derived more cheaply than a probe does.
+    fn stops(&mut self, horizon: i64, has_pause: bool, is_polled: bool) -> Vec<i64> {
+        let mut stops = Vec::new();
+        if has_pause || self.state.connections.iter().any(|c| c.in_flight.is_some()) {
+            self.db.deadlines(&mut stops);
+        }
+        if has_pause && !is_polled && self.has_underived_deadlines() {
+            // A probe reports the first millisecond after a change.
+            stops.extend(
+                self.probe_deadlines()
+                    .into_iter()
+                    .map(|at| at - MARGIN_MICROS),
+            );
+        }
+        let now = self.db.now_micros();
+        stops.retain(|at| (now..now + horizon).contains(at));
+        for stop in &mut stops {
+            *stop = ((*stop - now) / TIME_GRID + 1) * TIME_GRID;
+        }
+        stops.sort_unstable();
+        stops.dedup();
+        stops
+    }
+
+    /// Returns whether a timer of the server ends the wait of a statement within this time.
+    fn ends_a_wait(&mut self, by: i64) -> bool {
+        self.state.connections.iter().any(|c| c.in_flight.is_some())
+            && self.has_server_event_at(self.db.now_micros() + by)
+    }
+
+    /// Accounts for an advance by `by` in the pauses and in the time for polling. Returns whether
+    /// it is one that the programs allow, which needs neither a sleep of a script nor clock budget.
+    pub(super) fn pass_time(&mut self, by: i64) -> bool {
+        self.learned.learn(Fact::Slept);
+        let mut enabled = Vec::new();
+        self.work_choices(&mut enabled);
+        let pausing = self.processes_to_pause(&enabled);
+        let next = pausing
+            .as_ref()
+            .and_then(|pausing| self.next_target(pausing));
+        let mut pausing = pausing.unwrap_or_default();
+        let (cost, mut budget) = (self.cost_of_pausing(&pausing), self.state.budget);
+        // A schedule that is replayed may have any advance.
+        let is_own = (next.is_some_and(|(next, _)| next == by) && cost <= budget.delays)
+            || (budget.clock == 0 && !self.ends_sleep(Choice::Advance(by)));
+        let target = next.filter(|_| is_own).map(|(_, target)| target);
+        match is_own {
+            true => budget.delays = budget.delays.saturating_sub(cost),
+            false => pausing.clear(),
+        }
+        let steps = grid_steps(by.unsigned_abs());
+        budget.polling = budget.polling.saturating_sub(steps);
+        if let Some(Target::Polling { is_recovery }) = target {
+            budget.polling = self.config.polling_steps;
+            budget.awaits_recovery &= !is_recovery;
+        }
+        self.set_budget(budget);
+        for process in 0..self.state.processes.len() {
+            let left = match self.pause(process) {
+                pause if pause.is_paused() => pause.steps_left(),
+                _ if pausing.contains(&process) => self.config.max_delay_steps,
+                _ => continue,
+            };
+            let may_resume = !matches!(target, Some(Target::Timer | Target::Polling { .. }));
+            self.set_pause(process, Pause::new(left.saturating_sub(steps), may_resume));
+        }
+        // No serial run is that slow.
+        if is_own && target != Some(Target::Timer) && self.has_pause() {
+            self.mark_disturbed();
+        }
+        is_own
+    }
+
+    pub(crate) fn has_pause(&self) -> bool {
+        (self.state.processes.iter()).any(|process| process.pause.is_paused())
+    }
+
+    /// Ends the pause of a process that performs a request, and charges a delay if that is one.
+    pub(super) fn begin_step(&mut self, process: usize, request: u32) {
+        self.set_pause(process, Pause::default());
+        if request != START_REQUEST
+            && self.state.budget.delays > 0
+            && self.is_delay(process, request)
+        {
+            self.spend_budget(Some(Fault::Delay), |budget| &mut budget.delays);
+        }
+    }
+
+    /// Lets paused processes resume and idle programs poll, if the last step did something new.
+    pub(super) fn note_progress(&mut self) {
+        let acting = self.effects.process.map(usize::from);
+        if acting.is_none_or(|process| !self.is_new(process)) {
+            return;
+        }
+        if self.state.budget.polling != self.config.polling_steps {
+            self.set_budget(Budget {
+                polling: self.config.polling_steps,
+                ..self.state.budget
+            });
+        }
+        for process in 0..self.state.processes.len() {
+            let pause = self.pause(process);
+            if pause.is_held() {
+                self.set_pause(process, Pause::new(pause.steps_left(), true));
+            }
+        }
+    }
+
+    /// Returns whether a choice can be applied, whatever the bound on delays.
+    pub(crate) fn is_possible(&mut self, choice: Choice) -> bool {
+        let mut enabled = Vec::new();
+        self.work_choices(&mut enabled);
+        enabled.extend((0..self.state.processes.len()).filter_map(|p| self.late_start(p)));
+        enabled.contains(&choice.uninterrupted())
+    }
+}

@@ -1,0 +1,93 @@
+//! The work that an HTTP server leaves to a timer after its last response.
+//!
+//! Most servers have timers then, but only to close idle connections. So the run looks ahead, and
+//! the server counts as stopped right after its response unless a timer does more than that.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use rowlock_engine::protocol::ClientRequest;
+use rowlock_program::Exit;
+
+use super::{Behavior, Run, Waking};
+use crate::explore::tokens::Tokens;
+use crate::explore::{ProgramLimits, Stop};
+
+/// What the timers of a server have done since its last response.
+#[derive(Default)]
+pub(super) struct Deferred {
+    /// The reaction to the next timer, with the periods in which it happened.
+    pub(super) ahead: Option<(Behavior, Vec<RangeInclusive<i64>>)>,
+    /// The first requests of each earlier reaction, without their tokens.
+    rounds: Vec<Vec<ClientRequest>>,
+}
+
+/// The number of reactions after which a server is stopped even if they all differ.
+const ROUNDS_MAX: usize = 16;
+
+impl Run {
+    /// Returns whether the program is a server that has responded and has no statement outstanding.
+    /// Some frameworks commit after the response.
+    pub(super) fn is_finished_server(&self) -> bool {
+        (self.instance.server_state()).is_some_and(|state| state.has_responded())
+            && self.exit.is_none()
+            && !self.awaits_reply()
+    }
+
+    /// Adds the end of a finished server to its last behavior, unless a timer has new work for it.
+    pub(super) fn look_ahead(
+        &mut self,
+        mut last: Behavior,
+        limits: &ProgramLimits,
+    ) -> Result<Behavior, Stop> {
+        if !self.is_finished_server() {
+            return Ok(last);
+        }
+        let active = self.active.clone();
+        let open: Vec<usize> = self
+            .links
+            .values()
+            .filter_map(|link| link.session)
+            .collect();
+        let (mut closed, mut slept) = (Vec::new(), 0);
+        let work = loop {
+            let mut next = self.expire_timers(limits)?;
+            closed.append(&mut next.closed);
+            slept += next.waking.micros();
+            let has_work = !(next.requests.is_empty() && next.events.is_empty())
+                || !next.calls.is_empty()
+                || (next.exit.as_ref()).is_some_and(|exit| *exit != Exit::Success);
+            if has_work {
+                break Some(next);
+            } else if next.exit.is_some() || !matches!(next.waking, Waking::After(_)) {
+                break None;
+            }
+        };
+        let periods = std::mem::replace(&mut self.active, active);
+        if let Some(work) = work {
+            let round = Vec::from_iter(work.requests.iter().map(|(_, sent)| sent.masked()));
+            let rounds = &mut self.deferred.rounds;
+            last.drops_work =
+                rounds.len() >= ROUNDS_MAX || (!round.is_empty() && rounds.contains(&round));
+            if !last.drops_work {
+                rounds.push(round);
+                let waking = Waking::After(slept);
+                let work = Behavior {
+                    waking,
+                    closed,
+                    ..work
+                };
+                self.deferred.ahead = Some((work, periods));
+                return Ok(last);
+            }
+        }
+        last.closed.extend(open);
+        last.closed.sort_unstable();
+        Ok(Behavior {
+            exit: Some(Exit::Success),
+            next_timer: None,
+            slept: Duration::ZERO,
+            ..last
+        })
+    }
+}
