@@ -654,7 +654,8 @@ impl Binder<'_> {
                 && !routine.security_definer
                 && routine.search_path.is_none()
                 && let variables = argument_variables(routine, types)
-                && let Ok(plan) = super::bind_in_routine(statement, self.catalog, types, &variables)
+                && let Ok(plan) =
+                    super::bind_in_routine(statement, self.catalog, types, &variables, &[])
                 && let PlanKind::Query(query) = plan.kind
                 && let query::Body::Select(select) = query.body
                 && select.source.range.is_empty()
