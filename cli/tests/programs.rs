@@ -20,8 +20,9 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 
 /// Sends the statements of the variable `STATEMENTS` one by one. `:last` stands for the last value
 /// received, `:uuid` for a new UUID, and `:due` for the time in a minute. `:random` is a long
-/// random number, `:pick` one from 1 to 8, and `:epoch` the time as a number. `:wall` and `:monotonic` are the seconds since
-/// the start on either clock. These are not sent:
+/// random number, `:pick` one from 1 to 8, `:epoch` the time as a number, and `:seconds+N` that time
+/// plus N in whole seconds. `:wall` and `:monotonic` are the seconds since the start on either clock.
+/// These are not sent:
 ///
 /// * `sleep SECONDS`, `report LINE` and `connect ADDRESS`;
 /// * `call ADDRESS METHOD PATH [KEY]`, which receives the body of an HTTP response;
@@ -50,7 +51,8 @@ async fn program() {
     let (start, wall_start) = (Instant::now(), wall_clock());
     while let Some(statement) = remaining.next() {
         // A reading changes how the program is explored.
-        let reads_clock = [":due", ":uuid", ":epoch", ":wall"].map(|name| statement.contains(name));
+        let reads_clock =
+            [":due", ":uuid", ":epoch", ":wall", ":seconds"].map(|name| statement.contains(name));
         let now = match reads_clock.contains(&true) {
             true => wall_clock(),
             false => wall_start,
@@ -71,6 +73,12 @@ async fn program() {
             ":random",
             &(RandomState::new().hash_one(0) >> 34).to_string(),
         );
+        let mut sql = sql;
+        while let Some((before, after)) = sql.split_once(":seconds+") {
+            let (offset, rest) = after.split_once(' ').unwrap();
+            let seconds = now.as_secs() as i64 + offset.parse::<i64>().unwrap();
+            sql = format!("{before}{seconds} {rest}");
+        }
         let pick = RandomState::new().hash_one(0) % 8 + 1;
         let sql = sql.replace(":pick", &pick.to_string());
         let (verb, rest) = sql.split_once(' ').unwrap_or((&sql, ""));

@@ -119,6 +119,44 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
 }
 
 #[test]
+fn a_pause_ends_after_each_duration_that_a_program_sends_in_whole_seconds() {
+    let worker = shell_command(
+        "UPDATE counter SET n = :seconds+0 WHERE n = 0 OR n BETWEEN :seconds+-600 AND :seconds+-4 \
+         RETURNING n; exit-unless-row; report leased",
+    );
+    let found = run(directory().path(), &["--at-most-once=leased"], &worker);
+    assert_reports(&found, 1, &["`--max-delay` below 5 s"]);
+}
+
+#[test]
+fn a_timeout_that_is_not_explored_is_noted() {
+    let script = format!(
+        "(exec sleep 500) & {}",
+        shell_command("UPDATE counter SET n = 1")
+    );
+    let checked = check_alone(&script, "end", &[]);
+    assert_reports(&checked, 0, &["starts a timer together with a statement"]);
+}
+
+#[test]
+fn a_pause_does_not_make_another_instance_time_out() {
+    let check = |work: &str| {
+        let worker = shell_command(&format!(
+            "SET lock_timeout = '5 s'; BEGIN; UPDATE counter SET n = n + 1; {work}; COMMIT"
+        ));
+        run(
+            directory().path(),
+            &["--at-end=SELECT n FROM counter WHERE n <> 2"],
+            &worker,
+        )
+    };
+    let paused = check("SELECT 1");
+    assert_reports(&paused, 0, &[" holds "]);
+    assert!(!paused.1.contains("timeout"), "{}", paused.1);
+    assert_reports(&check("sleep 10"), 0, &["after a timeout in some runs"]);
+}
+
+#[test]
 fn a_stopped_search_says_what_multiplies() {
     let worker = unfenced_worker("due < now() - interval '30 s'", 5);
     let options = [
@@ -257,6 +295,24 @@ fn alarms_interval_timers_and_timerfds_are_virtual() {
     ];
     let checked = run_without(PIDFD_GETFD, &arguments, &script);
     assert_reports(&checked, 1, &["(report slept 1230)"]);
+}
+
+#[test]
+fn a_fast_timer_without_an_effect_is_coalesced() {
+    // The system call is `clock_gettime`, for the monotonic clock.
+    let waits = r#"perl -e 'sub now { syscall(228, 1, $t = "x" x 16); @t = unpack("qq", $t);
+            $t[0] + $t[1] / 1e9 }
+        $end = now() + 9.99;
+        select(undef, undef, undef, 0.02), $ticks++ while now() < $end;
+        open($events, ">&=", $ENV{ROWLOCK_EVENT_FD});
+        print $events "ticks ", $ticks < 150 ? "coalesced" : $ticks, "\n"'"#;
+    let script = format!("{waits}; {}", shell_command("UPDATE counter SET n = 1"));
+    let checked = check_alone(&script, "ticks *", &[]);
+    assert_reports(
+        &checked,
+        1,
+        &["advances by 10s", "(report ticks coalesced)"],
+    );
 }
 
 #[test]

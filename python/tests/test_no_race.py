@@ -92,7 +92,7 @@ def fenced_lease(url):
 )
 def test_a_correct_program_holds(rowlock, program, crashes):
     result = rowlock.setup(SCHEMA).process(program, count=2).crashes(crashes).assert_holds()
-    assert ("outcomes after a fault not compared" in " ".join(str(result).split())) == bool(crashes)
+    assert ("outcomes after a fault" in " ".join(str(result).split())) == bool(crashes)
 
 
 def withdraw(url):

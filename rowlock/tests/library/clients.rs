@@ -113,14 +113,14 @@ fn instances_get_distinct_uuids() {
 
 #[test]
 fn timestamps_keep_their_offsets() {
-    let leases = |clock| {
+    let leases = |delays| {
         jobs()
             .client("worker", |url| {
                 lease(url, "(until IS NULL OR until < now())")
             })
             .count(2)
             .bounds(Bounds {
-                clock,
+                delays: Some(delays),
                 ..Bounds::default()
             })
             .never("a job runs once", "SELECT id FROM job WHERE runs > 1")

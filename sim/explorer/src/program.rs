@@ -160,6 +160,9 @@ pub trait ExternalProgram {
     /// Returns whether it has sent a time of its clock, or has read its clock on receiving one.
     fn uses_times(&self) -> bool;
 
+    /// Returns the distances between its clock and the times that it has sent, in microseconds.
+    fn durations_sent(&self) -> Vec<i64>;
+
     /// Lets it be started only until [`runs`](Self::runs) reaches this number, and returns the
     /// previous limit. A history that needs another run is cut off, but not remembered as such.
     fn limit_runs(&self, limit: u64) -> u64;

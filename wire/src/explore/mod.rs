@@ -270,6 +270,10 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().uses_times()
     }
 
+    fn durations_sent(&self) -> Vec<i64> {
+        self.recording.borrow().durations_sent()
+    }
+
     fn limit_runs(&self, limit: u64) -> u64 {
         std::mem::replace(&mut self.recording.borrow_mut().runs_max, limit)
     }

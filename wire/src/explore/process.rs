@@ -65,7 +65,7 @@ pub(super) async fn act(
     let (mut printed, mut errors) = (String::new(), Vec::new());
     // The sessions whose outstanding request belongs to a step that was new.
     let mut new = BTreeSet::new();
-    let (is_server, mut is_excused) = (recording.borrow().is_server(), false);
+    let (is_server, mut has_timed_out) = (recording.borrow().is_server(), false);
     let has_virtual_time = recording.borrow().has_virtual_time();
     let (mut next, start) = waiting::start(recording, host).await;
     let mut time = start;
@@ -89,6 +89,13 @@ pub(super) async fn act(
             false => Novelty::Familiar,
         });
         bind_symbols(&step, &mut bindings, host).await;
+        // Giving up after a timeout is like a crash, which is explored only on request.
+        let has_failed = (step.behavior.exit.iter()).any(|exit| exit.failure().is_some())
+            || (step.behavior.responses.iter()).any(|r| !matches!(r.status, Ok(..500)));
+        if has_failed && has_timed_out && !may_fail {
+            recording.borrow_mut().has_timed_out = true;
+            return waiting::cut_off(host).await;
+        }
         http::report(host, &step.behavior.responses, &bindings);
         let output = Arc::<str>::from(step.behavior.output.as_str());
         host.print(&output.map_tokens(&mut |token| bindings.value_of(token)));
@@ -104,7 +111,7 @@ pub(super) async fn act(
             host.answer(Answer::of_exit(exit.status(), &printed, &errors));
             // The explorer looks for leaked locks before it closes these.
             idle.into_values().for_each(SimSession::leave_open);
-            return Ended(exit.failure().filter(|_| !may_fail && !is_excused));
+            return Ended(exit.failure().filter(|_| !may_fail));
         }
         if !calls.add(&step.behavior.calls, &bindings, recording, host) {
             return waiting::cut_off(host).await;
@@ -137,22 +144,24 @@ pub(super) async fn act(
         let symbolic = |reply: &ClientReply| reply.map_tokens(&mut |t| bindings.placeholder_of(t));
         let (since, now) = (time, host.peek_coarse_time());
         time = now;
-        // Exiting because of a timeout or an injected fault is like a crash.
-        if let Some(wait) = step.behavior.next_timer.filter(|_| awaits_reply) {
+        let timeout = (step.behavior.next_timer).filter(|wait| *wait >= SHORTEST_TIMEOUT);
+        if let Some(wait) = timeout.filter(|_| awaits_reply) {
             host.observe_coarse_time();
-            is_excused |= now - since >= wait.max(SHORTEST_TIMEOUT);
+            has_timed_out |= now - since >= wait;
         }
         let input = match arrival {
             Arrival::Reply((at, session, reply)) => {
                 idle.insert(at, session);
                 new.remove(&at);
                 let error = reply.response.error();
+                // Exiting because of an injected fault is like a crash.
                 may_fail |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
                 if let Some(error) = error {
-                    is_excused = error.class == ErrorClass::Contention && {
-                        host.observe_coarse_time();
-                        now - start >= SHORTEST_TIMEOUT
-                    };
+                    has_timed_out =
+                        matches!(error.class, ErrorClass::Contention | ErrorClass::Cancelled) && {
+                            host.observe_coarse_time();
+                            now - start >= SHORTEST_TIMEOUT
+                        };
                     errors.push(Arc::clone(&error.message));
                 }
                 let reply = recording.borrow_mut().round_durations(node, at, reply);

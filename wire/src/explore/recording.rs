@@ -157,7 +157,7 @@ pub(super) struct Recording {
     /// The number of runs from which no new pair is started, and how often that has been refused.
     pub(super) runs_max: u64,
     pub(super) refusals: u64,
-    /// Whether a history was cut off because the program canceled a statement that took long.
+    /// Whether a history was cut off because the program gave up on a statement that took long.
     pub(super) has_timed_out: bool,
     /// The first reason why a history was not followed.
     pub(super) cutoff: Option<Cutoff>,

@@ -109,9 +109,16 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
             ),
         ),
         (
+            recording.may_time_out(),
+            note(
+                "starts a timer together with a statement; if that is a timeout, it was explored \
+                 only while the statement waited for a lock",
+            ),
+        ),
+        (
             recording.has_timed_out,
             note(
-                "canceled a statement that took too long in some runs; what follows that was not \
+                "fails or cancels a statement after a timeout in some runs; what follows that was not \
                  explored",
             ),
         ),

@@ -3,6 +3,7 @@
 //! The runs of the programs cost far more than the states. So the levels beyond the required one get
 //! a limited number of runs, and preemptions are tried early on the histories that are recorded.
 
+use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -34,6 +35,9 @@ pub(crate) const MINIMIZE_RUNS: u64 = 16;
 /// The least number of runs, and the greatest number of states, for an early try of preemptions.
 const EARLY_RUNS: u64 = 4;
 const EARLY_STATES: u64 = 20_000;
+
+/// The number of durations that programs have sent after which a pause may end.
+const DURATIONS_MAX: usize = 4;
 
 /// The lengths to which a long advance of the clock is shortened if possible, in seconds.
 const SHORTER_ADVANCES: [i64; 15] = [
@@ -166,6 +170,9 @@ impl ActiveExploration {
         self.global.findings.has_more_delays = false;
         let uses_times = self.programs().any(ExternalProgram::uses_times);
         self.global.config.programs_use_times = uses_times;
+        let durations = self.programs().flat_map(ExternalProgram::durations_sent);
+        let durations = BTreeSet::from_iter(durations).into_iter();
+        self.global.config.program_durations = durations.take(DURATIONS_MAX).collect();
         self.scope.delays = Some(DelayLevel {
             count,
             is_exhaustive: false,
@@ -289,7 +296,8 @@ impl ActiveExploration {
             Verdict::Incomplete(reason) if is_stopped(reason) || interrupt::is_pending() => {
                 (found.notes).extend(self.programs().flat_map(ExternalProgram::branch_notes));
                 if let Some(lower) = level.count.checked_sub(1) {
-                    let note = Note::hint("each delay multiplies the runs; for a verdict, set ");
+                    let note =
+                        Note::hint("each delay multiplies the runs; for a narrower verdict, set ");
                     (found.notes).push(note.setting(Setting::DelayBound, format!(" to {lower}")));
                 }
             }
@@ -315,7 +323,7 @@ impl ActiveExploration {
             _ => None,
         });
         let (longest, at) = advances.max()?;
-        let mut best = self.replay_violation(violation)?;
+        let mut best = interrupt::suspended(|| self.replay_violation(violation))?;
         let is_skip = longest.unsigned_abs() / 1_000 > self.bounds.max_delay_ms / 2;
         let shorter = SHORTER_ADVANCES.map(|seconds| seconds * 1_000_000);
         let mut candidates = &shorter[..shorter.partition_point(|by| is_skip && *by < longest)];

@@ -270,18 +270,7 @@ impl<'a> Sampler<'a> {
             };
             let choice = match (fault, wake_up) {
                 (_, Some(advance)) => advance,
-                (true, None) => {
-                    // If no work is enabled, only a clock advance can make progress.
-                    let is_candidate =
-                        |c: &Choice| !is_work(*c) && (work || matches!(c, Choice::Advance(_)));
-                    let candidates = choices.iter().filter(|c| is_candidate(c)).count();
-                    let at = random_below(&mut self.faults, candidates);
-                    *choices
-                        .iter()
-                        .filter(|c| is_candidate(c))
-                        .nth(at)
-                        .expect("counted")
-                }
+                (true, None) => self.draw_fault(choices, work),
                 (false, None) => {
                     let work = match faults {
                         0 => &*choices,
@@ -338,6 +327,22 @@ impl<'a> Sampler<'a> {
         }
         let drawn = choices[random_below(&mut self.faults, choices.len())];
         self.global.ends_sleep(drawn).then_some(drawn)
+    }
+
+    /// Draws a fault, a preemption or a clock advance. All advances together are as likely as one of
+    /// the others, so that the many stops of the clock do not crowd those out.
+    fn draw_fault(&mut self, choices: &[Choice], has_work: bool) -> Choice {
+        let optional = choices.iter().filter(|choice| !is_work(**choice));
+        let (advances, mut others): (Vec<Choice>, Vec<Choice>) =
+            optional.partition(|choice| matches!(choice, Choice::Advance(_)));
+        // If no work is enabled, only a clock advance can make progress.
+        others.retain(|_| has_work);
+        let kinds = others.len() + usize::from(!advances.is_empty());
+        match others.get(random_below(&mut self.faults, kinds)) {
+            Some(choice) => *choice,
+            None if advances.len() == 1 => advances[0],
+            None => advances[random_below(&mut self.faults, advances.len())],
+        }
     }
 
     /// Draws the positions of this execution's faults and clock advances, in descending order.

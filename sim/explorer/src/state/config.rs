@@ -48,6 +48,8 @@ pub(crate) struct Config {
     pub(crate) polling_steps: u32,
     /// Whether some program exchanges times with the database. Each level of delays sets this.
     pub(crate) programs_use_times: bool,
+    /// The likely lengths of their leases, in microseconds. Each level sets this too.
+    pub(crate) program_durations: Vec<i64>,
     /// Whether the bounds allow any clock advance other than the end of a sleep.
     pub(crate) has_clock_budget: bool,
     /// Whether the clock may advance only so that sorted timestamps differ.

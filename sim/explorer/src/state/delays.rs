@@ -293,8 +293,12 @@ impl GlobalState {
         let timer = first.map(|(wait, _)| wait);
         let horizon = timer.into_iter().chain(limit).min();
         let is_polled = has_idle || first.is_some_and(|(_, is_repeating)| is_repeating);
-        let stops = self.stops(horizon.unwrap_or(max_delay), limit.is_some(), is_polled);
+        let stops = self.stops(horizon.unwrap_or(max_delay), limit, is_polled);
         let timeout = stops.iter().copied().find(|by| self.ends_a_wait(*by));
+        // Any statement can be made to fail that way, so it would say nothing about the programs.
+        if limit.is_some() && self.causes_timeout(timeout, &stops, timer) {
+            return None;
+        }
         if has_idle && timeout.is_none() && first.is_none_or(|(_, is_repeating)| !is_repeating) {
             let recovery = self.state.budget.awaits_recovery.then_some(max_delay);
             if let Some(end) = horizon
@@ -318,6 +322,13 @@ impl GlobalState {
         }
     }
 
+    /// Returns whether a statement would time out before the clock has another reason to stop.
+    /// `end` is the first advance that ends the wait of a statement.
+    fn causes_timeout(&mut self, end: Option<i64>, stops: &[i64], timer: Option<i64>) -> bool {
+        let next = stops.first().copied().into_iter().chain(timer).min();
+        end.is_some_and(|by| next == end && self.has_overdue_statement(self.db.now_micros() + by))
+    }
+
     /// Returns whether a program may compare its clock with a time that this run has stored.
     fn may_hide_deadlines(&mut self) -> bool {
         (self.config.programs_use_times || self.db.usage_summary().has_unknown_deadlines)
@@ -327,7 +338,9 @@ impl GlobalState {
     /// Returns the ascending advances of up to `horizon` that pass a deadline in the database, if
     /// they matter because a process is paused or a statement waits. A program that polls finds the
     /// deadlines that cannot be derived more cheaply than a probe does.
-    fn stops(&mut self, horizon: i64, has_pause: bool, is_polled: bool) -> Vec<i64> {
+    /// `limit` is the time that the longest pause has left.
+    fn stops(&mut self, horizon: i64, limit: Option<i64>, is_polled: bool) -> Vec<i64> {
+        let (now, has_pause) = (self.db.now_micros(), limit.is_some());
         let mut stops = Vec::new();
         if has_pause || self.state.connections.iter().any(|c| c.in_flight.is_some()) {
             self.db.deadlines(&mut stops);
@@ -340,7 +353,12 @@ impl GlobalState {
                     .map(|at| at - MARGIN_MICROS),
             );
         }
-        let now = self.db.now_micros();
+        if let Some(limit) = limit.filter(|_| !is_polled && self.may_hide_deadlines()) {
+            // A program that rounds its clock to seconds needs one more to see a deadline pass.
+            let since = now + limit - i64::from(self.config.max_delay_steps) * TIME_GRID;
+            let durations = self.config.program_durations.iter();
+            stops.extend(durations.map(|micros| since + micros + 1_000_000 - MARGIN_MICROS));
+        }
         stops.retain(|at| (now..now + horizon).contains(at));
         for stop in &mut stops {
             *stop = ((*stop - now) / TIME_GRID + 1) * TIME_GRID;

@@ -51,7 +51,7 @@ impl GlobalState {
     }
 
     /// Returns whether a statement in flight has reached a server timeout by the given time.
-    fn has_overdue_statement(&mut self, at_micros: i64) -> bool {
+    pub(super) fn has_overdue_statement(&mut self, at_micros: i64) -> bool {
         if self
             .state
             .connections

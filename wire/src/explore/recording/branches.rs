@@ -1,17 +1,44 @@
-//! Summarizes a recording: where its histories branch, and whether the program handles times.
+//! Summarizes a recording: where its histories branch, and how the program handles times.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::note::Note;
 
-use super::{Input, Node, NodeId, Recording, Sharing};
+use super::{Input, Node, NodeId, Recording, Sharing, describe_request};
 use crate::explore::sql_of;
-use crate::explore::tokens::{Token, Tokens};
+use crate::explore::symbols::Symbol;
+use crate::explore::tokens::{SECOND, Token, Tokens};
 
 /// The number of branching points that a stopped search names, and the characters shown of each.
 const BRANCHES_SHOWN: usize = 3;
 const SQL_SHOWN_MAX: usize = 70;
+
+/// The greatest distance from the clock at which a number is taken for a time, in microseconds.
+const EPOCH_DISTANCE_MAX: f64 = 86_400e6;
+
+/// Returns the distance from the clock of each time that a step sends, in microseconds that are
+/// rounded to seconds. A number is a time if it is close to the clock in some unit.
+fn offsets_sent(node: &Node) -> Vec<i64> {
+    let Some(step) = &node.step else {
+        return Vec::new();
+    };
+    let mut offsets = Vec::from_iter(step.symbols.iter().filter_map(|symbol| match symbol {
+        Symbol::Timestamp { offset_micros, .. } => Some(*offset_micros as f64),
+        Symbol::Uuid { .. } => None,
+    }));
+    let now = (node.time + step.behavior.waking.micros()) as f64;
+    for (_, request) in &step.behavior.requests {
+        let text = describe_request(request);
+        let words = text.split(|c: char| !c.is_ascii_digit() && c != '.');
+        for number in words.filter_map(|word| word.parse::<f64>().ok()) {
+            let distances = [1e6, 1e3, 1.0, 1e-3].map(|unit| number * unit - now);
+            offsets.extend(distances.iter().filter(|at| at.abs() < EPOCH_DISTANCE_MAX));
+        }
+    }
+    let rounded = |micros: f64| (micros.abs() / 1e6).round() as i64 * SECOND;
+    offsets.into_iter().map(rounded).collect()
+}
 
 impl Recording {
     /// Returns whether the program has sent a time of its clock, or has read that clock on receiving
@@ -24,9 +51,39 @@ impl Recording {
                 _ => false,
             };
             matches!(node.sharing, Sharing::Concrete(_))
+                || !offsets_sent(node).is_empty()
                 || node.step.as_ref().is_some_and(|step| {
                     !step.readings.is_empty() || (step.behavior.has_read_clock && receives_time())
                 })
+        })
+    }
+
+    /// Returns how far the times that the program has sent were from its clock, in ascending
+    /// microseconds. They are the likely lengths of its leases.
+    pub(in crate::explore) fn durations_sent(&self) -> Vec<i64> {
+        let mut offsets = BTreeSet::new();
+        for node in &self.nodes {
+            offsets.extend(offsets_sent(node));
+        }
+        // A program that rounds to seconds, or sends an earlier reading, is slightly off.
+        offsets.into_iter().filter(|at| *at > SECOND).collect()
+    }
+
+    /// Returns whether the program has started a long timer together with a statement.
+    pub(in crate::explore) fn may_time_out(&self) -> bool {
+        self.nodes.iter().any(|node| {
+            let (Some(step), Some((parent, _))) = (&node.step, &node.parent) else {
+                return false;
+            };
+            let (behavior, before) = (&step.behavior, &self.nodes[*parent]);
+            let earlier = self.recorded(*parent).behavior.next_timer;
+            let due = |wait| node.time + behavior.waking.micros() + wait;
+            let is_new = |wait| {
+                let since = before.time + self.recorded(*parent).behavior.waking.micros();
+                earlier.is_none_or(|earlier| since + earlier > due(wait) + SECOND)
+            };
+            !behavior.requests.is_empty()
+                && (behavior.next_timer).is_some_and(|wait| wait >= SECOND && is_new(wait))
         })
     }
 

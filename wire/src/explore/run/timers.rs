@@ -13,6 +13,13 @@ use crate::explore::{ProgramLimits, Stop};
 /// number after which it is taken to hang.
 const SILENT_TIMERS: (u32, u32) = (200, 20_000);
 
+/// The step by which the clock moves while a timer without an effect ticks at least twice as often,
+/// as the monitors of event loops do. Timers can then fire that much too late.
+const COARSE_STEP: Duration = Duration::from_millis(100);
+
+/// The number of such ticks in a row after which a sleep proceeds in those steps.
+const FAST_TICKS: u32 = 10;
+
 /// The real time that a program gets for a response from the network, before its timers fire.
 const NETWORK_PATIENCE: Duration = Duration::from_secs(1);
 
@@ -118,7 +125,7 @@ impl Run {
             unreachable!("only a supervised program sleeps");
         };
         let (start, start_time) = (supervisor.elapsed(), clock.time);
-        let mut previous_delay = 0;
+        let (mut previous_delay, mut fast_ticks) = (0, 0);
         let server = self.instance.server_state();
         let real_start = Instant::now();
         for expired in 0..SILENT_TIMERS.1 {
@@ -128,8 +135,19 @@ impl Run {
             {
                 return Err(Stop::Hangs);
             }
-            let deadline = self.instance.supervisor().and_then(|s| s.next_deadline());
-            let waking = match deadline.map(|at| at.saturating_sub(start)) {
+            let supervisor = self.instance.supervisor().expect("it had one before");
+            let mut delay = (supervisor.next_deadline()).map(|at| at.saturating_sub(start));
+            let slept = supervisor.elapsed() - start;
+            let is_fast = delay.is_some_and(|delay| delay <= slept + COARSE_STEP / 2);
+            fast_ticks = if is_fast { fast_ticks + 1 } else { 0 };
+            if fast_ticks > FAST_TICKS {
+                // An expiry moves the clock a little beyond its timer.
+                let steps = (slept + COARSE_STEP / 10).as_micros() / COARSE_STEP.as_micros();
+                let coarse = delay.map(|delay| delay.max(COARSE_STEP * (steps as u32 + 1)));
+                supervisor.set_elapsed(start + coarse.unwrap_or_default());
+                delay = coarse;
+            }
+            let waking = match delay {
                 None => Waking::Never,
                 Some(delay) if delay > idle_after && expired >= SILENT_TIMERS.0 => Waking::NotSoon,
                 Some(delay) => Waking::After(coarse_duration(delay)),
