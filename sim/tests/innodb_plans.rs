@@ -146,3 +146,16 @@ fn unmodeled_hints_and_switches_are_unsupported() {
         assert!(is_unsupported, "{sql}: {outcome:?}");
     }
 }
+
+#[test]
+fn json_table_is_unsupported() {
+    for target in ["mysql-9.7@rr", "mariadb-11.8@rr"] {
+        let mut server = Server::new(&Target::parse(target));
+        let session = server.session("A");
+        let sql = "select * from json_table('[1]', '$[*]' columns (a int path '$')) t";
+        let outcome = server.send(session, sql);
+        let is_unsupported =
+            matches!(&outcome, Outcome::Done(Err(error)) if error.class == ErrorClass::Unsupported);
+        assert!(is_unsupported, "{target}: {outcome:?}");
+    }
+}

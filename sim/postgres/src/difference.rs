@@ -15,6 +15,7 @@ pub static KNOWN_DIFFERENCES: &[&KnownDifference] = &[
     &GRANT_DURING_ALTER,
     &ADJACENT_TABLE_LOCKS,
     &GENERIC_PLAN,
+    &ROW_TYPE_LOCK,
 ];
 
 pub(crate) static SPACE_REUSE: KnownDifference = KnownDifference {
@@ -96,4 +97,14 @@ pub(crate) static GENERIC_PLAN: KnownDifference = KnownDifference {
         locks that partition in a conflicting mode without so locking its parent",
     note: "may lock every partition on a real server after running several times as a prepared \
         statement, and then conflict with the lock on another partition, which is not checked",
+};
+
+pub(crate) static ROW_TYPE_LOCK: KnownDifference = KnownDifference {
+    name: "Row types in functions",
+    description: "When a connection first uses the row type of a table, as for `%ROWTYPE`, the \
+        server briefly locks the table in `ACCESS SHARE` mode. The simulator takes no lock.",
+    condition: "it runs a PL/pgSQL block that declares a variable of such a type, it holds no lock \
+        on the table, and a process locks the table in `ACCESS EXCLUSIVE` mode",
+    note: "may wait or deadlock on a real server, where declaring a variable of a table's row type \
+        can wait for a schema change of that table, which is not checked; declare it as `record`",
 };

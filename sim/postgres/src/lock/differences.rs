@@ -8,7 +8,7 @@ use rowlock_engine::discovery;
 use rowlock_model::schedule::SessionId;
 
 use super::{LockMode, Tag, conflicts};
-use crate::difference::{ADJACENT_TABLE_LOCKS, GENERIC_PLAN};
+use crate::difference::{ADJACENT_TABLE_LOCKS, GENERIC_PLAN, ROW_TYPE_LOCK};
 use crate::{RelId, Store};
 
 type Lock = (RelId, LockMode);
@@ -100,6 +100,10 @@ impl Store {
         if mode <= LockMode::ShareUpdateExclusive {
             return;
         }
+        if mode == LockMode::AccessExclusive {
+            self.differences
+                .record_cause(&ROW_TYPE_LOCK, u64::from(table.0));
+        }
         let (schema, _) = self.catalog_unrecorded().view(None);
         let partition = schema.tables.get(&table).filter(|t| t.partition.is_some());
         let Some(&parent) = partition.and_then(|table| table.parents.first()) else {
@@ -123,6 +127,16 @@ impl Store {
     pub(crate) fn record_generic_lock(&mut self, lock: Lock) {
         self.differences
             .record_if_caused(&GENERIC_PLAN, object(lock));
+    }
+
+    /// Records that the running statement declares a variable of the row type of `table`.
+    pub(crate) fn record_row_type_use(&mut self, session: SessionId, table: RelId) {
+        // Any lock on the table keeps out `ACCESS EXCLUSIVE`.
+        let held = self.held_modes(session, Tag::Relation(table));
+        if !conflicts(LockMode::AccessExclusive).intersects(held) {
+            self.differences
+                .record_if_caused(&ROW_TYPE_LOCK, u64::from(table.0));
+        }
     }
 
     /// Returns the known differences whose conditions have been met, ordered by name.

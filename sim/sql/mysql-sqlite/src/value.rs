@@ -383,12 +383,14 @@ pub(crate) fn compare_unrecorded(by: Comparison, left: &Value, right: &Value) ->
                 _ => mysql_text(left).cmp(&mysql_text(right)),
             }
         }
-        Comparison::Json => match (json::to_comparable(left), json::to_comparable(right)) {
-            (Value::Text(a), Value::Text(b)) => a.cmp(&b),
-            (Value::Text(_), _) => Ordering::Greater,
-            (_, Value::Text(_)) => Ordering::Less,
-            (a, b) => compare(Comparison::Exact, &a, &b),
-        },
+        Comparison::Json => json::compare_documents(left, right).unwrap_or_else(|| {
+            match (json::to_comparable(left), json::to_comparable(right)) {
+                (Value::Text(a), Value::Text(b)) => a.cmp(&b),
+                (Value::Text(_), _) => Ordering::Greater,
+                (_, Value::Text(_)) => Ordering::Less,
+                (a, b) => compare(Comparison::Exact, &a, &b),
+            }
+        }),
     }
 }
 

@@ -135,8 +135,11 @@ impl Exec<'_> {
     }
 
     fn resolve_slot_type(&mut self, frame: &Frame<'_>, ty: &DeclaredAs) -> Result<SlotType, Stop> {
-        let row_of = |exec: &Self, name: &str| match exec.schema.resolve_relation(name) {
-            Some(Relation::Table(table)) => Some(SlotType::Row(row_type_columns(&table))),
+        let row_of = |exec: &mut Self, name: &str| match exec.schema.resolve_relation(name) {
+            Some(Relation::Table(table)) => {
+                exec.store.record_row_type_use(exec.session, table.id);
+                Some(SlotType::Row(row_type_columns(&table)))
+            }
             _ => None,
         };
         match ty {

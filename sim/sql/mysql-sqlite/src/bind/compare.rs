@@ -5,12 +5,24 @@ use rowlock_model::{DbError, Dialect, Value};
 use super::rules::{self, TypedExpr};
 use super::{Binder, Clause};
 use crate::errors;
-use crate::functions::temporal;
+use crate::functions::{Function, temporal};
 use crate::parse::ast::{self, Node, NodeKind};
 use crate::plan::expr::{Compare, Comparison, Expr};
 use crate::plan::query::{Kind, SubPlan, SubqueryKind, Ty};
 use crate::plan::walk;
 use crate::types::Affinity;
+
+/// Returns an operand of a comparison. A string that is compared with JSON is a JSON string, even
+/// if it looks like a document.
+fn operand(typed: TypedExpr, by: Comparison) -> Expr {
+    match (by, typed.ty.kind) {
+        (Comparison::Json, Kind::Text) => Expr::Call {
+            function: Function::JsonQuote,
+            args: vec![typed.expr],
+        },
+        _ => typed.expr,
+    }
+}
 
 impl Binder<'_> {
     pub(super) fn comparison(&self, left: &TypedExpr, right: &TypedExpr) -> Comparison {
@@ -99,7 +111,7 @@ impl Binder<'_> {
         Expr::Compare {
             op,
             by,
-            sides: Box::new((left.expr, right.expr)),
+            sides: Box::new((operand(left, by), operand(right, by))),
         }
     }
 
@@ -157,7 +169,7 @@ impl Binder<'_> {
                 }
                 false => self.comparison(&left, &item),
             };
-            list.push((item.expr, by));
+            list.push((operand(item, by), by));
         }
         let found = Expr::InList {
             expr: Box::new(left.expr),

@@ -13,7 +13,7 @@ use crate::errors;
 use crate::parse::ast::{self, Ident, Node, NodeKind};
 use crate::plan::expr::Expr;
 use crate::plan::query::OutputColumn;
-use crate::plan::{Insert, InsertSource, PlanKind, TableUse, Upsert, UpsertTarget};
+use crate::plan::{Insert, InsertSource, PlanKind, TableUse, Upsert, UpsertTarget, walk};
 
 impl Binder<'_> {
     pub(super) fn insert(&mut self, insert: &ast::Insert) -> Result<BoundStatement, DbError> {
@@ -53,12 +53,22 @@ impl Binder<'_> {
             self.record_table_use(table, *usage);
         }
         let mut source = source?;
+        let mut referenced_columns = Vec::new();
         if let InsertSource::Values(rows) = &mut source
             && !self.is_sqlite()
         {
             for row in rows {
                 for (value, column) in row.iter_mut().zip(&columns) {
                     coerce_hex_literal(&table.columns[*column].ty, value);
+                    walk::expr(value, 0, &mut |e, depth| {
+                        if let Expr::Column { level, column, .. } = e
+                            && *level == depth
+                            && !referenced_columns.contains(&(*column as usize))
+                        {
+                            referenced_columns.push(*column as usize);
+                        }
+                        true
+                    });
                 }
             }
         }
@@ -90,6 +100,7 @@ impl Binder<'_> {
             rowid,
             source,
             reads_target,
+            referenced_columns,
             or: insert.or,
             upserts,
             returning,

@@ -130,12 +130,18 @@ impl<'e, S: Storage> Executor<'e, S> {
         let strict = self.storage.is_strict() && insert.or != Some(ConflictAction::Ignore);
         let mut values = vec![Value::Null; table.columns.len()];
         for (c, column) in table.columns.iter().enumerate() {
-            if !insert.columns.contains(&c)
+            if (!insert.columns.contains(&c) || insert.referenced_columns.contains(&c))
                 && let Some(default) = &column.default
             {
                 let value = self.default_value(column, default, &Frame::empty(None))?;
                 values[c] = self.coerce_to_column(table, c, value, strict, number)?;
             }
+        }
+        // Until it is assigned, a `NOT NULL` column without a default reads as its type's default.
+        let mut implicit = insert.referenced_columns.clone();
+        implicit.retain(|c| values[*c].is_null() && table.columns[*c].not_null.is_some());
+        for &c in &implicit {
+            values[c] = implicit_default(&table.columns[c].ty);
         }
         let mut rowid = None;
         let mut assigned = vec![false; table.columns.len()];
@@ -170,6 +176,9 @@ impl<'e, S: Storage> Executor<'e, S> {
                 }
             };
             values[c] = self.coerce_to_column(table, c, value, strict, number)?;
+        }
+        for c in implicit.into_iter().filter(|c| !assigned[*c]) {
+            values[c] = Value::Null;
         }
         if let Some(alias) = table.rowid_alias {
             if let Some(rowid) = rowid {

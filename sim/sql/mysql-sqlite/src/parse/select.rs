@@ -514,6 +514,13 @@ impl Parser<'_> {
                 at,
             });
         }
+        // MySQL reserves the word. In MariaDB, it is handled below like any other name.
+        if self.dialect == Dialect::MySql && self.eat_word("JSON_TABLE") {
+            return match self.is_symbol("(") {
+                true => crate::errors::unsupported("JSON_TABLE", at),
+                false => Err(self.error()),
+            };
+        }
         let name = self.table_name()?;
         if self.is_sqlite() && name.schema.is_none() && self.eat("(") {
             let args = match self.is_symbol(")") {

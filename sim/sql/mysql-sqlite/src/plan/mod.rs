@@ -87,6 +87,8 @@ pub struct Insert {
     /// Whether the source reads the target table. If so, all rows are collected before the first is
     /// inserted.
     pub reads_target: bool,
+    /// The columns of the new row that its own values refer to, as in `SET n = n + 1`.
+    pub referenced_columns: Vec<usize>,
     /// The action for a row that violates a constraint. MySQL's `IGNORE` maps to `Ignore` and
     /// `REPLACE` to `Replace`. `None` uses the constraint's own action.
     pub or: Option<ConflictAction>,

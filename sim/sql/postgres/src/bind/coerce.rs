@@ -9,7 +9,7 @@ use crate::plan::catalog::EnumType;
 use crate::plan::expr::{Comparison, Expr, HostFunction};
 use crate::plan::qualified;
 use crate::plan::types::coerce::{
-    Category, Context, can_coerce, category, common_type, is_binary_coercible,
+    Category, Context, can_coerce, category, common_type, is_binary_coercible, uses_time_zone,
 };
 use crate::plan::types::convert::{Conversion, convert};
 use crate::plan::types::{DeclaredType, Type};
@@ -134,6 +134,10 @@ impl Binder<'_> {
             && category(target.ty) == Category::String;
         if let Expr::Const(value) = &typed.expr
             && !is_stable
+            // Partition pruning must not mistake the result for a constant.
+            && !(self.defers_planning_errors
+                && uses_time_zone(typed.ty, target.ty)
+                && !value.is_null())
         {
             let conversion = Conversion {
                 from: typed.ty,

@@ -20,6 +20,7 @@ use crate::plan::query::{
     Body, Conjunct, Distinct, KeyOp, Query, RangeEntry, RangeKind, SetOp, Source,
 };
 use crate::plan::types::Type;
+use crate::plan::types::coerce::uses_time_zone;
 use crate::plan::types::key::{is_indexed_in_order, normalize};
 use crate::plan::walk;
 
@@ -192,7 +193,7 @@ impl Binder<'_> {
             let found = access::conditions_on(&key.expr, entry, conditions).into_iter();
             let usable = found.filter(|condition| {
                 (allows_order || matches!(condition.op, KeyOp::Eq | KeyOp::Any | KeyOp::IsNull))
-                    && !(key.ty == Type::TimestampTz && depends_on_time_zone(&condition.operand))
+                    && !depends_on_time_zone(&condition.operand, key.ty)
             });
             let values = usable.filter_map(|condition| {
                 let value = self.constant_value(&condition.operand, plan)?;
@@ -271,9 +272,10 @@ fn negated(condition: &Conjunct) -> Option<Conjunct> {
     Some(Conjunct { expr, ..*condition })
 }
 
-/// Returns whether a `timestamptz` is computed by a function that is only stable, such as the
-/// addition of an interval. The planner does not evaluate it.
-fn depends_on_time_zone(e: &Expr) -> bool {
+/// Returns whether a value of type `ty` is computed by a function that is only stable, such as a
+/// cast to or from `timestamptz`, or the addition of an interval to one. The planner does not
+/// evaluate it.
+fn depends_on_time_zone(e: &Expr, ty: Type) -> bool {
     let mut depends = false;
     walk::expr(&mut e.clone(), 0, &mut |e, _| {
         depends |= match e {
@@ -281,8 +283,8 @@ fn depends_on_time_zone(e: &Expr) -> bool {
                 function: Function::ToTimestamp,
                 ..
             } => return false,
-            Expr::Call { .. } => true,
-            Expr::Cast { from, .. } => matches!(from, Type::Date | Type::Timestamp),
+            Expr::Call { .. } => ty == Type::TimestampTz,
+            Expr::Cast { from, to, .. } => uses_time_zone(*from, *to),
             _ => false,
         };
         true

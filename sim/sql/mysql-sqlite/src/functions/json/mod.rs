@@ -5,6 +5,7 @@
 //! prints a space after `,` and `:`, and SQLite does not.
 
 pub(crate) mod each;
+mod order;
 mod size;
 
 use std::fmt::Write as _;
@@ -18,6 +19,7 @@ use crate::errors;
 use crate::exec::storage::Stop;
 use crate::limits;
 use crate::value::{mysql_float_text, mysql_text, sqlite_text};
+pub(crate) use order::compare_documents;
 pub(crate) use size::reserve;
 use size::{MAX_PATH_LEGS, check_mysql_depth, max_depth, nesting, reserve_parsed};
 

@@ -98,6 +98,16 @@ pub fn is_binary_coercible(from: Type, to: Type) -> bool {
         )
 }
 
+/// Returns whether a cast is only stable, because its result depends on the session's `TimeZone`.
+pub fn uses_time_zone(from: Type, to: Type) -> bool {
+    use Type::{Date, Time, Timestamp, TimestampTz};
+    match (from, to) {
+        (Type::Array(from), Type::Array(to)) => uses_time_zone(*from, *to),
+        (Date | Timestamp, TimestampTz) | (TimestampTz, Date | Timestamp | Time) => true,
+        _ => false,
+    }
+}
+
 /// Returns the weakest context in which `from` can be cast to `to`, or `None` if there is no cast.
 pub fn cast_context(from: Type, to: Type) -> Option<Context> {
     use Type::{
