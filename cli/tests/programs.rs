@@ -28,6 +28,7 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 /// * `call ADDRESS METHOD PATH [KEY]`, which receives the body of an HTTP response;
 /// * `exit-unless-row`, which exits unless the last statement returned a row;
 /// * `measure`, which stores a large number that no seed determines, through a parameter;
+/// * `within SECONDS SQL`, which sends a statement with a timeout in the client;
 /// * `await`, which waits for a notification;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
 ///   statement returned a row.
@@ -97,6 +98,12 @@ async fn program() {
                 let number = 1_000 + real_pid.to_str().unwrap().parse::<i32>().unwrap();
                 let update = "UPDATE counter SET n = $1";
                 client.execute(update, &[&number]).await.unwrap();
+            }
+            "within" => {
+                let (seconds, sql) = rest.split_once(' ').unwrap();
+                let limit = Duration::from_secs(seconds.parse().unwrap());
+                let reply = tokio::time::timeout(limit, client.simple_query(sql)).await;
+                messages = reply.unwrap().unwrap();
             }
             "await" => drop(notified.recv().await),
             "connect" => drop(std::net::TcpStream::connect(rest).unwrap()),

@@ -113,7 +113,7 @@ fn every_search_mode_gives_the_expected_verdict() {
     let check = ["check", files.to_str().expect("text")];
     let all = cases(&check);
     assert!(all.len() > 30);
-    for mode in ["--reduce=none", "--iterative", "--random=300"] {
+    for mode in ["--reduce=none", "--iterative", "--random=400"] {
         let found = cases(&[&check[..], &[mode]].concat());
         assert_eq!(found.len(), all.len());
         for (found, case) in found.iter().zip(&all) {

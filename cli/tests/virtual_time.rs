@@ -130,12 +130,9 @@ fn a_pause_ends_after_each_duration_that_a_program_sends_in_whole_seconds() {
 
 #[test]
 fn a_timeout_that_is_not_explored_is_noted() {
-    let script = format!(
-        "(exec sleep 500) & {}",
-        shell_command("UPDATE counter SET n = 1")
-    );
+    let script = shell_command("SELECT 1; within 5 UPDATE counter SET n = 1; SELECT 2");
     let checked = check_alone(&script, "end", &[]);
-    assert_reports(&checked, 0, &["starts a timer together with a statement"]);
+    assert_reports(&checked, 0, &["runs a timer along with a statement"]);
 }
 
 #[test]
@@ -152,7 +149,7 @@ fn a_pause_does_not_make_another_instance_time_out() {
     };
     let paused = check("SELECT 1");
     assert_reports(&paused, 0, &[" holds "]);
-    assert!(!paused.1.contains("timeout"), "{}", paused.1);
+    assert!(!paused.1.contains("note:"), "{}", paused.1);
     assert_reports(&check("sleep 10"), 0, &["after a timeout in some runs"]);
 }
 

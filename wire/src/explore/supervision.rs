@@ -111,7 +111,7 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
         (
             recording.may_time_out(),
             note(
-                "starts a timer together with a statement; if that is a timeout, it was explored \
+                "runs a timer along with a statement; if that is a timeout, it was explored \
                  only while the statement waited for a lock",
             ),
         ),

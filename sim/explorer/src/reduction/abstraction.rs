@@ -276,9 +276,7 @@ impl StateAbstraction {
             .filter(|_| !view.has_ended[process])
         {
             let conn = &global.state.connections[conn];
-            // A delayed request may be all that is left of a process, but it may contain its name.
-            let late = (conn.late).map(|late| late * u64::from(!self.rules.renames_identifiers));
-            (conn.client as u8, conn.in_flight, late).hash(&mut digest);
+            (conn.client as u8, conn.in_flight, conn.late.is_some()).hash(&mut digest);
         }
         digest.finish128()
     }

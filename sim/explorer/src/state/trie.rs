@@ -490,7 +490,8 @@ impl Trie {
     /// Returns the digest of the history of a new node.
     fn digest(&self, origin: &Origin, observed: Observed) -> u128 {
         let mut digest = Digest::new(411);
-        (observed, observed_context(observed, &origin.context)).hash(&mut digest);
+        let context = observed_context(observed, &origin.context);
+        (observed.clock, observed.identity, context).hash(&mut digest);
         match &origin.parent {
             Parent::Start(local) => {
                 digest.wide(0);

@@ -69,21 +69,33 @@ impl Recording {
         offsets.into_iter().filter(|at| *at > SECOND).collect()
     }
 
-    /// Returns whether the program has started a long timer together with a statement.
+    /// Returns whether the program has a long timer that starts with a statement or ends with its
+    /// reply. One that is there from the start may belong to the runtime.
     pub(in crate::explore) fn may_time_out(&self) -> bool {
+        let timer = |node: &Node| {
+            let behavior = &node.step.as_ref()?.behavior;
+            let wait = behavior.next_timer?;
+            Some((node.time + behavior.waking.micros() + wait, wait >= SECOND))
+        };
+        // Returns whether `first` is long, and `other` has no timer that is due about as early.
+        let precedes = |first: &Node, other: &Node| {
+            timer(first).is_some_and(|(due, is_long)| {
+                is_long && timer(other).is_none_or(|(other, _)| other > due + SECOND)
+            })
+        };
         self.nodes.iter().any(|node| {
-            let (Some(step), Some((parent, _))) = (&node.step, &node.parent) else {
+            let (Some(step), Some((parent, input))) = (&node.step, &node.parent) else {
                 return false;
             };
-            let (behavior, before) = (&step.behavior, &self.nodes[*parent]);
-            let earlier = self.recorded(*parent).behavior.next_timer;
-            let due = |wait| node.time + behavior.waking.micros() + wait;
-            let is_new = |wait| {
-                let since = before.time + self.recorded(*parent).behavior.waking.micros();
-                earlier.is_none_or(|earlier| since + earlier > due(wait) + SECOND)
-            };
-            !behavior.requests.is_empty()
-                && (behavior.next_timer).is_some_and(|wait| wait >= SECOND && is_new(wait))
+            let before = &self.nodes[*parent];
+            // Otherwise the timer may simply have expired.
+            let is_prompt =
+                node.time == before.time + self.recorded(*parent).behavior.waking.micros();
+            matches!(input, Input::Reply(..))
+                && is_prompt
+                && step.behavior.exit.is_none()
+                && ((!step.behavior.requests.is_empty() && precedes(node, before))
+                    || precedes(before, node))
         })
     }
 
