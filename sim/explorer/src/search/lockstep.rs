@@ -35,6 +35,8 @@ impl ActiveExploration {
         match result {
             _ if self.global.observation_count() != observed => return self.try_lockstep(),
             Err(PathAbort::Violation { .. }) if taken.len() > SHORT_SCHEDULE => {}
+            // The search stops at once, and says why.
+            Err(PathAbort::Error(ExploreError::Interrupted(_))) => return Ok(None),
             Err(PathAbort::Error(error)) => return Err(error),
             // The search finds it again.
             Ok(()) | Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => {

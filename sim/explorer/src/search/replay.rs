@@ -118,9 +118,9 @@ impl GlobalState {
             let has_programs = self.config.has_programs;
             let has_clock_budget =
                 has_programs || (self.state.budget.clock > 0 && !self.is_complete());
-            if !is_enabled(*choice, &enabled, has_clock_budget)
-                && !(has_programs && self.is_possible(*choice))
-            {
+            let is_valid = is_enabled(*choice, &enabled, has_clock_budget)
+                || (has_programs && self.is_possible(*choice));
+            if !is_valid {
                 return Err(PathAbort::Error(ExploreError::Schedule {
                     number: at + 1,
                     event: self.describe(*choice),

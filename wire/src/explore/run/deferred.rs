@@ -54,9 +54,10 @@ impl Run {
             let mut next = self.expire_timers(limits)?;
             closed.append(&mut next.closed);
             slept += next.waking.micros();
-            let has_work = !(next.requests.is_empty() && next.events.is_empty())
-                || !next.calls.is_empty()
-                || (next.exit.as_ref()).is_some_and(|exit| *exit != Exit::Success);
+            let is_quiet =
+                next.requests.is_empty() && next.events.is_empty() && next.calls.is_empty();
+            let has_work =
+                !is_quiet || (next.exit.as_ref()).is_some_and(|exit| *exit != Exit::Success);
             if has_work {
                 break Some(next);
             } else if next.exit.is_some() || !matches!(next.waking, Waking::After(_)) {
