@@ -18,7 +18,7 @@ pub(crate) const LONG_GRACE: Duration = Duration::from_millis(250);
 /// The number of threads of one program that get a [`Probe`], which uses up two descriptors.
 const PROBES_MAX: usize = 12;
 
-/// What has become of threads since they were last seen asleep.
+/// The change in the scheduler state of threads since they were last seen asleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Change {
     /// They have slept ever since.

@@ -247,17 +247,19 @@ impl GlobalState {
         let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
         let last = deadlines.into_iter().max();
-        last.is_some_and(|last| self.has_server_event_at(last + MARGIN_MICROS))
+        last.is_some_and(|last| !self.server_events_at(last + MARGIN_MICROS).is_empty())
     }
 
-    /// Returns whether the server would have an event to offer if the clock showed this time.
-    pub(crate) fn has_server_event_at(&mut self, micros: i64) -> bool {
+    /// Returns the server events that would be enabled if the clock showed this time.
+    pub(crate) fn server_events_at(&mut self, micros: i64) -> Vec<ServerEvent> {
         let mark = self.mark();
-        self.db.set_now_micros(micros);
-        let mut internals: Vec<ServerEvent> = Vec::new();
-        self.db.pending(&mut internals);
+        if micros != self.db.now_micros() {
+            self.db.set_now_micros(micros);
+        }
+        let mut events = Vec::new();
+        self.db.pending(&mut events);
         self.undo_to(mark);
-        !internals.is_empty()
+        events
     }
 
     /// Describes each blocked process and the lock that it waits for.

@@ -40,7 +40,8 @@ impl OvertimeSearch {
         let monitors = std::mem::take(&mut global.monitors);
         let histories: Vec<usize> = global.tries.iter().map(|trie| trie.len()).collect();
         let contended = global.findings.has_contention;
-        // Such advances never run out, and bring no process closer to its end.
+        // An advance that only separates sorted times is always enabled, so it would make the
+        // state space infinite.
         let separates = std::mem::take(&mut global.config.separates_sorted_times);
         let mark = global.mark();
         let prospect = self.search(global);

@@ -49,7 +49,7 @@ pub(crate) struct Sleep {
     pub(crate) caller: &'static Location<'static>,
 }
 
-/// How what an external program does compares with what it has done before.
+/// The novelty of the current step of an external program, relative to its history.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Novelty {
     /// It has just learned something, or is about to do something, for the first time.

@@ -48,7 +48,7 @@ const SHORTER_ADVANCES: [i64; 15] = [
 type Pass<'a, T> =
     dyn FnMut(&mut ActiveExploration, &mut OnProgress<'_>) -> Result<T, ExploreError> + 'a;
 
-/// The longest time that passes in a run while a process could go on.
+/// The longest pause of a process in a run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LongestPause {
     /// The label of the process.

@@ -371,7 +371,7 @@ impl GlobalState {
     /// Returns whether a timer of the server ends the wait of a statement within this time.
     fn ends_a_wait(&mut self, by: i64) -> bool {
         self.state.connections.iter().any(|c| c.in_flight.is_some())
-            && self.has_server_event_at(self.db.now_micros() + by)
+            && !self.server_events_at(self.db.now_micros() + by).is_empty()
     }
 
     /// Accounts for an advance by `by` in the pauses and in the time for polling. Returns whether

@@ -51,7 +51,7 @@ pub(crate) struct ProcessState {
     /// For each of [`Actor::signals`], the number of occurrences that the process has not consumed,
     /// packed into one word.
     pub(crate) signals: u32,
-    /// Whether time is passing although it could go on. See [`super::delays`].
+    /// Whether it is paused while the clock advances. See [`super::delays`].
     pub(crate) pause: Pause,
     /// The digest of its part of the outcome, or 0 if it has none. See `property::race`.
     pub(crate) tally: u64,

@@ -53,7 +53,7 @@ pub(super) struct Lookahead<'a> {
 }
 
 impl Lookahead<'_> {
-    /// Returns what to probe in the current state. The set does not depend on the numbering of
+    /// Returns the subjects of the current state. The set does not depend on the numbering of
     /// identical processes.
     pub(super) fn subjects(&self) -> Vec<Subject> {
         let actors = &self.config.actors;
@@ -267,7 +267,7 @@ fn respond(
             sessions.push(connect(db, sessions.len() as u16));
             HostResponse::Connected(Ok(()))
         }
-        // What follows a later sleep happens at another time.
+        // The steps after a later sleep do not run at the probed time.
         Action::Sleep(micros) => (may_wake || micros == 0).then_some(HostResponse::Slept)?,
         Action::Receive { .. } => HostResponse::Exec(Ok(ClientAction::notification_result(None))),
         Action::Local(_) => HostResponse::Performed,

@@ -60,13 +60,7 @@ impl GlobalState {
         {
             return false;
         }
-        let mark = self.mark();
-        if at_micros != self.db.now_micros() {
-            self.db.set_now_micros(at_micros);
-        }
-        let mut events = Vec::new();
-        self.db.pending(&mut events);
-        self.undo_to(mark);
+        let events = self.server_events_at(at_micros);
         events.iter().any(|event| {
             matches!(event, ServerEvent::Expire(session)
                 if self.state.connections[self.connection_index(*session)].in_flight.is_some())

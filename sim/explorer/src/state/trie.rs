@@ -220,8 +220,8 @@ pub(crate) struct Trie {
     program: Program,
     pub(crate) dialect: Dialect,
     sessions: usize,
-    /// Whether what the code reads may depend on what it has read in the same poll. The recording of
-    /// an external program checks its determinism.
+    /// Whether the process is an external program. Its edges may then differ in which parts of the
+    /// poll context they observe, because its recording checks its determinism.
     is_external: bool,
     nodes: Vec<Node>,
     /// The digest of the history of each node.

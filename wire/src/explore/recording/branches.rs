@@ -101,9 +101,7 @@ impl Recording {
 
     /// Returns the beginning of the last statement that a history has sent on a session.
     fn last_statement(&self, node: NodeId, session: usize) -> String {
-        let steps = self.path_to(node).into_iter().rev();
-        let mut requests = steps.flat_map(|node| &self.recorded(node).behavior.requests);
-        let sql = (requests.find(|(at, _)| *at == session)).map_or("", |(_, sent)| sql_of(sent));
+        let sql = sql_of(self.request_of(node, session));
         let sql = sql.split_whitespace().collect::<Vec<_>>().join(" ");
         match sql.char_indices().nth(SQL_SHOWN_MAX) {
             Some((end, _)) => format!("{} ...", sql[..end].trim_end()),
@@ -111,7 +109,7 @@ impl Recording {
         }
     }
 
-    /// Says in what way the input of `branch` differs from those of its `earlier` siblings.
+    /// Describes the difference between the input of `branch` and those of its `earlier` siblings.
     fn describe_branch(&self, branch: &Node, earlier: &[&Input]) -> Option<String> {
         let (parent, input) = branch.parent.as_ref()?;
         let is_on = |session: usize| {

@@ -165,7 +165,7 @@ impl Recording {
     }
 
     /// Returns the request that is outstanding on a session at `node`.
-    fn request_of(&self, node: NodeId, session: usize) -> &ClientRequest {
+    pub(super) fn request_of(&self, node: NodeId, session: usize) -> &ClientRequest {
         let parent = |id: &NodeId| self.nodes[*id].parent.as_ref().map(|(parent, _)| *parent);
         let earlier = std::iter::successors(Some(node), parent);
         let mut requests = earlier.flat_map(|id| &self.recorded(id).behavior.requests);

@@ -13,7 +13,7 @@ use super::{Behavior, Run, Waking};
 use crate::explore::tokens::Tokens;
 use crate::explore::{ProgramLimits, Stop};
 
-/// What the timers of a server have done since its last response.
+/// The reactions of a server to its timers since its last response.
 #[derive(Default)]
 pub(super) struct Deferred {
     /// The reaction to the next timer, with the periods in which it happened.

@@ -106,7 +106,7 @@ impl Run {
         }
     }
 
-    /// Returns what the program does after its sleep.
+    /// Ends the program's sleep, and returns its reaction.
     pub(in crate::explore) fn wake(&mut self, limits: &ProgramLimits) -> Result<Behavior, Stop> {
         let behavior = match self.deferred.ahead.take() {
             Some((behavior, periods)) => {

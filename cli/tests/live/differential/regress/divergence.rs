@@ -38,8 +38,8 @@ pub(super) struct Divergence {
     /// The value of `diverged` at the start of the transaction.
     committed: BTreeMap<String, Origin>,
     changed_in_transaction: BTreeSet<String>,
-    /// What each object used when the server dropped it. If it diverges, the simulator may still
-    /// have it and refuse to drop those.
+    /// The dependencies of each object that the server has dropped. If the object diverges, the
+    /// simulator may still have it and refuse to drop them.
     dropped: BTreeMap<String, BTreeSet<String>>,
     /// Set while the transaction status differs.
     transaction: Option<Origin>,
