@@ -61,6 +61,15 @@ impl CheckFormat {
     }
 }
 
+/// The values of `--real-server`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum RealServer {
+    Auto,
+    Always,
+    Never,
+}
+
 // The shards of a check must agree in the serialized fields. Skip those that no search depends on.
 /// The options of `check` and `run`.
 #[derive(Debug, clap::Args, serde::Serialize, serde::Deserialize)]
@@ -76,6 +85,17 @@ pub(crate) struct CheckOptions {
     /// or the URL of a disposable database
     #[arg(long, value_name = "DATABASE", help_heading = "Selection")]
     pub(crate) on: Vec<String>,
+    /// Whether a temporary real server assists the simulator, for example with SQL that it does not
+    /// support: `auto` uses one if it is installed, `always` fails if it is missing, and `never`
+    /// makes the result independent of what is installed
+    #[arg(
+        long,
+        value_name = "WHEN",
+        default_value = "auto",
+        env = "ROWLOCK_REAL_SERVER",
+        help_heading = "Search"
+    )]
+    pub(crate) real_server: RealServer,
     /// Rerun each counterexample on a real server: the built-in SQLite, a temporary server of the
     /// case's database, or ROWLOCK_POSTGRES_URL if it is set
     #[arg(long, help_heading = "Counterexamples")]

@@ -7,7 +7,9 @@ use rowlock::input::CaseFilter;
 use rowlock::live::{Target as LiveTarget, parse_target, resolve_target};
 use rowlock::replay::Target;
 use rowlock::report::HtmlReport;
-use rowlock::run::{CheckOptions, ExploreOptions, Failure, ProgramLimits, ReplayHints, SearchMode};
+use rowlock::run::{
+    CheckOptions, ExploreOptions, Failure, ProgramLimits, RealServer, ReplayHints, SearchMode,
+};
 use rowlock::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads};
 
 use crate::args;
@@ -80,6 +82,11 @@ impl Check {
             filter,
             confirm: args.confirm && real.is_none(),
             real,
+            real_server: match args.real_server {
+                args::RealServer::Auto => RealServer::Auto,
+                args::RealServer::Always => RealServer::Always,
+                args::RealServer::Never => RealServer::Never,
+            },
             sandbox: args.sandbox.into(),
             seeds: args.seeds,
             swarm: args.swarm,

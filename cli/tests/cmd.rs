@@ -4,17 +4,18 @@
 //! diff afterward, and restore the `[..]` wildcards in the lines that changed.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 #[test]
 fn commands() {
     trycmd::TestCases::new()
         .env("NO_COLOR", "1")
+        .env("ROWLOCK_REAL_SERVER", "never")
         .case("tests/cmd/*.md");
 }
 
 fn rowlock(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    crate::rowlock_command()
         .args(arguments)
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cmd/check.in"))
         .output()
@@ -73,7 +74,7 @@ fn isolation_spec_counterexample_can_be_replayed() {
 
 /// Returns the exit code of a command whose standard output is a closed pipe.
 fn exit_code_with_closed_stdout(command: &str) -> Option<i32> {
-    let mut child = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    let mut child = crate::rowlock_command()
         .args([command, "."])
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/cmd/check.in"))
         .stdout(std::process::Stdio::piped())

@@ -28,7 +28,7 @@ fn finish(command: &mut Command) -> Finished {
 /// Returns the command with these space-separated arguments, to be run in a directory that is
 /// absolute or relative to this crate.
 fn command(directory: impl AsRef<Path>, arguments: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rowlock"));
+    let mut command = crate::rowlock_command();
     command.args(arguments.split(' '));
     command.current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(directory));
     command.env_remove("GITHUB_WORKSPACE").env("NO_COLOR", "1");

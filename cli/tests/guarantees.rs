@@ -2,13 +2,12 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
 
 use serde_json::Value;
 
 /// Returns the JSON record of each case. No case may end with an internal error.
 fn check(path: &Path, options: &str) -> Vec<Value> {
-    let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    let output = crate::rowlock_command()
         .args(["check", "--format", "json", "--threads", "1"])
         .arg(path)
         .args(options.split(' '))

@@ -45,7 +45,7 @@ impl Inputs {
     }
 
     fn command(&self, arguments: &str) -> Command {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rowlock"));
+        let mut command = crate::rowlock_command();
         let file = |name| File::create(self.0.path().join(name)).unwrap();
         command.args(arguments.split(' ')).current_dir(&self.0);
         command.env("ROWLOCK_MAX_MEMORY", format!("{MEMORY_MIB}M"));

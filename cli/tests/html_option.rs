@@ -54,7 +54,7 @@ fn workspace(files: &[(&str, &str)]) -> TempDir {
 }
 
 fn command(directory: &Path, arguments: &str) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rowlock"));
+    let mut command = crate::rowlock_command();
     command.args(arguments.split(' ')).current_dir(directory);
     command
 }

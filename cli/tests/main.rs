@@ -26,3 +26,10 @@ mod versions;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod virtual_time;
 mod web;
+
+/// Returns the `rowlock` command. It uses a real server only if its arguments ask for one.
+fn rowlock_command() -> std::process::Command {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rowlock"));
+    command.env("ROWLOCK_REAL_SERVER", "never");
+    command
+}

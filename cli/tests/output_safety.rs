@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 
 use tempfile::TempDir;
 
@@ -69,7 +69,7 @@ impl Workspace {
 
     /// Returns the exit code, standard output, and both streams together.
     fn run(&self, arguments: &[&str], variables: &[(&str, &str)]) -> (i32, String, String) {
-        let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+        let output = crate::rowlock_command()
             .args(arguments)
             .current_dir(self.0.path())
             .env("TMPDIR", self.path("tmp"))

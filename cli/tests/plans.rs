@@ -1,7 +1,6 @@
 //! Tests how the command reports alternative query plans.
 
 use std::fs;
-use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -70,7 +69,7 @@ impl Workspace {
 
     /// Runs the command with `ROWLOCK_PLANS` set to `mode`. Returns its output and exit code.
     fn run(&self, mode: &str, arguments: &str) -> (String, i32) {
-        let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+        let output = crate::rowlock_command()
             .args(arguments.split(' '))
             .current_dir(self.0.path())
             .env("ROWLOCK_PLANS", mode)

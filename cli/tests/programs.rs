@@ -158,7 +158,7 @@ pub(crate) fn directory() -> TempDir {
 
 /// Runs `rowlock` and returns its exit code and everything that it printed.
 pub(crate) fn rowlock(directory: &Path, args: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rowlock"));
+    let mut command = crate::rowlock_command();
     let output = command.current_dir(directory).args(args).output().unwrap();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), text)

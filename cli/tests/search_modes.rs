@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 fn rowlock(arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_rowlock"));
+    let mut command = crate::rowlock_command();
     command.args(arguments).env_remove("ROWLOCK_SEED");
     command
 }

@@ -3,7 +3,6 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::process::Command;
 
 use rowlock::internals::scenarios::setup;
 use rowlock::live::{Connector, SqliteTarget};
@@ -43,7 +42,7 @@ fn scenario(database: &str, setup: &str) -> String {
 /// both of its output streams.
 #[track_caller]
 fn rowlock(directory: impl AsRef<Path>, arguments: &[&str], code: i32) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    let output = crate::rowlock_command()
         .args(arguments)
         .current_dir(&directory)
         .env("PATH", directory.as_ref().join("bin"))

@@ -3,7 +3,6 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::process::Command;
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -86,7 +85,7 @@ impl Workspace {
 
     /// Runs the command with these space-separated arguments.
     fn rowlock(&self, arguments: &str) -> Finished {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_rowlock"));
+        let mut command = crate::rowlock_command();
         command.args(arguments.split_whitespace());
         // With several threads, the counts of a search can vary.
         command.env("ROWLOCK_THREADS", "1");

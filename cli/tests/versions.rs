@@ -1,7 +1,7 @@
 //! Tests of how the command chooses the simulated server version.
 
 use std::path::Path;
-use std::process::{Command, Output};
+use std::process::Output;
 
 use rowlock::{DatabaseName, ServerVersion};
 
@@ -10,7 +10,7 @@ const RESTRICT: &str = "scenarios/regressions/versions/restrict-violation.toml";
 
 /// Runs the command with `ROWLOCK_POSTGRES_VERSION` set to `variable`.
 fn rowlock(arguments: &[&str], variable: &str) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    crate::rowlock_command()
         .args(arguments)
         .env("ROWLOCK_POSTGRES_VERSION", variable)
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join(".."))

@@ -390,7 +390,7 @@ fn a_token_that_comes_back_is_not_a_choice() {
 
 #[test]
 fn the_verdict_says_when_timers_were_not_explored() {
-    let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    let output = crate::rowlock_command()
         .args(["run", "--count", "1", "--", "sh", "-c"])
         .arg(shell_command("SELECT 1"))
         .env("ROWLOCK_SUPERVISOR", "off")
@@ -409,7 +409,7 @@ fn killing_rowlock_leaves_no_descendant() {
     // The child leaves the process group and drops its environment, so only the tracer knows it.
     let script = "setsid env -i sh -c 'read pid rest < /proc/self/stat; echo $pid > child; \
                   exec sleep 600' & while :; do :; done";
-    let mut rowlock = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    let mut rowlock = crate::rowlock_command()
         .current_dir(directory.path())
         .args(["run", "--", "sh", "-c", script])
         .stdout(Stdio::null())

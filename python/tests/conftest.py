@@ -9,6 +9,9 @@ import pytest
 
 from rowlock import find_binary
 
+# The results must not depend on which servers are installed. A test that wants one says so.
+os.environ["ROWLOCK_REAL_SERVER"] = "never"
+
 
 @pytest.fixture(scope="session")
 def real_server():

@@ -3,7 +3,7 @@
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Output;
 use std::sync::{Arc, OnceLock};
 
 use libtest_mimic::{Failed, Trial};
@@ -87,7 +87,7 @@ fn root() -> PathBuf {
 }
 
 pub(crate) fn rowlock(arguments: &[impl AsRef<OsStr>]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    crate::rowlock_command()
         .args(arguments)
         .env("ROWLOCK_POSTGRES_VERSION", "15")
         .env("ROWLOCK_MARIADB_VERSION", "10.11")

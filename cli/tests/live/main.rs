@@ -25,6 +25,13 @@ fn is_live_required() -> bool {
     std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|value| value != "0")
 }
 
+/// Returns the `rowlock` command. It uses a real server only if its arguments ask for one.
+fn rowlock_command() -> std::process::Command {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rowlock"));
+    command.env("ROWLOCK_REAL_SERVER", "never");
+    command
+}
+
 fn main() {
     let arguments = Arguments::from_args();
     let installed = server::installed();

@@ -2,7 +2,6 @@
 //! `--on`. `examples/test` does the same with other drivers on MySQL.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use libtest_mimic::{Failed, Trial};
 use rowlock::Dialect;
@@ -37,7 +36,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
 
 /// Checks two clients that run `sql`, and returns the JSON objects after the header.
 fn run(client: &Path, options: &[&[&str]], sql: &str, code: i32) -> Result<Vec<Value>, Failed> {
-    let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+    let output = crate::rowlock_command()
         .args(["run", "--format", "json", "--setup", "mysql-jobs.sql"])
         .args(options.concat())
         .arg("--")

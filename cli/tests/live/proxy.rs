@@ -59,7 +59,7 @@ impl Client {
     /// Runs the command, checks its exit code, and returns its JSON objects after the header.
     fn rowlock(&self, args: &[&str], code: i32) -> Result<Vec<Value>, Failed> {
         let path = format!("{}:{}", self.0.display(), std::env::var("PATH")?);
-        let output = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+        let output = crate::rowlock_command()
             .args([args[0], "--format", "json"])
             .args(&args[1..])
             .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/live/proxy"))

@@ -107,7 +107,7 @@ fn signals_leave_nothing() -> TestResult {
         (serve, "TERM", "sleep\x00600"),
     ] {
         let temporary = shared_directory()?;
-        let mut child = Command::new(env!("CARGO_BIN_EXE_rowlock"))
+        let mut child = crate::rowlock_command()
             .args(arguments)
             .env("TMPDIR", temporary.path())
             .env_remove("ROWLOCK_POSTGRES_URL")

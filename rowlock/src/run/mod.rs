@@ -72,7 +72,7 @@ use crate::{Threads, database};
 pub use check::check;
 pub use failure::Failure;
 #[cfg(feature = "live")]
-pub use options::{CheckOptions, Observer, ReplayHints};
+pub use options::{CheckOptions, Observer, RealServer, ReplayHints};
 #[cfg(feature = "live")]
 pub use origin::Origin;
 use rowlock_engine::database::{BoxedEngine, Response};

@@ -18,6 +18,8 @@ pub struct CheckOptions {
     /// The real server to explore on, in place of the simulator. Only a case with external programs
     /// can be explored there.
     pub real: Option<Target>,
+    /// Whether a temporary server may assist the simulator.
+    pub real_server: RealServer,
     /// Whether to rerun the simulator's counterexamples on a real server: the built-in SQLite, a
     /// temporary server of the case's database, or `ROWLOCK_POSTGRES_URL` if that is set.
     pub confirm: bool,
@@ -59,6 +61,19 @@ impl CheckOptions {
     pub(crate) fn seed(&self) -> u64 {
         self.random().map_or(0, |random| random.seed)
     }
+}
+
+/// Whether a check uses a temporary server without being asked to by [`CheckOptions::real`] or
+/// [`CheckOptions::confirm`]. Such a server is never one that a URL names.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum RealServer {
+    /// A server is used where it helps, if one is installed.
+    #[default]
+    Auto,
+    /// As `Auto`, but it is an error if that server is missing.
+    Always,
+    /// No server is used, so the result does not depend on what is installed.
+    Never,
 }
 
 /// The counterexamples that get a [`replay_hint`](super::CaseReport::replay_hint). Without

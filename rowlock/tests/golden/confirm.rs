@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use libtest_mimic::Trial;
 use rowlock::live::Installed;
 use rowlock::report::{Confirmation, Evidence, Status};
-use rowlock::run::{CheckOptions, Scenario, Source, check};
+use rowlock::run::{CheckOptions, RealServer, Scenario, Source, check};
 use rowlock::{
     BoxedEngine, CheckEffects, Clients, Confirm, DbError, Dialect, Effect, Explorer, Session,
     Worker,
@@ -164,6 +164,7 @@ fn a_scenario_is_checked_and_confirmed() -> Result<()> {
     let scenario = Scenario::parse(Source::new("counter.toml", text))?;
     let options = CheckOptions {
         confirm: true,
+        real_server: RealServer::Never,
         ..CheckOptions::default()
     };
     let report = check(&scenario, &scenario.cases[0], &options);
