@@ -80,9 +80,9 @@ pub(crate) struct CheckOptions {
     #[serde(flatten)]
     pub(crate) filter: CaseFilter,
     /// Check only this simulated database: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite,
-    /// optionally with a version, such as sim:postgres:16 (repeatable). External programs can
-    /// instead be explored on a real server: postgres, mysql or mariadb, optionally with a version,
-    /// or the URL of a disposable database
+    /// optionally with a version, such as sim:postgres:16 (repeatable). Or explore on a real
+    /// server instead: postgres, mysql or mariadb, optionally with a version, or the URL of a
+    /// disposable database
     #[arg(long, value_name = "DATABASE", help_heading = "Selection")]
     pub(crate) on: Vec<String>,
     /// Whether a temporary real server assists the simulator, for example with SQL that it does not

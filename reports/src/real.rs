@@ -149,6 +149,10 @@ pub struct NoViolationReport {
     pub server: String,
     /// How HTTP requests were distributed over servers, if there were any.
     pub deployment: Option<String>,
+    /// Whether the case has external programs.
+    pub has_programs: bool,
+    /// Remarks for the user.
+    pub notes: Vec<String>,
     /// The fault budget.
     pub bounds: Bounds,
     /// The number of orders.
@@ -169,6 +173,8 @@ struct NoViolationObject<'a> {
     found: String,
     met: bool,
     server: &'a str,
+    #[serde(skip_serializing_if = "<[String]>::is_empty")]
+    notes: &'a [String],
     orders: u64,
     bounds: &'a Bounds,
     scope: String,
@@ -199,7 +205,15 @@ impl NoViolationReport {
         };
         let server = &self.server;
         let deployment = (self.deployment.as_ref()).map_or(String::new(), |d| format!("; {d}"));
-        format!("{server}{deployment}; {faults}; timers and threads of programs not explored")
+        let rounds = match self.bounds.rounds {
+            0 => String::new(),
+            count => format!("; {} per process", pluralize(count.into(), "round")),
+        };
+        let timers = match self.has_programs {
+            true => "timers and threads of programs",
+            false => "timers",
+        };
+        format!("{server}{deployment}; {faults}{rounds}; {timers} not explored")
     }
 
     /// Renders the result as JSON (`"type": "case"`, `"verdict": "no violation"`).
@@ -214,6 +228,7 @@ impl NoViolationReport {
             found: self.found(),
             met: self.as_expected,
             server: &self.server,
+            notes: &self.notes,
             orders: self.orders,
             bounds: &self.bounds,
             scope: self.scope(),

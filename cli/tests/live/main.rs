@@ -10,6 +10,7 @@
 
 mod commands;
 mod differential;
+mod fallback;
 mod language;
 mod mysql_proxy;
 mod mysqltest;
@@ -42,6 +43,7 @@ fn main() {
     trials.extend(language::trials(&installed));
     trials.extend(sandbox::trials(&installed));
     trials.extend(proxy::trials(&installed));
+    trials.extend(fallback::trials(&installed));
     trials.extend(mysql_proxy::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));
     libtest_mimic::run(&arguments, trials).exit();

@@ -139,6 +139,14 @@ impl PostgresHarness {
         &self.target
     }
 
+    /// Returns the server, if it is a temporary one.
+    pub(crate) fn server(&self) -> Option<&PostgresServer> {
+        match &self.ownership {
+            Ownership::Server { server, .. } => Some(server),
+            Ownership::Database => None,
+        }
+    }
+
     pub(super) fn dialect(&self) -> Dialect {
         Dialect::Postgres
     }

@@ -135,6 +135,9 @@ impl<'a> Checks<'a> {
                     self.report(Guarantee::NoDeadlock.name(), detail);
                 }
                 Observation::Leak(detail) => self.report(Guarantee::NoLeak.name(), detail),
+                // In a confirmation, it is a difference from the simulator.
+                Observation::InvalidSql(_) if self.only.is_some() => {}
+                Observation::InvalidSql(message) => return Err(Halt::invalid(message)),
             }
         }
         Ok(self.finding.take())

@@ -1,6 +1,6 @@
 //! Creates the initial state of the database, and restores it between runs.
 
-use std::cell::RefCell;
+use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +10,7 @@ use rowlock_program::WireProtocol;
 use rowlock_scenarios::Case;
 use tokio::runtime::Runtime;
 
+use super::dump::global_variables;
 use super::execution::Execution;
 use super::{Halt, Interrupt, ProxyError};
 use crate::client::Backend;
@@ -38,6 +39,10 @@ pub(super) struct Database {
     harness: Harness,
     pub(super) runtime: Runtime,
     has_template: bool,
+    /// Whether the next [`forget_setup`](Self::forget_setup) has no effect.
+    pub(super) keeps_setup: bool,
+    /// The names and values of the global variables that MySQL had before any setup.
+    pub(super) initial_variables: OnceCell<Vec<Vec<String>>>,
 }
 
 impl Database {
@@ -75,6 +80,8 @@ impl Database {
             harness,
             runtime,
             has_template: false,
+            keeps_setup: false,
+            initial_variables: OnceCell::new(),
         })
     }
 
@@ -136,7 +143,8 @@ impl Database {
 
     /// Discards the saved initial state, so that the next [`reset`](Self::reset) runs the setup.
     pub(super) fn forget_setup(&mut self) -> Result<(), ProxyError> {
-        if let Some(admin) = &mut self.admin
+        if !std::mem::take(&mut self.keeps_setup)
+            && let Some(admin) = &mut self.admin
             && std::mem::take(&mut self.has_template)
         {
             let dropped = admin.query(&format!("DROP DATABASE {TEMPLATE}"), &[]);
@@ -151,6 +159,7 @@ impl Database {
     pub(super) fn reset(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         if let Some(harness) = self.mysql() {
             self.runtime.block_on(harness.borrow_mut().reset(&[]))?;
+            (self.initial_variables).get_or_init(|| global_variables(self).unwrap_or_default());
             if let Some(command) = &case.setup_command {
                 Execution::run_setup_command(self, command, case, interrupt)?;
             }

@@ -67,6 +67,8 @@ pub(super) enum Observation {
     Deadlock(Arc<str>),
     /// A finished process holds a resource. Describes both.
     Leak(String),
+    /// The server rejected the SQL of a step that does not expect it, as described.
+    InvalidSql(String),
 }
 
 /// The behavior of a run that differs between a search and a confirmation.

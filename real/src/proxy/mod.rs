@@ -12,6 +12,7 @@ mod confirm;
 mod connection;
 mod database;
 mod differences;
+mod dump;
 mod execution;
 mod http;
 mod mysql;
@@ -28,9 +29,10 @@ mod tables;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
-use rowlock_model::DbError;
+use rowlock_model::scope::Scope;
 use rowlock_model::server_id::ServerIdKind;
-use rowlock_model::verdict::{Counts, Exploration, Violation};
+use rowlock_model::verdict::{Bounds, Counts, Exploration, Violation};
+use rowlock_model::{DbError, Guarantee};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::HarnessError;
 
@@ -145,6 +147,62 @@ impl Proxy {
     /// Returns the server's name and version, such as `PostgreSQL 18.1`.
     pub fn version(&self) -> String {
         self.database.version()
+    }
+
+    /// Returns whether [`explore`](Self::explore) supports a built-in check.
+    pub fn can_check(guarantee: Guarantee) -> bool {
+        checks::OBSERVABLE.contains(&guarantee)
+    }
+
+    /// Returns the scope of a search of `case` on the server with the given version.
+    pub fn scope(case: &Case, server: &str) -> Scope {
+        let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+        Scope {
+            server: server.to_owned(),
+            processes: groups.map(|g| (g[0].group.to_string(), g.len())).collect(),
+            bounds: Bounds {
+                preemptions: 0,
+                sleeps: if case.has_programs() {
+                    case.bounds.sleeps
+                } else {
+                    0
+                },
+                ..case.bounds.clone()
+            },
+            crash_only: case.crash_only.iter().map(ToString::to_string).collect(),
+            deployment: case.deployment(),
+            has_programs: case.has_programs(),
+            ignored_services: case.ignored_services(),
+            compares_outcomes: case.guarantees.contains(&Guarantee::NoRace),
+            ..Scope::default()
+        }
+    }
+
+    /// Runs the setup of `case` on a temporary server, and returns a script that has the same result.
+    /// The times that the setup has read from the clock are constants in the script.
+    ///
+    /// # Errors
+    /// [`ProxyError::Unsupported`] means that the setup has succeeded, but that no script can be made.
+    pub fn dump_setup(
+        &mut self,
+        case: &Case,
+        interrupt: Interrupt<'_>,
+    ) -> Result<String, ProxyError> {
+        self.database.forget_setup()?;
+        (self.database.reset(case, interrupt)).map_err(|halt| match halt {
+            Halt::Error(ProxyError::Unsupported(reason)) | Halt::Limit(reason) => {
+                ProxyError::Invalid(format!("the setup did not finish: {reason}"))
+            }
+            Halt::Error(error) => error,
+            Halt::Restart => unreachable!("a setup reuses no reactions"),
+        })?;
+        dump::dump(&self.database).map_err(ProxyError::Unsupported)
+    }
+
+    /// Declares that the next operation is for the same case as the previous one, so that a saved
+    /// initial state need not be created again.
+    pub fn keep_setup(&mut self) {
+        self.database.keeps_setup = true;
     }
 
     /// Runs the processes of `case` together in the order of a counterexample, and checks whether

@@ -96,6 +96,18 @@ impl Member {
         self.current().map(|next| Arc::clone(&next.step))
     }
 
+    /// Describes the error of the current step if it shows a mistake in the step's SQL.
+    fn invalid_sql(&self, error: &DbError) -> Option<String> {
+        let (Client::Script(scripted), Some(name)) = (&self.client, self.step_name()) else {
+            return None;
+        };
+        let step = (scripted.script.program().steps.iter()).find(|step| step.name == name)?;
+        let is_expected = step.continue_on_error
+            || step.retry.contains(&error.class)
+            || step.retry_statement.contains(&error.class);
+        (error.is_invalid_sql() && !is_expected).then(|| format!("the step `{name}`: {error}"))
+    }
+
     /// Returns whether it is a script whose next step does not involve the server.
     pub(super) fn has_local_step(&self) -> bool {
         let action = self.current().map(|next| &next.action);
@@ -135,7 +147,7 @@ impl Execution<'_> {
             if let Some(step) = process.steps().iter().find(is_client_action) {
                 return Err(Halt::Error(ProxyError::Unsupported(format!(
                     "the step `{}` of `{label}` uses `signal`, `wait_for` or `choose`, which \
-                     cannot run on a real server together with programs",
+                     the search on a real server does not support",
                     step.name
                 ))));
             }
@@ -172,7 +184,7 @@ impl Execution<'_> {
                 }),
                 (_, None) => {
                     return Err(Halt::Error(ProxyError::Unsupported(format!(
-                        "the actor `{label}` cannot run on a real server together with programs"
+                        "the actor `{label}` cannot run through the proxy of a real server"
                     ))));
                 }
             };
@@ -574,7 +586,8 @@ impl Execution<'_> {
         }
         let mut batch = running.result;
         let is_batch = running.request.statement.is_some_and(|s| s.batch);
-        let result = match batch.error.clone() {
+        let error = batch.error.clone();
+        let result = match error.clone() {
             Some(error) if error.class == ErrorClass::ConnectionLost => {
                 connection.abandon();
                 ActionResult::Exec(Err(error))
@@ -583,6 +596,8 @@ impl Execution<'_> {
             Some(error) => ActionResult::Exec(Err(error)),
             None => ActionResult::Exec(Ok(batch.replies.pop().unwrap_or_default())),
         };
+        let invalid = error.and_then(|error| self.members[process].invalid_sql(&error));
+        (self.observations).extend(invalid.map(Observation::InvalidSql));
         self.complete_step(process, &result)?;
         self.advance_script(process)
     }

@@ -13,11 +13,10 @@ use std::time::{Duration, Instant};
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::note::Note;
 use rowlock_model::schedule::{Event, Loss, Schedule};
-use rowlock_model::scope::Scope;
-use rowlock_model::verdict::{Bounds, Counts, Exploration, Verdict, Violation};
+use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
 use rowlock_model::{Guarantee, Outcome};
 use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::When;
+use rowlock_scenarios::scenario::{Process, StepAction, When};
 
 use super::checks::{Checks, Finding, OBSERVABLE};
 use super::connection::Unscheduled;
@@ -26,7 +25,7 @@ use super::execution::{Execution, Policy};
 use super::outcome::{Baseline, SerialRuns};
 use super::process::Phase;
 use super::runner::Histories;
-use super::{Halt, Interrupt, ProxyError, Search, SearchLimits, http};
+use super::{Halt, Interrupt, Proxy, ProxyError, Search, SearchLimits, http};
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -202,21 +201,7 @@ pub(super) fn explore(
             Err(Halt::Error(error)) => return Err(error),
         }
     };
-    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
-    let scope = Scope {
-        server: database.version(),
-        processes: groups.map(|g| (g[0].group.to_string(), g.len())).collect(),
-        bounds: Bounds {
-            preemptions: 0,
-            ..case.bounds.clone()
-        },
-        crash_only: case.crash_only.iter().map(ToString::to_string).collect(),
-        deployment: case.deployment(),
-        has_programs: true,
-        ignored_services: case.ignored_services(),
-        compares_outcomes: has_oracle,
-        ..Scope::default()
-    };
+    let scope = Proxy::scope(case, &database.version());
     let deployment = (case.deployment()).filter(|_| matches!(verdict, Verdict::Violated(_)));
     Ok(Search::Other(Box::new(Exploration {
         notes: Vec::from_iter(deployment.map(|text| Note::hint(format!("found with {text}")))),
@@ -225,7 +210,10 @@ pub(super) fn explore(
     })))
 }
 
-/// Rejects the faults and checks that need the simulator.
+/// The longest sleep of a step, which takes that long in every run.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+
+/// Rejects the faults, steps and checks that need the simulator.
 fn check_supported(case: &Case) -> Result<(), String> {
     let keys = [
         ("bounds.kills", case.bounds.kills),
@@ -235,6 +223,17 @@ fn check_supported(case: &Case) -> Result<(), String> {
     ];
     if let Some((key, _)) = keys.iter().find(|(_, value)| *value > 0) {
         return Err(format!("`{key}` cannot be explored on a real server"));
+    }
+    for step in case.processes.iter().flat_map(Process::steps) {
+        let feature = match step.action {
+            StepAction::Sleep(duration) if duration > SLEEP_MAX => "a sleep of more than a second",
+            _ if step.may_wait_forever => "`may_wait_forever`",
+            _ => continue,
+        };
+        let name = &step.name;
+        return Err(format!(
+            "the step `{name}` uses {feature}, which cannot be explored on a real server"
+        ));
     }
     match case.guarantees.iter().find(|g| !OBSERVABLE.contains(g)) {
         None => Ok(()),

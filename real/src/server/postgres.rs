@@ -60,6 +60,7 @@ const TEST_SETTINGS: &[&str] = &["fsync=off", "full_page_writes=off", "autovacuu
 #[derive(Debug)]
 pub struct PostgresServer {
     process: SupervisedProcess,
+    binaries: PathBuf,
     databases: AtomicU32,
     sandbox: Sandbox,
     /// The password of the superuser. Only a sandboxed server asks for it.
@@ -134,6 +135,7 @@ impl PostgresServer {
             SupervisedProcess::start(&program, &arguments, "QUIT", &user, directory, sandbox)?;
         let server = PostgresServer {
             process,
+            binaries: binaries.to_owned(),
             databases: AtomicU32::new(0),
             sandbox,
             password: Secret::generate().map_err(ServerError::system("generate a password"))?,
@@ -218,6 +220,12 @@ impl PostgresServer {
             0 => "rowlock".to_owned(),
             n => format!("rowlock_{}", n + 1),
         }
+    }
+
+    /// Returns the path of a program that is installed beside the server, such as `pg_dump`.
+    pub(crate) fn program(&self, name: &str) -> PathBuf {
+        let path = self.binaries.join(name);
+        std::path::absolute(&path).unwrap_or(path)
     }
 
     /// Returns the directory that holds the server's socket and log. It is removed with the server.

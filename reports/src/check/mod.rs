@@ -213,6 +213,10 @@ impl CaseReport {
     }
 
     fn notes(&self) -> &[String] {
-        self.result().map_or(&[], |result| &result.notes)
+        match &self.finding {
+            Some(Finding::Verdict(result)) => &result.notes,
+            Some(Finding::NoViolation(report)) => &report.notes,
+            None => &[],
+        }
     }
 }

@@ -134,6 +134,7 @@ impl HtmlReport {
                     entry.verdict = result.found();
                     entry.expected = Some(result.expected.clone());
                     entry.scope = Some(result.scope());
+                    entry.notes.extend(result.notes.iter().cloned());
                     entry.counts = Some(result.counts.clone());
                 }
             }

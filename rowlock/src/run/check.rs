@@ -72,9 +72,10 @@ impl<'a> Checker<'a> {
     pub(crate) fn complete(&mut self, selected: &SelectedCase<'_>, search: Search) -> CaseReport {
         let mut report = CaseReport::new(selected.named.clone());
         report.is_explored = !selected.case.processes.is_empty();
-        let completed = supervise::catch(|| match self.config.real {
-            None => self.add_simulated(selected, search, &mut report),
-            Some(_) => self.explore_on_server(selected, &mut report),
+        let completed = supervise::catch(|| match (&self.config.real, search) {
+            (None, None) => self.add_simulated(selected, None, &mut report),
+            (None, Some(search)) => self.add_attempt(selected, search, &mut report),
+            (Some(_), _) => self.explore_on_server(selected, &mut report),
         });
         if let Err(failure) = completed.flatten() {
             add_failure(&mut report, failure);
@@ -83,16 +84,17 @@ impl<'a> Checker<'a> {
         report
     }
 
-    fn add_simulated(
+    /// Adds the outcome of a search on the simulator and its duration, if there was one, and does
+    /// what follows it.
+    pub(super) fn add_simulated(
         &mut self,
         selected: &SelectedCase<'_>,
-        search: Search,
+        search: Option<(CaseOutcome, Duration)>,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
         let limits = &self.config.explore.limits;
-        let mut elapsed_ms = 0;
-        if let Some((outcome, elapsed)) = search {
-            elapsed_ms = elapsed.as_millis() as u64;
+        let elapsed = search.as_ref().map_or(Duration::ZERO, |search| search.1);
+        if let Some((outcome, _)) = search {
             self.add_outcome(selected, outcome, elapsed, report);
         }
         if let Some(violation) = report.violation().filter(|_| self.config.confirm) {
@@ -107,6 +109,17 @@ impl<'a> Checker<'a> {
             }
         }
         report.replay_hint = self.replay_hint(selected, report);
+        self.add_all_pinned(selected, elapsed, report)
+    }
+
+    /// Runs the pinned schedules of a case whose search took `elapsed`.
+    pub(super) fn add_all_pinned(
+        &self,
+        selected: &SelectedCase<'_>,
+        elapsed: Duration,
+        report: &mut CaseReport,
+    ) -> Result<(), Failure> {
+        let (limits, elapsed_ms) = (&self.config.explore.limits, elapsed.as_millis() as u64);
         // Pinned schedules do not depend on the seed, so they run only once.
         if (selected.named.seed).is_some_and(|seed| seed != self.config.seed()) {
             return Ok(());
@@ -171,6 +184,7 @@ impl<'a> Checker<'a> {
                 result.as_expected = meets_expectation(expect, &exploration.verdict);
                 result.notes = origin::render(&notes, self.config.origin);
                 if let Some(directory) = &self.config.write_schedules
+                    && selected.has_schedules()
                     && let Err(failure) = save_all(
                         selected,
                         &exploration,
@@ -234,8 +248,11 @@ impl<'a> Checker<'a> {
         if !is_shown || self.config.replay_hints == ReplayHints::Never {
             return None;
         }
-        if selected.case.has_programs() {
-            let hint = "add --confirm to run the programs on a real server";
+        if !selected.has_schedules() {
+            let hint = match selected.case.has_programs() {
+                true => "add --confirm to run the programs on a real server",
+                false => "add --confirm to run the steps on a real server",
+            };
             return (!self.config.confirm).then(|| hint.to_owned());
         }
         let is_confirmed =

@@ -36,6 +36,8 @@
 mod check;
 mod coverage;
 mod failure;
+#[cfg(feature = "live")]
+mod fallback;
 mod hints;
 #[cfg(feature = "live")]
 mod options;
@@ -164,6 +166,52 @@ pub enum CaseOutcome {
     Internal(Diagnostic),
 }
 
+/// The SQL on which a search without a verdict has failed. A real server may accept it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "tools", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) enum Rejected {
+    /// There is a verdict, or the error is not about SQL.
+    Nothing,
+    /// The setup script or the setup command.
+    Setup,
+    /// Anything that follows the setup.
+    Statement,
+}
+
+/// The outcome of a search on the simulator, and what it failed on.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    pub(crate) outcome: CaseOutcome,
+    #[cfg_attr(not(feature = "live"), expect(dead_code))]
+    pub(crate) rejected: Rejected,
+}
+
+impl Rejected {
+    fn with(self, outcome: CaseOutcome) -> Attempt {
+        let rejected = match outcome {
+            CaseOutcome::Done(..) => Rejected::Nothing,
+            _ => self,
+        };
+        Attempt { outcome, rejected }
+    }
+
+    fn from_owner(owner: Option<&SqlOwner>) -> Rejected {
+        match owner {
+            Some(SqlOwner::Setup) => Rejected::Setup,
+            _ => Rejected::Statement,
+        }
+    }
+}
+
+impl From<CaseOutcome> for Attempt {
+    fn from(outcome: CaseOutcome) -> Attempt {
+        match outcome {
+            CaseOutcome::Invalid(_) => Rejected::Nothing.with(outcome),
+            _ => Rejected::Statement.with(outcome),
+        }
+    }
+}
+
 /// Model-checks one case of a scenario on the simulated server that the case names.
 ///
 /// `on_progress` is called periodically. If it returns `Break(reason)`, the search stops and the
@@ -175,31 +223,46 @@ pub fn check_case(
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> CaseOutcome {
-    let outcome = panics::catch(|| check_on_simulator(scenario, case, options, on_progress));
-    outcome.unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic))
+    attempt(scenario, case, false, options, on_progress).outcome
+}
+
+/// Like [`check_case`]. If the setup `is_imported` from a real server, it may contain the current
+/// time, so the simulator's clock starts there.
+pub(crate) fn attempt(
+    scenario: &Scenario,
+    case: &Case,
+    is_imported: bool,
+    options: &ExploreOptions,
+    on_progress: &mut OnProgress<'_>,
+) -> Attempt {
+    let check = || check_on_simulator(scenario, case, is_imported, options, on_progress);
+    let attempt = panics::catch(check);
+    attempt.unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic).into())
 }
 
 fn internal_error(path: &str, cause: &dyn std::fmt::Display) -> CaseOutcome {
     CaseOutcome::Internal(Diagnostic::file(path, format!("internal error: {cause}")))
 }
 
+#[cfg_attr(not(feature = "_programs"), expect(unused_variables))]
 fn check_on_simulator(
     scenario: &Scenario,
     case: &Case,
+    is_imported: bool,
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
-) -> CaseOutcome {
+) -> Attempt {
     if !options.allow_programs
         && let Some(refusal) = permission::refuse_programs(scenario, case)
     {
-        return CaseOutcome::Invalid(refusal);
+        return CaseOutcome::Invalid(refusal).into();
     }
     let Some(db) = simulator(case) else {
-        return CaseOutcome::Unsupported(disabled(scenario, case));
+        return CaseOutcome::Unsupported(disabled(scenario, case)).into();
     };
     #[cfg(feature = "_programs")]
-    if case.has_programs() {
-        return programs::check_case(scenario, case, options, db, on_progress);
+    if case.has_programs() || is_imported {
+        return programs::check_case(scenario, case, is_imported, options, db, on_progress);
     }
     check_on(scenario, case, options, db, &|_| None, on_progress)
 }
@@ -264,14 +327,15 @@ fn check_on(
     db: BoxedEngine,
     actors: &Actors<'_>,
     on_progress: &mut OnProgress<'_>,
-) -> CaseOutcome {
+) -> Attempt {
     let explorer = match rowlock_sim::scenario::explorer(case, db, actors) {
         Ok(explorer) => explorer,
         Err(error) => {
             return CaseOutcome::Invalid(Diagnostic::file(
                 &*scenario.source.path,
                 error.to_string(),
-            ));
+            ))
+            .into();
         }
     };
     let explorer = match options.plans {
@@ -279,7 +343,8 @@ fn check_on(
         None => match crate::plans::with_default_mode(explorer) {
             Ok(explorer) => explorer,
             Err(message) => {
-                return CaseOutcome::Invalid(Diagnostic::file(&*scenario.source.path, message));
+                return CaseOutcome::Invalid(Diagnostic::file(&*scenario.source.path, message))
+                    .into();
             }
         },
     };
@@ -302,7 +367,8 @@ fn check_on(
         .reductions(options.reductions);
     let result = run(explorer, options, on_progress);
     if let Some(invalid) = invalid.take() {
-        return CaseOutcome::Invalid(invalid.diagnostic(scenario, result.as_ref().ok()));
+        let diagnostic = invalid.diagnostic(scenario, result.as_ref().ok());
+        return Rejected::Statement.with(CaseOutcome::Invalid(diagnostic));
     }
     let mut exploration = match result {
         Ok(exploration) => exploration,
@@ -312,7 +378,9 @@ fn check_on(
     let notes = &mut exploration.notes;
     match &exploration.verdict {
         Verdict::Unsupported(description) => {
-            return CaseOutcome::Unsupported(diagnose_unsupported(scenario, case, description));
+            let diagnostic = diagnose_unsupported(scenario, case, description);
+            let rejected = Rejected::from_owner(description.owner.as_ref());
+            return rejected.with(CaseOutcome::Unsupported(diagnostic));
         }
         Verdict::Holds | Verdict::Vacuous(_) => {
             notes.extend(record.borrow().notes(case, &options.guarantees));
@@ -329,7 +397,7 @@ fn check_on(
     }
     notes.extend(record.borrow().first_row_notes().map(Note::coverage));
     let notes = notes.clone();
-    CaseOutcome::Done(exploration, notes)
+    CaseOutcome::Done(exploration, notes).into()
 }
 
 /// Adds what the explorer does not see: the iterations of a script, and the groups of actors.
@@ -360,7 +428,7 @@ fn run(
 }
 
 /// Converts an exploration error into a diagnostic that points at its location in the file.
-fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> CaseOutcome {
+fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Attempt {
     let mut diagnostic = Diagnostic::file(&*scenario.source.path, error.to_string());
     match error {
         ExploreError::Sql { owner, error } => {
@@ -368,15 +436,19 @@ fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Cas
             if let Some((source, span)) = found {
                 point_at(&mut diagnostic, source, span);
             }
-            CaseOutcome::Invalid(diagnostic)
+            Rejected::from_owner(Some(owner)).with(CaseOutcome::Invalid(diagnostic))
         }
         ExploreError::Text { span, .. } => {
             diagnostic.span = Some(span.clone());
             diagnostic.source = scenario.source.text.to_string();
-            CaseOutcome::Invalid(diagnostic)
+            CaseOutcome::Invalid(diagnostic).into()
         }
-        ExploreError::Internal(cause) => internal_error(&scenario.source.path, cause),
-        _ => CaseOutcome::Invalid(diagnostic),
+        ExploreError::Internal(cause) => internal_error(&scenario.source.path, cause).into(),
+        // A program that fails on its own may have received an error that a server would not give.
+        ExploreError::Setup(_) if case.has_programs() => {
+            Rejected::Statement.with(CaseOutcome::Invalid(diagnostic))
+        }
+        _ => CaseOutcome::Invalid(diagnostic).into(),
     }
 }
 
@@ -410,7 +482,10 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
         diagnostic.label = "not supported by the simulator".to_owned();
     }
     if case.has_programs() {
-        diagnostic.help = Some("`--on postgres` checks the programs on a real server".to_owned());
+        diagnostic.help = Some(format!(
+            "`--on {}` checks the programs on a real server",
+            case.database.name()
+        ));
     }
     diagnostic
 }

@@ -15,8 +15,7 @@ use crate::{Progress, Random};
 pub struct CheckOptions {
     /// The options of each search.
     pub explore: ExploreOptions,
-    /// The real server to explore on, in place of the simulator. Only a case with external programs
-    /// can be explored there.
+    /// The real server to explore on, in place of the simulator.
     pub real: Option<Target>,
     /// Whether a temporary server may assist the simulator.
     pub real_server: RealServer,

@@ -16,28 +16,41 @@ use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
-use super::{CaseOutcome, ExploreOptions, check_on, internal_error, simulator};
+use super::{Attempt, CaseOutcome, ExploreOptions, Rejected, check_on, internal_error, simulator};
 
-/// Checks a case that has external programs on `db`, which is empty. The search is repeated if it
-/// shows that they need other seeds.
+/// Checks a case that has external programs or an imported setup on `db`, which is empty. The search
+/// is repeated if it shows that the programs need other seeds.
 pub(super) fn check_case(
     scenario: &Scenario,
     case: &Case,
+    is_imported: bool,
     options: &ExploreOptions,
     mut db: BoxedEngine,
     on_progress: &mut OnProgress<'_>,
-) -> CaseOutcome {
+) -> Attempt {
     let mut seeds = Seeds::new(options.program_seed);
     // The limits apply to all searches together.
     let _limits = limits::enforce(&options.limits);
     let mut options = options.clone();
+    if !case.has_programs() {
+        // The copies of an explorer start with the default clock.
+        options.threads = crate::Threads::new(1);
+    }
     if let limit_ms @ 1.. = options.limits.time_ms {
         options.programs.deadline = Some(Instant::now() + Duration::from_millis(limit_ms));
     }
     loop {
-        let mut outcome = search(scenario, case, &options, db, &mut seeds, on_progress);
-        let CaseOutcome::Done(exploration, _) = &mut outcome else {
-            return outcome;
+        let mut attempt = search(
+            scenario,
+            case,
+            is_imported,
+            &options,
+            db,
+            &mut seeds,
+            on_progress,
+        );
+        let CaseOutcome::Done(exploration, _) = &mut attempt.outcome else {
+            return attempt;
         };
         let is_repeated = match &exploration.verdict {
             // A random choice can explain an outcome that no serial run with one seed has.
@@ -48,7 +61,7 @@ pub(super) fn check_case(
         };
         if !is_repeated {
             exploration.counts.program_runs = seeds.runs();
-            return outcome;
+            return attempt;
         }
         db = simulator(case).expect("the case has had a simulator before");
     }
@@ -58,11 +71,12 @@ pub(super) fn check_case(
 fn search(
     scenario: &Scenario,
     case: &Case,
+    is_imported: bool,
     options: &ExploreOptions,
     mut db: BoxedEngine,
     seeds: &mut Seeds,
     on_progress: &mut OnProgress<'_>,
-) -> CaseOutcome {
+) -> Attempt {
     let path = &*scenario.source.path;
     // The check keeps the transactions of a process in their order, which concurrent requests lack.
     let mut guarantees = case.guarantees.iter().chain(&options.guarantees);
@@ -71,18 +85,20 @@ fn search(
     {
         let message = "the built-in check `serializable` does not support a single server; state \
                        a property with a query, or check separate replicas";
-        return CaseOutcome::Unsupported(Diagnostic::file(path, message));
+        return CaseOutcome::Unsupported(Diagnostic::file(path, message)).into();
     }
     let mut start = StartTime::now();
     if let Some(command) = &case.setup_command {
         match run_setup_command(path, command, case, &options.programs, &mut db) {
             Ok(readings) => start = start.after_setup(readings),
-            Err(outcome) => return *outcome,
+            Err(outcome) => return Rejected::Setup.with(*outcome),
         }
+    } else if is_imported {
+        start = start.after_setup(Vec::new());
     }
     let Some(server) = db.protocol() else {
         let message = "external programs need PostgreSQL without a pooler, or MySQL".to_owned();
-        return CaseOutcome::Unsupported(Diagnostic::file(path, message));
+        return CaseOutcome::Unsupported(Diagnostic::file(path, message)).into();
     };
     server.start_clock(start.micros());
     let specs: Vec<_> =
@@ -91,8 +107,8 @@ fn search(
         let spec = specs.iter().find(|spec| *spec.name == *process.group);
         spec.cloned().map(Ok)
     };
-    let mut outcome = check_on(scenario, case, options, db, &actors, on_progress);
-    if let CaseOutcome::Done(exploration, notes) = &mut outcome {
+    let mut attempt = check_on(scenario, case, options, db, &actors, on_progress);
+    if let CaseOutcome::Done(exploration, notes) = &mut attempt.outcome {
         exploration.scope.deployment = case.deployment();
         exploration.scope.ignored_services = case.ignored_services();
         if let Verdict::Violated(violation) = &mut exploration.verdict {
@@ -108,7 +124,7 @@ fn search(
             start.make_relative(warning);
         }
     }
-    outcome
+    attempt
 }
 
 /// Returns one client for each group of identical programs.
@@ -170,12 +186,13 @@ fn run_setup_command(
         let list =
             statements.map(|(sql, error)| format!("\n  {}, in: {sql}", error.full_message()));
         let message = format!(
-            "the setup command `{line}` uses unsupported SQL; `--on {}` runs it on a real \
-             server{}",
-            db.dialect(),
+            "the setup command `{line}` uses unsupported SQL:{}",
             list.collect::<String>()
         );
-        let diagnostic = Diagnostic::file(path, message);
+        let diagnostic = Diagnostic {
+            help: Some(format!("`--on {}` runs it on a real server", db.dialect())),
+            ..Diagnostic::file(path, message)
+        };
         return Err(Box::new(CaseOutcome::Unsupported(diagnostic)));
     }
     if served.status.success() {

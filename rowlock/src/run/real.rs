@@ -1,4 +1,4 @@
-//! The parts of `check` and `run` that use a real server: `--confirm`, and `--on postgres`.
+//! The parts of `check` and `run` that use a real server: `--confirm`, and a search on it.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -16,7 +16,7 @@ use rowlock_scenarios::replay::free::{Evidence, reproduce};
 use rowlock_scenarios::replay::{
     Confirmation, ObservedOutcome, ReplayError, ReplaySource, StepVerdict,
 };
-use rowlock_scenarios::scenario::{Body, Expectation, Process, Test};
+use rowlock_scenarios::scenario::{Body, Expectation, Process, StepAction, Test};
 
 use super::check::Checker;
 use super::suite::SelectedCase;
@@ -25,7 +25,7 @@ use crate::replay::replay_with_retries;
 use crate::report::Diagnostic;
 use crate::run::permission::refuse_programs;
 use crate::run::{Case, CaseOutcome, Failure, schedule_file};
-use crate::{Counts, Note, Progress, Violation, database, supervise};
+use crate::{Counts, Exploration, Note, Progress, Verdict, Violation, database, supervise};
 
 /// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
 const MAX_TRIES: u32 = 200;
@@ -65,8 +65,28 @@ fn target_for(case: &Case, requested: Option<&LiveTarget>) -> Result<LiveTarget,
     })
 }
 
+/// Chooses the server that Rowlock may use without being asked to, which is never an existing one.
+pub(super) fn temporary_target(case: &Case) -> Result<LiveTarget, Failure> {
+    let product = case.database.name().parse::<LiveTarget>();
+    let product = product.map_err(|error| Failure::Internal(error.to_string()))?;
+    target_for(case, Some(&product))
+}
+
+/// A search on a real server.
+pub(super) struct ServerSearch {
+    pub(super) target: LiveTarget,
+    /// The case, with the built-in checks of the options.
+    pub(super) case: Case,
+    /// Zero means no limit.
+    pub(super) time_limit: Duration,
+    /// What has been removed from the case, without which the search cannot pass.
+    pub(super) left_out: Vec<String>,
+    /// Why a server is used, unless the user has asked for it.
+    pub(super) note: Option<String>,
+}
+
 /// Returns a function that stops a run after Ctrl-C or at the time limit, if it is not zero.
-fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
+pub(super) fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
     let start = Instant::now();
     move || {
         if supervise::is_interrupted() {
@@ -100,14 +120,50 @@ impl Checker<'_> {
         {
             return Err(Failure::Files(vec![refusal]));
         }
-        self.progress.announce("starting a server");
-        let (config, start) = (self.config, Instant::now());
-        let target = target_for(selected.case, config.real.as_ref())?;
-        let proxy = get_or_open(&mut self.servers.proxies, &target, |target| {
-            Proxy::open(target, config.sandbox)
-        })?;
         let mut case = selected.case.clone();
-        case.guarantees.extend(&config.explore.guarantees);
+        case.guarantees.extend(&self.config.explore.guarantees);
+        let search = ServerSearch {
+            target: target_for(&case, self.config.real.as_ref())?,
+            case,
+            time_limit: Duration::from_millis(self.config.explore.limits.time_ms),
+            left_out: Vec::new(),
+            note: None,
+        };
+        let start = Instant::now();
+        let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
+        let outcome = match self.search_on_server(selected, search, report) {
+            Ok(()) => return Ok(()),
+            Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
+            Err(ProxyError::Invalid(message)) => CaseOutcome::Invalid(diagnostic(message)),
+            Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
+        };
+        self.add_outcome(selected, outcome, start.elapsed(), report);
+        Ok(())
+    }
+
+    /// Returns the proxy of the temporary server for a case, starting the server if necessary.
+    pub(super) fn temporary_proxy(&mut self, case: &Case) -> Result<&mut Proxy, Failure> {
+        self.proxy(&temporary_target(case)?)
+    }
+
+    fn proxy(&mut self, target: &LiveTarget) -> Result<&mut Proxy, Failure> {
+        get_or_open(&mut self.servers.proxies, target, |target| {
+            self.progress.announce("starting a server");
+            Proxy::open(target, self.config.sandbox)
+        })
+    }
+
+    /// Runs a search, and adds its verdict to `report`. After an error, `report` is unchanged.
+    pub(super) fn search_on_server(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        mut search: ServerSearch,
+        report: &mut CaseReport,
+    ) -> Result<(), ProxyError> {
+        let (config, observer, start) = (self.config, self.progress, Instant::now());
+        let case = &search.case;
+        let proxy = self.proxy(&search.target);
+        let proxy = proxy.map_err(|failure| ProxyError::Server(failure.to_string()))?;
         let limits = SearchLimits {
             states: config.explore.limits.states,
             depth: config.explore.limits.depth,
@@ -120,39 +176,62 @@ impl Checker<'_> {
                 executions: counts.executions,
                 ..Progress::default()
             };
-            self.progress
-                .update(&selected.named, &progress, start.elapsed());
+            observer.update(&selected.named, &progress, start.elapsed());
         };
-        let stop = interruption(Duration::from_millis(config.explore.limits.time_ms));
-        let search = proxy.explore(&case, &limits, &stop, &mut on_run);
+        let stop = interruption(search.time_limit);
+        let result = proxy.explore(case, &limits, &stop, &mut on_run)?;
         let server = proxy.version();
-        report.elapsed = config.timings.then(|| start.elapsed());
-        let diagnostic = |message| Diagnostic::file(&*selected.named.file, message);
-        let outcome = match search {
-            Ok(Search::NoViolation { orders, counts }) => {
+        let mut steps = case.processes.iter().flat_map(Process::steps);
+        if steps.any(|step| matches!(step.action, StepAction::Sleep(time) if !time.is_zero())) {
+            search.left_out.push("the timing of sleeps".to_owned());
+        }
+        let left_out = (!search.left_out.is_empty()).then(|| {
+            format!(
+                "a real server cannot explore {}",
+                search.left_out.join(", ")
+            )
+        });
+        let exploration = match (result, left_out) {
+            (Search::NoViolation { orders, counts }, None) => {
                 let result = NoViolationReport {
                     case: selected.named.clone(),
                     expected: case.expect.to_string(),
                     as_expected: case.expect == Expectation::Holds,
                     server,
                     deployment: case.deployment(),
-                    bounds: case.bounds,
+                    has_programs: case.has_programs(),
+                    notes: Vec::from_iter(search.note),
+                    bounds: case.bounds.clone(),
                     orders,
                     counts,
                 };
+                report.elapsed = config.timings.then(|| start.elapsed());
                 report.finding = Some(Finding::NoViolation(Box::new(result)));
                 (config.html).add_finding(selected.scenario, selected.case, report);
                 return Ok(());
             }
-            Ok(Search::Other(exploration)) => {
-                let mut notes = exploration.notes.clone();
-                notes.push(Note::hint(format!("the programs ran on {server}")));
-                CaseOutcome::Done(*exploration, notes)
+            (Search::NoViolation { counts, .. }, Some(left_out)) => {
+                let reason = format!("no violation in any order of statements, but {left_out}");
+                let scope = Proxy::scope(case, &server);
+                Exploration {
+                    counts,
+                    ..Exploration::new(Verdict::stopped(reason), scope)
+                }
             }
-            Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
-            Err(ProxyError::Invalid(message)) => CaseOutcome::Invalid(diagnostic(message)),
-            Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
+            (Search::Other(mut exploration), left_out) => {
+                let is_violated = matches!(exploration.verdict, Verdict::Violated(_));
+                let left_out = left_out.filter(|_| !is_violated);
+                exploration.notes.extend(left_out.map(Note::hint));
+                *exploration
+            }
         };
+        let mut notes = exploration.notes.clone();
+        notes.push(Note::hint(match search.note {
+            Some(note) => note,
+            None if case.has_programs() => format!("the programs ran on {server}"),
+            None => format!("the steps ran on {server}"),
+        }));
+        let outcome = CaseOutcome::Done(exploration, notes);
         self.add_outcome(selected, outcome, start.elapsed(), report);
         Ok(())
     }
@@ -168,8 +247,7 @@ impl Checker<'_> {
         case.guarantees.extend(&self.config.explore.guarantees);
         let selected = SelectedCase {
             case: &case,
-            scenario: selected.scenario,
-            named: selected.named.clone(),
+            ..selected.clone()
         };
         let (seed, sandbox) = (self.config.explore.program_seed, self.config.sandbox);
         let (report, outcomes) = self.servers.confirm(&selected, violation, seed, sandbox)?;
@@ -189,9 +267,9 @@ impl Servers {
     ) -> Result<(ConfirmationReport, Vec<Option<ObservedOutcome>>), Failure> {
         let case = selected.case;
         let target = target_for(case, None)?;
-        let (server, run) = match case.has_programs() {
-            true => self.run_processes(case, violation, program_seed, &target, sandbox)?,
-            false => self.replay(selected, violation, &target, sandbox)?,
+        let (server, run) = match selected.has_schedules() {
+            true => self.replay(selected, violation, &target, sandbox)?,
+            false => self.run_processes(case, violation, program_seed, &target, sandbox)?,
         };
         let report = ConfirmationReport {
             case: selected.named.clone(),

@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 
 use super::check::Checker;
 use super::{
-    Case, CaseOutcome, CheckOptions, ExploreOptions, Failure, Observer, Scenario, SearchMode,
-    check_case, origin, tasks,
+    Attempt, Case, CheckOptions, ExploreOptions, Failure, Observer, Scenario, SearchMode, attempt,
+    origin, tasks,
 };
-use crate::input::{self, LoadedScenario};
+use crate::input::LoadedScenario;
 use crate::replay::scripts::report_case;
 use crate::report::{Case as ReportCase, CaseReport, Diagnostic, FileReport, RunReport};
 use crate::{Threads, supervise};
@@ -158,6 +158,8 @@ pub(crate) struct SelectedCase<'a> {
     pub(crate) scenario: &'a Scenario,
     pub(crate) case: &'a Case,
     pub(crate) named: ReportCase,
+    /// Whether the setup of `case` is a dump of what its real setup has done on a server.
+    pub(crate) is_imported: bool,
 }
 
 impl<'a> SelectedCase<'a> {
@@ -166,7 +168,14 @@ impl<'a> SelectedCase<'a> {
             scenario,
             case,
             named: report_case(scenario, case),
+            is_imported: false,
         }
+    }
+
+    /// Returns whether a counterexample can be written as a schedule file and replayed. It cannot if
+    /// it depends on programs or on the time at which it was found.
+    pub(crate) fn has_schedules(&self) -> bool {
+        !self.case.has_programs() && !self.is_imported
     }
 }
 
@@ -176,7 +185,7 @@ fn select_files<'a>(files: &'a [LoadedScenario], config: &CheckOptions) -> Vec<S
             path: &scenario.source.path,
             title: &scenario.title,
             errors: &[],
-            cases: with_seeds(select_cases(scenario, &config.filter), config),
+            cases: with_seeds(select_cases(scenario, config), config),
         },
         Err(broken) => SelectedFile {
             path: &broken.path,
@@ -190,8 +199,11 @@ fn select_files<'a>(files: &'a [LoadedScenario], config: &CheckOptions) -> Vec<S
         .collect()
 }
 
-fn select_cases<'a>(scenario: &'a Scenario, filter: &input::CaseFilter) -> Vec<SelectedCase<'a>> {
+fn select_cases<'a>(scenario: &'a Scenario, config: &CheckOptions) -> Vec<SelectedCase<'a>> {
+    let filter = &config.filter;
     (scenario.cases.iter())
+        // Pinned schedules run only on the simulator.
+        .filter(|case| config.real.is_none() || !case.processes.is_empty())
         .filter(|case| filter.includes(&case.variant, case.version, case.isolation))
         .map(|case| SelectedCase::new(scenario, case))
         .collect()
@@ -222,9 +234,6 @@ pub(super) fn validate(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> Re
     let message = if config.write_schedules.is_some() && cases().any(Case::has_programs) {
         "--write-schedules does not apply to external programs; use --confirm to replay a \
          counterexample"
-    } else if config.real.is_some() && !cases().all(Case::has_programs) {
-        "--on: only scenarios with external programs can be explored on a real server; use \
-         sim:postgres with --confirm, `rowlock replay` or `rowlock mirror`"
     } else if config.random().is_none() && (config.swarm.is_some() || config.seeds.is_some()) {
         "a swarm and several seeds require a random search"
     } else {
@@ -256,7 +265,7 @@ pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
 
 /// The outcome of a search on the simulator and its duration, or `None` if the case has no processes
 /// or is explored on a real server.
-pub(crate) type Search = Option<(CaseOutcome, Duration)>;
+pub(crate) type Search = Option<(Attempt, Duration)>;
 
 /// Runs the search or the swarm of one case, while no other case is being searched.
 pub(super) fn search_alone(
@@ -278,16 +287,17 @@ fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer
     }
     let start = Instant::now();
     let _ctrl_c = supervise::watch_ctrl_c();
-    let outcome = check_case(
+    let attempt = attempt(
         selected.scenario,
         selected.case,
+        selected.is_imported,
         &mode(config, selected),
         &mut |progress| {
             bar.update(&selected.named, progress, start.elapsed());
             ControlFlow::Continue(())
         },
     );
-    Some((outcome, start.elapsed()))
+    Some((attempt, start.elapsed()))
 }
 
 /// The state of a running suite.

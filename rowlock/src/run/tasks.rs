@@ -9,7 +9,10 @@ use std::time::{Duration, Instant};
 use rowlock_explorer::{PlanLog, PlanShare};
 
 use super::suite::{Search, SelectedCase, jobs, mode};
-use super::{CaseOutcome, CheckOptions, ExploreOptions, Observer, SearchMode, check_case, swarm};
+use super::{
+    Attempt, CaseOutcome, CheckOptions, ExploreOptions, Observer, Rejected, SearchMode, attempt,
+    swarm,
+};
 use crate::{Verdict, supervise};
 
 /// One search.
@@ -28,6 +31,7 @@ pub(crate) struct Task {
 #[derive(Debug)]
 pub(crate) struct Finished {
     pub(crate) outcome: CaseOutcome,
+    pub(crate) rejected: Rejected,
     /// The alternative plans that were searched, if the task had only a share of them.
     pub(crate) plans: PlanLog,
     pub(crate) elapsed: Duration,
@@ -134,9 +138,10 @@ impl<'a> Runner<'a> {
         }
         let start = Instant::now();
         let _ctrl_c = supervise::watch_ctrl_c();
-        let outcome = check_case(
+        let Attempt { outcome, rejected } = attempt(
             selected.scenario,
             selected.case,
+            selected.is_imported,
             &options,
             &mut |progress| {
                 self.bar.update(&selected.named, progress, start.elapsed());
@@ -151,6 +156,7 @@ impl<'a> Runner<'a> {
         }
         Finished {
             outcome,
+            rejected,
             plans: (options.plan_share.as_ref().map(PlanShare::log)).unwrap_or_default(),
             elapsed: start.elapsed(),
         }
@@ -171,14 +177,20 @@ pub(crate) fn run_swarm(
 
 /// Joins the results of the tasks of one case, which must be in order and have no gaps. Returns the
 /// outcome of the case and the sum of the durations.
-pub(crate) fn join(mut results: Vec<Finished>, config: &CheckOptions) -> (CaseOutcome, Duration) {
+pub(crate) fn join(results: Vec<Finished>, config: &CheckOptions) -> (Attempt, Duration) {
     let elapsed = results.iter().map(|result| result.elapsed).sum();
+    let failure = (results.iter()).find(|result| !matches!(result.outcome, CaseOutcome::Done(..)));
+    let rejected = failure.map_or(Rejected::Nothing, |result| result.rejected);
+    (rejected.with(join_outcomes(results, config)), elapsed)
+}
+
+fn join_outcomes(mut results: Vec<Finished>, config: &CheckOptions) -> CaseOutcome {
     if config.swarm.is_some() {
         let outcomes = results.into_iter().map(|result| result.outcome);
-        return (swarm::combine(outcomes, config), elapsed);
+        return swarm::combine(outcomes, config);
     }
     if results.len() == 1 {
-        return (results.remove(0).outcome, elapsed);
+        return results.remove(0).outcome;
     }
     let (mut shares, mut failures) = (Vec::new(), Vec::new());
     for result in results {
@@ -191,10 +203,10 @@ pub(crate) fn join(mut results: Vec<Finished>, config: &CheckOptions) -> (CaseOu
         // A violation is valid whatever went wrong with the plans of another share.
         shares.retain(|(found, _)| matches!(found.verdict, Verdict::Violated(_)));
         if shares.is_empty() {
-            return (failure, elapsed);
+            return failure;
         }
     }
     let exploration = PlanShare::combine(&shares);
     let notes = exploration.notes.clone();
-    (CaseOutcome::Done(exploration, notes), elapsed)
+    CaseOutcome::Done(exploration, notes)
 }

@@ -25,7 +25,7 @@ use crate::output::secrets;
 use crate::report::Diagnostic;
 use crate::run::suite::SelectedCase;
 use crate::run::tasks::{Finished, Task};
-use crate::run::{CaseOutcome, Failure};
+use crate::run::{CaseOutcome, Failure, Rejected};
 use crate::{Exploration, Note, Verdict, Violation};
 
 const SIGNATURE: &str = "rowlock shard ";
@@ -101,6 +101,7 @@ struct Record {
     part: usize,
     #[serde(with = "StoredOutcome")]
     outcome: CaseOutcome,
+    rejected: Rejected,
     /// The traces of the [`counterexamples`], which their own serialization omits.
     traces: Vec<Option<Box<Trace>>>,
     plans: PlanLog,
@@ -179,6 +180,7 @@ pub(super) fn write(
             .map(|violation| violation.trace.take())
             .collect(),
         outcome: result.outcome,
+        rejected: result.rejected,
         plans: result.plans,
         elapsed: result.elapsed,
     };
@@ -226,6 +228,7 @@ pub(super) fn read(path: &Path) -> Result<(Header, Results), String> {
         }
         let finished = Finished {
             outcome: record.outcome,
+            rejected: record.rejected,
             plans: record.plans,
             elapsed: record.elapsed,
         };

@@ -1,0 +1,220 @@
+//! Checks scenarios whose SQL the simulator rejects, so that a temporary server has to take over.
+
+use libtest_mimic::{Failed, Trial};
+use rowlock::Dialect;
+use rowlock::live::Installed;
+use serde_json::Value;
+
+type TestResult = Result<(), Failed>;
+
+/// A named test, and the server that it needs.
+type Test = (&'static str, Dialect, fn() -> TestResult);
+
+const TESTS: [Test; 6] = [
+    ("continues_on_a_server", Dialect::Postgres, continues),
+    ("obeys_the_option", Dialect::Postgres, obeys_the_option),
+    ("imports_a_setup", Dialect::Postgres, imports_a_setup),
+    ("keeps_what_matters", Dialect::Postgres, keeps_what_matters),
+    ("imports_from_mysql", Dialect::MySql, || {
+        imports_from("mysql")
+    }),
+    ("imports_from_mariadb", Dialect::MariaDb, || {
+        imports_from("mariadb")
+    }),
+];
+
+pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
+    let trial = |(name, dialect, test): Test| {
+        let is_installed = installed.iter().any(|server| server.dialect == dialect);
+        Trial::test(format!("fallback::{name}"), test)
+            .with_ignored_flag(!is_installed && !crate::is_live_required())
+    };
+    TESTS.map(trial).into()
+}
+
+/// Returns a scenario in which two sessions run `read`, and insert a row if it returns none.
+fn scenario(database: &str, setup: &str, read: &str, write: &str) -> String {
+    format!(
+        r#"
+        title = "Insert a row unless it exists"
+        databases = ["{database}"]
+        setup = '''{setup}'''
+
+        [[process]]
+        name = "writer"
+        count = 2
+        step = [
+            {{ name = "read", sql = "{read}" }},
+            {{ name = "write", sql = "{write}", when = "read.rows == 0" }},
+        ]
+
+        [[never]]
+        name = "one document"
+        sql = "SELECT count(*) FROM doc HAVING count(*) > 1"
+        "#
+    )
+}
+
+const TABLE: &str = "CREATE TABLE doc (body text)";
+const UNIQUE: &str = "CREATE TABLE doc (body text UNIQUE)";
+const READ: &str = "SELECT 1 FROM doc";
+const TEXT_SEARCH: &str = "SELECT FROM doc WHERE to_tsvector('english', body) @@ 'cat'";
+const INSERT: &str = "INSERT INTO doc VALUES ('cats')";
+
+/// A statement that has no effect here, and that the simulated PostgreSQL cannot load.
+const CLUSTER: &str = "CREATE TABLE spare (n int PRIMARY KEY); CLUSTER spare USING spare_pkey";
+
+/// Checks scenarios with one command, so that they share a server. Returns the JSON objects after the
+/// header, and the standard error.
+fn check(
+    scenarios: &[String],
+    options: &[&str],
+    code: i32,
+) -> Result<(Vec<Value>, String), Failed> {
+    let directory = tempfile::tempdir()?;
+    for (number, text) in scenarios.iter().enumerate() {
+        std::fs::write(directory.path().join(format!("{number}.toml")), text)?;
+    }
+    let output = crate::rowlock_command()
+        .args(["check", ".", "--format=json"])
+        .args(options)
+        .current_dir(&directory)
+        .env_remove("ROWLOCK_REAL_SERVER")
+        // An existing server must not be used without being asked for.
+        .env("ROWLOCK_POSTGRES_URL", "postgres://127.0.0.1:1/absent")
+        .output()?;
+    let lines = crate::commands::json_results(&output, code)?;
+    Ok((lines, String::from_utf8(output.stderr)?))
+}
+
+#[track_caller]
+fn assert_case(case: &Value, verdict: &str, key: &str, part: &str) {
+    assert_eq!(case["verdict"], verdict, "{case}");
+    assert!(case[key].to_string().contains(part), "{case}");
+}
+
+fn continues() -> TestResult {
+    let upsert = format!("{INSERT} ON CONFLICT DO NOTHING");
+    let fixed = scenario("postgres", UNIQUE, TEXT_SEARCH, &upsert);
+    let scenarios = [
+        scenario("postgres", TABLE, TEXT_SEARCH, INSERT),
+        fixed.clone(),
+        format!("{fixed}\n[bounds]\nclock = 1"),
+        scenario("postgres", TABLE, TEXT_SEARCH, "INSERT INTO dog VALUES (1)"),
+    ];
+    let (cases, errors) = check(&scenarios, &[], 1)?;
+    assert_case(&cases[0], "violated", "notes", "continued on PostgreSQL");
+    assert_case(&cases[1], "no violation", "notes", "not modeled");
+    assert_case(
+        &cases[2],
+        "incomplete",
+        "detail",
+        "cannot explore clock advances",
+    );
+    // A misspelled name keeps both sessions from writing, which must not pass.
+    assert_eq!(cases[3]["verdict"], "unsupported");
+    assert!(
+        errors.contains(r#"relation "dog" does not exist"#),
+        "{errors}"
+    );
+    Ok(())
+}
+
+fn obeys_the_option() -> TestResult {
+    let racy = [scenario("postgres", TABLE, TEXT_SEARCH, INSERT)];
+    let (cases, _) = check(&racy, &["--real-server=never"], 3)?;
+    assert_eq!(cases[0]["verdict"], "unsupported");
+    let expected = format!("{}\n[expect]\npostgres = \"unsupported\"", racy[0]);
+    check(&[expected], &[], 0)?;
+
+    let directory = tempfile::tempdir()?;
+    let missing = scenario("mysql", TABLE, "HANDLER doc OPEN", INSERT);
+    std::fs::write(directory.path().join("missing.toml"), missing)?;
+    let is_mysql = |server: &Installed| server.dialect == Dialect::MySql;
+    let installed = rowlock::internals::real::server::installed();
+    let is_provisioned = |server: &Installed| {
+        let mut ancestors = server.directory.iter().flat_map(|path| path.ancestors());
+        ancestors.any(|path| path.join("complete").exists())
+    };
+    // Only a server that `./provision` has downloaded can be hidden.
+    if installed.iter().filter(|s| is_mysql(s)).all(is_provisioned) {
+        for (when, code) in [("auto", 3), ("always", 4)] {
+            let output = crate::rowlock_command()
+                .args(["check", "missing.toml", "--real-server", when])
+                .current_dir(&directory)
+                .env("ROWLOCK_SERVERS", directory.path())
+                .output()?;
+            crate::commands::expect_exit(&output, code)?;
+            assert!(String::from_utf8(output.stderr)?.contains("is not installed"));
+        }
+    }
+    Ok(())
+}
+
+fn imports_a_setup() -> TestResult {
+    let expired = format!("{TABLE}; {CLUSTER}; CREATE TABLE lease AS SELECT now() AS until");
+    let indexes = format!(
+        "{TABLE}; {CLUSTER}; CREATE TABLE pair (a int, b int); INSERT INTO pair VALUES (1, 1);
+        CREATE UNIQUE INDEX z ON pair (a); ALTER TABLE pair ADD CONSTRAINT m UNIQUE (b)"
+    );
+    let first_index = "SELECT FROM pg_class z, pg_class m \
+                       WHERE z.relname = 'z' AND m.relname = 'm' AND z.oid > m.oid";
+    let scenarios = [
+        scenario("postgres", &format!("{UNIQUE}; {CLUSTER}"), READ, INSERT),
+        // The simulator's clock must agree with the times in the dump.
+        scenario(
+            "postgres",
+            &expired,
+            "SELECT FROM lease WHERE until > now()",
+            INSERT,
+        ),
+        scenario("postgres", &indexes, first_index, INSERT),
+    ];
+    let (cases, _) = check(&scenarios, &[], 1)?;
+    assert_case(&cases[0], "holds", "scope", "imported from PostgreSQL");
+    assert_case(&cases[1], "violated", "notes", "the setup ran on");
+    assert_case(&cases[2], "violated", "notes", "the setup ran on");
+    Ok(())
+}
+
+fn keeps_what_matters() -> TestResult {
+    let setting = format!(
+        "{TABLE}; {CLUSTER}; DO $$ BEGIN
+            EXECUTE format('ALTER DATABASE %I SET work_mem = 64', current_database());
+        END $$"
+    );
+    let trigger = format!(
+        "CREATE TABLE doc (body text, words tsvector); {CLUSTER};
+        CREATE TRIGGER words BEFORE INSERT ON doc FOR EACH ROW
+        EXECUTE FUNCTION tsvector_update_trigger(words, 'pg_catalog.english', body)"
+    );
+    let scenarios = [setting, trigger].map(|setup| scenario("postgres", &setup, READ, INSERT));
+    let (cases, _) = check(&scenarios, &[], 1)?;
+    assert_case(&cases[0], "violated", "notes", "omits the setting work_mem");
+    assert_case(&cases[1], "violated", "notes", "continued on");
+    Ok(())
+}
+
+fn imports_from(database: &str) -> TestResult {
+    let setup = r"
+        CREATE TABLE doc (body varchar(9));
+        CREATE TABLE item (id int AUTO_INCREMENT PRIMARY KEY, name text, data blob, price double,
+            day date);
+        INSERT INTO item (name, data, price) VALUES ('it''s \\ é', x'00ff', 0.1);
+        CREATE VIEW b AS SELECT id, name, data, price, day FROM item;
+        CREATE VIEW a AS SELECT id, name, data, price, day FROM b;
+        CREATE TRIGGER add_doc AFTER INSERT ON item FOR EACH ROW INSERT INTO doc VALUES ('cats');
+        HANDLER item OPEN; HANDLER item CLOSE";
+    let is_lost = "SELECT 1 FROM a WHERE NOT (id = 1 AND CHAR_LENGTH(name) = 8 \
+                   AND HEX(data) = '00FF' AND price = 0.1e0 AND day IS NULL) \
+                   UNION ALL SELECT 1 FROM doc";
+    let text = scenario(
+        database,
+        setup,
+        is_lost,
+        "INSERT INTO item (name) VALUES ('x')",
+    );
+    let (cases, _) = check(&[text], &[], 1)?;
+    assert_case(&cases[0], "violated", "notes", "the setup ran on");
+    Ok(())
+}

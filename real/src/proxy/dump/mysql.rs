@@ -1,0 +1,130 @@
+//! Dumps a MySQL or MariaDB database with `SHOW CREATE`, because a server is often installed without
+//! `mysqldump`.
+
+use super::{reject_omissions, text_rows, unreadable};
+use crate::client::Backend;
+use crate::proxy::database::Database;
+
+/// Lists what can affect a session although this module does not dump it.
+const OMISSIONS: &str = "
+SELECT CAST(CONCAT('the table ', table_schema, '.', table_name) AS CHAR)
+FROM information_schema.tables
+WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')
+    AND (table_schema <> DATABASE() OR table_type NOT IN ('BASE TABLE', 'VIEW'))
+UNION ALL
+SELECT CAST(CONCAT('the event ', event_name) AS CHAR) FROM information_schema.events";
+
+/// Lists the kind and the name of each table, routine, view and trigger. Triggers that have the same
+/// event fire in the order of their creation.
+const OBJECTS: [&str; 4] = [
+    "SELECT 'TABLE', CAST(table_name AS CHAR) FROM information_schema.tables
+     WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE' ORDER BY 2",
+    "SELECT CAST(routine_type AS CHAR), CAST(routine_name AS CHAR) FROM information_schema.routines
+     WHERE routine_schema = DATABASE() ORDER BY 1, 2",
+    "SELECT 'VIEW', CAST(table_name AS CHAR) FROM information_schema.views
+     WHERE table_schema = DATABASE() ORDER BY 2",
+    "SELECT 'TRIGGER', CAST(trigger_name AS CHAR) FROM information_schema.triggers
+     WHERE trigger_schema = DATABASE() ORDER BY action_order, 2",
+];
+
+/// Lists the table, the name and the type of each column that can be inserted into.
+const COLUMNS: &str = "
+SELECT CAST(table_name AS CHAR), CAST(column_name AS CHAR), CAST(data_type AS CHAR)
+FROM information_schema.columns
+WHERE table_schema = DATABASE() AND COALESCE(generation_expression, '') = ''
+ORDER BY ordinal_position";
+
+/// The mode in which tables are described and loaded. It keeps a key of 0, and accepts invalid dates.
+const SQL_MODE: &str = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
+
+/// Returns the name and the value of each global variable that only `SET GLOBAL` changes.
+pub(in crate::proxy) fn global_variables(database: &Database) -> Result<Vec<Vec<String>>, String> {
+    let mut session = database.connect_observer().map_err(unreadable)?;
+    let mut variables = text_rows(&mut session, "SHOW GLOBAL VARIABLES")?;
+    variables.retain(|row| !row[0].starts_with("gtid_"));
+    Ok(variables)
+}
+
+pub(super) fn dump(session: &mut Backend, database: &Database) -> Result<String, String> {
+    reject_omissions(session, OMISSIONS)?;
+    let variables = global_variables(database)?;
+    let initial = database
+        .initial_variables
+        .get()
+        .map_or(&[][..], Vec::as_slice);
+    if let Some(changed) = variables.iter().find(|v| !initial.contains(v)) {
+        return Err(format!("a dump omits the global variable {}", changed[0]));
+    }
+    text_rows(session, SQL_MODE)?;
+    let columns = text_rows(session, COLUMNS)?;
+    let mut script = format!("SET foreign_key_checks = 0;\n{SQL_MODE};\n");
+    for sql in OBJECTS {
+        let mut views = Vec::new();
+        for object in text_rows(session, sql)? {
+            let (kind, name) = (&*object[0], quote(&object[1]));
+            let shown = text_rows(session, &format!("SHOW CREATE {kind} {name}"))?.concat();
+            match (kind, &shown[..]) {
+                ("TABLE", [_, definition]) => {
+                    let own = columns.iter().filter(|column| column[0] == object[1]);
+                    script += &format!("{definition};\n");
+                    script += &inserts(session, &name, &Vec::from_iter(own))?;
+                }
+                ("VIEW", [_, definition, ..]) => views.push((name, definition.clone())),
+                // A stored program keeps the mode in which it was created.
+                (_, [_, mode, definition, ..]) => {
+                    script += &format!(
+                        "SET sql_mode = '{mode}';\nDELIMITER ;;\n{definition}\n;;\nDELIMITER ;\n\
+                         {SQL_MODE};\n"
+                    );
+                }
+                _ => return Err(format!("the definition of {name} cannot be read")),
+            }
+        }
+        while !views.is_empty() {
+            // A view must follow those that it reads.
+            let is_ready = |(name, definition): &(String, String)| {
+                (views.iter()).all(|(other, _)| other == name || !definition.contains(other))
+            };
+            let next = views.iter().position(is_ready).unwrap_or(0);
+            script += &format!("{};\n", views.remove(next).1);
+        }
+    }
+    Ok(script)
+}
+
+fn quote(name: &str) -> String {
+    format!("`{}`", name.replace('`', "``"))
+}
+
+/// Returns the statements that insert the rows of a table. `columns` are its rows of [`COLUMNS`].
+fn inserts(session: &mut Backend, table: &str, columns: &[&Vec<String>]) -> Result<String, String> {
+    let names = Vec::from_iter(columns.iter().map(|column| quote(&column[1])));
+    let literals = names.iter().zip(columns).map(|(name, column)| {
+        let literal = match &*column[2] {
+            "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "bit" => {
+                format!("{name} + 0")
+            }
+            // A `FLOAT` is printed with only six digits.
+            "float" | "double" => format!("{name} + 0e0"),
+            "binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => {
+                format!("CONCAT('x''', HEX({name}), '''')")
+            }
+            _ => format!("QUOTE({name})"),
+        };
+        format!("COALESCE(CAST({literal} AS CHAR), 'NULL')")
+    });
+    // Without a primary key, the order of the rows is that of their insertion.
+    let literals = Vec::from_iter(literals).join(", ");
+    let rows = text_rows(
+        session,
+        &format!("SELECT {literals} FROM {table} USE INDEX ()"),
+    )?;
+    let names = names.join(", ");
+    let insert = |row: &Vec<String>| {
+        format!(
+            "INSERT INTO {table} ({names}) VALUES ({});\n",
+            row.join(", ")
+        )
+    };
+    Ok(rows.iter().map(insert).collect())
+}

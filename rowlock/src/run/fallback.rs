@@ -1,0 +1,254 @@
+//! Turns to a temporary server when the simulator cannot check a case.
+//!
+//! A setup that the simulator rejects is run on the server, and the simulator starts again from a
+//! dump of the result. If it rejects that too, or any other SQL, the search moves to the server.
+
+use std::time::Duration;
+
+use rowlock_model::Dialect;
+use rowlock_real::proxy::{Proxy, ProxyError};
+use rowlock_reports::check::CaseReport;
+use rowlock_reports::layout::truncate;
+use rowlock_scenarios::scenario::Expectation;
+
+use super::check::Checker;
+use super::real::{ServerSearch, interruption, temporary_target};
+use super::suite::{self, SelectedCase};
+use super::{
+    Attempt, Case, CaseOutcome, CheckOptions, Failure, RealServer, Rejected, ReplayHints, Setup,
+    Source, schedule_file_name,
+};
+use crate::output::file::{self, Access};
+use crate::report::Diagnostic;
+use crate::{Granularity, Note, PlanMode, supervise};
+
+/// The time limit of a search that has moved to a server, unless the user has set one. The number of
+/// orders can be far too large to wait for, and nobody has asked for this search.
+const DEFAULT_TIME_LIMIT: Duration = Duration::from_secs(300);
+
+/// The maximum width of the simulator's error in a note.
+const REASON_WIDTH_MAX: usize = 240;
+
+impl Checker<'_> {
+    /// Completes the report of a case whose search on the simulator has ended in `attempt`, with the
+    /// help of a server if the simulator has rejected its SQL.
+    pub(super) fn add_attempt(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        (mut attempt, mut elapsed): (Attempt, Duration),
+        report: &mut CaseReport,
+    ) -> Result<(), Failure> {
+        let Some(mut reason) = describe(&attempt).filter(|_| self.may_fall_back(selected.case))
+        else {
+            return self.add_simulated(selected, Some((attempt.outcome, elapsed)), report);
+        };
+        let mut obstacle = self.temporary_proxy(selected.case).err();
+        let is_required = self.config.real_server == RealServer::Always;
+        if let Some(missing) = obstacle.take_if(|_| is_required) {
+            self.add_outcome(selected, attempt.outcome, elapsed, report);
+            return Err(missing);
+        }
+        if obstacle.is_none() && attempt.rejected == Rejected::Setup {
+            match self.import_setup(selected.case) {
+                Ok((case, server)) => {
+                    let imported = SelectedCase {
+                        case: &case,
+                        is_imported: true,
+                        ..selected.clone()
+                    };
+                    let search = suite::search_alone(self.config, &imported, self.progress);
+                    let (mut second, duration) = search.expect("the case has been searched before");
+                    elapsed += duration;
+                    match describe(&second) {
+                        None => {
+                            self.note_import(&imported, &server, &reason, &mut second.outcome);
+                            let search = Some((second.outcome, elapsed));
+                            return self.add_simulated(&imported, search, report);
+                        }
+                        Some(_) if second.rejected == Rejected::Setup => {}
+                        Some(later) => (attempt, reason) = (second, later),
+                    }
+                }
+                Err(ProxyError::Unsupported(cause)) => {
+                    reason += &format!("; its result cannot be imported, because {cause}");
+                }
+                Err(ProxyError::Invalid(cause)) => obstacle = Some(Failure::Usage(cause)),
+                Err(ProxyError::Server(cause)) => obstacle = Some(Failure::Environment(cause)),
+            }
+            if obstacle.is_none() {
+                self.temporary_proxy(selected.case)?.keep_setup();
+            }
+        }
+        let obstacle = match obstacle {
+            Some(obstacle) => obstacle,
+            None => match self.continue_on_server(selected, &reason, report) {
+                Ok(()) => return self.add_all_pinned(selected, elapsed, report),
+                Err(obstacle) => obstacle,
+            },
+        };
+        match &mut attempt.outcome {
+            CaseOutcome::Unsupported(diagnostic) => add_help(diagnostic, true, &obstacle),
+            CaseOutcome::Invalid(diagnostic) => add_help(diagnostic, false, &obstacle),
+            CaseOutcome::Done(..) | CaseOutcome::Internal(_) => {}
+        }
+        self.add_simulated(selected, Some((attempt.outcome, elapsed)), report)
+    }
+
+    fn may_fall_back(&self, case: &Case) -> bool {
+        self.config.real_server != RealServer::Never
+            && case.expect != Expectation::Unsupported
+            // The proxy serves neither.
+            && case.database != Dialect::Sqlite
+            && case.pooler == 0
+            // A merge has the results of programs that it may not be allowed to run.
+            && (self.config.explore.allow_programs || !case.has_programs())
+            && !supervise::is_interrupted()
+    }
+
+    /// Searches a case on a temporary server, and adds the result to `report`. `reason` says why the
+    /// simulator is of no use. What a server cannot explore is left out, and a search without a
+    /// finding is then incomplete.
+    ///
+    /// # Errors
+    /// Fails without changing `report` if the server is missing or cannot run the case either.
+    pub(crate) fn continue_on_server(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        reason: &str,
+        report: &mut CaseReport,
+    ) -> Result<(), Failure> {
+        let server = self.temporary_proxy(selected.case)?.version();
+        let mut case = selected.case.clone();
+        case.guarantees.extend(&self.config.explore.guarantees);
+        let left_out = leave_out(&mut case, self.config);
+        let search = ServerSearch {
+            target: temporary_target(&case)?,
+            case,
+            time_limit: match self.config.explore.limits.time_ms {
+                0 => DEFAULT_TIME_LIMIT,
+                limit_ms => Duration::from_millis(limit_ms),
+            },
+            left_out,
+            note: Some(format!("continued on {server}: {reason}")),
+        };
+        (self.search_on_server(selected, search, report)).map_err(|error| match error {
+            ProxyError::Server(message) => Failure::Environment(message),
+            error => Failure::Usage(error.to_string()),
+        })
+    }
+
+    /// Runs the setup of a case on a temporary server. Returns a case that starts from the result, and
+    /// the server's version.
+    fn import_setup(&mut self, case: &Case) -> Result<(Case, String), ProxyError> {
+        self.progress.announce("running the setup on a real server");
+        let stop = interruption(Duration::from_millis(self.config.explore.limits.time_ms));
+        let proxy = self.temporary_proxy(case);
+        let proxy = proxy.map_err(|failure| ProxyError::Server(failure.to_string()))?;
+        let dump = Source::new("the imported setup", proxy.dump_setup(case, &stop)?);
+        let imported = Case {
+            setup: Setup::from_files(&[dump], case.database),
+            setup_command: None,
+            ..case.clone()
+        };
+        Ok((imported, proxy.version()))
+    }
+
+    /// Records in an outcome that `server` has run the setup, and saves the dump for the user.
+    fn note_import(
+        &self,
+        imported: &SelectedCase<'_>,
+        server: &str,
+        reason: &str,
+        outcome: &mut CaseOutcome,
+    ) {
+        let CaseOutcome::Done(exploration, notes) = outcome else {
+            return;
+        };
+        exploration.scope.server += &format!(", with the setup imported from {server}");
+        let mut added = vec![format!("the setup ran on {server}: {reason}")];
+        let save = |dump: &Source| {
+            let path = file::default_directory().ok()?;
+            let path = path.join(schedule_file_name(&imported.named));
+            let path = path.with_extension("sql");
+            // The rows may contain secrets.
+            file::replace(&path, dump.text.as_bytes(), Access::Owner).ok()?;
+            Some(format!(
+                "to check without a server, copy {} into your project and make it the setup",
+                path.display()
+            ))
+        };
+        if self.config.replay_hints != ReplayHints::Never {
+            let dumps = imported.case.setup.iter().flat_map(Setup::sources);
+            added.extend(dumps.filter_map(save));
+        }
+        if self.config.write_schedules.is_some() {
+            added.push("no schedule is written for an imported setup".to_owned());
+        }
+        notes.splice(0..0, added.into_iter().map(Note::hint));
+        exploration.notes.clone_from(notes);
+    }
+}
+
+/// Returns in one line what the simulator has rejected, or `None` if a server would not help.
+fn describe(attempt: &Attempt) -> Option<String> {
+    let (diagnostic, lead, lines) = match &attempt.outcome {
+        _ if attempt.rejected == Rejected::Nothing => return None,
+        CaseOutcome::Done(..) => return None,
+        // The second line is the first item of a list.
+        CaseOutcome::Unsupported(diagnostic) => (diagnostic, "", 2),
+        CaseOutcome::Invalid(diagnostic) => (diagnostic, "only on the simulator, ", 1),
+        CaseOutcome::Internal(diagnostic) => (diagnostic, "a bug stopped the simulator: ", 1),
+    };
+    // A password could not be recognized once it is truncated.
+    let title = crate::output::secrets().mask(&diagnostic.title);
+    let words = title.lines().take(lines).flat_map(str::split_whitespace);
+    let line = truncate(&Vec::from_iter(words).join(" "), REASON_WIDTH_MAX);
+    Some(format!("{lead}{line}"))
+}
+
+/// Adds to the simulator's error why a server was of no help.
+fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstacle: &Failure) {
+    let help = match obstacle {
+        // Most such errors are mistakes in the SQL, which installing a server would not mend.
+        Failure::Environment(_) if !is_unsupported => return,
+        Failure::Environment(cause) => format!("a real server would take over, but {cause}"),
+        cause => format!("a real server cannot run it either: {cause}"),
+    };
+    // The help for unsupported SQL is to try a server.
+    diagnostic.help = Some(match diagnostic.help.take().filter(|_| !is_unsupported) {
+        Some(earlier) => format!("{earlier}\n{help}"),
+        None => help,
+    });
+}
+
+/// Removes from a case what a server cannot explore, and returns the name of each part.
+fn leave_out(case: &mut Case, config: &CheckOptions) -> Vec<String> {
+    let mut names = Vec::new();
+    case.guarantees.retain(|guarantee| {
+        let name = format!("the check `{guarantee}`");
+        let is_kept = Proxy::can_check(*guarantee);
+        names.extend((!is_kept && !names.contains(&name)).then_some(name));
+        is_kept
+    });
+    let bounds = &mut case.bounds;
+    let options = &config.explore;
+    let requested = [
+        ("clock advances", std::mem::take(&mut bounds.clock) > 0),
+        ("terminated sessions", std::mem::take(&mut bounds.kills) > 0),
+        ("cancellations", std::mem::take(&mut bounds.cancels) > 0),
+        ("delays", bounds.delays.is_some_and(|count| count > 0)),
+        (
+            "alternative query plans",
+            options.plans.or(case.plans) == Some(PlanMode::All),
+        ),
+        (
+            "preemption inside statements",
+            // The violation that the file expects may need one.
+            options.granularity == Some(Granularity::Row)
+                || matches!(case.expect, Expectation::Violated(_)),
+        ),
+    ];
+    let requested = requested.iter().filter(|(_, is_requested)| *is_requested);
+    names.extend(requested.map(|(name, _)| (*name).to_owned()));
+    names
+}
