@@ -14,7 +14,7 @@ pub(crate) mod mysql;
 mod plans;
 mod pooled;
 pub(crate) mod postgres;
-mod restore;
+pub(crate) mod restore;
 mod split;
 mod sqlite;
 pub(crate) mod suspend;

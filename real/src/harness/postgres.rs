@@ -147,6 +147,10 @@ impl PostgresHarness {
         }
     }
 
+    pub(crate) fn may_set_deadlock_timeout(&self) -> bool {
+        self.may_set_timeout
+    }
+
     pub(super) fn dialect(&self) -> Dialect {
         Dialect::Postgres
     }

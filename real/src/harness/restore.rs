@@ -54,7 +54,7 @@ ORDER BY 1, c.ordinal_position";
 
 /// A table of MySQL whose rows have been copied.
 #[derive(Clone, Debug)]
-pub(super) struct SavedTable {
+pub(crate) struct SavedTable {
     name: String,
     state: Vec<Row>,
     /// The statements that restore it.
@@ -65,51 +65,79 @@ fn quote(name: impl ToString) -> String {
     format!("`{}`", name.to_string().replace('`', "``"))
 }
 
+/// Runs a statement in one session, and returns its rows unless it fails.
+type Query<'a> = &'a mut dyn FnMut(&str) -> Option<Vec<Row>>;
+
+/// Returns a value that changes with the rows and the `AUTO_INCREMENT` value of a table.
+fn table_state(query: Query<'_>, name: &str) -> Option<Vec<Row>> {
+    let mut state = query(&format!("CHECKSUM TABLE {name}"))?;
+    state.extend(query(&format!("SHOW CREATE TABLE {name}"))?);
+    Some(state)
+}
+
+/// Copies MySQL's rows into temporary tables. Returns `None` if they could not be restored.
+pub(crate) fn copy_mysql_rows(query: Query<'_>) -> Option<Vec<SavedTable>> {
+    query(MYSQL_OBSTACLES).filter(Vec::is_empty)?;
+    // MySQL caches `AUTO_INCREMENT` values. MariaDB has neither the cache nor the setting.
+    query("SET information_schema_stats_expiry = 0");
+    let (all, mut saved) = (query(MYSQL_COLUMNS)?, Vec::new());
+    for rows in all.chunk_by(|a, b| a[0] == b[0]) {
+        let (name, copy) = (quote(&rows[0][0]), format!("rowlock_saved_{}", saved.len()));
+        let columns = Vec::from_iter(rows.iter().map(|row| quote(&row[2]))).join(", ");
+        query(&format!("DROP TEMPORARY TABLE IF EXISTS {copy}"))?;
+        query(&format!(
+            "CREATE TEMPORARY TABLE {copy} SELECT {columns} FROM {name}"
+        ))?;
+        // `DELETE` would leave records that statements lock until they are purged.
+        let mut script = vec![
+            format!("TRUNCATE {name}"),
+            format!("INSERT INTO {name} ({columns}) SELECT * FROM {copy}"),
+        ];
+        let next = Some(&rows[0][1]).filter(|next| !next.is_null());
+        script.extend(next.map(|next| format!("ALTER TABLE {name} AUTO_INCREMENT = {next}")));
+        let state = table_state(query, &name)?;
+        saved.push(SavedTable {
+            name,
+            state,
+            script,
+        });
+    }
+    Some(saved)
+}
+
+/// Restores the tables that have changed, and those that satisfy `is_written`. Returns `None` if that
+/// failed.
+pub(crate) fn copy_mysql_rows_back(
+    query: Query<'_>,
+    saved: &[SavedTable],
+    is_written: impl Fn(&str) -> bool,
+) -> Option<()> {
+    query("SET foreign_key_checks = 0, @rowlock_restores = 1")?;
+    let result = saved.iter().try_for_each(|table| {
+        if is_written(table.name.trim_matches('`'))
+            || table_state(query, &table.name)? != table.state
+        {
+            (table.script.iter()).try_for_each(|sql| query(sql).map(drop))?;
+            return (table_state(query, &table.name)? == table.state).then_some(());
+        }
+        Some(())
+    });
+    query("SET foreign_key_checks = 1, @rowlock_restores = NULL")?;
+    result
+}
+
 impl LiveHarness {
     fn try_query(&mut self, sql: &str) -> Option<Vec<Row>> {
         Some(self.query(sql).ok()?.ok()?.rows.to_vec())
     }
 
-    /// Returns a value that changes with the rows and the `AUTO_INCREMENT` value of a table.
-    fn table_state(&mut self, name: &str) -> Option<Vec<Row>> {
-        let mut state = self.try_query(&format!("CHECKSUM TABLE {name}"))?;
-        state.extend(self.try_query(&format!("SHOW CREATE TABLE {name}"))?);
-        Some(state)
-    }
-
     /// Copies the rows. Returns `None` if they could not be restored.
     pub(super) fn copy_rows(&mut self) -> Option<Vec<SavedTable>> {
         match self.dialect() {
-            Dialect::Postgres => return self.try_query(POSTGRES_SAVE).map(|_| Vec::new()),
-            Dialect::Sqlite => return None,
-            Dialect::MySql | Dialect::MariaDb => {}
+            Dialect::Postgres => self.try_query(POSTGRES_SAVE).map(|_| Vec::new()),
+            Dialect::Sqlite => None,
+            Dialect::MySql | Dialect::MariaDb => copy_mysql_rows(&mut |sql| self.try_query(sql)),
         }
-        self.try_query(MYSQL_OBSTACLES).filter(Vec::is_empty)?;
-        // MySQL caches `AUTO_INCREMENT` values. MariaDB has neither the cache nor the setting.
-        self.try_query("SET information_schema_stats_expiry = 0");
-        let (all, mut saved) = (self.try_query(MYSQL_COLUMNS)?, Vec::new());
-        for rows in all.chunk_by(|a, b| a[0] == b[0]) {
-            let (name, copy) = (quote(&rows[0][0]), format!("rowlock_saved_{}", saved.len()));
-            let columns = Vec::from_iter(rows.iter().map(|row| quote(&row[2]))).join(", ");
-            self.try_query(&format!("DROP TEMPORARY TABLE IF EXISTS {copy}"))?;
-            self.try_query(&format!(
-                "CREATE TEMPORARY TABLE {copy} SELECT {columns} FROM {name}"
-            ))?;
-            // `DELETE` would leave records that statements lock until they are purged.
-            let mut script = vec![
-                format!("TRUNCATE {name}"),
-                format!("INSERT INTO {name} ({columns}) SELECT * FROM {copy}"),
-            ];
-            let next = Some(&rows[0][1]).filter(|next| !next.is_null());
-            script.extend(next.map(|next| format!("ALTER TABLE {name} AUTO_INCREMENT = {next}")));
-            let state = self.table_state(&name)?;
-            saved.push(SavedTable {
-                name,
-                state,
-                script,
-            });
-        }
-        Some(saved)
     }
 
     /// Restores the rows that were copied. Returns `None` if that failed.
@@ -118,14 +146,6 @@ impl LiveHarness {
         if self.dialect() == Dialect::Postgres {
             return self.try_query("SELECT rowlock_saved.restore()").map(drop);
         }
-        self.try_query("SET foreign_key_checks = 0, @rowlock_restores = 1")?;
-        let result = saved.iter().try_for_each(|table| {
-            if self.table_state(&table.name)? != table.state {
-                (table.script.iter()).try_for_each(|sql| self.try_query(sql).map(drop))?;
-            }
-            (self.table_state(&table.name)? == table.state).then_some(())
-        });
-        self.try_query("SET foreign_key_checks = 1, @rowlock_restores = NULL")?;
-        result
+        copy_mysql_rows_back(&mut |sql| self.try_query(sql), &saved, |_| false)
     }
 }

@@ -85,6 +85,8 @@ pub(super) struct Connection {
     pub(super) listens: bool,
     /// Whether it may use an isolation level at which the first statement takes the only snapshot.
     pub(super) may_keep_snapshot: bool,
+    /// Whether it may use an isolation level at which a plain read involves more than a snapshot.
+    pub(super) may_exceed_snapshots: bool,
     /// Whether it may have set a timeout that ends a wait.
     pub(super) may_time_out: bool,
     /// Whether the other sessions proceed without waiting until its request completes or blocks.
@@ -170,6 +172,7 @@ impl Connection {
             skips: false,
             listens: false,
             may_keep_snapshot: false,
+            may_exceed_snapshots: false,
             may_time_out: false,
             is_racing: false,
             defers_commit: false,
@@ -260,13 +263,24 @@ impl Connection {
     pub(super) fn scan_settings(&mut self, text: &str) {
         let text = text.to_ascii_lowercase();
         self.may_keep_snapshot |= text.contains("repeatable") || text.contains("serializable");
+        self.may_exceed_snapshots |= text.contains("serializable") || text.contains("uncommitted");
         self.may_time_out |= text.contains("_timeout") || text.contains("get_lock");
+    }
+
+    /// Looks for such settings in a statement, and in the arguments that it passes to `set_config`.
+    pub(super) fn scan_statement(&mut self, statement: &Statement) {
+        self.scan_settings(&statement.sql);
+        let mut words = sql_text::words(&statement.sql, Dialect::Postgres);
+        if words.any(|word| word.eq_ignore_ascii_case("set_config")) {
+            let values = statement.args.iter().filter_map(Value::as_str);
+            values.for_each(|value| self.scan_settings(value));
+        }
     }
 
     /// Sends a request to the server.
     pub(super) fn start(&mut self, mut request: Request, event: Option<usize>) {
         if let Some(statement) = &request.statement {
-            self.scan_settings(&statement.sql);
+            self.scan_statement(statement);
             self.is_in_pipeline |= !request.has_local_statement();
         }
         if let Some(backend) = &mut self.backend {

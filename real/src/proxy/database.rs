@@ -12,6 +12,7 @@ use tokio::runtime::Runtime;
 
 use super::dump::global_variables;
 use super::execution::Execution;
+use super::restore::rewrite_tables;
 use super::{Halt, Interrupt, ProxyError};
 use crate::client::Backend;
 use crate::harness::mysql::MySqlHarness;
@@ -43,6 +44,11 @@ pub(super) struct Database {
     pub(super) keeps_setup: bool,
     /// The names and values of the global variables that MySQL had before any setup.
     pub(super) initial_variables: OnceCell<Vec<Vec<String>>>,
+    /// Whether runs may be reset by restoring tables. The setup then ends with [`rewrite_tables`],
+    /// and clears this if that fails.
+    pub(super) restores_tables: bool,
+    /// Whether the tables of the template have been rewritten.
+    is_rewritten: bool,
 }
 
 impl Database {
@@ -82,6 +88,8 @@ impl Database {
             has_template: false,
             keeps_setup: false,
             initial_variables: OnceCell::new(),
+            restores_tables: false,
+            is_rewritten: false,
         })
     }
 
@@ -173,11 +181,27 @@ impl Database {
         }
         let name = self.postgres().target().database().to_owned();
         // Dropping the database fails if a run left a prepared transaction, which the harness ends.
-        if let Some(admin) = self.admin.as_mut().filter(|_| self.has_template)
-            && copy_database(admin, TEMPLATE, &name).is_ok()
-        {
+        let admin = self.admin.as_mut().filter(|_| self.has_template);
+        if admin.is_none_or(|admin| copy_database(admin, TEMPLATE, &name).is_err()) {
+            self.set_up_postgres(case, interrupt)?;
+        } else if self.is_rewritten || !self.restores_tables {
             return Ok(());
         }
+        if self.restores_tables {
+            let session = self.connect_observer();
+            let session = session.map_err(Halt::server("cannot connect to the server"))?;
+            self.restores_tables = rewrite_tables(session);
+        }
+        self.is_rewritten = self.restores_tables;
+        if let Some(admin) = &mut self.admin {
+            let saved = copy_database(admin, &name, TEMPLATE);
+            saved.map_err(Halt::server("cannot save the initial state"))?;
+            self.has_template = true;
+        }
+        Ok(())
+    }
+
+    fn set_up_postgres(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         self.forget_setup().map_err(Halt::Error)?;
         if let Harness::Postgres(harness) = &mut self.harness {
             self.runtime.block_on(harness.reset(&[]))?;
@@ -201,11 +225,6 @@ impl Database {
                 _ => Halt::invalid(format!("the setup failed: {error}")),
             })?;
             session.close(Duration::from_secs(1));
-        }
-        if let Some(admin) = &mut self.admin {
-            let saved = copy_database(admin, &name, TEMPLATE);
-            saved.map_err(Halt::server("cannot save the initial state"))?;
-            self.has_template = true;
         }
         Ok(())
     }

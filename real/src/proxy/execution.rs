@@ -13,6 +13,7 @@ use super::commits::CommitLog;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
 use super::process::{Member, Phase};
+use super::reduction::Tracker;
 use super::request::RequestEnd;
 use super::runner::Histories;
 use super::{Halt, Interrupt, check_interrupt};
@@ -79,7 +80,7 @@ pub(super) struct Policy {
     pub(super) patience: Duration,
     /// How long a process may be idle in a serial run, if not for the default time.
     pub(super) idle_timeout: Option<Duration>,
-    /// The `deadlock_timeout` of each process. It applies only if the user is a superuser.
+    /// The `deadlock_timeout` of each process. It applies only if the user may set it.
     pub(super) deadlock_timeouts: Vec<Duration>,
     /// Whether a cycle of waits counts as running until the server has broken it.
     pub(super) awaits_deadlocks: bool,
@@ -120,6 +121,8 @@ pub(super) struct Execution<'a> {
     pub(super) has_killed: bool,
     /// The committed transactions, if they are recorded.
     pub(super) commits: Option<CommitLog>,
+    /// The accesses of the steps, if they are recorded.
+    pub(super) tracker: Option<Tracker>,
 }
 
 impl<'a> Execution<'a> {
@@ -149,6 +152,7 @@ impl<'a> Execution<'a> {
             has_locked_table: false,
             has_killed: false,
             commits: None,
+            tracker: None,
         })
     }
 
@@ -228,6 +232,7 @@ impl<'a> Execution<'a> {
             let (process, number) = self.next_request(self.connections[at].process);
             self.record(Choice::Step(process, number), actor, Some(request.step()))
         });
+        self.track_request(at, &request);
         self.connections[at].start(request, event);
     }
 
@@ -246,7 +251,10 @@ impl<'a> Execution<'a> {
         connection.abandon();
         match loss {
             Loss::NotArrived => {}
-            Loss::ReplyLost => connection.start(request, None),
+            Loss::ReplyLost => {
+                self.track_request(at, &request);
+                self.connections[at].start(request, None);
+            }
             Loss::StillRunning => (connection.held, connection.is_late) = (Some(request), true),
         }
         self.await_server()?;
@@ -293,6 +301,9 @@ impl<'a> Execution<'a> {
         if let Some(mut backend) = self.connections[at].backend.take() {
             if let Some(log) = &mut self.commits {
                 log.close(self.connections[at].process, at);
+            }
+            if let Some(tracker) = &mut self.tracker {
+                tracker.add_close(at, self.connections[at].process);
             }
             match self.database.mysql() {
                 // MySQL closes the connection before it releases the locks.
@@ -505,6 +516,7 @@ impl<'a> Execution<'a> {
         completed.sort_by_key(|(_, running)| !is_deadlock_victim(running));
         for (at, running) in &completed {
             self.record_completion(*at, running);
+            self.track_completion(*at, running);
         }
         self.log_requests(&completed);
         let mut has_delivered = !completed.is_empty();

@@ -3,8 +3,8 @@
 //!
 //! The proxy forwards bytes, so all SQL works. It holds each request until it is released, and then
 //! asks the server whether the request is blocked. [`Proxy::confirm`] releases the requests in the
-//! order of a counterexample, and [`Proxy::explore`] tries every order. `docs/real-backend.md`
-//! describes both.
+//! order of a counterexample, and [`Proxy::explore`] tries every order that matters.
+//! `docs/real-backend.md` describes both.
 
 mod checks;
 mod commits;
@@ -19,8 +19,10 @@ mod mysql;
 mod outcome;
 mod pause;
 mod process;
+mod reduction;
 mod reports;
 mod request;
+mod restore;
 mod runner;
 mod search;
 mod serializable;
@@ -102,7 +104,7 @@ fn check_interrupt(interrupt: Interrupt<'_>) -> Result<(), Halt> {
 /// The limits of [`Proxy::explore`]. Reaching one makes the verdict `incomplete`.
 #[derive(Clone, Copy, Debug)]
 pub struct SearchLimits {
-    /// The maximum number of nodes in the search tree.
+    /// The maximum number of states in the model of the runs.
     pub states: u64,
     /// The maximum number of choices in one run. More than 1,000 are never made.
     pub depth: u32,
@@ -116,7 +118,8 @@ pub enum Search {
     /// No order of statements violates a property. This is weaker than the verdict `holds`, because
     /// the server chose among waiters and statements were not preempted.
     NoViolation {
-        /// The number of orders, not counting those that only exchange identical programs.
+        /// The number of orders that were run. Every other order differs from one of them only by
+        /// exchanging independent statements or identical programs.
         orders: u64,
         /// The statistics of the search.
         counts: Counts,
@@ -232,7 +235,9 @@ impl Proxy {
     }
 
     /// Runs the processes of `case` in every order of their statements, until one order violates a
-    /// property. `on_run` is called after each run.
+    /// property. `on_run` is called after each run. If a limit stops the search after it has covered a
+    /// number of preemptions, the outermost stage of the reason is
+    /// [`AfterPreemptions`](rowlock_model::inconclusive::SearchStage::AfterPreemptions).
     ///
     /// # Errors
     /// See [`ProxyError`].
@@ -245,5 +250,21 @@ impl Proxy {
     ) -> Result<Search, ProxyError> {
         self.database.forget_setup()?;
         search::explore(&mut self.database, case, limits, interrupt, on_run)
+    }
+
+    /// Searches as [`explore`](Self::explore) does, and describes the outcome of each run: the results
+    /// of each session and the final rows. Without `reduces`, no two steps count as independent,
+    /// which is what the reduction is tested against.
+    ///
+    /// # Errors
+    /// See [`ProxyError`]. It also fails if the verdict is not [`Search::NoViolation`].
+    pub fn outcomes(
+        &mut self,
+        case: &Case,
+        limits: &SearchLimits,
+        reduces: bool,
+    ) -> Result<Vec<String>, ProxyError> {
+        self.database.forget_setup()?;
+        search::outcomes(&mut self.database, case, limits, reduces)
     }
 }

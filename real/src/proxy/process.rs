@@ -329,6 +329,12 @@ impl Execution<'_> {
             runner.leave_trie(self.histories, self.interrupt)?;
         }
         let mut reaction = runner.feed(input, patience, self.histories, self.interrupt)?;
+        if let Some(tracker) = &mut self.tracker {
+            tracker.add_reaction(
+                process,
+                runner.allows_network || !reaction.events.is_empty(),
+            );
+        }
         let has_new_state = member.server.update(reaction.server.take());
         for response in &reaction.responses {
             let events = member.server.record(&member.label, response)?.into_iter();
@@ -498,7 +504,7 @@ impl Execution<'_> {
             options += &format!(" -c default_transaction_isolation={level}");
         }
         if let Some(timeout) = self.policy.deadlock_timeouts.get(connection.process)
-            && self.observer.setting("is_superuser").as_deref() == Some("on")
+            && self.database.postgres().may_set_deadlock_timeout()
         {
             options += &format!(" -c deadlock_timeout={}ms", timeout.as_millis());
         }

@@ -1,12 +1,13 @@
-//! A stateless depth-first search over the orders of statements on a real server.
+//! A search over the orders of statements on a real server.
 //!
-//! A server has no undo, so every run starts from the initial state and repeats a prefix of the
-//! previous run. The server is not deterministic either: it chooses which of several waiters
-//! resumes first. A node of the search tree therefore has a child for each observed result of its
-//! current choice, and that choice is finished as soon as one of those children is.
+//! A server has no undo, so every run starts from the initial state. The first run moves the
+//! processes in lockstep. The [reduction](super::reduction) then chooses the runs that cover all orders
+//! with one preemption, with two, and with any number. A *preemption* is a switch away from a
+//! connection that could have continued.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,6 +25,8 @@ use super::database::Database;
 use super::execution::{Execution, Policy};
 use super::outcome::{Baseline, SerialRuns};
 use super::process::Phase;
+use super::reduction::{Analysis, Footprint, Options, Step, Trace, Tracker, Unfolding};
+use super::restore::SavedRows;
 use super::runner::Histories;
 use super::{Halt, Interrupt, Proxy, ProxyError, Search, SearchLimits, http};
 
@@ -36,8 +39,14 @@ const MAX_CHOICES: u32 = 1_000;
 /// The maximum duration of one run, as a multiple of the program timeout.
 const RUN_TIMEOUT_FACTOR: u32 = 3;
 
+/// The preemption bounds that are completed, in this order, before the search of all orders.
+const BOUNDS: [u32; 2] = [1, 2];
+
+/// The number of consecutive runs without news after which the search gives up on an order.
+const MAX_FRUITLESS_RUNS: u32 = 50;
+
 /// A choice of the search. It holds the index of a connection, unless it says otherwise.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Move {
     Release(usize),
     /// The server detects that the client has disconnected.
@@ -49,6 +58,22 @@ pub(super) enum Move {
     Lose(usize, Loss),
     /// The process with this index crashes.
     Crash(usize),
+}
+
+impl Move {
+    pub(super) fn is_fault(self) -> bool {
+        matches!(self, Move::Lose(..) | Move::Crash(_))
+    }
+
+    /// Replaces the index of its connection, if it has one.
+    fn map_connection(self, map: impl Fn(usize) -> Option<usize>) -> Option<Move> {
+        Some(match self {
+            Move::Release(at) => Move::Release(map(at)?),
+            Move::Disconnect(at) => Move::Disconnect(map(at)?),
+            Move::Lose(at, loss) => Move::Lose(map(at)?, loss),
+            other => other,
+        })
+    }
 }
 
 impl Execution<'_> {
@@ -87,41 +112,15 @@ impl Execution<'_> {
     }
 }
 
-/// A state on the path of the current run, or one that an earlier run reached by the same choices.
-#[derive(Debug, Default)]
-struct Node {
-    /// The number of choices in this state.
-    choices: usize,
-    /// The index of the choice that is being explored.
-    current: usize,
-    /// The number of orders that the finished choices lead to.
-    orders: u64,
-    /// The results of the current choice, by their signatures.
-    children: Vec<(u64, Node)>,
-}
-
-impl Node {
-    /// Records that a run has ended after taking `path`, which holds indexes of children. Returns
-    /// whether this node is finished.
-    fn finish(&mut self, path: &[usize]) -> bool {
-        let Some((first, rest)) = path.split_first() else {
-            self.orders = 1;
-            return true;
-        };
-        let child = &mut self.children[*first].1;
-        if child.finish(rest) {
-            self.orders += child.orders;
-            self.current += 1;
-            self.children.clear();
-        }
-        self.current == self.choices
-    }
-}
-
 /// The findings of a search since it last started.
 #[derive(Debug, Default)]
 struct Progress {
     counts: Counts,
+    unfolding: Unfolding,
+    /// The number of [`BOUNDS`] that have been completed.
+    completed_bounds: usize,
+    /// The number of consecutive runs that have added nothing to `unfolding`.
+    fruitless_runs: u32,
     /// The reason that the search cannot cover every order, if there is one.
     gap: Option<String>,
     occurred: BTreeSet<String>,
@@ -135,9 +134,15 @@ struct Explorer<'a> {
     case: &'a Case,
     limits: &'a SearchLimits,
     policy: Policy,
-    /// A node whose only choice starts the processes.
-    root: Node,
     progress: Progress,
+    reduces: bool,
+    /// `None` before the first run, and if no steps are known to commute.
+    analysis: Option<Arc<Analysis>>,
+    /// The initial rows, as long as restoring them is enough to reset the database.
+    saved: Option<SavedRows>,
+    has_started: bool,
+    /// A description of the outcome of each run, if they are wanted.
+    outcomes: Option<Vec<String>>,
 }
 
 pub(super) fn explore(
@@ -147,8 +152,32 @@ pub(super) fn explore(
     interrupt: Interrupt<'_>,
     on_run: &mut dyn FnMut(&Counts),
 ) -> Result<Search, ProxyError> {
-    check_supported(case).map_err(ProxyError::Unsupported)?;
+    Explorer::new(case, limits).search(database, interrupt, on_run)
+}
+
+pub(super) fn outcomes(
+    database: &mut Database,
+    case: &Case,
+    limits: &SearchLimits,
+    reduces: bool,
+) -> Result<Vec<String>, ProxyError> {
     let mut explorer = Explorer::new(case, limits);
+    (explorer.reduces, explorer.outcomes) = (reduces, Some(Vec::new()));
+    let interrupt = || ControlFlow::Continue(());
+    match explorer.search(database, &interrupt, &mut |_| {})? {
+        Search::NoViolation { .. } => Ok(explorer.outcomes.unwrap_or_default()),
+        Search::Other(other) => Err(ProxyError::Invalid(format!("{:?}", other.verdict))),
+    }
+}
+
+fn search_orders(
+    database: &mut Database,
+    explorer: &mut Explorer<'_>,
+    interrupt: Interrupt<'_>,
+    on_run: &mut dyn FnMut(&Counts),
+) -> Result<Search, ProxyError> {
+    let case = explorer.case;
+    check_supported(case).map_err(ProxyError::Unsupported)?;
     let mut histories = Histories::default();
     let has_oracle = case.guarantees.contains(&Guarantee::NoRace);
     let mut serial = SerialRuns {
@@ -172,32 +201,32 @@ pub(super) fn explore(
         if let Some(label) = &baseline.endless {
             break Verdict::Vacuous(VacuousReason::NoSerialEnd(label.to_string()));
         }
-        let reset = stop
-            .take()
-            .map_or_else(|| database.reset(case, interrupt), Err);
-        let result = reset.and_then(|()| {
-            let policy = explorer.policy.clone();
-            let mut run = Execution::new(database, policy, &mut histories, interrupt)?;
-            explorer.run(&mut run, &baseline)
-        });
-        on_run(&explorer.progress.counts);
-        match result {
-            Ok(Some(violation)) => break Verdict::Violated(Box::new(violation)),
-            Ok(None) if explorer.root.current == 0 => {}
+        let prefix = (stop.take()).map_or_else(|| explorer.next_prefix(interrupt), Err);
+        let result = match prefix {
+            Ok(Some(prefix)) => explorer.reset(database, interrupt).and_then(|()| {
+                let policy = explorer.policy.clone();
+                let mut run = Execution::new(database, policy, &mut histories, interrupt)?;
+                explorer.run(&mut run, &baseline, &prefix)
+            }),
             Ok(None) => match (histories.doubt.take())
                 .map(|doubt| Verdict::Incomplete(IncompleteReason::Program(doubt)))
                 .or_else(|| explorer.shortfall())
             {
                 Some(verdict) => break verdict,
                 None => {
-                    let (orders, counts) = (explorer.root.orders, explorer.progress.counts);
+                    let orders = explorer.progress.unfolding.order_count();
+                    let counts = explorer.progress.counts.clone();
                     return Ok(Search::NoViolation { orders, counts });
                 }
             },
+            Err(halt) => Err(halt),
+        };
+        on_run(&explorer.progress.counts);
+        match result {
+            Ok(Some(violation)) => break Verdict::Violated(Box::new(violation)),
+            Ok(None) => {}
             Err(Halt::Restart) => explorer.restart(),
-            Err(Halt::Limit(reason)) => {
-                break explorer.incomplete(IncompleteReason::Stopped(reason));
-            }
+            Err(Halt::Limit(reason)) => break explorer.stopped(reason, histories.doubt.is_some()),
             Err(Halt::Error(error)) => return Err(error),
         }
     };
@@ -205,7 +234,7 @@ pub(super) fn explore(
     let deployment = (case.deployment()).filter(|_| matches!(verdict, Verdict::Violated(_)));
     Ok(Search::Other(Box::new(Exploration {
         notes: Vec::from_iter(deployment.map(|text| Note::hint(format!("found with {text}")))),
-        counts: explorer.progress.counts,
+        counts: explorer.progress.counts.clone(),
         ..Exploration::new(verdict, scope)
     })))
 }
@@ -244,80 +273,79 @@ fn check_supported(case: &Case) -> Result<(), String> {
     }
 }
 
-/// Hashes the kinds of some outcomes and of the moves that follow them. Values are omitted, because
-/// timestamps and tokens differ between runs.
-fn signature(events: &[Event], moves: &[(usize, Move)]) -> u64 {
-    let mut hasher = DefaultHasher::new();
-    for event in events {
+/// Hashes the kinds of some outcomes. Values are omitted, because timestamps and tokens differ between
+/// runs, and so is the order in which waiters completed.
+fn signature(events: &[Event]) -> u64 {
+    let hash = |event: &Event| {
+        let mut hasher = DefaultHasher::new();
         match &event.outcome {
             Some(Outcome::Done(result)) => (&result.tag, result.affected).hash(&mut hasher),
             Some(Outcome::Failed(error)) => error.code.hash(&mut hasher),
             other => other.is_some().hash(&mut hasher),
         }
-    }
-    for (process, kind) in moves {
-        (process, std::mem::discriminant(kind)).hash(&mut hasher);
-    }
-    hasher.finish()
+        event.actor.hash(&mut hasher);
+        hasher.finish()
+    };
+    events.iter().map(hash).fold(0, u64::wrapping_add)
 }
 
-/// The choices that the current run has made.
-struct Trail {
-    /// For each process, the number of its last choice, or 0 if it has made none.
-    last_choice: Vec<u32>,
-    choices: u32,
-    crashes: u32,
-    losses: u32,
+/// Returns what each process can do. The index of a connection among those of its own process does
+/// not depend on the order in which the processes have connected.
+fn options(case: &Case, run: &Execution<'_>) -> Vec<Options> {
+    let mut all = vec![Options::default(); run.members.len()];
+    for (process, work) in run.work() {
+        let own = |at| run.connections_of(process).position(|other| other == at);
+        all[process].work.extend(work.map_connection(own));
+        if let Move::Release(at) = work
+            && !run.connections[at].is_orphan
+        {
+            let losses = [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning];
+            let losses = losses.map(|loss| Move::Lose(at, loss).map_connection(own));
+            all[process].faults.extend(losses.into_iter().flatten());
+        }
+    }
+    for (process, (options, member)) in all.iter_mut().zip(&run.members).enumerate() {
+        if case.may_crash(&case.processes[process]) && member.phase != Phase::Ended {
+            options.faults.push(Move::Crash(process));
+        }
+        options.is_blocked = (run.connections_of(process)).any(|at| run.connections[at].is_busy());
+        options.is_running_program = member.is_program() && member.phase == Phase::Running;
+    }
+    all
 }
 
-impl Trail {
-    /// Returns the moves of the current state. The process that has waited longest comes first, so
-    /// that the first runs interleave the processes closely and no polling loop starves the others.
-    fn moves(&self, case: &Case, run: &Execution<'_>) -> Vec<(usize, Move)> {
-        let mut moves = run.work();
-        moves.sort_by_key(|(process, _)| (self.last_choice[*process], *process));
-        if moves.is_empty() {
-            return moves;
+/// Chooses the move that follows `steps` once a run has left its prefix. In lockstep, it belongs to
+/// the process that has waited longest. Otherwise it avoids a preemption.
+fn default_choice(options: &[Options], steps: &[Step], is_lockstep: bool) -> Option<(usize, Move)> {
+    let last_work = steps.iter().rfind(|step| !step.choice.1.is_fault());
+    if let Some((process, last)) = last_work.map(|step| step.choice).filter(|_| !is_lockstep) {
+        let work = &options[process].work;
+        if let Some(next) = work.iter().find(|m| **m == last).or(work.first()) {
+            return Some((process, *next));
         }
-        for (process, work) in moves.clone() {
-            if let Move::Release(at) = work
-                && self.losses < case.bounds.losses
-                && !run.connections[at].is_orphan
-            {
-                let losses = [Loss::NotArrived, Loss::ReplyLost, Loss::StillRunning];
-                moves.extend(losses.map(|loss| (process, Move::Lose(at, loss))));
-            }
-        }
-        let may_crash = |process: usize| case.may_crash(&case.processes[process]);
-        for (process, member) in run.members.iter().enumerate() {
-            if self.crashes < case.bounds.crashes
-                && may_crash(process)
-                && member.phase != Phase::Ended
-            {
-                moves.push((process, Move::Crash(process)));
-            }
-        }
-        // Identical programs are interchangeable until they make their first choices.
-        let is_fresh = |process: usize| {
-            let member = &run.members[process];
-            self.last_choice[process] == 0 && member.is_program() && member.phase == Phase::Running
-        };
-        let is_twin = |a: usize, b: usize| {
-            case.processes[a].group == case.processes[b].group
-                && may_crash(a) == may_crash(b)
-                && is_fresh(a)
-                && is_fresh(b)
-        };
-        moves.retain(|(process, _)| !(0..*process).any(|other| is_twin(other, *process)));
-        moves
     }
+    let ready = (0..options.len()).filter(|process| !options[*process].work.is_empty());
+    let process = ready.min_by_key(|p| steps.iter().rposition(|step| step.choice.0 == *p))?;
+    Some((process, options[process].work[0]))
+}
 
-    fn add(&mut self, process: usize, chosen: Move) {
-        self.choices += 1;
-        self.last_choice[process] = self.choices;
-        self.crashes += u32::from(matches!(chosen, Move::Crash(_)));
-        self.losses += u32::from(matches!(chosen, Move::Lose(..)));
+/// Describes the results that each session has received, and the final rows.
+fn describe_outcome(run: &mut Execution<'_>) -> Result<String, Halt> {
+    let mut lines = Vec::new();
+    for event in &run.events {
+        let result = match &event.outcome {
+            Some(Outcome::Done(done)) => format!("{} {} {:?}", done.tag, done.affected, done.rows),
+            Some(Outcome::Failed(error)) => error.code.to_string(),
+            _ => continue,
+        };
+        lines.push((event.actor.to_string(), result));
     }
+    lines.sort_by(|a, b| a.0.cmp(&b.0));
+    for table in run.tables()? {
+        lines.push((table.name.to_string(), format!("{:?}", table.rows)));
+    }
+    let lines = lines.iter().map(|(name, text)| format!("{name}: {text}\n"));
+    Ok(lines.collect())
 }
 
 impl<'a> Explorer<'a> {
@@ -343,19 +371,87 @@ impl<'a> Explorer<'a> {
             case,
             limits,
             policy,
-            root: Node::default(),
             progress: Progress::default(),
+            reduces: true,
+            analysis: None,
+            saved: None,
+            has_started: false,
+            outcomes: None,
         };
         explorer.restart();
         explorer
     }
 
+    fn search(
+        &mut self,
+        database: &mut Database,
+        interrupt: Interrupt<'_>,
+        on_run: &mut dyn FnMut(&Counts),
+    ) -> Result<Search, ProxyError> {
+        database.restores_tables = true;
+        let result = search_orders(database, self, interrupt, on_run);
+        (database.restores_tables, self.saved) = (false, None);
+        result
+    }
+
     fn restart(&mut self) {
-        self.root = Node {
-            choices: 1,
-            ..Node::default()
+        self.progress = Progress {
+            unfolding: Unfolding::new(self.case),
+            ..Progress::default()
         };
-        self.progress = Progress::default();
+    }
+
+    /// Returns the start of the next run, or `None` if the search is complete.
+    fn next_prefix(
+        &mut self,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Option<Vec<(usize, Move)>>, Halt> {
+        let progress = &mut self.progress;
+        if progress.fruitless_runs > MAX_FRUITLESS_RUNS {
+            let reason = "the same order of statements keeps having different results";
+            return Err(Halt::Limit(reason.to_owned()));
+        }
+        if progress.counts.states > self.limits.states {
+            let reason = format!("limit of {} states", self.limits.states);
+            return Err(Halt::Limit(reason));
+        }
+        loop {
+            let bound = BOUNDS.get(progress.completed_bounds).copied();
+            let prefix = (progress.unfolding).next_prefix(bound, self.limits.states, interrupt)?;
+            if prefix.is_some() || bound.is_none() {
+                return Ok(prefix);
+            }
+            progress.completed_bounds += 1;
+        }
+    }
+
+    /// Puts the database into the initial state.
+    fn reset(&mut self, database: &mut Database, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        if self.saved.as_mut().and_then(SavedRows::restore).is_some() {
+            return Ok(());
+        }
+        self.saved = None;
+        database.reset(self.case, interrupt)?;
+        if !std::mem::replace(&mut self.has_started, true) {
+            let session = database.connect_observer();
+            let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
+            self.analysis = Analysis::new(&mut session, self.case).map(Arc::new);
+            if self.analysis.is_some() && database.restores_tables {
+                self.saved = SavedRows::save(session, self.case.database);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the verdict of a search that has reached a limit.
+    fn stopped(&self, reason: String, has_doubt: bool) -> Verdict {
+        let runs = SearchStage::AfterRuns(self.progress.counts.executions);
+        let reason = IncompleteReason::Stopped(reason).at(runs);
+        let is_sound = !has_doubt && self.shortfall().is_none();
+        Verdict::Incomplete(match BOUNDS[..self.progress.completed_bounds].last() {
+            Some(bound) if is_sound => reason.at(SearchStage::AfterPreemptions(*bound)),
+            _ => reason,
+        })
     }
 
     fn incomplete(&self, reason: IncompleteReason) -> Verdict {
@@ -387,11 +483,15 @@ impl<'a> Explorer<'a> {
         &mut self,
         run: &mut Execution<'_>,
         baseline: &Baseline,
+        prefix: &[(usize, Move)],
     ) -> Result<Option<Violation>, Halt> {
         self.progress.counts.executions += 1;
         let mut checks = Checks::new(self.case, None, baseline, run)?;
+        // If the run stops early, nothing is known about what it has written.
+        let saved = self.saved.take();
+        run.tracker = self.analysis.clone().map(Tracker::new);
         run.start_processes(self.case)?;
-        let finding = self.descend(run, &mut checks);
+        let finding = self.follow(run, &mut checks, prefix);
         let progress = &mut self.progress;
         let sent = run.events.iter().filter(|event| event.statement.is_some());
         progress.counts.statements += sent.count() as u64;
@@ -408,6 +508,14 @@ impl<'a> Explorer<'a> {
                 relevant_events: Vec::new(),
                 trace: None,
             }));
+        }
+        if let Some(outcomes) = &mut self.outcomes {
+            outcomes.push(describe_outcome(run)?);
+        }
+        let written = run.tracker.as_ref().and_then(Tracker::written_tables);
+        if let Some((saved, written)) = saved.zip(written) {
+            (0..run.connections.len()).try_for_each(|at| run.close_backend(at))?;
+            self.saved.insert(saved).written = written;
         }
         // Parsing takes a weak table lock and reads the schema, so now its order matters.
         if run.has_locked_table && std::mem::take(&mut self.policy.unscheduled.parses) {
@@ -427,71 +535,101 @@ impl<'a> Explorer<'a> {
         Ok(None)
     }
 
-    /// Follows the unfinished choices from the root to the end of the run.
-    fn descend(
+    /// Makes the moves of `prefix` for as long as they are possible, and continues to the end.
+    fn follow(
         &mut self,
         run: &mut Execution<'_>,
         checks: &mut Checks<'_>,
+        mut prefix: &[(usize, Move)],
     ) -> Result<Option<Finding>, Halt> {
-        let Progress { counts, gap, .. } = &mut self.progress;
-        let mut trail = Trail {
-            last_choice: vec![0; run.members.len()],
-            choices: 0,
-            crashes: 0,
-            losses: 0,
+        let (progress, is_lockstep) = (&mut self.progress, prefix.is_empty());
+        let mut current = options(self.case, run);
+        let mut trace = Trace {
+            start: current.clone(),
+            steps: Vec::new(),
         };
-        let (mut node, mut path, mut first_event) = (&mut self.root, Vec::new(), 0);
-        let (start, timeout) = (
-            Instant::now(),
-            self.limits.program_timeout * RUN_TIMEOUT_FACTOR,
-        );
+        run.take_step(None);
+        let deadline = Instant::now() + self.limits.program_timeout * RUN_TIMEOUT_FACTOR;
+        let max_choices = self.limits.depth.min(MAX_CHOICES) as usize;
         loop {
             if let Some(finding) = checks.after_step(run)? {
                 return Ok(Some(finding));
             }
-            if trail.choices > self.limits.depth.min(MAX_CHOICES) || start.elapsed() > timeout {
+            if trace.steps.len() > max_choices || Instant::now() > deadline {
                 let reason = "a run did not end; a program may be polling forever";
                 return Err(Halt::Limit(reason.to_owned()));
             }
-            let moves = trail.moves(self.case, run);
-            if moves.is_empty() && !run.is_finished() {
-                if let Some(finding) = await_timer(run, checks, gap)? {
+            let Some(default) = default_choice(&current, &trace.steps, is_lockstep) else {
+                if run.is_finished() {
+                    break;
+                }
+                if let Some(finding) = await_timer(run, checks, &mut progress.gap)? {
                     return Ok(Some(finding));
                 }
+                // What a timer does counts as a part of the previous step.
+                run.take_step(None);
+                current = options(self.case, run);
+                match trace.steps.last_mut() {
+                    Some(step) => {
+                        step.footprint = Footprint::global();
+                        step.options = current.iter().cloned().enumerate().collect();
+                    }
+                    None => trace.start.clone_from(&current),
+                }
                 continue;
-            }
-            let signature = signature(&run.events[first_event..], &moves);
-            let known = node.children.iter().position(|(s, _)| *s == signature);
-            if known.is_none() {
-                if !node.children.is_empty() && run.waits == 0 {
-                    let reason = "the same order of statements had different results in two runs";
-                    gap.get_or_insert(reason.to_owned());
-                }
-                counts.states += 1;
-                if counts.states > self.limits.states {
-                    let reason = format!("limit of {} states", self.limits.states);
-                    return Err(Halt::Limit(reason));
-                }
-                let child = Node {
-                    choices: moves.len(),
-                    ..Node::default()
-                };
-                node.children.push((signature, child));
-            }
-            let at = known.unwrap_or(node.children.len() - 1);
-            path.push(at);
-            node = &mut node.children[at].1;
-            let Some(&(process, chosen)) = moves.get(node.current) else {
-                break;
             };
-            trail.add(process, chosen);
-            counts.transitions += 1;
-            first_event = run.events.len();
+            let is_possible = |(process, chosen): &(usize, Move)| {
+                let Options { work, faults, .. } = &current[*process];
+                work.contains(chosen) || faults.contains(chosen)
+            };
+            let choice;
+            (choice, prefix) = match prefix {
+                [first, rest @ ..] if is_possible(first) => (*first, rest),
+                _ => (default, &[][..]),
+            };
+            let chosen = (choice.1).map_connection(|nth| run.connections_of(choice.0).nth(nth));
+            let chosen = chosen.expect("the options of a process name its own connections");
+            let first_event = run.events.len();
+            progress.counts.transitions += 1;
             run.perform(chosen)?;
+            let (footprint, involved) = run.take_step(Some(chosen));
+            let previous = std::mem::replace(&mut current, options(self.case, run));
+            let took_part = |(process, now): &(usize, Options)| {
+                *process == choice.0 || involved.contains(process) || *now != previous[*process]
+            };
+            trace.steps.push(Step {
+                choice,
+                footprint: match self.reduces {
+                    true => footprint,
+                    false => Footprint::global(),
+                },
+                signature: signature(&run.events[first_event..]),
+                options: Vec::from_iter(current.iter().cloned().enumerate().filter(took_part)),
+            });
         }
-        counts.terminal_states += 1;
-        self.root.finish(&path);
+        if let Some(tracker) = &run.tracker {
+            tracker.complete(&mut trace.steps);
+        }
+        progress.add(trace, run.waits > 0);
         checks.at_end(run)
+    }
+}
+
+impl Progress {
+    /// Records a run that has ended. If it `has_waited`, the server has made choices of its own.
+    fn add(&mut self, trace: Trace, has_waited: bool) {
+        let size = |known: &Unfolding| (known.event_count(), known.order_count());
+        let before = size(&self.unfolding);
+        if !self.unfolding.add(trace) && !has_waited {
+            let reason = "the same order of statements had different results in two runs";
+            self.gap.get_or_insert(reason.to_owned());
+        }
+        self.fruitless_runs = match size(&self.unfolding) == before {
+            true => self.fruitless_runs + 1,
+            false => 0,
+        };
+        self.counts.states = self.unfolding.event_count();
+        self.counts.terminal_states += 1;
     }
 }
 

@@ -9,6 +9,7 @@ mod guard;
 mod mariadb;
 mod mysql_harness;
 mod pooler;
+mod reduction;
 mod sandbox;
 mod servers;
 mod session_traits;
@@ -60,6 +61,7 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         guard::TESTS,
     ];
     let mut trials = sandbox::trials(found);
+    trials.extend(reduction::trials(found));
     for (name, test) in on_postgres.concat() {
         let trial = Trial::test(format!("live::postgres::{name}"), test);
         trials.push(needs(trial, Dialect::Postgres, found));

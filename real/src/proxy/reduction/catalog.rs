@@ -1,0 +1,380 @@
+//! Finds everything that a statement can access, by resolving its names in the server's catalog.
+//!
+//! Every name counts wherever it occurs, and is followed through views, functions, triggers,
+//! defaults and foreign keys. Unlike the server's counters and lock tables, this also works for a
+//! statement that fails or blocks, and sends nothing in the session of a program.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::{DbError, Dialect, Value};
+
+use super::filter::{KeyType, rows_read};
+use super::footprint::{Footprint, Object};
+use super::token::Token::{self, Symbol, Text};
+use super::token::{fold, tokenize};
+use crate::client::Backend;
+
+/// The commands that read or write rows, and do nothing else.
+const QUERIES: &str = "select insert update delete merge replace with values table copy call";
+
+/// The commands that can end a transaction, or a part of it.
+const ENDINGS: &str = "commit end rollback abort discard";
+
+/// The commands that concern their own session. On MySQL, some of them also commit.
+const SESSION_COMMANDS: &str =
+    "begin start savepoint release set reset show deallocate use notify unlisten";
+
+/// The words that give one of those a wider effect.
+const WIDER_WORDS: &str = "constraints global persist persist_only password status engine create \
+    index indexes keys master replica slave logs alter drop truncate analyze";
+
+/// The words with which the body of a function can do more than read and write rows.
+const OPAQUE_IN_BODY: &str = "alter analyze cluster commit constraints create discard drop execute \
+    grant import listen lock prepare reassign refcursor refresh reindex repeatable revoke rollback \
+    serializable set_config transaction truncate uncommitted";
+
+/// The names through which MySQL shows the state of other sessions.
+const OPAQUE_ON_MYSQL: &str = "performance_schema sys mysql processlist innodb_trx innodb_locks \
+    innodb_lock_waits auto_increment table_rows uuid_short outfile dumpfile load_file global";
+
+/// The functions that PostgreSQL does not declare immutable, but that no other session affects.
+const PRIVATE_FUNCTIONS: &str = "random random_normal setseed gen_random_uuid uuidv4 \
+    uuid_generate_v4 gen_random_bytes gen_salt currval lastval set_config pg_notify pg_sleep \
+    pg_is_in_recovery unaccent";
+
+const CLOCK_FUNCTIONS: &str = "now current_timestamp localtimestamp current_time localtime \
+    clock_timestamp statement_timestamp transaction_timestamp timeofday uuidv7 sysdate \
+    utc_timestamp unix_timestamp curtime";
+
+const MYSQL_LOCK_FUNCTIONS: &str =
+    "get_lock release_lock release_all_locks is_free_lock is_used_lock";
+
+fn is_among(word: &str, list: &str) -> bool {
+    list.split_ascii_whitespace().any(|other| other == word)
+}
+
+fn mentions(tokens: &[Token], list: &str) -> bool {
+    (tokens.iter().filter_map(Token::word)).any(|word| is_among(word, list))
+}
+
+/// What a statement may do to the tables that it names. Each level includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Level {
+    Read,
+    Insert,
+    /// It updates, deletes or locks existing rows.
+    Change,
+}
+
+impl Level {
+    fn of(tokens: &[Token]) -> Level {
+        let level = |(at, token): (usize, &Token)| match token.word() {
+            // The system columns show the uncommitted work of others.
+            Some("update" | "delete" | "merge" | "share" | "xmax" | "ctid") => Level::Change,
+            Some("replace") if tokens.get(at + 1) != Some(&Symbol('(')) => Level::Change,
+            Some("insert" | "copy") => Level::Insert,
+            _ => Level::Read,
+        };
+        let levels = tokens.iter().enumerate().map(level);
+        levels.max().unwrap_or(Level::Read)
+    }
+}
+
+/// SQL that runs on behalf of a statement, with what it does to the tables that it names.
+type Definition = (Vec<Token>, Level);
+
+/// All objects that have the same folded name.
+#[derive(Debug, Default)]
+pub(super) struct Entry {
+    tables: u32,
+    /// The `FROM` item of the table, if its rows can be told apart.
+    pub(super) item: Option<String>,
+    pub(super) columns: BTreeMap<Arc<str>, KeyType>,
+    is_sequence: bool,
+    is_opaque: bool,
+    is_opaque_call: bool,
+    /// The definitions to which a write passes through, as it does for a view.
+    views: Vec<Definition>,
+    on_use: Vec<Definition>,
+    on_write: Vec<Definition>,
+    parents: Vec<Arc<str>>,
+    /// The tables that refer to it, each with whether a change cascades to it.
+    children: Vec<(Arc<str>, bool)>,
+}
+
+/// What a request can do.
+#[derive(Debug, Default)]
+pub(super) struct Effects {
+    /// Its accesses, apart from those of ending a transaction. If it is global, the request may also
+    /// have changed the meaning of later ones.
+    pub(super) footprint: Footprint,
+    /// The tables that it reads.
+    pub(super) read: BTreeSet<Arc<str>>,
+    /// The tables that it writes or locks.
+    pub(super) written: BTreeSet<Arc<str>>,
+    /// Whether it takes locks that last until the end of the transaction.
+    pub(super) takes_locks: bool,
+    pub(super) may_end_transaction: bool,
+    pub(super) may_take_snapshot: bool,
+    /// Whether it is one query, which on MySQL returns a row only if it has read a table.
+    pub(super) shows_snapshot: bool,
+    visited: BTreeSet<(Arc<str>, Level)>,
+}
+
+/// The objects of the database in its initial state.
+#[derive(Debug)]
+pub(super) struct Catalog {
+    dialect: Dialect,
+    pub(super) entries: BTreeMap<Arc<str>, Entry>,
+    /// Whether any statement can run code that it does not name.
+    pub(super) is_opaque: bool,
+}
+
+impl Catalog {
+    pub(super) fn load(session: &mut Backend, dialect: Dialect) -> Result<Catalog, DbError> {
+        let sql = match dialect {
+            Dialect::Postgres => include_str!("postgres.sql"),
+            _ => include_str!("mysql.sql"),
+        };
+        let mut catalog = Catalog {
+            dialect,
+            entries: BTreeMap::new(),
+            is_opaque: false,
+        };
+        for row in session.query(sql, &[])?.rows.iter() {
+            let text = |at: usize| row[at].as_str().unwrap_or_default();
+            catalog.add(text(0), fold(text(1)).into(), text(2));
+        }
+        for entry in catalog.entries.values_mut() {
+            let is_simple = entry.tables == 1 && entry.views.is_empty() && entry.on_use.is_empty();
+            entry.item.take_if(|item| item.is_empty() || !is_simple);
+        }
+        Ok(catalog)
+    }
+
+    pub(super) fn is_postgres(&self) -> bool {
+        self.dialect == Dialect::Postgres
+    }
+
+    fn add(&mut self, kind: &str, name: Arc<str>, text: &str) {
+        let tokens = match self.dialect {
+            Dialect::Postgres => tokenize(text, self.dialect),
+            // The catalog drops the escapes in strings, so it is not certain where they end.
+            _ => tokenize(&text.replace(['\'', '"', '#'], " "), self.dialect),
+        };
+        let entry = self.entries.entry(Arc::clone(&name)).or_default();
+        let mut column = |key_type| entry.columns.extend([(text.into(), key_type)]);
+        match kind {
+            "integer" => column(KeyType::Integer),
+            "text" => column(KeyType::Text),
+            "uuid" => column(KeyType::Uuid),
+            "table" => (entry.tables, entry.item) = (entry.tables + 1, Some(text.to_owned())),
+            "sequence" => entry.is_sequence = true,
+            "opaque" => entry.is_opaque = true,
+            "opaque call" => entry.is_opaque_call = true,
+            "reference" | "cascade" => {
+                let parent: Arc<str> = fold(text).into();
+                entry.parents.push(Arc::clone(&parent));
+                let parent = self.entries.entry(parent).or_default();
+                parent.children.push((name, kind == "cascade"));
+            }
+            "view" | "body" | "trigger" | "expression" | "write" => {
+                // A definition that the user may not see is empty.
+                let Some(mut tokens) = tokens.filter(|tokens| !tokens.is_empty()) else {
+                    entry.is_opaque = true;
+                    return;
+                };
+                let is_code = matches!(kind, "body" | "trigger");
+                entry.is_opaque |= is_code && mentions(&tokens, OPAQUE_IN_BODY);
+                // This is the attribute of a column, which its table covers.
+                tokens.retain(|token| kind != "write" || !token.is("auto_increment"));
+                let level = Level::of(&tokens);
+                match kind {
+                    "view" => entry.views.push((tokens, level)),
+                    "body" => entry.on_use.push((tokens, level)),
+                    "trigger" => entry.on_write.push((tokens, level)),
+                    "expression" => entry.on_use.push((tokens, Level::Read)),
+                    _ => entry.on_write.push((tokens, Level::Read)),
+                }
+            }
+            _ => self.is_opaque = true,
+        }
+    }
+
+    /// Returns the effects of any number of statements. `reads_lock` says whether MySQL's plain
+    /// reads take locks or see uncommitted rows.
+    pub(super) fn effects(&self, sql: &str, args: &[Value], reads_lock: bool) -> Effects {
+        let mut effects = Effects::default();
+        let Some(tokens) = tokenize(sql, self.dialect) else {
+            effects.footprint.is_global = true;
+            return effects;
+        };
+        let statements = tokens.split(|token| *token == Symbol(';'));
+        let statements = Vec::from_iter(statements.filter(|tokens| !tokens.is_empty()));
+        for statement in &statements {
+            self.add_statement(statement, &mut effects);
+        }
+        effects.takes_locks |= reads_lock || !effects.written.is_empty();
+        effects.takes_locks &=
+            !effects.read.is_empty() || effects.footprint.has(&Object::NamedLocks);
+        let is_single = statements.len() == 1;
+        // MySQL commits each statement of a batch by itself.
+        effects.may_end_transaction |= statements.len() > 1 && !self.is_postgres();
+        effects.shows_snapshot &= is_single && (self.is_postgres() || !effects.takes_locks);
+        // A view or a function may read other rows of a table that the query names.
+        let is_direct = effects.visited.iter().all(|(name, _)| {
+            let entry = &self.entries[name];
+            entry.views.is_empty() && entry.on_use.is_empty() && !entry.is_sequence
+        });
+        let has_filters = is_single && is_direct && !effects.takes_locks;
+        for table in &effects.read {
+            let entry = &self.entries[table];
+            let rows = (has_filters && entry.item.is_some())
+                .then(|| rows_read(statements[0], args, table, &entry.columns));
+            let object = Object::Data(Arc::clone(table));
+            (effects.footprint).add(object, false, rows.flatten().unwrap_or_default());
+            // InnoDB locks the rows and gaps that a locking statement only reads.
+            if effects.takes_locks && !self.is_postgres() {
+                effects.footprint.write(Object::Rows(Arc::clone(table)));
+            }
+        }
+        effects
+    }
+
+    fn add_statement(&self, tokens: &[Token], effects: &mut Effects) {
+        let command = tokens.iter().find_map(Token::word).unwrap_or_default();
+        let has = |list: &str| mentions(tokens, list);
+        let is_postgres = self.is_postgres();
+        if is_among(command, QUERIES) {
+            let creates_table = is_postgres && has("into") && !has("insert merge");
+            effects.footprint.is_global |= creates_table;
+            effects.may_take_snapshot = true;
+            let has_parenthesis =
+                (tokens.iter().take_while(|t| !t.is("from"))).any(|token| *token == Symbol('('));
+            let is_simple = !has_parenthesis && !mentions(&tokens[1..], "select union having join");
+            self.add_names(tokens, Level::of(tokens), effects);
+            let item = tokens.iter().skip_while(|token| !token.is("from")).nth(1);
+            let entry = item.and_then(|item| self.entries.get(&*fold(item.name()?)));
+            effects.shows_snapshot =
+                is_postgres || (is_simple && entry.is_some_and(|entry| entry.tables > 0));
+        } else if is_among(command, ENDINGS) {
+            effects.may_end_transaction = true;
+            effects.footprint.is_global |= has("prepared");
+        } else if is_among(command, SESSION_COMMANDS) || (command == "do" && !is_postgres) {
+            // Without standard strings, the tokens of later statements would be wrong.
+            let changes_syntax = has("no_backslash_escapes")
+                || (has("standard_conforming_strings") && has("off false"));
+            let hides_level = command == "set"
+                && has("transaction_isolation tx_isolation")
+                && !tokens.iter().any(|token| matches!(token, Text(_)));
+            let imports_snapshot = is_postgres && has("snapshot");
+            effects.footprint.is_global |=
+                has(WIDER_WORDS) || changes_syntax || hides_level || imports_snapshot;
+            effects.may_take_snapshot |= command == "deallocate";
+            if !is_postgres {
+                effects.may_end_transaction |= has("begin start autocommit");
+                effects.may_take_snapshot |= has("snapshot select");
+                effects.takes_locks |= command != "show";
+                self.add_names(tokens, Level::of(tokens), effects);
+            }
+        } else {
+            effects.footprint.is_global = true;
+        }
+    }
+
+    fn add_names(&self, tokens: &[Token], level: Level, effects: &mut Effects) {
+        for (at, token) in tokens.iter().enumerate() {
+            let Some(name) = token.name().map(fold) else {
+                continue;
+            };
+            let is_call = tokens.get(at + 1) == Some(&Symbol('('));
+            let is_lock = match self.is_postgres() {
+                true => name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_"),
+                false => is_among(&name, MYSQL_LOCK_FUNCTIONS),
+            };
+            if is_lock {
+                effects.footprint.write(Object::NamedLocks);
+                effects.takes_locks = true;
+            } else if is_among(&name, CLOCK_FUNCTIONS) {
+                // Two readings of the clock reveal their order.
+                effects.footprint.write(Object::Clock);
+            } else if self.is_postgres() && is_call && is_among(&name, "nextval setval") {
+                self.add_sequence(&tokens[at + 2..], effects);
+            } else if !self.is_postgres() {
+                effects.footprint.is_global |= is_among(&name, OPAQUE_ON_MYSQL);
+            } else if is_call && !is_among(&name, PRIVATE_FUNCTIONS) {
+                let entry = self.entries.get(&*name);
+                effects.footprint.is_global |= entry.is_some_and(|entry| entry.is_opaque_call);
+            }
+            self.add_object(&name, level, effects);
+        }
+    }
+
+    /// Adds the sequence that the arguments of `nextval` or `setval` name.
+    fn add_sequence(&self, arguments: &[Token], effects: &mut Effects) {
+        let tokens = match arguments {
+            [Text(Some(name)), Symbol(')' | ','), ..] => tokenize(name, self.dialect),
+            [Text(Some(name)), Symbol(':'), _, cast, ..] if cast.is("regclass") => {
+                tokenize(name, self.dialect)
+            }
+            _ => None,
+        };
+        match tokens.and_then(|tokens| Some(fold(tokens.last()?.name()?))) {
+            Some(name) if self.entries.get(&*name).is_some_and(|e| e.is_sequence) => {
+                self.add_object(&name, Level::Read, effects);
+            }
+            _ => effects.footprint.is_global = true,
+        }
+    }
+
+    fn add_object(&self, name: &str, level: Level, effects: &mut Effects) {
+        let Some((name, entry)) = self.entries.get_key_value(name) else {
+            return;
+        };
+        if !effects.visited.insert((Arc::clone(name), level)) {
+            return;
+        }
+        effects.footprint.is_global |= entry.is_opaque;
+        if entry.is_sequence {
+            effects.footprint.write(Object::Sequence(Arc::clone(name)));
+        }
+        for (tokens, own) in &entry.views {
+            self.add_names(tokens, level.max(*own), effects);
+        }
+        for (tokens, own) in &entry.on_use {
+            // The reads in MySQL's stored programs can take locks.
+            effects.takes_locks |= !self.is_postgres();
+            self.add_names(tokens, *own, effects);
+        }
+        if entry.tables > 0 {
+            effects.read.insert(Arc::clone(name));
+        }
+        if level == Level::Read {
+            return;
+        }
+        for (tokens, own) in &entry.on_write {
+            self.add_names(tokens, *own, effects);
+        }
+        if entry.tables > 0 {
+            effects.written.insert(Arc::clone(name));
+            effects.footprint.write(Object::Rows(Arc::clone(name)));
+        }
+        let check = |table: &Arc<str>, effects: &mut Effects| {
+            effects.footprint.read(Object::Keys(Arc::clone(table)));
+            self.add_object(table, Level::Read, effects);
+        };
+        for parent in &entry.parents {
+            check(parent, effects);
+        }
+        if level == Level::Change && entry.tables > 0 {
+            effects.footprint.write(Object::Keys(Arc::clone(name)));
+            for (child, cascades) in &entry.children {
+                match cascades {
+                    true => self.add_object(child, Level::Change, effects),
+                    false => check(child, effects),
+                }
+            }
+        }
+    }
+}

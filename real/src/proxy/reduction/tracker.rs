@@ -1,0 +1,379 @@
+//! Collects the footprint of each step of a run.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_model::{Isolation, TransactionStatus};
+use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::{Test, When};
+
+use super::catalog::Catalog;
+use super::footprint::{Footprint, Object, Pattern};
+use super::unfolding::Step;
+use crate::client::Backend;
+use crate::postgres::message::Reader;
+use crate::proxy::connection::Running;
+use crate::proxy::execution::{Execution, Observation};
+use crate::proxy::request::Request;
+use crate::proxy::search::Move;
+
+/// The size of the largest table whose rows are told apart.
+const MAX_ROWS: usize = 2_000;
+
+/// The number of row versions above which a commit counts as writing the whole table.
+const MAX_CHANGED_ROWS: usize = 32;
+
+/// What all runs of a search share.
+#[derive(Debug)]
+pub(in crate::proxy) struct Analysis {
+    catalog: Catalog,
+    /// What the properties read before the end of a run.
+    watched: Footprint,
+    /// Whether a property depends on when a process ends.
+    watches_exits: bool,
+}
+
+impl Analysis {
+    /// Reads the catalog of the initial state. Returns `None` if no two steps are known to commute.
+    pub(in crate::proxy) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
+        let catalog = Catalog::load(session, case.database).ok()?;
+        let (mut watched, mut watches_exits) = (Footprint::default(), false);
+        for property in &case.properties {
+            let query = match &property.test {
+                Test::Sql(sql) => Some(sql).filter(|_| property.when != When::AtEnd),
+                Test::Event(test) => {
+                    watches_exits |= test.has_end;
+                    test.query.as_ref()
+                }
+            };
+            if let Some(query) = query {
+                watched.merge(&catalog.effects(&query.text, &[], false).footprint);
+            }
+        }
+        let mut scripts = case.processes.iter().filter_map(|p| p.connect.as_ref());
+        let connects_quietly = scripts.all(|script| {
+            catalog.effects(&script.text, &[], false).footprint == Footprint::default()
+        });
+        (connects_quietly && !catalog.is_opaque).then_some(Analysis {
+            catalog,
+            watched,
+            watches_exits,
+        })
+    }
+}
+
+/// The state of a connection's transaction.
+#[derive(Debug, Default)]
+struct Session {
+    /// The accesses of the request that is running.
+    request: Footprint,
+    may_end_transaction: bool,
+    may_take_snapshot: bool,
+    shows_snapshot: bool,
+    has_snapshot: bool,
+    /// The accesses of all its statements, which a suspended portal can repeat.
+    accessed: Footprint,
+    /// The accesses of its locking statements. Its end repeats them, because it releases their locks
+    /// and runs their deferred constraints and triggers.
+    held: Footprint,
+    written: BTreeSet<Arc<str>>,
+    /// Whether it may hold a named lock that outlasts transactions.
+    has_named_lock: bool,
+    /// The numbers of the steps in which it may have started.
+    starts: Vec<usize>,
+}
+
+/// The committed row versions of a table, by their physical identities.
+type Versions = BTreeMap<String, Pattern>;
+
+/// The accesses of one run.
+#[derive(Debug)]
+pub(in crate::proxy) struct Tracker {
+    analysis: Arc<Analysis>,
+    sessions: BTreeMap<usize, Session>,
+    /// The tables that the run may have written, with their rows if those are known.
+    tables: BTreeMap<Arc<str>, Option<Versions>>,
+    /// Whether a statement has had unknown effects, after which the catalog cannot be trusted.
+    is_lost: bool,
+    step: Footprint,
+    /// The processes that have taken part in the step.
+    processes: BTreeSet<usize>,
+    /// The tables for which the step may have committed a write.
+    committed: BTreeSet<Arc<str>>,
+    /// The number of the step. The start of the run is step 0.
+    number: usize,
+    /// The numbers of the steps that may have fixed a value of `now()` that was used later.
+    timed_steps: BTreeSet<usize>,
+}
+
+impl Tracker {
+    pub(in crate::proxy) fn new(analysis: Arc<Analysis>) -> Tracker {
+        Tracker {
+            analysis,
+            sessions: BTreeMap::new(),
+            tables: BTreeMap::new(),
+            is_lost: false,
+            step: Footprint::default(),
+            processes: BTreeSet::new(),
+            committed: BTreeSet::new(),
+            number: 0,
+            timed_steps: BTreeSet::new(),
+        }
+    }
+
+    /// Returns the folded names of the tables that the run may have written, or `None` if it may have
+    /// changed more than rows and sequences.
+    pub(in crate::proxy) fn written_tables(&self) -> Option<Vec<Arc<str>>> {
+        (!self.is_lost).then(|| self.tables.keys().cloned().collect())
+    }
+
+    /// Adds the accesses that were not known until a later step of the run.
+    pub(in crate::proxy) fn complete(&self, steps: &mut [Step]) {
+        for (number, step) in (1..).zip(steps) {
+            if self.timed_steps.contains(&number) {
+                step.footprint.write(Object::Clock);
+            }
+        }
+    }
+
+    /// Notes that a process has received something, and whether it may have called or reported in turn.
+    pub(in crate::proxy) fn add_reaction(&mut self, process: usize, may_call: bool) {
+        self.processes.insert(process);
+        if may_call {
+            self.step.write(Object::Services);
+        }
+    }
+
+    /// Notes that the transaction of a connection may have ended, and whether that is certain.
+    fn end_transaction(&mut self, at: usize, is_certain: bool) {
+        let session = self.sessions.entry(at).or_default();
+        self.step.merge(&session.held);
+        self.committed.extend(session.written.iter().cloned());
+        session.has_snapshot = false;
+        if is_certain {
+            *session = Session {
+                has_named_lock: session.has_named_lock,
+                ..Session::default()
+            };
+        }
+    }
+
+    /// Notes that a connection has been closed.
+    pub(in crate::proxy) fn add_close(&mut self, at: usize, process: usize) {
+        self.processes.insert(process);
+        self.end_transaction(at, true);
+        if self.sessions.remove(&at).is_some_and(|s| s.has_named_lock) {
+            self.step.write(Object::NamedLocks);
+        }
+    }
+}
+
+fn read_versions(observer: &mut Backend, catalog: &Catalog, table: &str) -> Option<Versions> {
+    let entry = catalog.entries.get(table)?;
+    let item = entry.item.as_ref()?;
+    let column = |name: &Arc<str>| format!(", \"{}\"::text", name.replace('"', "\"\""));
+    let columns: String = entry.columns.keys().map(column).collect();
+    let sql = format!("SELECT xmin::text || ctid::text{columns} FROM {item} LIMIT {MAX_ROWS} + 1");
+    let rows = observer.query(&sql, &[]).ok()?.rows;
+    let versions = rows.iter().map(|row| {
+        let values = entry.columns.iter().zip(&row[1..]);
+        let pattern = values.filter_map(|((name, key_type), value)| {
+            Some((Arc::clone(name), key_type.normalize(value.as_str()?)?))
+        });
+        (row[0].to_string(), pattern.collect())
+    });
+    (rows.len() <= MAX_ROWS).then(|| versions.collect())
+}
+
+/// Returns the types of the messages in a request to PostgreSQL.
+fn message_kinds(request: &Request) -> Vec<u8> {
+    let (mut reader, mut kinds) = (Reader(&request.bytes), Vec::new());
+    while let [kind] = *reader.take(1) {
+        let length = reader.u32() as usize;
+        reader.take(length.saturating_sub(4));
+        kinds.push(kind);
+    }
+    kinds
+}
+
+impl Execution<'_> {
+    /// Adds the accesses of a request. The server must not have it yet, because this reads the rows
+    /// that it may replace.
+    pub(in crate::proxy) fn track_request(&mut self, at: usize, request: &Request) {
+        let (Some(tracker), connection) = (&mut self.tracker, &mut self.connections[at]) else {
+            return;
+        };
+        if let Some(statement) = &request.statement {
+            connection.scan_statement(statement);
+        }
+        let catalog = &tracker.analysis.catalog;
+        let is_postgres = catalog.is_postgres();
+        let kinds = match is_postgres {
+            true => message_kinds(request),
+            false => Vec::new(),
+        };
+        let (sql, args) = match (&request.statement, &request.analyzes) {
+            (Some(statement), _) => (&*statement.sql, &statement.args[..]),
+            // `Bind` takes the snapshot of a query.
+            (None, Some(sql)) if kinds.contains(&b'B') => (&**sql, &[][..]),
+            (None, _) => ("", &[][..]),
+        };
+        let is_strict = connection.may_exceed_snapshots
+            || matches!(
+                self.members[connection.process].isolation,
+                Isolation::Serializable | Isolation::ReadUncommitted
+            );
+        let mut effects = catalog.effects(sql, args, is_strict && !is_postgres);
+        // Text that is not UTF-8 is read as empty.
+        let is_unreadable = is_postgres
+            && (request.statement.as_ref()).is_some_and(|s| s.sql.is_empty())
+            && std::str::from_utf8(&request.bytes).is_err();
+        tracker.is_lost |= effects.footprint.is_global || kinds.contains(&b'F') || is_unreadable;
+        let session = tracker.sessions.entry(at).or_default();
+        session.may_take_snapshot = effects.may_take_snapshot || request.analyzes.is_some();
+        session.may_end_transaction = effects.may_end_transaction;
+        session.shows_snapshot = effects.shows_snapshot && request.statement.is_some();
+        // The request may go on to start another transaction.
+        session.has_snapshot &= !effects.may_end_transaction;
+        if session.starts.is_empty() || effects.may_end_transaction {
+            session.starts.push(tracker.number);
+        }
+        // PostgreSQL's `now()` is the time at which the transaction started.
+        if is_postgres && effects.footprint.has(&Object::Clock) {
+            tracker.timed_steps.extend(&session.starts);
+        }
+        session.has_named_lock |= effects.footprint.has(&Object::NamedLocks);
+        if is_strict && is_postgres && session.may_take_snapshot {
+            effects.footprint.write(Object::Serialization);
+            effects.takes_locks = true;
+        }
+        session.accessed.merge(&effects.footprint);
+        if effects.takes_locks {
+            session.held.merge(&effects.footprint);
+        }
+        session.request = effects.footprint;
+        if request.continues {
+            session.request.merge(&session.accessed);
+        }
+        // A commit can block in a deferred constraint.
+        if effects.may_end_transaction || connection.status == TransactionStatus::Idle {
+            session.request.merge(&session.held);
+        }
+        if effects.may_end_transaction && session.has_named_lock {
+            session.request.write(Object::NamedLocks);
+        }
+        for table in effects.written {
+            let read = || read_versions(&mut self.observer, catalog, &table);
+            (tracker.tables.entry(Arc::clone(&table))).or_insert_with(read);
+            session.written.insert(table);
+        }
+        tracker.step.merge(&session.request);
+        tracker.processes.insert(connection.process);
+    }
+
+    /// Returns whether the running request of a connection may take a snapshot for later statements.
+    fn may_take_snapshot(&self, at: usize) -> bool {
+        let connection = &self.connections[at];
+        let session = self.tracker.as_ref().and_then(|t| t.sessions.get(&at));
+        let isolation = self.members[connection.process].isolation;
+        (connection.may_keep_snapshot || isolation != Isolation::ReadCommitted)
+            && session.is_some_and(|session| session.may_take_snapshot && !session.has_snapshot)
+    }
+
+    /// Adds the accesses of a request that has completed, possibly after a wait.
+    pub(in crate::proxy) fn track_completion(&mut self, at: usize, running: &Running) {
+        let may_take_snapshot = self.may_take_snapshot(at);
+        let (Some(tracker), connection) = (&mut self.tracker, &self.connections[at]) else {
+            return;
+        };
+        let session = tracker.sessions.entry(at).or_default();
+        tracker.step.merge(&session.request);
+        tracker.processes.insert(connection.process);
+        if running.has_waited {
+            tracker.step.write(Object::Waits);
+        }
+        let is_idle = connection.status == TransactionStatus::Idle && !connection.is_in_pipeline;
+        if may_take_snapshot && !is_idle {
+            tracker.step.read(Object::Snapshot);
+            let has_rows = running.result.replies.iter().any(|r| !r.rows.is_empty());
+            session.has_snapshot =
+                session.shows_snapshot && (has_rows || tracker.analysis.catalog.is_postgres());
+        }
+        if connection.backend.as_ref().is_none_or(|b| b.is_closed) {
+            tracker.add_close(at, connection.process);
+        } else if is_idle || session.may_end_transaction || running.result.error.is_some() {
+            tracker.end_transaction(at, is_idle);
+        }
+    }
+
+    /// Returns the footprint of the step that `chosen` has started, and the processes that have taken
+    /// part in it. Without a move, it is the start of the run.
+    pub(in crate::proxy) fn take_step(&mut self, chosen: Option<Move>) -> (Footprint, Vec<usize>) {
+        let busy = (0..self.connections.len()).filter(|at| self.connections[*at].is_busy());
+        let mut blocked = Vec::from_iter(busy.map(|at| (at, self.may_take_snapshot(at))));
+        let Some(tracker) = &mut self.tracker else {
+            return (Footprint::global(), Vec::new());
+        };
+        let (mut step, analysis) = (std::mem::take(&mut tracker.step), &tracker.analysis);
+        let mut processes = std::mem::take(&mut tracker.processes);
+        // What a timer does belongs to the previous step.
+        tracker.number += usize::from(chosen.is_some() || tracker.number == 0);
+        step.is_global |= tracker.is_lost || matches!(chosen, None | Some(Move::Local(_)));
+        // A blocked statement may have advanced to another lock, which no reply shows.
+        while let Some(index) = blocked.iter().position(|(at, _)| {
+            let session = tracker.sessions.get(at);
+            processes.contains(&self.connections[*at].process)
+                || session.is_none_or(|session| session.request.conflicts(&step))
+        }) {
+            let (at, may_take_snapshot) = blocked.remove(index);
+            step.merge(&tracker.sessions.entry(at).or_default().request);
+            step.write(Object::Waits);
+            processes.insert(self.connections[at].process);
+            if may_take_snapshot {
+                step.read(Object::Snapshot);
+            }
+            // A request with several statements may have committed before it blocked.
+            if let Some(session) = tracker.sessions.get(&at).filter(|s| s.may_end_transaction) {
+                tracker.committed.extend(session.written.iter().cloned());
+            }
+        }
+        let mut commit = Footprint::default();
+        for table in std::mem::take(&mut tracker.committed) {
+            let known = tracker.tables.remove(&table).flatten();
+            let known = known.filter(|_| !tracker.is_lost);
+            let read = |_| read_versions(&mut self.observer, &analysis.catalog, &table);
+            let current = known.as_ref().and_then(read);
+            for rows in changed_rows(known.as_ref().zip(current.as_ref())) {
+                commit.add(Object::Data(Arc::clone(&table)), true, rows);
+            }
+            tracker.tables.insert(table, current);
+        }
+        step.merge(&commit);
+        let is_observed = self.observations.iter().any(|seen| match seen {
+            Observation::Emitted(..) => true,
+            Observation::Ended(_) => analysis.watches_exits,
+            _ => false,
+        });
+        if is_observed || step.conflicts(&analysis.watched) {
+            step.write(Object::Properties);
+        }
+        if matches!(chosen, Some(Move::Lose(..) | Move::Crash(_))) {
+            step.write(Object::Faults);
+        }
+        (step, Vec::from_iter(processes))
+    }
+}
+
+/// Returns the old and the new version of each row that differs between two readings of a table.
+fn changed_rows(readings: Option<(&Versions, &Versions)>) -> Vec<Pattern> {
+    let Some((old, new)) = readings else {
+        return vec![Pattern::new()];
+    };
+    let removed = old.iter().filter(|(id, _)| !new.contains_key(*id));
+    let added = new.iter().filter(|(id, _)| !old.contains_key(*id));
+    let changed = Vec::from_iter(removed.chain(added).map(|(_, rows)| rows.clone()));
+    match changed.len() {
+        0..=MAX_CHANGED_ROWS => changed,
+        _ => vec![Pattern::new()],
+    }
+}

@@ -1,0 +1,162 @@
+//! Resets the database between the runs of a search by restoring the tables that a run has written.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rowlock_model::{Dialect, Row};
+
+use super::reduction::fold;
+use crate::client::Backend;
+use crate::harness::restore::{SavedTable, copy_mysql_rows, copy_mysql_rows_back};
+
+/// Returns a row if restoring would fire a trigger, undo an `ANALYZE`, or take longer than copying
+/// a template.
+const POSTGRES_OBSTACLES: &str = "
+SELECT FROM pg_trigger WHERE tgenabled IN ('A', 'R')
+UNION ALL SELECT FROM pg_rewrite WHERE ev_enabled IN ('A', 'R')
+UNION ALL SELECT FROM pg_event_trigger
+UNION ALL SELECT FROM pg_stats WHERE schemaname NOT IN ('pg_catalog', 'information_schema')
+UNION ALL SELECT FROM pg_class WHERE oid >= 16384 AND row_security_active(oid)
+UNION ALL SELECT FROM pg_class WHERE oid >= 16384 AND relkind = 'r'
+    HAVING sum(pg_relation_size(oid)) > 4000000";
+
+/// Lists each table's OID, name, `FROM` item and stored columns, with the tables that must be
+/// truncated together with it.
+const POSTGRES_TABLES: &str = "
+WITH RECURSIVE edge AS (
+    SELECT confrelid AS source, conrelid AS target FROM pg_constraint WHERE contype = 'f'
+    UNION SELECT inhparent, inhrelid FROM pg_inherits
+    UNION SELECT inhrelid, inhparent FROM pg_inherits
+), reach AS (
+    SELECT oid AS source, oid AS target FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p')
+    UNION SELECT reach.source, edge.target FROM reach JOIN edge ON edge.source = reach.target
+)
+SELECT oid::text, relname::text, oid::regclass::text,
+    (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
+        WHERE attrelid = c.oid AND relkind = 'r' AND attnum > 0 AND NOT attisdropped
+            AND attgenerated = ''),
+    (SELECT string_agg(target::text, ' ') FROM reach WHERE source = c.oid)
+FROM pg_class c WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't' ORDER BY oid";
+
+/// Generates the queries that return the statements that restore the sequences.
+const POSTGRES_SEQUENCES: &str = "
+SELECT format('SELECT format(''SELECT setval(%s, %%s, %%L);'', last_value, is_called) FROM %s',
+    seqrelid, seqrelid::regclass) FROM pg_sequence";
+
+#[derive(Debug)]
+struct PostgresTable {
+    oid: String,
+    /// Its folded name.
+    name: String,
+    item: String,
+    /// The statement that inserts its initial rows, if it has any.
+    insert: String,
+    /// The OIDs of the tables that are truncated with it, including its own.
+    dependents: Vec<String>,
+}
+
+#[derive(Debug)]
+enum Saved {
+    /// The tables, and the script that restores the sequences.
+    Postgres(Vec<PostgresTable>, String),
+    MySql(Vec<SavedTable>),
+}
+
+/// The initial rows, in temporary tables of a session that stays open.
+#[derive(Debug)]
+pub(super) struct SavedRows {
+    session: Backend,
+    saved: Saved,
+    /// The folded names of the tables that the last run may have written.
+    pub(super) written: Vec<Arc<str>>,
+}
+
+fn query(session: &mut Backend, sql: &str) -> Option<Vec<Row>> {
+    Some(session.query(sql, &[]).ok()?.rows.to_vec())
+}
+
+impl SavedRows {
+    /// Copies the current rows. Returns `None` if they could not be restored.
+    pub(super) fn save(mut session: Backend, dialect: Dialect) -> Option<SavedRows> {
+        let saved = match dialect {
+            Dialect::Postgres => save_postgres(&mut session)?,
+            _ => {
+                // The rows must come back as they are, even a zero key or an invalid date.
+                query(&mut session, "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'")?;
+                Saved::MySql(copy_mysql_rows(&mut |sql| query(&mut session, sql))?)
+            }
+        };
+        Some(SavedRows {
+            session,
+            saved,
+            written: Vec::new(),
+        })
+    }
+
+    /// Restores the rows and the sequences. Returns `None` if that failed.
+    pub(super) fn restore(&mut self) -> Option<()> {
+        let is_written = |name: &str| self.written.iter().any(|table| **table == *name);
+        let session = &mut self.session;
+        match &self.saved {
+            Saved::Postgres(tables, sequences) => {
+                query(session, &(postgres_script(tables, is_written) + sequences)).map(drop)
+            }
+            Saved::MySql(tables) => {
+                let is_written = |name: &str| is_written(&fold(name));
+                copy_mysql_rows_back(&mut |sql| query(session, sql), tables, is_written)
+            }
+        }
+    }
+}
+
+fn save_postgres(session: &mut Backend) -> Option<Saved> {
+    query(session, POSTGRES_OBSTACLES).filter(Vec::is_empty)?;
+    // This disables triggers and the checks of foreign keys.
+    query(session, "SET session_replication_role = replica")?;
+    let (mut tables, mut sequences) = (Vec::new(), String::new());
+    for row in query(session, POSTGRES_TABLES)? {
+        let (oid, item) = (row[0].to_string(), row[2].to_string());
+        let mut insert = String::new();
+        if !query(session, &format!("SELECT FROM ONLY {item} LIMIT 1"))?.is_empty() {
+            let (columns, copy) = (row[3].as_str()?, format!("pg_temp.rowlock_saved_{oid}"));
+            let sql = format!("CREATE TABLE {copy} AS SELECT {columns} FROM ONLY {item}");
+            query(session, &sql)?;
+            insert =
+                format!("INSERT INTO {item} ({columns}) OVERRIDING SYSTEM VALUE TABLE {copy};");
+        }
+        tables.push(PostgresTable {
+            oid,
+            name: fold(row[1].as_str()?),
+            item,
+            insert,
+            dependents: row[4].as_str()?.split(' ').map(str::to_owned).collect(),
+        });
+    }
+    for row in query(session, POSTGRES_SEQUENCES)? {
+        sequences += query(session, row[0].as_str()?)?.first()?[0].as_str()?;
+    }
+    Some(Saved::Postgres(tables, sequences))
+}
+
+/// Gives PostgreSQL's tables the pages and size estimates that restoring them would. All runs then
+/// get the same plans, and return unsorted rows in the same order, however they were reset.
+/// Returns whether the tables can be restored.
+pub(super) fn rewrite_tables(mut session: Backend) -> bool {
+    let is_done = matches!(save_postgres(&mut session), Some(Saved::Postgres(tables, _))
+        if query(&mut session, &postgres_script(&tables, |_| true)).is_some());
+    session.close(Duration::from_secs(10));
+    is_done
+}
+
+/// Returns the statements that restore some tables. After `DELETE`, the rows could get another order.
+fn postgres_script(tables: &[PostgresTable], is_written: impl Fn(&str) -> bool) -> String {
+    let written = tables.iter().filter(|table| is_written(&table.name));
+    let oids = Vec::from_iter(written.flat_map(|table| &table.dependents));
+    let chosen = Vec::from_iter(tables.iter().filter(|table| oids.contains(&&table.oid)));
+    if chosen.is_empty() {
+        return String::new();
+    }
+    let items = Vec::from_iter(chosen.iter().map(|table| &*table.item)).join(", ");
+    let inserts: String = chosen.iter().map(|table| &*table.insert).collect();
+    format!("TRUNCATE {items}; {inserts}")
+}

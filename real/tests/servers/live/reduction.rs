@@ -1,0 +1,308 @@
+//! Compares the outcomes that the search on a server reaches with and without its reduction.
+
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use libtest_mimic::Trial;
+use rowlock_model::Dialect;
+use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
+use rowlock_model::verdict::{Counts, Verdict};
+use rowlock_real::proxy::{Proxy, Search, SearchLimits};
+use rowlock_real::server::{Flavor, Installed};
+use rowlock_real::{Sandbox, Target};
+use rowlock_scenarios::{Case, Scenario, Source};
+
+use super::TestResult;
+use crate::needs::needs;
+
+const LIMITS: SearchLimits = SearchLimits {
+    states: 1_000_000,
+    depth: 100,
+    program_timeout: Duration::from_secs(20),
+};
+
+const TABLES: &str = "
+CREATE TABLE parent (id int PRIMARY KEY, n int CHECK (n < 3));
+CREATE TABLE child (id int PRIMARY KEY, parent_id int,
+    FOREIGN KEY (parent_id) REFERENCES parent (id) ON DELETE CASCADE);
+CREATE TABLE item (id int PRIMARY KEY, n int, tag varchar(9) UNIQUE);
+CREATE TABLE audit (id serial PRIMARY KEY, n int);
+CREATE VIEW family AS SELECT child.id, n FROM child JOIN parent ON parent.id = parent_id;
+INSERT INTO parent VALUES (1, 0), (2, 1);
+INSERT INTO child VALUES (1, 1);
+INSERT INTO item VALUES (1, 0, 'a'), (2, 1, 'b');
+";
+
+const POSTGRES_TRIGGER: &str = "
+CREATE FUNCTION log() RETURNS trigger LANGUAGE plpgsql
+    AS $$ BEGIN INSERT INTO audit (n) SELECT count(*) FROM child; RETURN NEW; END $$;
+CREATE TRIGGER log AFTER UPDATE ON item FOR EACH ROW EXECUTE FUNCTION log();
+";
+
+const POSTGRES_DEFERRED: &str =
+    "ALTER TABLE child ALTER CONSTRAINT child_parent_id_fkey DEFERRABLE INITIALLY DEFERRED;";
+
+const MYSQL_TRIGGER: &str = "
+CREATE TRIGGER log AFTER UPDATE ON item FOR EACH ROW INSERT INTO audit (n) SELECT count(*) FROM child;
+";
+
+/// Each `#` becomes 1 or 2.
+const STATEMENTS: [&str; 22] = [
+    "SELECT n FROM item WHERE id = #",
+    "SELECT id FROM item WHERE n = # ORDER BY id",
+    "SELECT id FROM item WHERE tag = 'c'",
+    "SELECT n FROM parent WHERE id = #",
+    "SELECT count(*) FROM child WHERE parent_id = #",
+    "SELECT * FROM family ORDER BY id",
+    "SELECT * FROM audit ORDER BY id",
+    "SELECT child.id FROM child JOIN parent p ON p.id = parent_id WHERE p.n = # ORDER BY 1",
+    "SELECT n FROM item WHERE id = # FOR UPDATE",
+    "SELECT id FROM parent ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED",
+    "UPDATE item SET n = n + 1 WHERE id = #",
+    "UPDATE item SET tag = 'c' WHERE id = #",
+    "UPDATE item SET n = (SELECT count(*) FROM parent) WHERE id = #",
+    "UPDATE parent SET n = n + # WHERE id = #",
+    "UPDATE child SET parent_id = #",
+    "INSERT INTO item VALUES (2 + #, #, 'c')",
+    "INSERT INTO child VALUES (1 + #, #)",
+    "INSERT INTO child VALUES (4, 3)",
+    "INSERT INTO parent VALUES (1 + #, 1)",
+    "INSERT INTO audit (n) VALUES (#)",
+    "DELETE FROM parent WHERE id = #",
+    "DELETE FROM item WHERE n = #",
+];
+
+const LEVELS: [&str; 4] = [
+    "read committed",
+    "repeatable read",
+    "serializable",
+    "read uncommitted",
+];
+
+pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
+    let mut trials = Vec::new();
+    for dialect in [Dialect::Postgres, Dialect::MySql, Dialect::MariaDb] {
+        let name = |test: &str| format!("live::{}::{test}", dialect.name());
+        let few = Trial::test(name("reduction_keeps_outcomes"), move || {
+            compare_random_pairs(dialect, 0..3, 2)
+        });
+        let skips = Trial::test(name("reduction_skips_independent_orders"), move || {
+            skips_independent_orders(dialect)
+        });
+        let many = Trial::test(name("deep_reduction"), move || {
+            let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
+            let first = number("ROWLOCK_SEED").unwrap_or(1_000);
+            let count = number("ROWLOCK_INPUTS").unwrap_or(200);
+            compare_random_pairs(dialect, first..first + count, 4)
+        });
+        trials.extend([few, skips].map(|trial| needs(trial, dialect, found)));
+        trials.push(many.with_ignored_flag(true));
+    }
+    let on_postgres: [(&str, fn() -> TestResult); 3] = [
+        ("keeps_special_outcomes", keeps_special_outcomes),
+        ("orders_transaction_times", orders_transaction_times),
+        ("reports_its_bound", reports_its_bound),
+    ];
+    for (name, test) in on_postgres {
+        let trial = Trial::test(format!("live::postgres::reduction_{name}"), test);
+        trials.push(needs(trial, Dialect::Postgres, found));
+    }
+    trials
+}
+
+fn open(dialect: Dialect) -> Proxy {
+    let target = match dialect {
+        Dialect::Postgres => Target::Postgres,
+        Dialect::MySql => Target::MySql(Flavor::MySql, None),
+        _ => Target::MySql(Flavor::MariaDb, None),
+    };
+    Proxy::open(&target, Sandbox::On).expect("a temporary server starts")
+}
+
+/// Returns a scenario in which each process sends its statements, whatever their results.
+fn scenario(dialect: Dialect, level: &str, setup: &str, processes: &[Vec<String>]) -> String {
+    let mut text = format!(
+        "title = \"pair\"\ndatabases = [\"{}\"]\nisolation = [\"{level}\"]\nsetup = '''{setup}'''\n\
+         [[at_end]]\nname = \"none\"\nsql = \"SELECT 1 FROM item WHERE id = 0\"\n",
+        dialect.name()
+    );
+    for (process, statements) in processes.iter().enumerate() {
+        text += &format!("[[process]]\nname = \"p{process}\"\n");
+        for (at, sql) in statements.iter().enumerate() {
+            let key = if sql.contains(';') { "batch" } else { "sql" };
+            text += &format!(
+                "[[process.step]]\nname = \"s{at}\"\n{key} = \"{sql}\"\non_error = \"continue\"\n"
+            );
+        }
+    }
+    text
+}
+
+/// Returns such a scenario for PostgreSQL at READ COMMITTED. `|` separates the steps of a process.
+fn pair(setup: &str, processes: [&str; 2]) -> String {
+    let processes = processes.map(|steps| Vec::from_iter(steps.split('|').map(str::to_owned)));
+    let setup = format!("{TABLES}{setup}");
+    scenario(Dialect::Postgres, LEVELS[0], &setup, &processes)
+}
+
+fn parse(text: &str) -> Result<Case, String> {
+    let scenario = Scenario::parse(Source::new("pair.toml", text.to_owned()));
+    let scenario = scenario.map_err(|error| format!("{error}\n{text}"))?;
+    let mut case = scenario.cases[0].clone();
+    case.guarantees.clear();
+    Ok(case)
+}
+
+fn outcomes(proxy: &mut Proxy, text: &str, reduces: bool) -> Result<Vec<String>, String> {
+    (proxy.outcomes(&parse(text)?, &LIMITS, reduces)).map_err(|error| format!("{error}\n{text}"))
+}
+
+/// Checks that both searches have the same outcomes. Returns their numbers of runs.
+fn compare(proxy: &mut Proxy, text: &str) -> Result<[usize; 2], String> {
+    let (reduced, all) = (outcomes(proxy, text, true)?, outcomes(proxy, text, false)?);
+    let runs = [reduced.len(), all.len()];
+    let (reduced, all) = (BTreeSet::from_iter(reduced), BTreeSet::from_iter(all));
+    if let Some(outcome) = all.difference(&reduced).next() {
+        return Err(format!("the reduction loses\n{outcome}\n{text}"));
+    }
+    match reduced.difference(&all).next() {
+        Some(outcome) => Err(format!("only the reduction has\n{outcome}\n{text}")),
+        None => Ok(runs),
+    }
+}
+
+/// Returns the verdict of a search that is stopped after `max_runs` runs, unless it has passed.
+fn verdict(text: &str, max_runs: u64) -> Result<Option<Verdict>, String> {
+    let runs = Cell::new(0);
+    let interrupt = || match runs.get() < max_runs {
+        true => ControlFlow::Continue(()),
+        false => ControlFlow::Break("stopped".to_owned()),
+    };
+    let mut on_run = |counts: &Counts| runs.set(counts.executions);
+    let search = open(Dialect::Postgres).explore(&parse(text)?, &LIMITS, &interrupt, &mut on_run);
+    Ok(match search.map_err(|error| error.to_string())? {
+        Search::NoViolation { .. } => None,
+        Search::Other(exploration) => Some(exploration.verdict),
+    })
+}
+
+fn random_pair(dialect: Dialect, seed: u64, max_statements: usize) -> String {
+    let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let mut below = |limit: usize| {
+        state = (state.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
+        (state >> 33) as usize % limit
+    };
+    let is_postgres = dialect == Dialect::Postgres;
+    let mut setup = TABLES.to_owned();
+    if below(2) == 0 {
+        setup += [MYSQL_TRIGGER, POSTGRES_TRIGGER][usize::from(is_postgres)];
+    }
+    if is_postgres && below(3) == 0 {
+        setup += POSTGRES_DEFERRED;
+    }
+    let mut process = || {
+        let is_transaction = below(3) > 0;
+        let count = 2 + below(max_statements - 1) - usize::from(is_transaction);
+        let mut statements = Vec::new();
+        for _ in 0..count {
+            let mut sql = STATEMENTS[below(STATEMENTS.len())].to_owned();
+            while sql.contains('#') {
+                sql = sql.replacen('#', ["1", "2"][below(2)], 1);
+            }
+            statements.push(sql);
+        }
+        if is_transaction {
+            statements.insert(0, "BEGIN".to_owned());
+            statements.push(["COMMIT", "ROLLBACK"][usize::from(below(5) == 0)].to_owned());
+        }
+        statements
+    };
+    let processes = [process(), process()];
+    let level = LEVELS[seed as usize % (LEVELS.len() - usize::from(is_postgres))];
+    scenario(dialect, level, &setup, &processes)
+}
+
+fn compare_random_pairs(
+    dialect: Dialect,
+    seeds: std::ops::Range<u64>,
+    max_statements: usize,
+) -> TestResult {
+    let (mut proxy, mut runs) = (open(dialect), [0, 0]);
+    for seed in seeds {
+        let text = random_pair(dialect, seed, max_statements);
+        let new = compare(&mut proxy, &text).map_err(|error| format!("seed {seed}: {error}"))?;
+        runs = [runs[0] + new[0], runs[1] + new[1]];
+    }
+    println!("{} runs with the reduction, {} without", runs[0], runs[1]);
+    assert!(runs[0] < runs[1]);
+    Ok(())
+}
+
+fn skips_independent_orders(dialect: Dialect) -> TestResult {
+    let process = |id: u32| {
+        let mut statements = vec!["SELECT n FROM parent".to_owned(); 10];
+        statements.push(format!("SELECT n FROM item WHERE id = {id}"));
+        statements.push(format!("UPDATE item SET n = 5 WHERE id = {id}"));
+        statements
+    };
+    let text = scenario(dialect, LEVELS[0], TABLES, &[process(1), process(2)]);
+    // The updates have two orders. Without rows, the second read can also precede the first update.
+    let expected = if dialect == Dialect::Postgres { 2 } else { 4 };
+    assert_eq!(outcomes(&mut open(dialect), &text, true)?.len(), expected);
+    Ok(())
+}
+
+/// Covers what the random pairs lack: faults, batches, advisory locks, savepoints and DDL.
+fn keeps_special_outcomes() -> TestResult {
+    let (read, write) = ("SELECT n FROM item WHERE id = 1", "UPDATE item SET n = 5");
+    let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
+    let mut texts = Vec::new();
+    for fault in ["crashes", "losses"] {
+        let text = pair("", [&format!("BEGIN; {write}|COMMIT"), read]);
+        texts.push(format!("bounds = {{ {fault} = 1 }}\n{text}"));
+    }
+    let snapshots = format!("{begin}|SELECT 1|COMMIT; {begin}; SELECT 1|{read}|COMMIT");
+    let savepoint = format!("BEGIN|SAVEPOINT s|{write}|ROLLBACK TO s|COMMIT");
+    for processes in [
+        [&*snapshots, write],
+        [&savepoint, "SELECT n FROM item FOR UPDATE SKIP LOCKED"],
+        [
+            "BEGIN|SELECT pg_advisory_xact_lock(1)|COMMIT",
+            "SELECT pg_try_advisory_xact_lock(1)",
+        ],
+        ["ALTER TABLE item DROP COLUMN n", read],
+    ] {
+        texts.push(pair("", processes));
+    }
+    let mut proxy = open(Dialect::Postgres);
+    for text in texts {
+        compare(&mut proxy, &text)?;
+    }
+    Ok(())
+}
+
+/// `BEGIN` fixes `now()`, although it touches no table.
+fn orders_transaction_times() -> TestResult {
+    let process = |id| format!("BEGIN|INSERT INTO stamp VALUES ({id}, now())|COMMIT");
+    let setup = "CREATE TABLE stamp (id int, at timestamptz);";
+    let text = pair(setup, [&process(1), &process(2)])
+        + "[[at_end]]\nname = \"in order\"\nsql = \"SELECT 1 FROM stamp a, stamp b \
+           WHERE a.id < b.id AND a.at > b.at\"\n";
+    assert!(matches!(verdict(&text, 99)?, Some(Verdict::Violated(_))));
+    Ok(())
+}
+
+fn reports_its_bound() -> TestResult {
+    // Of the 70 orders, 8 have at most one preemption, and 26 at most two.
+    let process = ["UPDATE item SET n = n + 1"; 4].join("|");
+    let Some(Verdict::Incomplete(reason)) = verdict(&pair("", [&process, &process]), 12)? else {
+        return Err("the search was not stopped".into());
+    };
+    let expected = IncompleteReason::Stopped("stopped".to_owned())
+        .at(SearchStage::AfterRuns(12))
+        .at(SearchStage::AfterPreemptions(1));
+    assert_eq!(reason, expected);
+    Ok(())
+}
