@@ -22,6 +22,8 @@ pub struct ConfirmationReport {
     pub server: String,
     /// Whether external programs were run, as opposed to the statements of the schedule.
     pub has_programs: bool,
+    /// Whether the result of every step was compared with the simulator's.
+    pub compares_steps: bool,
     /// The result.
     pub confirmation: Confirmation,
     /// The statements whose results were left out of the comparison, because they use no table,
@@ -104,7 +106,7 @@ impl ConfirmationReport {
     pub(crate) fn text(&self) -> String {
         let message = self.message();
         match self.confirmation {
-            Confirmation::Confirmed(Evidence::Property) if !self.has_programs => {
+            Confirmation::Confirmed(Evidence::Property) if self.compares_steps => {
                 format!("{message}: the real database returned the same result at every step")
             }
             _ => message,

@@ -101,6 +101,7 @@ fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationRepor
         return Ok(ConfirmationReport {
             server: case.version.to_string(),
             has_programs: case.has_programs(),
+            compares_steps: false,
             confirmation: Confirmation::Inconclusive(reason.to_owned()),
             ignored: Vec::new(),
             case: selected.named,

@@ -212,6 +212,11 @@ fn add_help(diagnostic: &mut Diagnostic, is_unsupported: bool, obstacle: &Failur
         // Most such errors are mistakes in the SQL, which installing a server would not mend.
         Failure::Environment(_) if !is_unsupported => return,
         Failure::Environment(cause) => format!("a real server would take over, but {cause}"),
+        // Both errors would end with the output of a program, and the server's is the one to trust.
+        cause if !is_unsupported && diagnostic.span.is_none() => {
+            diagnostic.title = cause.to_string();
+            return;
+        }
         cause => format!("a real server cannot run it either: {cause}"),
     };
     // The help for unsupported SQL is to try a server.

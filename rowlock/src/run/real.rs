@@ -275,6 +275,7 @@ impl Servers {
             case: selected.named.clone(),
             server,
             has_programs: case.has_programs(),
+            compares_steps: selected.has_schedules(),
             confirmation: run.confirmation,
             ignored: run.ignored,
         };
