@@ -143,7 +143,7 @@ pub fn case(result: &CaseResult) -> String {
         plans: violation.map_or(Vec::new(), |v| PlanObject::list(&v.schedule.plans)),
         plan_coverage: exploration.and_then(|e| CoverageKeys::new(&e.plans, &result.warning_files)),
         bounds: exploration.map(|e| &e.bounds),
-        scope: exploration.map(|e| e.scope.to_string()),
+        scope: result.scope(),
         program_runs: (exploration.map(|e| e.counts.program_runs)).filter(|runs| *runs > 0),
         output: (violation.iter().flat_map(|v| &v.output))
             .map(|(process, text)| (process.as_str(), text.as_str()))
@@ -490,6 +490,7 @@ mod tests {
             as_expected: false,
             exploration: verdict.map(|verdict| Exploration::new(verdict, scope)),
             reason: Some("MERGE".into()),
+            cross_check: None,
             notes: Vec::new(),
             schedule_file: None,
             warning_files: Vec::new(),

@@ -82,6 +82,8 @@ pub struct CaseResult {
     pub exploration: Option<Exploration>,
     /// A one-line explanation of why there is no exploration.
     pub reason: Option<String>,
+    /// The comparison with a real server, if the case holds and the options ask for one.
+    pub cross_check: Option<CrossCheck>,
     /// Additional remarks on the verdict, one sentence each.
     pub notes: Vec<String>,
     /// The file that the counterexample was written to, if any.
@@ -90,6 +92,47 @@ pub struct CaseResult {
     pub warning_files: Vec<String>,
     /// The wall-clock time taken. Not included in JSON output.
     pub elapsed: Duration,
+}
+
+impl CaseResult {
+    /// Returns the scope of the exploration on one line, followed by the result of the cross-check.
+    pub fn scope(&self) -> Option<String> {
+        let scope = &self.exploration.as_ref()?.scope;
+        Some(match &self.cross_check {
+            Some(cross_check) => format!("{scope}; {cross_check}"),
+            None => scope.to_string(),
+        })
+    }
+}
+
+/// The result of comparing the simulator with a real server, for a case that holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CrossCheck {
+    /// The serial runs had the same results on both.
+    Agrees {
+        /// The server's name and version.
+        server: String,
+        /// Why a run could not be compared to its end, if one could not.
+        gap: Option<String>,
+    },
+    /// Nothing was compared, for this reason.
+    Skipped(String),
+}
+
+/// Displays the clause of a scope.
+impl std::fmt::Display for CrossCheck {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            CrossCheck::Agrees { server, gap: None } => write!(f, "cross-checked on {server}"),
+            CrossCheck::Agrees {
+                server,
+                gap: Some(gap),
+            } => {
+                write!(f, "partly cross-checked on {server} ({gap})")
+            }
+            CrossCheck::Skipped(reason) => write!(f, "not cross-checked ({reason})"),
+        }
+    }
 }
 
 /// The widths of the columns that identify a case, used to align the lines of one run.

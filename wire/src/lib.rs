@@ -10,6 +10,7 @@ mod mysql;
 #[cfg(feature = "postgres")]
 mod postgres;
 mod protocol;
+pub mod replay;
 pub mod serve;
 
 #[cfg(feature = "postgres")]

@@ -66,7 +66,7 @@ const CLUSTER: &str = "CREATE TABLE spare (n int PRIMARY KEY); CLUSTER spare USI
 
 /// Checks scenarios with one command, so that they share a server. Returns the JSON objects after the
 /// header, and the standard error.
-fn check(
+pub(crate) fn check(
     scenarios: &[String],
     options: &[&str],
     code: i32,

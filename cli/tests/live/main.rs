@@ -9,6 +9,7 @@
 )]
 
 mod commands;
+mod cross_check;
 mod differential;
 mod fallback;
 mod language;
@@ -42,6 +43,7 @@ fn main() {
     trials.extend(unforced::trials(&installed));
     trials.extend(language::trials(&installed));
     trials.extend(sandbox::trials(&installed));
+    trials.extend(cross_check::trials(&installed));
     trials.extend(proxy::trials(&installed));
     trials.extend(fallback::trials(&installed));
     trials.extend(mysql_proxy::trials(&installed));

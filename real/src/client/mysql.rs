@@ -37,6 +37,25 @@ pub(crate) fn command(code: u8, argument: &(impl AsRef<[u8]> + ?Sized)) -> Vec<u
     outbox.take()
 }
 
+/// Builds a `HandshakeResponse41` with the options of `login`, for a server that asks for no password.
+pub(crate) fn simulated_login(login: &Login) -> Vec<u8> {
+    use mysql_common::constants::CapabilityFlags as Flags;
+    let omitted = Flags::CLIENT_PLUGIN_AUTH | Flags::CLIENT_CONNECT_ATTRS;
+    let capabilities = login.capabilities.difference(omitted) | Flags::CLIENT_CONNECT_WITH_DB;
+    // The maximum packet size, the collation, a filler, the user and an empty password follow.
+    let fields: [&[u8]; 7] = [
+        &capabilities.bits().to_le_bytes(),
+        &[0, 0, 0, 1, login.collation],
+        &[0; 23],
+        b"root\0",
+        &[0],
+        login.database.as_bytes(),
+        &[0],
+    ];
+    let body = fields.concat();
+    [&(body.len() as u32 | 1 << 24).to_le_bytes()[..], &body].concat()
+}
+
 /// Builds the packet that executes a prepared statement. Decimals and temporal values are sent as
 /// text, as the production library sends them.
 pub(crate) fn execute(id: u32, args: &[Value]) -> Result<Vec<u8>, DbError> {

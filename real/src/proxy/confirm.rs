@@ -106,14 +106,20 @@ pub(super) struct Counterexample<'a> {
     pub(super) seed: u64,
 }
 
+/// Returns the seed that each process starts with in a check with the seed `seed`.
+pub(super) fn initial_seeds(case: &Case, seed: u64) -> Vec<u64> {
+    let groups = case.processes.chunk_by(|a, b| a.group == b.group);
+    let mut seeds = Vec::new();
+    for (position, group) in groups.enumerate() {
+        seeds.extend((1..=group.len() as u64).map(|n| seed::nth(seed, position, n)));
+    }
+    seeds
+}
+
 impl Counterexample<'_> {
     /// Returns the seed that each process had on the simulator.
     pub(super) fn seeds(&self) -> Vec<u64> {
-        let groups = self.case.processes.chunk_by(|a, b| a.group == b.group);
-        let mut seeds = Vec::new();
-        for (position, group) in groups.enumerate() {
-            seeds.extend((1..=group.len() as u64).map(|n| seed::nth(self.seed, position, n)));
-        }
+        let mut seeds = initial_seeds(self.case, self.seed);
         for event in &self.violation.schedule.events {
             if let (Choice::Step(id, _), Some(chosen)) = (event.choice, chosen_seed(event)) {
                 seeds[usize::from(id.0)] = chosen;

@@ -24,6 +24,8 @@ use crate::postgres::types::TypeNames;
 #[derive(Debug)]
 pub(super) struct Running {
     pub(super) request: Request,
+    /// When it was sent, in microseconds since 1970-01-01 UTC.
+    pub(super) start_micros: i64,
     pub(super) result: BatchResult,
     rows: Vec<Row>,
     pub(super) is_complete: bool,
@@ -279,6 +281,7 @@ impl Connection {
 
     /// Sends a request to the server.
     pub(super) fn start(&mut self, mut request: Request, event: Option<usize>) {
+        let start_micros = super::outcome::now_micros();
         if let Some(statement) = &request.statement {
             self.scan_statement(statement);
             self.is_in_pipeline |= !request.has_local_statement();
@@ -297,6 +300,7 @@ impl Connection {
         self.running = Some(Running {
             is_complete: !awaits_ready && request.replies.is_empty(),
             request,
+            start_micros,
             result: BatchResult::default(),
             rows: Vec::new(),
             has_matched: false,

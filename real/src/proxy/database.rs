@@ -13,6 +13,7 @@ use tokio::runtime::Runtime;
 use super::dump::global_variables;
 use super::execution::Execution;
 use super::restore::rewrite_tables;
+use super::transcript::Recording;
 use super::{Halt, Interrupt, ProxyError};
 use crate::client::Backend;
 use crate::harness::mysql::MySqlHarness;
@@ -39,6 +40,8 @@ pub(super) struct Database {
     admin: Option<Backend>,
     harness: Harness,
     pub(super) runtime: Runtime,
+    /// The requests of the setup command or of a run, if they are being recorded.
+    pub(super) recording: RefCell<Option<Recording>>,
     has_template: bool,
     /// Whether the next [`forget_setup`](Self::forget_setup) has no effect.
     pub(super) keeps_setup: bool,
@@ -85,6 +88,7 @@ impl Database {
             admin,
             harness,
             runtime,
+            recording: RefCell::default(),
             has_template: false,
             keeps_setup: false,
             initial_variables: OnceCell::new(),

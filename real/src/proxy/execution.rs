@@ -88,6 +88,10 @@ pub(super) struct Policy {
     pub(super) reuses_histories: bool,
     /// Whether the timers of programs expire only on demand.
     pub(super) controls_timers: bool,
+    /// Whether a serial run omits the sleeps of scripts, and gives up early on a process that waits.
+    pub(super) skips_waits: bool,
+    /// Whether PostgreSQL prefers nested loops and sorts, whose rows come in a predictable order.
+    pub(super) avoids_hashing: bool,
     /// The programs that start only when they are told to.
     pub(super) late_starts: Vec<usize>,
     /// The seed of each process. Without one, a program has real randomness and real timers.
@@ -298,6 +302,7 @@ impl<'a> Execution<'a> {
 
     pub(super) fn close_backend(&mut self, at: usize) -> Result<(), Halt> {
         self.connections[at].awaits_close = false;
+        self.transcribe_close(at);
         if let Some(mut backend) = self.connections[at].backend.take() {
             if let Some(log) = &mut self.commits {
                 log.close(self.connections[at].process, at);
@@ -518,6 +523,7 @@ impl<'a> Execution<'a> {
             self.record_completion(*at, running);
             self.track_completion(*at, running);
         }
+        self.transcribe(&completed);
         self.log_requests(&completed);
         let mut has_delivered = !completed.is_empty();
         if has_delivered {

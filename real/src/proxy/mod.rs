@@ -27,6 +27,7 @@ mod runner;
 mod search;
 mod serializable;
 mod tables;
+mod transcript;
 
 use std::ops::ControlFlow;
 use std::time::Duration;
@@ -43,6 +44,8 @@ use crate::target::Target;
 pub use confirm::ConfirmationRun;
 use confirm::Counterexample;
 use database::Database;
+pub use rowlock_oracle::Table;
+pub use transcript::{Entry, Exchange, RecordingOptions, TimedEntry, Transcript};
 
 /// An error that prevented a run. It says nothing about the programs' correctness.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -232,6 +235,26 @@ impl Proxy {
             seed,
         };
         confirm::confirm(&mut self.database, counterexample, interrupt)
+    }
+
+    /// Runs the processes of `case` one after another, in up to six orders or else with each of them
+    /// first, and records their requests.
+    ///
+    /// # Errors
+    /// See [`ProxyError`]. A limit or an interrupt is reported as unsupported.
+    pub fn record_serial_runs(
+        &mut self,
+        case: &Case,
+        options: RecordingOptions,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Vec<Transcript>, ProxyError> {
+        let runs = transcript::record(&mut self.database, case, options, interrupt);
+        self.database.recording.take();
+        runs.map_err(|halt| match halt {
+            Halt::Error(error) => error,
+            Halt::Limit(reason) => ProxyError::Unsupported(reason),
+            Halt::Restart => unreachable!("a serial run reuses no reactions"),
+        })
     }
 
     /// Runs the processes of `case` in every order of their statements, until one order violates a

@@ -22,6 +22,15 @@ const MAX_ORDERS: usize = 120;
 /// Up to this number of turns, the orders that only exchange identical processes are run too.
 const MAX_EXCHANGED_TURNS: usize = 3;
 
+/// The maximum number of orders of which all are recorded for a cross-check.
+const MAX_DISTINCT_ORDERS: usize = 6;
+
+/// The number of steps after which a script counts as endless in a run that skips waits.
+const MAX_SCRIPT_STEPS: u32 = 200;
+
+/// How long a process without real timers may be idle in a run that skips waits.
+const BRIEF_IDLE_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// The number of sleeps after which a process counts as waiting for a later one.
 const MAX_SLEEPS: u32 = 200;
 
@@ -52,15 +61,15 @@ pub(super) struct Start {
     micros: i64,
 }
 
-fn now_micros() -> i64 {
+pub(super) fn now_micros() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.unwrap_or_default().as_micros() as i64
 }
 
 /// A process, or one request to it if it is an HTTP server.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Turn {
-    process: usize,
+pub(super) struct Turn {
+    pub(super) process: usize,
     request: Option<Arc<str>>,
 }
 
@@ -139,8 +148,19 @@ impl Execution<'_> {
             let is_own = |(owner, work): &(usize, Move)| {
                 *owner == process && !matches!(work, Move::Receive(..))
             };
+            let (skips, member) = (self.policy.skips_waits, &self.members[process]);
+            if skips && !member.is_program() && member.requests > MAX_SCRIPT_STEPS {
+                return Ok(false);
+            }
+            let patience = match skips && !member.has_real_timers() {
+                true => BRIEF_IDLE_TIMEOUT,
+                false => idle_timeout,
+            };
             if let Some((_, work)) = self.work().into_iter().find(is_own) {
-                self.perform(work)?;
+                match work {
+                    Move::Local(_) if skips => self.run_local_step(process, false)?,
+                    _ => self.perform(work)?,
+                }
                 continue;
             }
             let is_busy = (self.connections_of(process)).any(|at| self.connections[at].is_busy());
@@ -150,15 +170,26 @@ impl Execution<'_> {
             sleeps += 1;
             let may_wake = self.policy.controls_timers && !is_busy;
             if sleeps > MAX_SLEEPS
-                || !((may_wake && self.wake(process)?) || self.await_activity(idle_timeout)?)
+                || !((may_wake && self.wake(process)?) || self.await_activity(patience)?)
             {
                 return Ok(false);
             }
         }
     }
 
+    /// Starts the processes, and waits until the HTTP servers among them listen.
+    pub(super) fn start_serial_run(&mut self, case: &Case) -> Result<(), Halt> {
+        self.start_processes(case)?;
+        for (process, spec) in case.processes.iter().enumerate() {
+            if !spec.http_requests().is_empty() {
+                self.run_alone(process, |run| run.members[process].server.is_listening())?;
+            }
+        }
+        Ok(())
+    }
+
     /// Runs a turn to its end. Returns false if it waits for another process.
-    fn take_turn(&mut self, Turn { process, request }: &Turn) -> Result<bool, Halt> {
+    pub(super) fn take_turn(&mut self, Turn { process, request }: &Turn) -> Result<bool, Halt> {
         let process = *process;
         let Some(title) = request else {
             return self.run_alone(process, |_| false);
@@ -186,8 +217,7 @@ impl Execution<'_> {
     }
 }
 
-/// Returns the serial orders of a case.
-fn orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
+fn turns(case: &Case) -> Vec<Turn> {
     let mut turns = Vec::new();
     for (process, spec) in case.processes.iter().enumerate() {
         let titles = spec.http_requests().iter().map(|r| Arc::clone(&r.title));
@@ -196,6 +226,28 @@ fn orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
             .chain(spec.http_requests().is_empty().then_some(None));
         turns.extend(requests.map(|request| Turn { process, request }));
     }
+    turns
+}
+
+/// Returns the serial orders that differ in more than the exchange of identical processes. If there
+/// are many, each kind of turn comes first in one of them.
+pub(super) fn distinct_orders(case: &Case) -> Vec<Vec<Turn>> {
+    let class = |turn: &Turn| (&case.processes[turn.process].group, turn.request.clone());
+    let (mut all, mut seen) = (orders(case).unwrap_or_default(), BTreeSet::new());
+    all.retain(|order| seen.insert(Vec::from_iter(order.iter().map(class))));
+    if (1..=MAX_DISTINCT_ORDERS).contains(&all.len()) {
+        return all;
+    }
+    let (turns, mut seen) = (turns(case), BTreeSet::new());
+    let firsts = (0..turns.len()).filter(|at| seen.insert(class(&turns[*at])));
+    firsts
+        .map(|at| [&turns[at..], &turns[..at]].concat())
+        .collect()
+}
+
+/// Returns the serial orders of a case.
+fn orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
+    let turns = turns(case);
     let exchanges = turns.len() <= MAX_EXCHANGED_TURNS;
     let class = |turn: &Turn| {
         let group = &case.processes[turn.process].group;
@@ -281,11 +333,8 @@ impl SerialRuns<'_> {
             run.skip_keys()?;
         }
         let start = run.record_outcome()?;
-        run.start_processes(case)?;
+        run.start_serial_run(case)?;
         let is_server = |process: usize| !case.processes[process].http_requests().is_empty();
-        for process in (0..case.processes.len()).filter(|process| is_server(*process)) {
-            run.run_alone(process, |run| run.members[process].server.is_listening())?;
-        }
         let name = |turn: &Turn| {
             let group = &case.processes[turn.process].group;
             Arc::clone(turn.request.as_ref().unwrap_or(group))

@@ -508,6 +508,9 @@ impl Execution<'_> {
         {
             options += &format!(" -c deadlock_timeout={}ms", timeout.as_millis());
         }
+        if self.policy.avoids_hashing {
+            options += " -c enable_hashjoin=off -c enable_mergejoin=off -c enable_hashagg=off";
+        }
         let mut backend = Backend::open(
             self.database.postgres().target(),
             version,

@@ -20,7 +20,7 @@ const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
 
-const FIRST_USER_OID: u32 = 16_384;
+pub(super) const FIRST_USER_OID: u32 = 16_384;
 
 /// The server's limits on the length of a startup message and of any other message, in bytes.
 const MAX_STARTUP_LENGTH: usize = 10_004;

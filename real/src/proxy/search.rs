@@ -358,6 +358,8 @@ impl<'a> Explorer<'a> {
             },
             patience: limits.program_timeout,
             idle_timeout: Some(limits.program_timeout),
+            skips_waits: false,
+            avoids_hashing: false,
             // Every waiter checks at once, so the victim is the statement that closes the cycle.
             deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
             awaits_deadlocks: true,

@@ -38,10 +38,15 @@ const VERSIONED_ROOTS: &[&str] = &[
     "/usr",
 ];
 
+/// The values of `LC_CTYPE` to try. The simulator sorts by code point and folds case by Unicode rules,
+/// and the names of such locales depend on the operating system.
+const CHARACTER_TYPES: [&str; 3] = ["C.UTF-8", "en_US.UTF-8", "C"];
+
 /// The settings of every temporary server.
 const SETTINGS: &[&str] = &[
     "listen_addresses=",
-    "jit=off",
+    // Nothing is compiled, but `jit` keeps its default value, which some drivers read.
+    "jit_above_cost=-1",
     "max_connections=100",
     "max_prepared_transactions=10",
     "shared_buffers=32MB",
@@ -119,7 +124,10 @@ impl PostgresServer {
             .map_err(ServerError::system("change the owner of a directory"))?;
         let data = directory.path().join("data");
         let superuser = superuser(sandbox);
-        let name = template_name("postgres", &(binaries, version(binaries), superuser));
+        let name = template_name(
+            "postgres",
+            &(binaries, version(binaries), superuser, CHARACTER_TYPES),
+        );
         from_template(&name, &data, &user, || {
             initdb(binaries, directory.path(), superuser, &user)
         })?;
@@ -274,11 +282,22 @@ fn initdb(
     superuser: &str,
     user: &User,
 ) -> Result<(), ServerError> {
-    let mut initdb = Command::new(binaries.join("initdb"));
-    initdb
-        .args(["-D", "data", "-A", "trust", "-U", superuser])
-        .args(["-N", "-E", "UTF8", "--locale=C"]);
-    run_tool(&initdb, user, directory)
+    let run = |character_type: &str| {
+        let mut initdb = Command::new(binaries.join("initdb"));
+        initdb
+            .args(["-D", "data", "-A", "trust", "-U", superuser])
+            .args([
+                "-N",
+                "-E",
+                "UTF8",
+                "--locale=C",
+                "--lc-ctype",
+                character_type,
+            ]);
+        run_tool(&initdb, user, directory)
+    };
+    let [first, others @ ..] = CHARACTER_TYPES;
+    (others.iter()).fold(run(first), |result, other| result.or_else(|_| run(other)))
 }
 
 /// Extracts a version such as `15.18` from `postgres (PostgreSQL) 15.18 (Debian ...)`.

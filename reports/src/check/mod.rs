@@ -209,7 +209,7 @@ impl CaseReport {
             Verdict::Incomplete(_) => scope.random_runs.is_some(),
             _ => false,
         };
-        found_nothing.then(|| scope.to_string())
+        self.result()?.scope().filter(|_| found_nothing)
     }
 
     fn notes(&self) -> &[String] {

@@ -16,6 +16,7 @@ use super::{CaseReport, FileReport, Finding, RunReport};
 use crate::layout::{pluralize, width, with_separators};
 use crate::status::{INDENT, Status, StatusLine};
 use crate::style::paint;
+use crate::terminal::CrossCheck;
 use crate::terminal::RenderOptions;
 
 /// Renders the line of a file, with its path padded to `path_width` and without a final newline.
@@ -85,7 +86,16 @@ impl Group {
     fn of(report: &CaseReport) -> Group {
         match (report.status(), &report.finding, report.exploration()) {
             (Status::Pass, _, Some(exploration)) => {
-                let scope = compact_scope(&exploration.scope, report.case.database);
+                let mut scope = compact_scope(&exploration.scope, report.case.database);
+                scope += match report
+                    .result()
+                    .and_then(|result| result.cross_check.as_ref())
+                {
+                    Some(CrossCheck::Agrees { gap: None, .. }) => ", cross-checked",
+                    Some(CrossCheck::Agrees { .. }) => ", partly cross-checked",
+                    Some(CrossCheck::Skipped(_)) => ", not cross-checked",
+                    None => "",
+                };
                 match exploration.verdict {
                     Verdict::Holds => Group::Holds(scope),
                     _ => Group::NoViolation(scope),

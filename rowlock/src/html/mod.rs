@@ -125,7 +125,7 @@ impl HtmlReport {
                     let exploration = result.exploration.as_ref();
                     entry.verdict.clone_from(&result.found);
                     entry.expected = Some(result.expected.clone());
-                    entry.scope = exploration.map(|e| e.scope.to_string());
+                    entry.scope = result.scope();
                     entry.counts = exploration.map(|e| e.counts.clone());
                     (entry.notes).extend(result.reason.iter().chain(&result.notes).cloned());
                     entry.runs = runs::counterexamples(scenario, case, result);

@@ -8,7 +8,7 @@ use rowlock_engine::interrupt;
 use rowlock_reports::check::{CaseReport, Finding, Problem, ProblemKind};
 use rowlock_reports::replay::ReplayReport;
 use rowlock_reports::status::Status;
-use rowlock_reports::terminal::highlighted_events;
+use rowlock_reports::terminal::{CrossCheck, highlighted_events};
 use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay, replay_with_any_plans};
 use rowlock_scenarios::scenario::{Expectation, StepAction, Test};
 use rowlock_scenarios::source::Text;
@@ -94,8 +94,10 @@ impl<'a> Checker<'a> {
     ) -> Result<(), Failure> {
         let limits = &self.config.explore.limits;
         let elapsed = search.as_ref().map_or(Duration::ZERO, |search| search.1);
-        if let Some((outcome, _)) = search {
-            self.add_outcome(selected, outcome, elapsed, report);
+        if let Some((outcome, _)) = search
+            && !self.add_cross_checked(selected, outcome, elapsed, report)?
+        {
+            return self.add_all_pinned(selected, elapsed, report);
         }
         if let Some(violation) = report.violation().filter(|_| self.config.confirm) {
             // The time limit is for the search, not for starting a server and waiting for it.
@@ -149,6 +151,7 @@ impl<'a> Checker<'a> {
         &self,
         selected: &SelectedCase<'_>,
         outcome: CaseOutcome,
+        cross_check: Option<CrossCheck>,
         elapsed: Duration,
         report: &mut CaseReport,
     ) {
@@ -160,6 +163,7 @@ impl<'a> Checker<'a> {
             as_expected: *expect == Expectation::Unsupported,
             exploration: None,
             reason: None,
+            cross_check,
             notes: Vec::new(),
             schedule_file: None,
             warning_files: Vec::new(),

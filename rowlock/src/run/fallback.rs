@@ -45,7 +45,7 @@ impl Checker<'_> {
         let mut obstacle = self.temporary_proxy(selected.case).err();
         let is_required = self.config.real_server == RealServer::Always;
         if let Some(missing) = obstacle.take_if(|_| is_required) {
-            self.add_outcome(selected, attempt.outcome, elapsed, report);
+            self.add_outcome(selected, attempt.outcome, None, elapsed, report);
             return Err(missing);
         }
         if obstacle.is_none() && attempt.rejected == Rejected::Setup {

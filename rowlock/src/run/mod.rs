@@ -35,6 +35,8 @@
 #[cfg(feature = "live")]
 mod check;
 mod coverage;
+#[cfg(feature = "live")]
+mod cross_check;
 mod failure;
 #[cfg(feature = "live")]
 mod fallback;

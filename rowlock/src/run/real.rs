@@ -101,7 +101,7 @@ pub(super) fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<Str
 
 /// Returns how long a program may sleep.
 #[cfg_attr(not(feature = "_programs"), expect(unused_variables))]
-fn program_timeout(options: &super::ExploreOptions) -> Duration {
+pub(super) fn program_timeout(options: &super::ExploreOptions) -> Duration {
     #[cfg(feature = "_programs")]
     return options.programs.timeout;
     #[cfg(not(feature = "_programs"))]
@@ -137,7 +137,7 @@ impl Checker<'_> {
             Err(ProxyError::Invalid(message)) => CaseOutcome::Invalid(diagnostic(message)),
             Err(ProxyError::Unsupported(message)) => CaseOutcome::Unsupported(diagnostic(message)),
         };
-        self.add_outcome(selected, outcome, start.elapsed(), report);
+        self.add_outcome(selected, outcome, None, start.elapsed(), report);
         Ok(())
     }
 
@@ -232,7 +232,7 @@ impl Checker<'_> {
             None => format!("the steps ran on {server}"),
         }));
         let outcome = CaseOutcome::Done(exploration, notes);
-        self.add_outcome(selected, outcome, start.elapsed(), report);
+        self.add_outcome(selected, outcome, None, start.elapsed(), report);
         Ok(())
     }
 

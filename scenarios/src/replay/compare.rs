@@ -1,10 +1,16 @@
 //! Compares expected and actual outcomes, and describes their differences.
 
+use std::collections::VecDeque;
+
 use rowlock_model::server_id::ServerIdKind;
-use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, Value};
+use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, Row, Value};
 
 use super::server_ids::IdMap;
 use crate::harness::UNKNOWN_BLOCKER;
+
+/// The relative difference up to which two computed floating-point numbers match. A sum depends on
+/// the order of its terms, and MySQL prints a `FLOAT` with six digits.
+const FLOAT_TOLERANCE: f64 = 1e-5;
 
 /// Compares the run of external programs on a real server with their run on the simulator.
 ///
@@ -21,6 +27,29 @@ impl Comparison {
         let setup = Value::text(setup);
         ids.unify(&setup, &setup);
         Comparison(ids)
+    }
+
+    /// Starts a comparison of two servers that have received the same requests. The caller leaves out
+    /// the values that a server generates, so timestamps and UUIDs match only themselves.
+    pub fn for_same_requests() -> Comparison {
+        Comparison(IdMap::for_same_requests())
+    }
+
+    /// Matches two lists of rows in any order. Returns the position in `actual` of each expected
+    /// row. Equal rows keep their order.
+    pub fn pair_rows(&mut self, expected: &[Row], actual: &[Row]) -> Option<Vec<usize>> {
+        // After sorting, the first candidate nearly always matches.
+        let sorted = |rows: &[Row]| {
+            let mut order = Vec::from_iter(0..rows.len());
+            order.sort_by_cached_key(|at| Vec::from_iter(rows[*at].iter().map(Value::to_string)));
+            order
+        };
+        let (mut unpaired, mut pairs) = (VecDeque::from(sorted(actual)), vec![0; expected.len()]);
+        for at in sorted(expected) {
+            let matches = |other: &usize| self.rows_match(&expected[at], &actual[*other]);
+            pairs[at] = unpaired.remove(unpaired.iter().position(matches)?)?;
+        }
+        unpaired.is_empty().then_some(pairs)
     }
 
     /// Returns whether an outcome matches the expected one, by the rules of a replay.
@@ -85,11 +114,22 @@ fn rows_match(expected: &[Value], actual: &[Value], ids: &mut IdMap) -> bool {
 
 fn values_match(expected: &Value, actual: &Value, ids: &mut IdMap) -> bool {
     match (expected, actual) {
+        (Value::Array(expected), Value::Array(actual)) => rows_match(expected, actual, ids),
+        (Value::Float(expected), Value::Float(actual)) if ids.has_same_requests => {
+            let scale = expected.abs().max(actual.abs()).clamp(1e-3, f64::MAX);
+            (expected - actual).abs() <= scale * FLOAT_TOLERANCE
+                || expected.to_string() == actual.to_string()
+        }
+        // The proxy knows fewer types than a simulator, and a client receives the same text.
+        _ if ids.has_same_requests => {
+            expected == actual
+                || (expected.is_null() == actual.is_null()
+                    && expected.to_string() == actual.to_string())
+        }
         (Value::Timestamp(_), Value::Timestamp(_))
         | (Value::TimestampTz(_), Value::TimestampTz(_)) => {
             expected.has_finite_timestamp() && actual.has_finite_timestamp() || expected == actual
         }
-        (Value::Array(expected), Value::Array(actual)) => rows_match(expected, actual, ids),
         _ => ids.unify(expected, actual),
     }
 }
@@ -164,6 +204,31 @@ mod tests {
         "7ccd780c-baba-4026-9564-5b8c656024db",
         "8ccd780c-baba-4026-9564-5b8c656024db",
     ];
+
+    #[test]
+    fn rows_are_paired_in_any_order() {
+        let pair = |expected: &[Value], actual: &[Value]| {
+            let rows = |values: &[Value]| Vec::from_iter(values.chunks(1).map(Row::from));
+            Comparison::for_same_requests().pair_rows(&rows(expected), &rows(actual))
+        };
+        let ints = |numbers: [i64; 3]| numbers.map(Value::Int);
+        assert_eq!(
+            pair(&ints([2, 1, 2]), &ints([1, 2, 2])),
+            Some(vec![1, 0, 2])
+        );
+        assert_eq!(pair(&ints([2, 1, 2]), &ints([1, 1, 2])), None);
+        assert_eq!(pair(&[Value::Int(1)], &ints([1, 1, 1])), None);
+        assert_eq!(pair(&[Value::Timestamp(1)], &[Value::Timestamp(2)]), None);
+        assert_eq!(
+            pair(&[Value::Null], &[Value::text(Value::Null.to_string())]),
+            None
+        );
+        assert!(pair(&[Value::Float(0.1 + 0.2)], &[Value::Float(0.3)]).is_some());
+        assert_eq!(
+            pair(&[Value::Float(f64::INFINITY)], &[Value::Float(0.3)]),
+            None
+        );
+    }
 
     #[test]
     fn values_that_programs_generate_match_consistently() {

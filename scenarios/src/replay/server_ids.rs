@@ -19,6 +19,8 @@ pub(super) struct IdMap {
     uuids: UuidMap,
     /// Whether the timestamps within text match each other.
     masks_timestamps: bool,
+    /// Whether both runs had the same requests, and the values to compare are not generated.
+    pub(super) has_same_requests: bool,
 }
 
 impl IdMap {
@@ -35,6 +37,14 @@ impl IdMap {
             uuids: UuidMap::unmarked(),
             masks_timestamps: true,
             ..IdMap::new(ids)
+        }
+    }
+
+    /// Creates a map that renames nothing. See [`Comparison`](super::Comparison).
+    pub(super) fn for_same_requests() -> IdMap {
+        IdMap {
+            has_same_requests: true,
+            ..IdMap::default()
         }
     }
 

@@ -25,7 +25,7 @@ mod run;
 mod seeds;
 mod supervision;
 mod symbols;
-mod tokens;
+pub(crate) mod tokens;
 mod virtual_clock;
 mod waiting;
 

@@ -9,10 +9,10 @@ use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedStatement};
 use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_oracle::tokens::{Replace, replace_in_text};
-pub(super) use rowlock_oracle::tokens::{SECOND, Token, rewrite_text, uuid_version};
+pub(crate) use rowlock_oracle::tokens::{SECOND, Token, rewrite_text, uuid_version};
 
 /// Data that may contain tokens.
-pub(super) trait Tokens: Sized {
+pub(crate) trait Tokens: Sized {
     /// Returns a copy in which each token is replaced by another of the same kind.
     fn map_tokens(&self, replace: Replace<'_>) -> Self;
 

@@ -1,0 +1,159 @@
+//! Checks that the cross-check reports a wrong rule of the simulator, and nothing that a server is
+//! free to choose.
+
+use std::path::PathBuf;
+
+use libtest_mimic::{Failed, Trial};
+use rowlock::Dialect;
+use rowlock::live::Installed;
+
+type TestResult = Result<(), Failed>;
+
+/// A named test, and the server that it needs.
+type Test = (&'static str, Dialect, fn() -> TestResult);
+
+const TESTS: [Test; 3] = [
+    (
+        "accepts_choices_of_postgres",
+        Dialect::Postgres,
+        accepts_choices_of_postgres,
+    ),
+    (
+        "accepts_choices_of_mariadb",
+        Dialect::MariaDb,
+        accepts_choices_of_mariadb,
+    ),
+    ("runs_for_programs", Dialect::Postgres, runs_for_programs),
+];
+
+pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
+    let trial = |(name, dialect, test): Test| {
+        let is_installed = installed.iter().any(|server| server.dialect == dialect);
+        let is_missing = !is_installed || (name.ends_with("programs") && psql().is_err());
+        Trial::test(format!("cross_check::{name}"), test)
+            .with_ignored_flag(is_missing && !crate::is_live_required())
+    };
+    TESTS.map(trial).into()
+}
+
+fn psql() -> Result<PathBuf, Failed> {
+    let installed = rowlock::internals::real::server::installed().into_iter();
+    let mut paths = installed.filter_map(|server| Some(server.directory?.join("psql")));
+    Ok(paths
+        .find(|path| path.is_file())
+        .ok_or("psql is not installed")?)
+}
+
+/// Returns a scenario that holds. Each of its two processes has this `body`.
+fn scenario(database: &str, setup: &str, body: &str) -> String {
+    format!(
+        r#"
+        title = "Count the visits"
+        databases = ["{database}"]
+        setup = '''{setup}; CREATE TABLE visits (n int); INSERT INTO visits VALUES (0)'''
+        at_end = [{{ name = "both count", sql = "SELECT n FROM visits WHERE n <> 2" }}]
+
+        [[process]]
+        name = "visitor"
+        count = 2
+        {body}
+        "#
+    )
+}
+
+const VISIT: &str = "UPDATE visits SET n = n + 1";
+
+/// Returns the steps `s0`, `s1` and so on, followed by the visit.
+fn steps(statements: &[&str]) -> String {
+    let all = statements.iter().chain(&[VISIT]).enumerate();
+    let steps = all.map(|(at, sql)| format!(r#"{{ name = "s{at}", sql = "{sql}" }}"#));
+    format!("step = [{}]", Vec::from_iter(steps).join(", "))
+}
+
+/// Checks scenarios that must hold, and returns their scopes.
+fn scopes(scenarios: &[String], options: &[&str]) -> Result<Vec<String>, Failed> {
+    let (cases, _) = crate::fallback::check(scenarios, options, 0)?;
+    let scope = |case: &serde_json::Value| {
+        assert_eq!(case["verdict"], "holds", "{case}");
+        case["scope"].to_string()
+    };
+    Ok(cases[..scenarios.len()].iter().map(scope).collect())
+}
+
+/// Checks that the statements of `determined` are compared to their end, and that no list of `open`
+/// is taken for a difference.
+fn accepts(database: &str, setup: &str, determined: &[&str], open: &[&[&str]]) -> TestResult {
+    let all = [&[determined], open].concat();
+    let all = all.iter().map(|sql| scenario(database, setup, &steps(sql)));
+    let scopes = scopes(&Vec::from_iter(all), &["--confirm"])?;
+    assert!(scopes[0].contains("; cross-checked on "), "{scopes:?}");
+    assert!(
+        scopes.iter().all(|scope| scope.contains("cross-checked")),
+        "{scopes:?}"
+    );
+    Ok(())
+}
+
+const FRUIT: &str = "INSERT INTO fruit (id, name) \
+    VALUES (1, 'pear'), (2, 'apple'), (3, 'fig'), (4, 'kiwi'), (5, 'Äpfel')";
+
+fn accepts_choices_of_postgres() -> TestResult {
+    let setup = format!(
+        "CREATE TABLE fruit (id int PRIMARY KEY, name text, token uuid DEFAULT gen_random_uuid(),
+            added timestamptz DEFAULT now()); {FRUIT}; CREATE TABLE log (id serial, line text)"
+    );
+    let determined = [
+        "SELECT token, added FROM fruit WHERE id = 2",
+        "SELECT id FROM fruit WHERE token = :s0.token AND added = :s0.added",
+        "SELECT lower(name), count(*), current_setting('jit') FROM fruit GROUP BY name",
+        "SELECT ctid, tableoid, extract(epoch FROM now() - added) FROM fruit",
+    ];
+    let open: [&[&str]; 5] = [
+        &["INSERT INTO log (line) SELECT DISTINCT name FROM fruit"],
+        &["SELECT name FROM fruit GROUP BY name LIMIT 1 OFFSET 2"],
+        &["SELECT tableoid::int FROM fruit"],
+        &["INSERT INTO log (line) VALUES (version())"],
+        &[
+            "INSERT INTO log (line) VALUES (md5(random()::text)) RETURNING line",
+            "SELECT id FROM log WHERE line = :s0.line",
+        ],
+    ];
+    accepts("postgres", &setup, &determined, &open)
+}
+
+fn accepts_choices_of_mariadb() -> TestResult {
+    let setup = format!(
+        "CREATE TABLE fruit (id int PRIMARY KEY, name varchar(9), token char(36),
+            added datetime(6) DEFAULT CURRENT_TIMESTAMP(6)); {FRUIT}; UPDATE fruit SET token = UUID()"
+    );
+    let determined = [
+        "SELECT token, added FROM fruit WHERE id = 2",
+        "SELECT id FROM fruit WHERE token = :s0.token AND added = :s0.added",
+        "SELECT AVG(id), NOW(), CONNECTION_ID() FROM fruit",
+    ];
+    let open: [&[&str]; 1] = [&["SELECT GROUP_CONCAT(DISTINCT name) FROM fruit"]];
+    accepts("mariadb", &setup, &determined, &open)
+}
+
+/// Returns the key that makes `psql` send one statement after another.
+fn command(statements: &[&str]) -> Result<String, Failed> {
+    let mut words = vec![psql()?.display().to_string(), "-Xq".to_owned()];
+    words.extend(statements.iter().map(|sql| format!("--command={sql}")));
+    Ok(format!("command = {}", serde_json::to_string(&words)?))
+}
+
+fn runs_for_programs() -> TestResult {
+    let scenarios = [command(&[VISIT])?, steps(&[])].map(|b| scenario("postgres", "SELECT 1", &b));
+    let found = scopes(&scenarios, &["--allow-programs"])?;
+    assert!(
+        found[0].contains("; cross-checked on PostgreSQL"),
+        "{found:?}"
+    );
+    assert!(!found[1].contains("cross-checked"), "{found:?}");
+    let found = scopes(
+        &scenarios,
+        &["--allow-programs", "--confirm", "--real-server=never"],
+    )?;
+    assert!(!found.concat().contains("cross-checked"), "{found:?}");
+    Ok(())
+}

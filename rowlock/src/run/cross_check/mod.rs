@@ -1,0 +1,94 @@
+//! Checks the simulator against a real server before a case is reported to hold.
+//!
+//! The processes run one after another on a temporary server. The requests that they send there are
+//! then sent to the simulator, so the values that programs generate are the same on both.
+
+#[cfg(feature = "_programs")]
+mod rows;
+#[cfg(feature = "_programs")]
+mod serial;
+#[cfg(feature = "_programs")]
+mod twins;
+
+use std::time::Duration;
+
+use rowlock_model::Dialect;
+use rowlock_real::server;
+use rowlock_reports::check::CaseReport;
+use rowlock_reports::terminal::CrossCheck;
+use rowlock_scenarios::Case;
+
+use super::check::Checker;
+use super::suite::SelectedCase;
+use super::{CaseOutcome, Failure, RealServer};
+use crate::{Scope, Verdict};
+
+impl Checker<'_> {
+    /// Adds the outcome of a search on the simulator to `report`. If the case holds, but the
+    /// simulator differs from a server, it adds the result of a search on that server instead, and
+    /// returns false.
+    pub(super) fn add_cross_checked(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        mut outcome: CaseOutcome,
+        elapsed: Duration,
+        report: &mut CaseReport,
+    ) -> Result<bool, Failure> {
+        let (case, config) = (selected.case, self.config);
+        let (mut cross_check, mut result) = (None, Ok(true));
+        if let CaseOutcome::Done(exploration, _) = &mut outcome
+            && exploration.verdict == Verdict::Holds
+            && config.real_server != RealServer::Never
+            && (case.has_programs() || config.confirm)
+        {
+            let mut obstacle = self.obstacle(case, &exploration.scope).map(str::to_owned);
+            if obstacle.is_none()
+                && let Err(missing) = self.temporary_proxy(case)
+            {
+                let is_installed = server::installed()
+                    .iter()
+                    .any(|s| s.dialect == case.database);
+                obstacle = Some(match missing.to_string().lines().next() {
+                    Some(cause) if is_installed => cause.to_owned(),
+                    _ => format!("no {} server is installed", case.database),
+                });
+                if config.real_server == RealServer::Always {
+                    result = Err(missing);
+                }
+            }
+            match obstacle.map_or_else(|| self.cross_check(case), |o| Ok(CrossCheck::Skipped(o))) {
+                Ok(agreement) => cross_check = Some(agreement),
+                Err(difference) => match self.continue_on_server(selected, &difference, report) {
+                    Ok(()) => return Ok(false),
+                    Err(cause) => {
+                        let reason = format!("{difference}; the server cannot take over: {cause}");
+                        exploration.verdict = Verdict::stopped(reason);
+                    }
+                },
+            }
+        }
+        self.add_outcome(selected, outcome, cross_check, elapsed, report);
+        result
+    }
+
+    /// Returns why a case that holds within `scope` cannot be cross-checked on any server.
+    fn obstacle(&self, case: &Case, scope: &Scope) -> Option<&'static str> {
+        if case.database == Dialect::Sqlite {
+            Some("not available for SQLite")
+        } else if case.pooler > 0 {
+            Some("not available with a pooler")
+        } else if scope.idle_after_ms.is_some() {
+            Some("a program never exits")
+        } else if case.has_programs() && !self.config.explore.allow_programs {
+            // A merge has the results of programs that it may not be allowed to run.
+            Some("running programs is not allowed")
+        } else {
+            None
+        }
+    }
+
+    #[cfg(not(feature = "_programs"))]
+    fn cross_check(&mut self, _: &Case) -> Result<CrossCheck, String> {
+        unreachable!("only SQLite is simulated")
+    }
+}
