@@ -317,7 +317,7 @@ fn valid_sql_that_is_not_modeled_is_unsupported() {
         "SELECT sum(1) OVER (ROWS CURRENT ROW EXCLUDE TIES)",
         "WITH RECURSIVE t AS (SELECT 0 x UNION SELECT x FROM t) CYCLE x SET c USING p SELECT * FROM t",
         "WITH RECURSIVE a AS (SELECT * FROM b), b AS (SELECT 1) SELECT * FROM a",
-        "SELECT 'a' LIKE ALL (ARRAY['a%'])",
+        "SELECT 'a' SIMILAR TO 'a%'",
         "SELECT (VALUES (1))",
         "SELECT normalize('a', NFKC)",
         "SELECT (ROW(1, 2)).f1",

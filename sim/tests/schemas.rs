@@ -135,7 +135,7 @@ fn what_a_client_defines_is_checked_or_unsupported() {
          CREATE INDEX ON t (noisy(b)) => 42P17
          CREATE INDEX ON t (folded(b)); INSERT INTO t VALUES (1) => unsupported: IMMUTABLE
          INSERT INTO t VALUES (1) ON CONFLICT ON CONSTRAINT apart DO NOTHING => unsupported: exclusion
-         CREATE TABLE u (ip inet PRIMARY KEY, gateway inet, FOREIGN KEY (gateway) REFERENCES u) =>
+         CREATE TABLE u (ip macaddr8 PRIMARY KEY, gateway macaddr8, FOREIGN KEY (gateway) REFERENCES u) =>
          ALTER TABLE plain ALTER a TYPE text, ALTER b TYPE int USING a + 1 => unsupported: USING
          BEGIN; LOCK guarded => unsupported: view guarded
          SELECT 1234::numeric(3, -2) => unsupported: a negative scale

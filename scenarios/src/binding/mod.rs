@@ -395,6 +395,24 @@ mod tests {
     }
 
     #[test]
+    fn utility_statements_get_literals() {
+        let mut resolve = |_: &Path<'_>| Ok(Name::Var(7));
+        for (sql, expected, arguments) in [
+            (
+                "/* c */ SET lock_timeout = :n",
+                "/* c */ SET lock_timeout = 7",
+                0,
+            ),
+            ("/* c */ (select :n)", "/* c */ (select $1)", 1),
+        ] {
+            let bound = bind(&text(sql), Dialect::Postgres, &mut resolve, &mut Vec::new());
+            let sent = bound.render(&SlotNumbers).unwrap();
+            assert_eq!((&*sent.sql, sent.args.len()), (expected, arguments));
+            assert!(bound.matches(&sent.sql));
+        }
+    }
+
+    #[test]
     fn placeholders_of_each_database() {
         let sql = "UPDATE t SET o = :abc WHERE id = :ab.id OR x = :abc";
         assert_eq!(

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rowlock_model::sql_text::skip_quoted_or_comment;
 use rowlock_model::{Dialect, Value};
 
 use super::{Form, Site};
@@ -32,6 +33,8 @@ const ELEMENT_TYPES: [&str; 10] = [
 pub(super) struct Renderer<'a> {
     source: &'a str,
     dialect: Dialect,
+    /// Whether values are written as literals, because the statement accepts no parameters.
+    uses_literals: bool,
     /// The offset in `source` up to which it has been rendered.
     at: usize,
     sql: String,
@@ -44,6 +47,7 @@ impl<'a> Renderer<'a> {
         Renderer {
             source,
             dialect,
+            uses_literals: dialect == Dialect::Postgres && is_utility(source),
             at: 0,
             sql: String::with_capacity(source.len()),
             args: Vec::new(),
@@ -107,6 +111,9 @@ impl<'a> Renderer<'a> {
             self.args.push((key, value));
             return "?".to_owned();
         }
+        if self.uses_literals {
+            return literal(&value);
+        }
         let cast = type_name.filter(|name| CAST_TYPES.contains(name));
         // The server infers the type of a quoted literal from its context. Unlike a cast, that
         // works without knowing the schema that a user-defined type is in.
@@ -135,15 +142,46 @@ impl<'a> Renderer<'a> {
     }
 }
 
+/// Returns whether a PostgreSQL statement is a utility statement that cannot have parameters.
+fn is_utility(source: &str) -> bool {
+    const WITH_PARAMETERS: [&str; 11] = [
+        "SELECT", "INSERT", "UPDATE", "DELETE", "MERGE", "WITH", "VALUES", "TABLE", "CALL",
+        "DECLARE", "EXPLAIN",
+    ];
+    let mut rest = source.trim_start();
+    while !rest.is_empty()
+        && let Some(end) = skip_quoted_or_comment(rest, 0, Dialect::Postgres)
+    {
+        rest = rest[end..].trim_start();
+    }
+    super::word(rest)
+        .is_some_and(|word| !WITH_PARAMETERS.iter().any(|w| w.eq_ignore_ascii_case(word)))
+}
+
+/// Formats a value as a constant. The grammar of most utility statements allows no cast.
+fn literal(value: &Value) -> String {
+    match value {
+        Value::Null => "NULL".to_owned(),
+        Value::Bool(b) => b.to_string(),
+        Value::Int(_) | Value::Decimal(_) => value.to_string(),
+        Value::Float(x) if x.is_finite() => value.to_string(),
+        Value::Array(items) => array_literal(items),
+        other => quote(&other.to_string()),
+    }
+}
+
 fn quote(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }
 
-/// Formats an array of strings and nulls as a literal (manual, "Array Input and Output Syntax").
+/// Formats an array as a literal (manual, "Array Input and Output Syntax").
 fn array_literal(items: &[Value]) -> String {
-    let item = |item: &Value| match item.as_str() {
-        Some(text) => format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\"")),
-        None => "NULL".to_owned(),
+    let item = |item: &Value| match item {
+        Value::Null => "NULL".to_owned(),
+        item => format!(
+            "\"{}\"",
+            item.to_string().replace('\\', "\\\\").replace('"', "\\\"")
+        ),
     };
     let items: Vec<String> = items.iter().map(item).collect();
     quote(&format!("{{{}}}", items.join(",")))

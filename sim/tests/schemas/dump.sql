@@ -687,7 +687,7 @@ CREATE TABLE public.users (
     name character varying(100) DEFAULT ''::character varying NOT NULL,
     role public."Role" DEFAULT 'USER'::public."Role" NOT NULL,
     prefs public.hstore,
-    ip inet,
+    terms tsvector,
     tags character varying[] DEFAULT '{}'::character varying[],
     meta jsonb DEFAULT '{}'::jsonb NOT NULL,
     created_at timestamp(6) without time zone DEFAULT CURRENT_TIMESTAMP NOT NULL,
@@ -935,7 +935,7 @@ COPY public.secrets (id, who) FROM stdin;
 -- Data for Name: users; Type: TABLE DATA; Schema: public; Owner: ddl_app
 --
 
-COPY public.users (id, email, name, role, prefs, ip, tags, meta, created_at, token, nick) FROM stdin;
+COPY public.users (id, email, name, role, prefs, terms, tags, meta, created_at, token, nick) FROM stdin;
 1	A@b.c	it's\ta\\b\n	USER	"a"=>"1"	10.0.0.1	{}	{}	2026-12-26 02:35:53.923485	6c11723ef18aa945	\N
 \.
 

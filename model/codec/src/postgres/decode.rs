@@ -2,8 +2,10 @@
 //! protocol).
 //!
 //! Types without their own `Value` variant are returned as text. In binary format, types whose
-//! encoding is not their text (`tsvector`, ranges, `inet` and others) are returned as
+//! encoding is not their text (`tsvector`, ranges and others) are returned as
 //! [`Value::Bytes`]; cast them to `text` to read them.
+
+use std::net::{Ipv4Addr, Ipv6Addr};
 
 use rowlock_model::Value;
 use rust_decimal::Decimal;
@@ -69,6 +71,25 @@ fn from_text(oid: u32, text: &str, types: &TypeNames) -> Option<Value> {
     }
 }
 
+/// Converts an `inet` or a `cidr` to its output text.
+fn network_address(bytes: &[u8]) -> Option<String> {
+    let [_family, mask, is_cidr, _size, address @ ..] = bytes else {
+        return None;
+    };
+    let host = match <[u8; 16]>::try_from(address).map(u128::from_be_bytes) {
+        // The server prints an IPv4-compatible address in dotted notation.
+        Ok(bits @ 0x1_0000..=0xffff_ffff) => format!("::{}", Ipv4Addr::from_bits(bits as u32)),
+        Ok(bits) => Ipv6Addr::from_bits(bits).to_string(),
+        Err(_) => Ipv4Addr::from(<[u8; 4]>::try_from(address).ok()?).to_string(),
+    };
+    Some(
+        match *is_cidr == 0 && usize::from(*mask) == 8 * address.len() {
+            true => host,
+            false => format!("{host}/{mask}"),
+        },
+    )
+}
+
 fn from_binary(oid: u32, bytes: &[u8], types: &TypeNames) -> Option<Value> {
     if element_type(oid).is_some() || types.user_type(oid).is_some_and(|t| t.element.is_some()) {
         return array_from_binary(bytes, types);
@@ -92,7 +113,12 @@ fn from_binary(oid: u32, bytes: &[u8], types: &TypeNames) -> Option<Value> {
         700 => Some(Value::Float(
             f32::from_be_bytes(bytes.try_into().ok()?).into(),
         )),
+        650 | 869 => network_address(bytes).map(Value::text),
         701 => Some(Value::Float(f64::from_be_bytes(bytes.try_into().ok()?))),
+        829 => {
+            let octets: Vec<String> = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+            Some(Value::text(octets.join(":")))
+        }
         1082 => Some(Value::Date(match read_i32(bytes)? {
             infinite @ (i32::MAX | i32::MIN) => infinite,
             days => days.checked_add(EPOCH_DAYS)?,

@@ -5,8 +5,8 @@ use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Column, Exclusion, Index, IndexKey, Table};
 use rowlock_sql_postgres::plan::expr;
-use rowlock_sql_postgres::plan::types::Type;
 use rowlock_sql_postgres::plan::types::key::normalize;
+use rowlock_sql_postgres::plan::types::{Type, output, zone};
 
 use super::WRITE_COST_BYTES;
 use super::bound::{BoundRow, OuterScope};
@@ -226,7 +226,11 @@ pub(super) fn format_key(table: &Table, index: &Index, key: &[Value]) -> (String
         .keys
         .iter()
         .zip(key)
-        .map(|(k, v)| output_text(v, k.ty))
+        .map(|(k, v)| match k.ty {
+            // The operator class is that of `inet`.
+            Type::Cidr => output_text(&normalize(v.clone(), k.ty), Type::Inet),
+            ty => output_text(v, ty),
+        })
         .collect();
     (columns.join(", "), values.join(", "))
 }
@@ -236,6 +240,7 @@ pub(super) fn output_text(value: &Value, ty: Type) -> String {
     match (value, ty) {
         (Value::Null, _) => "null".to_owned(),
         (Value::Bool(b), _) => if *b { "t" } else { "f" }.to_owned(),
+        _ if !zone::current().is_utc() && output::depends_on_zone(ty) => output::text(value, ty),
         _ => {
             if value.has_finite_timestamp() {
                 clock::mark_observed();

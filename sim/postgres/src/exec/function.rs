@@ -15,6 +15,7 @@ use rowlock_sql_postgres::plan::expr::catalog::CatalogFunction;
 use rowlock_sql_postgres::plan::expr::{self, HostFunction, Scope, SetFunction, json};
 use rowlock_sql_postgres::plan::qualified;
 use rowlock_sql_postgres::plan::types::datetime;
+use rowlock_sql_postgres::plan::types::zone::Zone;
 
 use super::{Exec, Stop};
 use crate::txn::two_phase::is_dummy_session;
@@ -482,11 +483,21 @@ impl Exec<'_> {
         if self.transaction_setting(name).is_some() {
             return Err(unsupported("set_config of a transaction's characteristics"));
         }
-        self.run.once_value(|| {
+        let is_zone = name.eq_ignore_ascii_case("timezone");
+        // A function that is resumed after a wait would run its earlier statements in the new zone.
+        if is_zone && self.depth > 0 && Zone::of_setting(value)?.1 != self.schema.time_zone {
+            return Err(unsupported("changing the time zone in a function"));
+        }
+        let shown = self.run.once_value(|| {
             let settings = &mut self.store.session_mut(self.session).settings;
             settings.set(name, value, local)?;
             Ok(Value::Text(settings.get().show(name)?))
-        })
+        })?;
+        if is_zone {
+            self.reload_schema();
+            self.schema.time_zone.replace_selected();
+        }
+        Ok(shown)
     }
 
     /// Returns the rows of a function in `FROM`.

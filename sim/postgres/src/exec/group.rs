@@ -1,19 +1,20 @@
 //! Executes `GROUP BY`, aggregates and window functions.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Value};
 use rowlock_sql_postgres::plan::catalog::Table;
 use rowlock_sql_postgres::plan::expr::{
-    self, Accumulator, Aggregate, AggregateFunction, Expr, Window, WindowFunction,
+    self, Accumulator, Aggregate, AggregateFunction, Expr, FrameBound, Window, WindowFunction,
 };
 use rowlock_sql_postgres::plan::query::{Access, Grouping, RangeKind, Select};
 
 use super::bound::{BoundRow, OuterScope};
 use super::order::{GroupKey, RowComparator};
 use super::quicksort::quicksort;
+use super::window_frame::{Partition, check_offset};
 use super::{Exec, Flow, Stop};
 use crate::RelId;
 
@@ -325,95 +326,103 @@ impl Exec<'_> {
         order: &RowComparator,
         outer: OuterScope<'_>,
     ) -> Result<(), Stop> {
-        let mut from = 0;
-        let mut dense = 0;
-        let mut running = match &window.function {
-            WindowFunction::Aggregate(aggregate) => Some(Accumulator::new(aggregate)),
-            _ => None,
-        };
         let arguments: Vec<expr::Expr> = window.function.arguments().into_iter().cloned().collect();
         let mut inputs = Vec::with_capacity(rows.len());
         for row in rows.iter() {
             inputs.push(self.eval_on_intermediate(&arguments, &row.2, outer)?);
         }
-        let count = rows.len();
-        while from < rows.len() {
-            dense += 1;
-            // Peers are equal in the window's order. Without an order, all rows are peers.
-            let to = from
-                + rows[from..]
-                    .iter()
-                    .take_while(|r| order.compare(&r.1, &rows[from].1) == Ordering::Equal)
-                    .count();
-            if let (WindowFunction::Aggregate(aggregate), Some(running)) =
-                (&window.function, &mut running)
-            {
-                for row in &rows[from..to] {
-                    if let Some(filter) = &aggregate.filter {
-                        let passes = outer.with_group_scope(
-                            &row.2.bound,
-                            &row.2.group,
-                            &row.2.windows,
-                            |scope| expr::test(filter, scope, self),
-                        )?;
-                        if passes != Some(true) {
-                            continue;
-                        }
-                    }
-                    let args = self.eval_on_intermediate(&aggregate.args, &row.2, outer)?;
-                    running.add(aggregate, &args)?;
-                }
+        let mut offsets = [Value::Null, Value::Null];
+        for (at, bound) in [&window.frame.start, &window.frame.end]
+            .into_iter()
+            .enumerate()
+        {
+            if let FrameBound::Offset { offset, .. } = bound {
+                offsets[at] = expr::eval(offset, &outer.scope(), self)?.into_owned();
+                check_offset(&offsets[at], window.frame.unit, at == 1)?;
             }
-            for (i, row) in rows.iter_mut().enumerate().take(to).skip(from) {
+        }
+        let partition = Partition::new(window, rows.iter().map(|row| &row.1[..]).collect(), order);
+        let mut values = Vec::with_capacity(rows.len());
+        // The aggregate over the previous frame, which is extended if the next one has the same start.
+        let mut running: Option<(Range<usize>, Accumulator)> = None;
+        for (group, peers) in partition.peers.iter().enumerate() {
+            for i in peers.clone() {
+                let frame = partition.frame(i, group, &offsets)?;
                 let value = match &window.function {
                     WindowFunction::RowNumber => Value::Int(i as i64 + 1),
-                    WindowFunction::Rank => Value::Int(from as i64 + 1),
-                    WindowFunction::DenseRank => Value::Int(dense),
-                    other if !matches!(other, WindowFunction::Aggregate(_)) => {
-                        positional(other, &inputs, i, from, to, count)?
+                    WindowFunction::Rank => Value::Int(peers.start as i64 + 1),
+                    WindowFunction::DenseRank => Value::Int(group as i64 + 1),
+                    WindowFunction::Aggregate(aggregate) => {
+                        let (from, mut state) = match running.take() {
+                            Some((seen, state))
+                                if seen.start == frame.start && seen.end <= frame.end =>
+                            {
+                                (seen.end, state)
+                            }
+                            _ => (frame.start, Accumulator::new(aggregate)),
+                        };
+                        for row in &rows[from..frame.end] {
+                            self.accumulate_in_window(aggregate, &mut state, &row.2, outer)?;
+                        }
+                        running.insert((frame, state)).1.clone().finish(aggregate)?
                     }
-                    WindowFunction::Aggregate(aggregate) => match &running {
-                        Some(running) => running.clone().finish(aggregate)?,
-                        None => Value::Null,
-                    },
-                    _ => Value::Null,
+                    other => positional(other, &inputs, i, peers, frame)?,
                 };
                 interrupt::reserve(interrupt::size_of_value(&value))?;
-                row.2.windows.push(value);
+                values.push(value);
             }
-            from = to;
+        }
+        for (row, value) in rows.iter_mut().zip(values) {
+            row.2.windows.push(value);
         }
         Ok(())
     }
+
+    fn accumulate_in_window(
+        &mut self,
+        aggregate: &Aggregate,
+        state: &mut Accumulator,
+        row: &IntermediateRow,
+        outer: OuterScope<'_>,
+    ) -> Result<(), Stop> {
+        if let Some(filter) = &aggregate.filter {
+            let passes = outer.with_group_scope(&row.bound, &row.group, &row.windows, |scope| {
+                expr::test(filter, scope, self)
+            })?;
+            if passes != Some(true) {
+                return Ok(());
+            }
+        }
+        let args = self.eval_on_intermediate(&aggregate.args, row, outer)?;
+        Ok(state.add(aggregate, &args)?)
+    }
 }
 
-/// Computes a window function that depends on other rows of the partition or on the row's position.
-/// The row is number `i` of `count`, its peers are `from..to`, and `inputs` holds the arguments of
-/// each row.
+/// Computes a window function that depends on other rows of the partition or on the position `i` of
+/// the row. `inputs` holds the arguments of each row.
 fn positional(
     function: &WindowFunction,
     inputs: &[Vec<Value>],
     i: usize,
-    from: usize,
-    to: usize,
-    count: usize,
+    peers: &Range<usize>,
+    mut frame: Range<usize>,
 ) -> Result<Value, DbError> {
+    let count = inputs.len();
     let of = |row: usize| inputs[row][0].clone();
     Ok(match function {
         WindowFunction::PercentRank if count <= 1 => Value::Float(0.0),
-        WindowFunction::PercentRank => Value::Float(from as f64 / (count - 1) as f64),
-        WindowFunction::CumeDist => Value::Float(to as f64 / count as f64),
+        WindowFunction::PercentRank => Value::Float(peers.start as f64 / (count - 1) as f64),
+        WindowFunction::CumeDist => Value::Float(peers.end as f64 / count as f64),
         WindowFunction::Ntile(_) => ntile(&inputs[0][0], i, count)?,
-        WindowFunction::FirstValue(_) => of(0),
-        WindowFunction::LastValue(_) => of(to - 1),
+        WindowFunction::FirstValue(_) => frame.next().map_or(Value::Null, of),
+        WindowFunction::LastValue(_) => frame.next_back().map_or(Value::Null, of),
         WindowFunction::NthValue(..) => match inputs[i][1].as_int() {
             None => Value::Null,
             Some(n) if n < 1 => {
                 let message = "argument of nth_value must be greater than zero";
                 return Err(DbError::postgres("22016", message));
             }
-            Some(n) if n as usize <= to => of(n as usize - 1),
-            Some(_) => Value::Null,
+            Some(n) => frame.nth(n as usize - 1).map_or(Value::Null, of),
         },
         WindowFunction::LeadLag { backward: back, .. } => {
             let Some(offset) = inputs[i][1].as_int() else {

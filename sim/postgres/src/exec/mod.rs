@@ -63,6 +63,7 @@ mod traces;
 mod trigger;
 mod view;
 mod walk;
+mod window_frame;
 mod write;
 
 use std::rc::Rc;

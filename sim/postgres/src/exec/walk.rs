@@ -1,6 +1,6 @@
 //! Traverses plans in the order in which the server analyzes a statement.
 
-use rowlock_sql_postgres::plan::expr::{Aggregate, Expr, Volatility, WindowFunction};
+use rowlock_sql_postgres::plan::expr::{Aggregate, Expr, FrameBound, Volatility, WindowFunction};
 use rowlock_sql_postgres::plan::query::{
     Access, Body, Conjunct, Cte, CteBody, From, Query, RangeEntry, RangeKind, Select, Source,
     SubPlan,
@@ -54,6 +54,11 @@ fn select(visitor: &mut impl Visitor, s: &Select, locked: impl Fn(usize) -> bool
     for window in &s.windows {
         exprs(visitor, window.partition.iter().map(|(e, _)| e));
         exprs(visitor, &window.order);
+        for bound in [&window.frame.start, &window.frame.end] {
+            if let FrameBound::Offset { offset, .. } = bound {
+                expr(visitor, offset);
+            }
+        }
         match &window.function {
             WindowFunction::Aggregate(a) => aggregate(visitor, a),
             other => exprs(visitor, other.arguments()),

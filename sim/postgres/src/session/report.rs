@@ -8,8 +8,9 @@ use std::sync::Arc;
 use rowlock_engine::protocol::{Description, Notification, SessionReport};
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{PostgresVersion, QueryResult, Value};
-use rowlock_sql_postgres::plan::types::{Type, output};
+use rowlock_model::{DbError, PostgresVersion, QueryResult, Row, Value};
+use rowlock_sql_postgres::plan::Plan;
+use rowlock_sql_postgres::plan::types::{Type, output, zone};
 
 use super::describe::text_columns;
 use super::notify::Message;
@@ -52,6 +53,7 @@ fn changeable_settings(settings: &Settings, is_superuser: bool) -> SettingValues
         "application_name",
         "default_transaction_read_only",
         "IntervalStyle",
+        "TimeZone",
     ];
     let path = (settings.server_version >= PostgresVersion::V18).then_some("search_path");
     let value = |name: &str| Some((name.into(), settings.show(name).ok()?));
@@ -74,7 +76,6 @@ pub(crate) fn startup_settings(settings: &Settings) -> SettingValues {
         ("server_version", version::release(version).0),
         ("session_authorization", SUPERUSER),
         ("standard_conforming_strings", "on"),
-        ("TimeZone", "UTC"),
     ];
     let scram = (version >= PostgresVersion::V16).then_some(("scram_iterations", "4096"));
     let mut values = changeable_settings(settings, true);
@@ -84,18 +85,52 @@ pub(crate) fn startup_settings(settings: &Settings) -> SettingValues {
     values
 }
 
-/// Replaces intervals by their text in `IntervalStyle = iso_8601`, because the wire protocol only
-/// knows the default style.
-fn with_iso_intervals(value: &Value) -> Value {
+/// Replaces the values whose text depends on the settings by that text, because the wire protocol only
+/// knows the defaults.
+fn with_styled_text(value: &Value, has_iso_intervals: bool) -> Value {
     match value {
         Value::Interval {
             months,
             days,
             micros,
-        } => Value::text(output::iso_interval(*months, *days, *micros)),
-        Value::Array(items) => Value::Array(items.iter().map(with_iso_intervals).collect()),
+        } if has_iso_intervals => Value::text(output::iso_interval(*months, *days, *micros)),
+        Value::TimestampTz(_) if !zone::current().is_utc() => {
+            Value::text(output::text(value, Type::TimestampTz))
+        }
+        Value::Array(items) => Value::Array(
+            items
+                .iter()
+                .map(|item| with_styled_text(item, has_iso_intervals))
+                .collect(),
+        ),
         other => other.clone(),
     }
+}
+
+/// Converts the composite values and ranges in a result, which are text, to the current time zone.
+#[inline(never)]
+pub(super) fn localize_rows(rows: &mut [Row], plan: &Plan) -> Result<(), DbError> {
+    fn localize(value: &Value, ty: Type) -> Result<Value, DbError> {
+        Ok(match (value, ty) {
+            (Value::Array(items), Type::Array(element)) => Value::Array(
+                items
+                    .iter()
+                    .map(|item| localize(item, *element))
+                    .collect::<Result<_, _>>()?,
+            ),
+            (Value::Text(_), _) => Value::text(output::checked_text(value, ty)?),
+            _ => value.clone(),
+        })
+    }
+    if !zone::current().is_utc() {
+        for row in rows {
+            let values = row.iter().zip(&plan.columns);
+            *row = values
+                .map(|(value, column)| localize(value, column.ty))
+                .collect::<Result<_, _>>()?;
+        }
+    }
+    Ok(())
 }
 
 impl Postgres {
@@ -167,17 +202,13 @@ impl Postgres {
         if descriptions[at].columns.is_none() && !result.columns.is_empty() {
             descriptions[at].columns = Some(text_columns(&result.columns));
         }
-        if self
-            .store
-            .session(session)
-            .settings
-            .get()
-            .has_iso_intervals()
-        {
+        let settings = &self.store.session(session).settings;
+        let has_iso_intervals = settings.get().has_iso_intervals();
+        if has_iso_intervals || !settings.time_zone().is_utc() {
+            let _zone = settings.time_zone().select();
+            let styled = |value| with_styled_text(value, has_iso_intervals);
             let rows = result.rows.iter();
-            result.rows = rows
-                .map(|row| row.iter().map(with_iso_intervals).collect())
-                .collect();
+            result.rows = rows.map(|row| row.iter().map(styled).collect()).collect();
         }
     }
 

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use rowlock_engine::world::{Digest, Renaming};
 use rowlock_model::{DbError, Isolation, PostgresVersion};
 use rowlock_sql_postgres::plan::cost::PlannerSettings;
+use rowlock_sql_postgres::plan::types::zone::Zone;
 use smallvec::SmallVec;
 
 use super::version;
@@ -90,14 +91,7 @@ const PLANNER_SWITCHES: [&str; 16] = [
 
 /// Settings that can only be set to their current value. Each entry has the name, the value as
 /// `SHOW` prints it, and the accepted spellings.
-const FIXED: [(&str, &str, &[&str]); 21] = [
-    (
-        "timezone",
-        "UTC",
-        &[
-            "utc", "etc/utc", "gmt", "0", "+00", "-00", "+00:00", "-00:00",
-        ],
-    ),
+const FIXED: [(&str, &str, &[&str]); 20] = [
     ("datestyle", "ISO, MDY", &["iso", "iso, mdy", "iso,mdy"]),
     ("bytea_output", "hex", &["hex"]),
     ("client_encoding", "UTF8", &["utf8", "utf-8", "unicode"]),
@@ -124,12 +118,13 @@ const FIXED: [(&str, &str, &[&str]); 21] = [
 ];
 
 /// The settings that take effect but have no field of their own, with their defaults.
-const STORED: [(&str, &str); 5] = [
+const STORED: [(&str, &str); 6] = [
     ("application_name", ""),
     ("force_parallel_mode", "off"),
     ("intervalstyle", "postgres"),
     ("role", "none"),
     ("search_path", "\"$user\", public"),
+    ("timezone", "UTC"),
 ];
 
 /// Numeric planner settings and their defaults. See [`PlannerSettings`].
@@ -248,6 +243,13 @@ impl Settings {
             self.store(&name, &value.to_ascii_lowercase());
             return Ok(());
         }
+        if name == "timezone" {
+            match Zone::of_setting(value)?.0.as_str() {
+                "UTC" => drop(self.other.remove("timezone")),
+                display_name => self.store("timezone", display_name),
+            }
+            return Ok(());
+        }
         if name == "intervalstyle" {
             return self.set_interval_style(&value.to_ascii_lowercase());
         }
@@ -286,6 +288,14 @@ impl Settings {
         self.other.contains_key("intervalstyle")
     }
 
+    fn time_zone(&self) -> Zone {
+        let found = self
+            .other
+            .get("timezone")
+            .and_then(|name| Zone::of_setting(name).ok());
+        found.map_or(Zone::UTC, |(_, zone)| zone)
+    }
+
     /// Returns the role selected by `SET ROLE`, if any.
     pub(crate) fn role(&self) -> Option<Arc<str>> {
         let role = self.other.get("role")?;
@@ -297,6 +307,7 @@ impl Settings {
             && self.search_path().is_none()
             && !self.has_timeouts()
             && !self.has_iso_intervals()
+            && self.time_zone().is_utc()
     }
 
     fn planner(&self) -> PlannerSettings {
@@ -524,6 +535,7 @@ struct CachedSettings {
     is_plain: bool,
     /// See [`SettingStack::planner`].
     planner: PlannerSettings,
+    time_zone: Zone,
 }
 
 impl CachedSettings {
@@ -531,6 +543,7 @@ impl CachedSettings {
         CachedSettings {
             is_plain: values.is_plain(),
             planner: values.planner(),
+            time_zone: values.time_zone(),
             values,
             digest: OnceCell::new(),
         }
@@ -557,6 +570,7 @@ impl CachedSettings {
         cached.digest = OnceCell::new();
         cached.is_plain = cached.values.is_plain();
         cached.planner = cached.values.planner();
+        cached.time_zone = cached.values.time_zone();
         result
     }
 }
@@ -632,11 +646,17 @@ impl SettingStack {
         &self.current.values
     }
 
-    /// Returns whether no role, search path, timeout or interval style is set. Every statement
-    /// checks all of them, and they are usually unset.
+    /// Returns whether no role, search path, timeout, interval style or time zone is set. Every
+    /// statement checks all of them, and they are usually unset.
     #[inline]
     pub(crate) fn is_plain(&self) -> bool {
         self.current.is_plain
+    }
+
+    /// Returns the time zone.
+    #[inline]
+    pub(crate) fn time_zone(&self) -> Zone {
+        self.current.time_zone
     }
 
     /// Returns the settings that affect the choice of a plan.

@@ -27,6 +27,7 @@ use rowlock_sql_postgres::plan::{
 };
 
 use super::prepared::PreparedPlans;
+use super::report::localize_rows;
 use super::state::{BlockState, DeferredCheck, Transaction, TransactionModes, WaitReason};
 use crate::exec::{
     Exec, PlanInfo, Preparation, StatementContext, locking_command_name, may_return_time,
@@ -559,6 +560,7 @@ impl Postgres {
                 .get()
                 .has_iso_intervals())
         .then(IsoIntervals::select);
+        let _zone = schema.time_zone.select();
         if self.runs_property && planned.info.writes {
             return Err(DbError::unsupported("a property that changes data", None).into());
         }
@@ -598,7 +600,13 @@ impl Postgres {
             exec.run_plan(&planned, args, preparation, !attempt.fresh)
         });
         // Code that cannot fail stops early at an interrupt, so neither a result nor an error is valid.
-        let result = interrupt::pending().map_err(Stop::from).and(result);
+        let mut result = interrupt::pending().map_err(Stop::from).and(result);
+        if !is_plain
+            && let Ok(done) = &mut result
+            && let Err(error) = localize_rows(&mut done.rows, &planned.plan)
+        {
+            result = Err(error.into());
+        }
         exec.store.is_order_independent = false;
         let notices = std::mem::take(&mut exec.notices);
         let sleeps_until = exec.sleeps_until;
@@ -777,6 +785,7 @@ impl Postgres {
         let snapshot = self.first_snapshot(session, modes)?;
         let context = self.statement_context(session, attempt, modes);
         let schema = self.schema(session);
+        let _zone = schema.time_zone.select();
         let mut exec = Exec::new(
             &mut self.store,
             &mut attempt.journal,

@@ -22,6 +22,7 @@ use rowlock_sql_postgres::plan::catalog::{
 use rowlock_sql_postgres::plan::qualified::PUBLIC;
 use rowlock_sql_postgres::plan::routine::{Routine, RoutineId};
 use rowlock_sql_postgres::plan::types::composite::RowType;
+use rowlock_sql_postgres::plan::types::zone::Zone;
 use rowlock_sql_postgres::plan::types::{EnumId, Type};
 use rowlock_sql_postgres::plan::unmodeled::{ObjectKind, Unmodeled};
 
@@ -36,6 +37,8 @@ pub(crate) struct Schema {
     pub(crate) schemas: BTreeMap<Arc<str>, RelationId>,
     /// The search path for unqualified names. `None` means only `public`.
     pub(crate) path: Option<Arc<[Arc<str>]>>,
+    /// The time zone of the session, in which the binder reads timestamps.
+    pub(crate) time_zone: Zone,
     /// The tables.
     pub(crate) tables: BTreeMap<RelationId, Arc<Table>>,
     /// The sequences.
@@ -379,14 +382,6 @@ impl Schema {
         catalog::Catalog::relation(self, schema.as_deref(), &name)
     }
 
-    /// Returns a copy of the schema that resolves names with the search path `path`.
-    pub(crate) fn with_search_path(&self, path: Arc<[Arc<str>]>) -> Schema {
-        Schema {
-            path: Some(path),
-            ..self.clone()
-        }
-    }
-
     /// Returns the short name of a type, as drivers report it. An array is named after its element
     /// type, as in `int4[]`.
     pub(crate) fn type_name(&self, ty: Type) -> Arc<str> {
@@ -454,6 +449,10 @@ impl Schema {
 }
 
 impl catalog::Catalog for Schema {
+    fn time_zone(&self) -> Zone {
+        self.time_zone
+    }
+
     fn server_version(&self) -> PostgresVersion {
         self.server_version
     }

@@ -20,6 +20,7 @@ use rowlock_sql_postgres::plan::catalog::Catalog as _;
 use rowlock_sql_postgres::plan::qualified::{self, PUBLIC};
 use rowlock_sql_postgres::plan::routine::RoutineId;
 use rowlock_sql_postgres::plan::types::Type;
+use rowlock_sql_postgres::plan::types::zone::Zone;
 use rowlock_sql_postgres::plan::variables::Variables;
 use rustc_hash::FxHashMap;
 
@@ -68,7 +69,7 @@ impl Server {
 }
 
 /// Maps a catalog stamp and a search path to the resulting schema and its stamp.
-type SearchPathCache = FxHashMap<(u64, Arc<[Arc<str>]>), (Rc<Schema>, u64)>;
+type SearchPathCache = FxHashMap<(u64, Arc<[Arc<str>]>, Zone), (Rc<Schema>, u64)>;
 
 /// The storage layer of a server. All state lives in its world and can be undone.
 #[derive(Clone, Debug)]
@@ -432,7 +433,8 @@ impl Store {
         let (schema, stamp) = self.catalog_unrecorded().view(Some(session));
         let settings = self.session(session).settings.get();
         let path = path.or_else(|| settings.search_path());
-        if path.is_none() && schema.schemas.is_empty() {
+        let time_zone = self.session(session).settings.time_zone();
+        if path.is_none() && schema.schemas.is_empty() && time_zone.is_utc() {
             return (Rc::clone(schema), stamp);
         }
         let names = search_path(
@@ -441,17 +443,26 @@ impl Store {
             schema,
             settings,
         );
-        if matches!(&names[..], [name] if &**name == PUBLIC) {
+        let is_public = matches!(&names[..], [name] if &**name == PUBLIC);
+        if is_public && time_zone.is_utc() {
             return (Rc::clone(schema), stamp);
         }
         let mut cache = self.search_path_cache.borrow_mut();
         if cache.len() >= MAX_CACHE_ENTRIES {
             cache.clear();
         }
-        let key = (stamp, Arc::clone(&names));
-        let (schema, stamp) = cache
-            .entry(key)
-            .or_insert_with(|| (Rc::new(schema.with_search_path(names)), stamp::fresh()));
+        let key = (stamp, Arc::clone(&names), time_zone);
+        let (schema, stamp) = cache.entry(key).or_insert_with(|| {
+            let path = (!is_public).then_some(names);
+            (
+                Rc::new(Schema {
+                    path,
+                    time_zone,
+                    ..Schema::clone(schema)
+                }),
+                stamp::fresh(),
+            )
+        });
         (Rc::clone(schema), *stamp)
     }
 

@@ -86,6 +86,7 @@ fn scalar(bytes: &[u8], ty: &Type) -> Result<Value, DbError> {
             let digits = bits.bytes().iter().map(|byte| format!("{byte:08b}"));
             digits.collect::<String>()[..bits.len()].into()
         }),
+        "macaddr" => exactly(bytes, 6).map(|bytes| hex::encode(bytes).into()),
         "inet" | "cidr" => wire::inet_from_sql(bytes)
             .ok()
             .map(|inet| format!("{}/{}", inet.addr(), inet.netmask()).into()),

@@ -136,6 +136,7 @@ fn scalar_from_text(text: &str, ty: &Type, out: &mut BytesMut) -> Option<()> {
             out.put_u32(block.parse().ok()?);
             out.put_u16(item.parse().ok()?);
         }
+        "macaddr" => out.put_slice(&hex::decode(text.replace(':', "")).ok()?),
         "inet" | "cidr" => {
             let (address, mask) = text.split_once('/').unwrap_or((text, ""));
             let address: IpAddr = address.parse().ok()?;

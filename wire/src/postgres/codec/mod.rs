@@ -117,7 +117,7 @@ pub(crate) fn size(ty: &TypeInfo) -> i16 {
         "bool" | "char" => 1,
         "int2" => 2,
         "int4" | "float4" | "date" | "void" => 4,
-        "tid" => 6,
+        "tid" | "macaddr" => 6,
         "int8" | "float8" | "time" | "timestamp" | "timestamptz" | "xid8" | "pg_lsn" => 8,
         "uuid" | "interval" => 16,
         "name" => 64,

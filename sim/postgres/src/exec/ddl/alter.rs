@@ -68,11 +68,7 @@ impl Exec<'_> {
     pub(super) fn alter_table(&mut self, id: RelId, actions: &[AlterTable]) -> Result<(), Stop> {
         for action in actions {
             let table = Table::clone(&self.table(id));
-            if let AlterTable::DropColumn { .. }
-            | AlterTable::SetType { .. }
-            | AlterTable::RenameColumn { .. }
-            | AlterTable::RenameTable { .. } = action
-            {
+            if let AlterTable::DropColumn { .. } | AlterTable::SetType { .. } = action {
                 self.check_no_dependent_view(&table, "this change to a table")?;
             }
             check_new_constraint(&table, action)?;
@@ -162,6 +158,7 @@ impl Exec<'_> {
             AlterTable::SetType {
                 column,
                 declared,
+                collation,
                 value,
                 rewrites,
                 is_constrained,
@@ -180,6 +177,7 @@ impl Exec<'_> {
                 }
                 self.retype_identity(&table, *column, declared.ty);
                 table.columns[*column].declared = *declared;
+                table.columns[*column].collation.clone_from(collation);
                 table.columns[*column].default = default.clone();
             }
             AlterTable::RenameConstraint { from, to } => {

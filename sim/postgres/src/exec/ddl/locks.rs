@@ -188,6 +188,7 @@ impl Locks<'_> {
             | Ddl::AddLabel { .. }
             | Ddl::CreateComposite(_)
             | Ddl::CreateRoutine { .. }
+            | Ddl::AlterRoutine(_)
             | Ddl::DropRoutines { .. }
             | Ddl::DropEnums { .. } => {}
         }

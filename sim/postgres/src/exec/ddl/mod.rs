@@ -50,6 +50,9 @@ fn type_oid(ty: Type) -> Option<u32> {
         Type::Json => 114,
         Type::Float4 => 700,
         Type::Float8 => 701,
+        Type::Cidr => 650,
+        Type::MacAddr => 829,
+        Type::Inet => 869,
         Type::Varchar => 1_043,
         Type::Date => 1_082,
         Type::Timestamp => 1_114,
@@ -161,6 +164,7 @@ impl Exec<'_> {
                 before,
                 if_not_exists,
             } => self.add_enum_label(enum_type, label, *before, *if_not_exists)?,
+            Ddl::AlterRoutine(routine) => self.alter_routine(routine)?,
             Ddl::CreateRoutine {
                 routine,
                 body_error,

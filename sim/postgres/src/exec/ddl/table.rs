@@ -134,8 +134,8 @@ impl Exec<'_> {
         Ok(())
     }
 
-    /// Rejects dropping or renaming parts of a table that a view references, because the view is
-    /// stored as text.
+    /// Rejects dropping or retyping parts of a table that a view references, because the columns that
+    /// the view uses are not recorded.
     pub(super) fn check_no_dependent_view(
         &self,
         table: &Table,

@@ -1,4 +1,4 @@
-//! Executes `CREATE FUNCTION` and `DROP FUNCTION`.
+//! Executes `CREATE FUNCTION`, `ALTER FUNCTION` and `DROP FUNCTION`.
 
 use std::sync::Arc;
 
@@ -74,6 +74,43 @@ impl Exec<'_> {
         if !existing.is_null() {
             self.update_callers(&new)?;
         }
+        self.edit(Edit::Routine(new));
+        Ok(())
+    }
+
+    /// Replaces the name or the properties of a function.
+    pub(in crate::exec) fn alter_routine(&mut self, new: &Routine) -> Result<(), Stop> {
+        // The lookup is journaled, so it is not repeated after a wait below.
+        let is_renamed = self.run.once_value(|| {
+            match self
+                .schema
+                .routines
+                .values()
+                .find(|other| other.has_same_signature(new))
+            {
+                Some(other) if other.id != new.id => {
+                    let message = format!(
+                        "function {} already exists in schema \"{}\"",
+                        new.signature(),
+                        new.schema
+                    );
+                    Err(DbError::postgres("42723", message).into())
+                }
+                same => Ok(Value::Bool(same.is_none())),
+            }
+        })?;
+        self.store
+            .await_catalog_row(self.run, CatalogRow::Routine(new.id))?;
+        let new = Arc::new(new.clone());
+        if is_renamed == Value::Bool(true) {
+            // The text of the expressions that call it would keep the old name.
+            if !self.callers(&new).is_empty() {
+                let feature = "renaming a function that a table uses";
+                return Err(DbError::unsupported(feature, None).into());
+            }
+            self.reserve_name(NewName::Routine(&new))?;
+        }
+        self.update_callers(&new)?;
         self.edit(Edit::Routine(new));
         Ok(())
     }

@@ -15,6 +15,7 @@
 //! | this module | calling a function and running its SQL statements |
 //! | `frame` | variables and assignment |
 //! | `step` | PL/pgSQL statements |
+//! | `result` | `RETURN` and its variants |
 //! | `catch` | blocks with `EXCEPTION` |
 //! | `fire` | calling trigger functions |
 //! | `raise` | `RAISE` and `ASSERT` |
@@ -25,6 +26,7 @@ mod define;
 mod fire;
 mod frame;
 mod raise;
+mod result;
 mod step;
 
 use std::rc::Rc;
@@ -42,6 +44,7 @@ use rowlock_sql_postgres::plan::ddl::Ddl;
 use rowlock_sql_postgres::plan::expr::{self, Expr, Scope, Volatility};
 use rowlock_sql_postgres::plan::query::OutputColumn;
 use rowlock_sql_postgres::plan::routine::{Body, Returns, Routine, RoutineId};
+use rowlock_sql_postgres::plan::types::coerce::{Context, can_coerce};
 use rowlock_sql_postgres::plan::types::{Type, output};
 use rowlock_sql_postgres::plan::variables::Variables;
 use rowlock_sql_postgres::plan::{PlanError, PlanKind, argument_variables};
@@ -421,6 +424,9 @@ impl Exec<'_> {
             return Ok(rows);
         };
         let from: Vec<Type> = planned.plan.columns.iter().map(|c| c.ty).collect();
+        if routine.returns_any_record {
+            check_record_result(&from, columns)?;
+        }
         let to = match &routine.result_table {
             Some(table) => table.types.clone(),
             None => columns.iter().map(|column| column.ty.into()).collect(),
@@ -533,8 +539,12 @@ impl Exec<'_> {
         sink: RowSink<'_>,
     ) -> Result<u64, Stop> {
         let plan = &planned.plan;
-        if matches!(plan.kind, PlanKind::Do(_)) {
-            return Err(DbError::unsupported("DO in a function", None).into());
+        if let PlanKind::Do(block) = &plan.kind {
+            if mode == SnapshotMode::Caller {
+                let message = format!("{} is not allowed in a non-volatile function", plan.tag);
+                return Err(DbError::postgres("0A000", message).into());
+            }
+            return self.run_do(block).map(|()| 0);
         }
         if mode == SnapshotMode::Caller
             && let Err(error) = reject_writes(planned)
@@ -588,7 +598,7 @@ impl Exec<'_> {
                             count
                         }
                         PlanKind::Ddl(_) | PlanKind::Do(_) => {
-                            unreachable!("executed or rejected above")
+                            unreachable!("executed above")
                         }
                     };
                     exec.fire_events()?;
@@ -655,6 +665,32 @@ impl Exec<'_> {
         self.reads_recorded_elsewhere = recorded_elsewhere;
         result
     }
+}
+
+/// Checks the final statement of an SQL function, whose columns have the types `from`, against a column
+/// definition list.
+fn check_record_result(from: &[Type], columns: &[OutputColumn]) -> Result<(), DbError> {
+    if let [Type::Row(_) | Type::Record] = from {
+        return Err(DbError::unsupported(
+            "an SQL function that selects its whole result row",
+            None,
+        ));
+    }
+    let mut pairs = from.iter().zip(columns).zip(1..);
+    let detail = match pairs.find(|((from, to), _)| !can_coerce(**from, to.ty, Context::Assignment))
+    {
+        Some(((from, to), number)) => format!(
+            "Final statement returns {from} instead of {} at column {number}.",
+            to.ty
+        ),
+        None if from.len() < columns.len() => "Final statement returns too few columns.".to_owned(),
+        None if from.len() > columns.len() => {
+            "Final statement returns too many columns.".to_owned()
+        }
+        None => return Ok(()),
+    };
+    let message = "return type mismatch in function declared to return record";
+    Err(DbError::postgres("42P13", message).with_detail(detail))
 }
 
 /// Returns the snapshot mode for the statements of a function.

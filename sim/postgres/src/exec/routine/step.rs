@@ -13,7 +13,6 @@ use rowlock_sql_postgres::parse::plpgsql::{
 use rowlock_sql_postgres::plan::catalog::Relation;
 use rowlock_sql_postgres::plan::expr::{Expr, Volatility};
 use rowlock_sql_postgres::plan::query::{Body, OutputColumn, Query};
-use rowlock_sql_postgres::plan::routine::Returns;
 use rowlock_sql_postgres::plan::types::composite::RowType;
 use rowlock_sql_postgres::plan::types::{Type, output};
 use rowlock_sql_postgres::plan::variables::Variables;
@@ -40,9 +39,9 @@ pub(super) enum Control {
 }
 
 /// The result of an expression.
-struct TypedValue {
-    value: Value,
-    ty: Type,
+pub(super) struct TypedValue {
+    pub(super) value: Value,
+    pub(super) ty: Type,
 }
 
 impl Exec<'_> {
@@ -530,7 +529,7 @@ impl Exec<'_> {
     }
 
     /// Returns the plan and parameter values of a static or dynamic query.
-    fn rows_plan(
+    pub(super) fn rows_plan(
         &mut self,
         frame: &mut Frame<'_>,
         rows: &RowSource,
@@ -539,161 +538,6 @@ impl Exec<'_> {
             RowSource::Query(text) => self.plan_fragment(frame, text),
             RowSource::Execute(command, using) => self.plan_dynamic(frame, command, using),
         }
-    }
-
-    fn exec_return(&mut self, frame: &mut Frame<'_>, value: Option<&Fragment>) -> Result<(), Stop> {
-        let Some(value) = value else {
-            let must = !matches!(frame.routine.returns, Returns::Void | Returns::Rows(_))
-                && frame.routine.outputs.is_empty();
-            if must {
-                return Err(
-                    DbError::postgres("42601", "missing expression at or near \";\"").into(),
-                );
-            }
-            return Ok(());
-        };
-        if let Some(record) = frame.row_variable(value) {
-            frame.state.returned = Some((record, Type::Record));
-            return Ok(());
-        }
-        let TypedValue { value, ty } = self.eval_fragment(frame, value)?;
-        frame.state.returned = Some((Datum::Value(value), ty));
-        Ok(())
-    }
-
-    fn return_next(&mut self, frame: &mut Frame<'_>, value: Option<&Fragment>) -> Result<(), Stop> {
-        let Returns::Rows(columns) = &frame.routine.returns else {
-            return Err(DbError::postgres(
-                "42804",
-                "cannot use RETURN NEXT in a non-SETOF function",
-            )
-            .into());
-        };
-        let columns = Arc::clone(columns);
-        let row: Row = match value {
-            None => {
-                let outputs = &frame.routine.outputs;
-                let values = outputs.iter().map(|(name, _)| frame.output(name));
-                values.collect()
-            }
-            Some(text) => match frame.row_variable(text) {
-                Some(Datum::Record(record)) => {
-                    let record = record.unwrap_or(Record {
-                        columns: Arc::clone(&columns),
-                        row: None,
-                    });
-                    let from: Vec<Type> = record.columns.iter().map(|c| c.ty).collect();
-                    let nulls: Row = vec![Value::Null; columns.len()].into();
-                    let row = record.row.unwrap_or(nulls);
-                    self.coerce_result_row(&row, &from, &columns)?
-                }
-                _ => {
-                    let TypedValue { value, ty } = self.eval_fragment(frame, text)?;
-                    match (ty, &columns[..]) {
-                        (Type::Row(row), _) if has_columns(row, &columns) => {
-                            row.values(&value).into()
-                        }
-                        (Type::Row(_) | Type::Record, [_, _, ..]) => {
-                            let feature = "RETURN NEXT of a row of another type";
-                            return Err(DbError::unsupported(feature, None).into());
-                        }
-                        _ => self.coerce_result_row(&[value].into(), &[ty], &columns)?,
-                    }
-                }
-            },
-        };
-        self.output.add(interrupt::size_of_row(&row))?;
-        frame.state.rows.push(row);
-        Ok(())
-    }
-
-    /// Returns the result of a function that returns a single row, or `None` if it returned NULL.
-    pub(super) fn returned_row(&mut self, frame: &Frame<'_>) -> Result<Option<Row>, Stop> {
-        let Returns::Row(columns) = &frame.routine.returns else {
-            unreachable!("only called for functions that return a row")
-        };
-        if !frame.routine.outputs.is_empty() {
-            let outputs = frame.routine.outputs.iter();
-            let values = outputs.map(|(name, _)| frame.output(name));
-            return Ok(Some(values.collect()));
-        }
-        match &frame.state.returned {
-            Some((Datum::Record(None) | Datum::Value(Value::Null), _)) => Ok(None),
-            Some((Datum::Record(Some(record)), _)) => {
-                let Some(row) = &record.row else {
-                    return Ok(Some(vec![Value::Null; columns.len()].into()));
-                };
-                let from: Vec<Type> = record.columns.iter().map(|c| c.ty).collect();
-                self.coerce_result_row(row, &from, columns).map(Some)
-            }
-            Some((Datum::Value(value), Type::Row(row))) if has_columns(*row, columns) => {
-                Ok(Some(row.values(value).into()))
-            }
-            Some((Datum::Value(_), Type::Row(_))) => {
-                let message = "returned record type does not match expected record type";
-                Err(DbError::postgres("42804", message).into())
-            }
-            Some((Datum::Value(_), Type::Record)) => {
-                Err(DbError::unsupported("RETURN of a row that is not a variable", None).into())
-            }
-            Some((Datum::Value(_), _)) => Err(DbError::postgres(
-                "42804",
-                "cannot return non-composite value from function returning composite type",
-            )
-            .into()),
-            None => Err(super::errors::no_return().into()),
-        }
-    }
-
-    fn coerce_result_row(
-        &mut self,
-        row: &Row,
-        from: &[Type],
-        columns: &[OutputColumn],
-    ) -> Result<Row, Stop> {
-        if row.len() != columns.len() {
-            return Err(DbError::postgres(
-                "42804",
-                "structure of query does not match function result type",
-            )
-            .into());
-        }
-        let mut values = Vec::with_capacity(columns.len());
-        for ((value, from), column) in row.iter().zip(from).zip(columns) {
-            values.push(self.coerce_for_assignment(value, *from, column.ty.into())?);
-        }
-        Ok(values.into())
-    }
-
-    fn return_query(&mut self, frame: &mut Frame<'_>, rows: &RowSource) -> Result<(), Stop> {
-        let Returns::Rows(columns) = &frame.routine.returns else {
-            return Err(DbError::postgres(
-                "42804",
-                "cannot use RETURN QUERY in a non-SETOF function",
-            )
-            .into());
-        };
-        let columns = Arc::clone(columns);
-        let (planned, values) = self.rows_plan(frame, rows)?;
-        let mut found = Vec::new();
-        self.run_nested_plan(
-            &planned,
-            &values,
-            snapshot_mode(frame.routine),
-            &mut |_, row| {
-                found.push(row);
-                Ok(Flow::Continue)
-            },
-        )?;
-        let from: Vec<Type> = planned.plan.columns.iter().map(|c| c.ty).collect();
-        frame.set_found(!found.is_empty());
-        frame.state.row_count = found.len() as u64;
-        for row in found {
-            let row = self.coerce_result_row(&row, &from, &columns)?;
-            self.output.add(interrupt::size_of_row(&row))?;
-            frame.state.rows.push(row);
-        }
-        Ok(())
     }
 
     fn exec_sql_stmt(
@@ -884,7 +728,7 @@ impl Exec<'_> {
     }
 
     /// Evaluates an expression.
-    fn eval_fragment(
+    pub(super) fn eval_fragment(
         &mut self,
         frame: &mut Frame<'_>,
         text: &Fragment,
@@ -898,7 +742,21 @@ impl Exec<'_> {
             )
             .into());
         };
-        let ty = column.ty;
+        let ty = match &planned.plan.kind {
+            // The fields of a row constructor are known, so it can be stored in a record variable.
+            PlanKind::Query(query)
+                if column.ty == Type::Record
+                    && let Some(Expr::Record(fields)) = as_simple_expr(query) =>
+            {
+                let names: Vec<String> = (1..=fields.len()).map(|n| format!("f{n}")).collect();
+                let fields = names
+                    .iter()
+                    .zip(fields)
+                    .map(|(name, (_, ty))| (name.as_str(), *ty));
+                Type::Row(RowType::new("record", fields))
+            }
+            _ => column.ty,
+        };
         if let PlanKind::Query(query) = &planned.plan.kind
             && !planned.plan.is_deep
             && let Some(expr) = as_simple_expr(query)
@@ -959,11 +817,4 @@ fn as_simple_expr(query: &Query) -> Option<&Expr> {
         [expr] if plain => Some(expr),
         _ => None,
     }
-}
-
-/// Returns whether the fields of a row type have the types of `columns`.
-fn has_columns(row: RowType, columns: &[OutputColumn]) -> bool {
-    row.fields()
-        .map(|(_, ty)| ty)
-        .eq(columns.iter().map(|column| column.ty))
 }

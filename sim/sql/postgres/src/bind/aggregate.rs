@@ -1,15 +1,13 @@
-//! Binds aggregate calls, window function calls and grouping.
+//! Binds aggregate calls and grouping.
 
 use rowlock_model::{DbError, PostgresVersion};
 use sqlparser::ast;
 
 use super::call::Call;
-use super::names::{ExprContext, WindowPart};
+use super::names::ExprContext;
 use super::{Binder, Typed, error, reject_if, unsupported};
 use crate::plan::catalog::Table;
-use crate::plan::expr::{
-    Aggregate, AggregateFunction, Comparison, Expr, Function, Window, WindowFunction,
-};
+use crate::plan::expr::{Aggregate, AggregateFunction, Comparison, Expr, Function};
 use crate::plan::query::{Grouping, RangeKind, SortKey};
 use crate::plan::types::Type;
 use crate::plan::walk;
@@ -79,7 +77,7 @@ impl Binder<'_> {
         Ok(Typed::new(expr, ty, call.at))
     }
 
-    fn aggregate(&mut self, call: &Call<'_>) -> Result<Aggregate, DbError> {
+    pub(super) fn aggregate(&mut self, call: &Call<'_>) -> Result<Aggregate, DbError> {
         let mut args = Vec::with_capacity(call.args.len());
         let mut rows = false;
         for arg in &call.args {
@@ -261,9 +259,19 @@ impl Binder<'_> {
             }
             (
                 "min" | "max",
-                Type::Bool | Type::Uuid | Type::Json | Type::Jsonb | Type::Bytea | Type::Xid,
+                Type::Bool
+                | Type::Uuid
+                | Type::MacAddr
+                | Type::Json
+                | Type::Jsonb
+                | Type::Bytea
+                | Type::Xid,
             ) => {
                 return undefined_function(self);
+            }
+            ("min" | "max", Type::Cidr) => {
+                let arg = self.require_type(arg, Type::Inet, "aggregate")?;
+                return self.aggregate_function(call, vec![arg]);
             }
             ("min", _) => (F::Min, min_max_type(ty)),
             ("max", _) => (F::Max, min_max_type(ty)),
@@ -292,160 +300,6 @@ impl Binder<'_> {
             _ => return undefined_function(self),
         };
         Ok((function, vec![arg], result))
-    }
-
-    fn window_call(&mut self, call: &Call<'_>, over: &ast::WindowType) -> Result<Typed, DbError> {
-        let not_allowed = |place| {
-            let message = format!("window functions are not allowed in {place}");
-            error("42P20", message, call.at)
-        };
-        let level = self.level();
-        match (level.context, level.in_window) {
-            (ExprContext::Clause(clause), _) => not_allowed(clause),
-            (ExprContext::Having, _) => not_allowed("HAVING"),
-            (_, Some(WindowPart::Definition)) => not_allowed("window definitions"),
-            _ if level.in_aggregate => {
-                let message = "aggregate function calls cannot contain window function calls";
-                error("42803", message, call.at)
-            }
-            (_, Some(WindowPart::Arguments)) => {
-                error("42P20", "window function calls cannot be nested", call.at)
-            }
-            (_, None) => {
-                level.in_window = Some(WindowPart::Arguments);
-                let window = self.window(call, over);
-                self.level().in_window = None;
-                window
-            }
-        }
-    }
-
-    fn window(&mut self, call: &Call<'_>, over: &ast::WindowType) -> Result<Typed, DbError> {
-        let ast::WindowType::WindowSpec(ast::WindowSpec {
-            window_name: None,
-            partition_by,
-            order_by,
-            window_frame: None,
-        }) = over
-        else {
-            return unsupported("named windows and window frames", call.at);
-        };
-        if call.distinct || !call.order.is_empty() {
-            let clause = if call.distinct {
-                "DISTINCT"
-            } else {
-                "aggregate ORDER BY"
-            };
-            let message = format!("{clause} is not implemented for window functions");
-            return error("0A000", message, call.at);
-        }
-        if call.filter.is_some() && !is_aggregate(&call.name) {
-            return unsupported(format!("FILTER with {}", call.name), call.at);
-        }
-        let (function, ty) = match call.name.as_str() {
-            "row_number" => (WindowFunction::RowNumber, Type::Int8),
-            "rank" => (WindowFunction::Rank, Type::Int8),
-            "dense_rank" => (WindowFunction::DenseRank, Type::Int8),
-            name if is_aggregate(name) => {
-                let aggregate = self.aggregate(call)?;
-                let ty = aggregate.ty;
-                (WindowFunction::Aggregate(Box::new(aggregate)), ty)
-            }
-            "percent_rank" => (WindowFunction::PercentRank, Type::Float8),
-            "cume_dist" => (WindowFunction::CumeDist, Type::Float8),
-            "ntile" | "lag" | "lead" | "first_value" | "last_value" | "nth_value" => {
-                self.value_window(call)?
-            }
-            _ => return unsupported(format!("the window function {}", call.name), call.at),
-        };
-        self.level().in_window = Some(WindowPart::Definition);
-        let mut partition = Vec::with_capacity(partition_by.len());
-        for tree in partition_by {
-            let typed = self.expr(tree)?;
-            let typed = self.resolve_unknown(typed)?;
-            super::select::require_equality(typed.ty, typed.at)?;
-            partition.push((typed.expr, typed.ty));
-        }
-        let mut sort = Vec::new();
-        let mut order = Vec::new();
-        for key in order_by {
-            let (key, typed) = self.sort_key(key, order.len())?;
-            sort.push(key);
-            order.push(typed.expr);
-        }
-        let level = self.level();
-        level.windows.push(Window {
-            function,
-            partition,
-            sort,
-            order,
-        });
-        let index = level.windows.len() as u32 - 1;
-        Ok(Typed::new(Expr::Window(index), ty, call.at))
-    }
-
-    /// Binds a window function that takes arguments and is not an aggregate.
-    fn value_window(&mut self, call: &Call<'_>) -> Result<(WindowFunction, Type), DbError> {
-        let name = call.name.as_str();
-        let mut args = Vec::with_capacity(call.args.len());
-        for arg in &call.args {
-            let typed = self.expr(arg)?;
-            args.push(typed);
-        }
-        let fits = match name {
-            "lag" | "lead" => (1..=3).contains(&args.len()),
-            "nth_value" => args.len() == 2,
-            _ => args.len() == 1,
-        };
-        if !fits || call.star {
-            return unsupported(format!("this call of {name}"), call.at);
-        }
-        let mut args = args.into_iter();
-        let Some(first) = args.next() else {
-            return unsupported(format!("this call of {name}"), call.at);
-        };
-        if name == "ntile" {
-            let groups = self.require_type(first, Type::Int4, name)?;
-            return Ok((WindowFunction::Ntile(Box::new(groups.expr)), Type::Int4));
-        }
-        let first = self.resolve_unknown(first)?;
-        let ty = first.ty;
-        let value = Box::new(first.expr);
-        let mut integer = |this: &mut Self| match args.next() {
-            Some(typed) => Ok::<_, DbError>(this.require_type(typed, Type::Int4, name)?.expr),
-            None => Ok(Expr::Const(rowlock_model::Value::Int(1))),
-        };
-        let function = match name {
-            "first_value" => WindowFunction::FirstValue(value),
-            "last_value" => WindowFunction::LastValue(value),
-            "nth_value" => WindowFunction::NthValue(value, Box::new(integer(self)?)),
-            _ => {
-                let offset = Box::new(integer(self)?);
-                let default = match args.next() {
-                    Some(typed) => match self.coerce(
-                        typed,
-                        ty,
-                        crate::plan::types::coerce::Context::Implicit,
-                    )? {
-                        Some(typed) => typed.expr,
-                        None => {
-                            return unsupported(
-                                format!("{name} with a default of another type"),
-                                call.at,
-                            );
-                        }
-                    },
-                    None => Expr::Const(rowlock_model::Value::Null),
-                };
-                WindowFunction::LeadLag {
-                    backward: name == "lag",
-                    value,
-                    offset,
-                    default: Box::new(default),
-                }
-            }
-        };
-        Ok((function, ty))
     }
 
     /// Binds an `ORDER BY` key whose expression is at position `target` of its list.

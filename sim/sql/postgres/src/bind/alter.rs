@@ -10,7 +10,9 @@ use super::ddl::bound_ddl;
 use super::from::name_offset;
 use super::table::NewTable;
 use super::{Binder, BoundStatement, ident, reject_if, unsupported};
+use crate::parse::collation;
 use crate::parse::control::TableLockMode;
+use crate::parse::tokens::start_of;
 use crate::plan::catalog::{Identity, Relation, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
 
@@ -481,7 +483,7 @@ impl Binder<'_> {
             let options = sequence_options.as_deref().unwrap_or_default();
             return self.add_identity(new, column, identity, options);
         }
-        let action = self.alter_column(&new.table, column, op, at)?;
+        let action = self.alter_column(&new.table, column, column_name, op, at)?;
         let definition = &mut new.table.columns[column];
         match &action {
             AlterTable::SetDefault { default, .. } => definition.default = default.clone(),
@@ -533,6 +535,7 @@ impl Binder<'_> {
         &mut self,
         table: &Table,
         column: usize,
+        name: &ast::Ident,
         op: &AlterColumnOperation,
         at: usize,
     ) -> Result<AlterTable, DbError> {
@@ -579,7 +582,18 @@ impl Binder<'_> {
             },
             AlterColumnOperation::SetDataType {
                 data_type, using, ..
-            } => self.set_type(table, column, data_type, using.as_ref(), at)?,
+            } => {
+                let action = self.text.get(start_of(name.span)..self.end);
+                let collation = action.and_then(collation::of_action);
+                self.set_type(
+                    table,
+                    column,
+                    data_type,
+                    collation.as_deref(),
+                    using.as_ref(),
+                    at,
+                )?
+            }
             _ => return unsupported("this ALTER COLUMN action", at),
         })
     }

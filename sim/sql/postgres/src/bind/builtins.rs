@@ -18,7 +18,8 @@ const OPERATORS: &str = include_str!("builtin_operators.txt");
 const TYPES: &str = include_str!("builtin_types.txt");
 
 /// The modeled types that are the target of an implicit cast.
-const CAST_TARGETS: [Type; 14] = [
+const CAST_TARGETS: [Type; 15] = [
+    Type::Inet,
     Type::Int4,
     Type::Int8,
     Type::Float4,
@@ -99,6 +100,7 @@ fn is_implicitly_coercible(have: Type, expected: &str) -> bool {
         | (Type::Range(_), "anycompatiblerange")
         | (Type::Row(_), "record")
         | (Type::Bit, "bit varying")
+        | (Type::MacAddr, "macaddr8")
         | (Type::Time, "time with time zone") => true,
         (_, "anycompatiblenonarray") => !matches!(have, Type::Array(_)),
         (Type::Array(element), _) => expected

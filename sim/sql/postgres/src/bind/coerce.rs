@@ -12,7 +12,8 @@ use crate::plan::types::coerce::{
     Category, Context, can_coerce, category, common_type, is_binary_coercible, uses_time_zone,
 };
 use crate::plan::types::convert::{Conversion, convert};
-use crate::plan::types::{DeclaredType, Type};
+use crate::plan::types::output::depends_on_zone;
+use crate::plan::types::{DeclaredType, Type, zone};
 
 impl Binder<'_> {
     /// Returns the enum definition of a type or of an array's element type.
@@ -43,6 +44,7 @@ impl Binder<'_> {
             Type::Jsonb => Comparison::Jsonb,
             Type::Range(element) => Comparison::Range(*element),
             Type::Tid => Comparison::Tid,
+            Type::Inet | Type::Cidr => Comparison::Network,
             Type::Array(element) => self.comparison(*element),
             Type::Row(row) => {
                 let fields = row.fields().map(|(_, ty)| (ty, self.comparison(ty)));
@@ -125,18 +127,23 @@ impl Binder<'_> {
         if same_modifier && (is_binary_coercible(typed.ty, target.ty) || widening) && !by_name {
             return Ok(result(typed.expr));
         }
+        if let Some(time) = self.current_time_literal(&typed, target.ty)? {
+            return self.apply_cast(time, target, context);
+        }
         if let Some(host) = self.host_cast(&typed, target.ty)? {
             return Ok(result(host));
         }
         let labels = self.enum_of(target.ty);
-        // The text of an interval depends on the session's `IntervalStyle`.
-        let is_stable = matches!(typed.ty, Type::Interval | Type::Array(Type::Interval))
+        // The text of these types depends on the session's `IntervalStyle` or `TimeZone`.
+        let is_stable = (matches!(typed.ty, Type::Interval | Type::Array(Type::Interval))
+            || depends_on_zone(typed.ty))
             && category(target.ty) == Category::String;
+        // The literals of a view are read in the zone of its creator, but casts use that of the session.
+        let is_foreign_zone = zone::current() != self.catalog.time_zone();
         if let Expr::Const(value) = &typed.expr
             && !is_stable
             // Partition pruning must not mistake the result for a constant.
-            && !(self.defers_planning_errors
-                && uses_time_zone(typed.ty, target.ty)
+            && !((self.defers_planning_errors || is_foreign_zone) && uses_time_zone(typed.ty, target.ty)
                 && !value.is_null())
         {
             let conversion = Conversion {

@@ -23,7 +23,7 @@ use crate::plan::unmodeled::ObjectKind;
 use crate::plan::walk;
 
 /// Unmodeled types that have no implicit cast to or from a modeled one.
-const ISOLATED_TYPES: [&str; 6] = ["inet", "cidr", "macaddr", "macaddr8", "money", "tsvector"];
+const ISOLATED_TYPES: [&str; 3] = ["macaddr8", "money", "tsvector"];
 
 impl Binder<'_> {
     /// Adds a table constraint, or records it if it cannot be modeled.

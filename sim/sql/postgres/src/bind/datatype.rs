@@ -38,7 +38,14 @@ const ARRAY_TYPES: [(&Type, Type); 23] = [
 
 /// Returns the array type of an element type, if it is modeled.
 pub(crate) fn array_of(element: Type) -> Option<Type> {
-    if let Type::Enum(_) | Type::Row(_) | Type::Range(_) | Type::Oid | Type::InternalChar = element
+    if let Type::Enum(_)
+    | Type::Row(_)
+    | Type::Range(_)
+    | Type::Oid
+    | Type::InternalChar
+    | Type::Inet
+    | Type::Cidr
+    | Type::MacAddr = element
     {
         return Some(Type::Array(intern(element)));
     }
@@ -193,6 +200,9 @@ impl Binder<'_> {
             "json" => Type::Json,
             "jsonb" => Type::Jsonb,
             "uuid" => Type::Uuid,
+            "inet" => Type::Inet,
+            "cidr" => Type::Cidr,
+            "macaddr" => Type::MacAddr,
             "void" => Type::Void,
             "numeric" => Type::Numeric,
             "bytea" => Type::Bytea,
@@ -212,8 +222,7 @@ impl Binder<'_> {
             "serial" | "bigserial" | "smallserial" | "serial4" | "serial8" | "serial2" => {
                 return error("42704", format!("type \"{name}\" does not exist"), at);
             }
-            "money" | "inet" | "cidr" | "macaddr" | "varbit" | "timetz" | "xml" | "numrange"
-            | "tsvector" | "point" => {
+            "money" | "varbit" | "timetz" | "xml" | "numrange" | "tsvector" | "point" => {
                 return unsupported(format!("the type {name}"), at);
             }
             _ if let Some((_, element)) = range::ELEMENTS.iter().find(|(of, _)| *of == name) => {

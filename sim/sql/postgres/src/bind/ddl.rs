@@ -30,6 +30,7 @@ impl Binder<'_> {
             ast::Statement::CreateIndex(create) => self.create_index(create),
             ast::Statement::AlterTable(alter) => self.alter_table(alter),
             ast::Statement::CreateFunction(create) => self.create_function(create),
+            ast::Statement::AlterFunction(alter) => self.alter_function(alter),
             ast::Statement::DropFunction(drop) => self.drop_functions(drop),
             ast::Statement::CreateTrigger(create) => self.create_trigger(create),
             ast::Statement::AlterType(alter) => self.alter_type(alter),

@@ -363,7 +363,7 @@ impl Binder<'_> {
                 at,
             );
         }
-        let Some(relation) = self.catalog.relation(schema.as_deref(), &bare) else {
+        let Some(relation) = self.named_relation(schema.as_deref(), &bare) else {
             return Err(undefined_relation(schema.as_deref(), &bare).at(at));
         };
         let display_name = alias.map_or(bare.clone(), |a| ident(&a.name));
@@ -427,8 +427,9 @@ impl Binder<'_> {
         let columns: Vec<OutputColumn> = table
             .columns
             .iter()
-            .map(|c| OutputColumn {
-                name: c.name.clone(),
+            .enumerate()
+            .map(|(at, c)| OutputColumn {
+                name: self.visible_column_name(table, at),
                 ty: c.declared.ty,
             })
             .collect();

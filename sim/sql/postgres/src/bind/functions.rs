@@ -17,6 +17,7 @@ const TEXT_ARRAY: Type = Type::Array(&Type::Text);
 pub(super) fn candidates(name: &str) -> Vec<Candidate> {
     let mut list = text_functions(name);
     list.extend(range_functions(name));
+    list.extend(super::network::functions(name));
     list.extend(super::system::candidates(name));
     if !list.is_empty() {
         return list;
@@ -247,6 +248,11 @@ fn datetime_functions(name: &str) -> Vec<Candidate> {
         "date_trunc" => [TimestampTz, Timestamp]
             .iter()
             .map(|t| pure(&[Text, *t], *t, F::Truncate(*t)))
+            .chain([pure(
+                &[Text, TimestampTz, Text],
+                TimestampTz,
+                F::Truncate(TimestampTz),
+            )])
             .collect(),
         "age" => [TimestampTz, Timestamp]
             .iter()
@@ -277,6 +283,8 @@ fn datetime_functions(name: &str) -> Vec<Candidate> {
         "timezone" => vec![
             pure(&[Text, TimestampTz], Timestamp, F::AtTimeZone),
             pure(&[Text, Timestamp], TimestampTz, F::AtTimeZone),
+            pure(&[Interval, TimestampTz], Timestamp, F::AtTimeZone),
+            pure(&[Interval, Timestamp], TimestampTz, F::AtTimeZone),
         ],
         "isfinite" => [TimestampTz, Timestamp, Date, Interval]
             .iter()

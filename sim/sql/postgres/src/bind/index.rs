@@ -219,17 +219,22 @@ impl Binder<'_> {
         if key.ty == Type::Array(&Type::Citext) {
             return unsupported("an index on citext[]", at);
         }
+        let is_network = matches!(key.ty, Type::Inet | Type::Cidr);
+        if is_network && key.class.as_deref() == Some("inet_ops") && method.name() == "gist" {
+            return Ok(false);
+        }
         let own = format!("{}_ops", key.ty.internal_name());
         key.class.take_if(|class| {
             **class == *own
                 || (is_text && matches!(&**class, "text_ops" | "varchar_ops"))
+                || (is_network && matches!(&**class, "inet_ops" | "cidr_ops"))
                 || (matches!(key.ty, Type::Array(_)) && &**class == "array_ops")
         });
         let has_default = match (method.name(), key.ty) {
             ("gin", Type::Array(_) | Type::Jsonb) | ("gist" | "spgist", Type::Range(_)) => true,
             ("gin", _) => self.catalog.extension("btree_gin"),
             ("gist", _) => self.catalog.extension("btree_gist"),
-            ("spgist", _) => is_text,
+            ("spgist", _) => is_text || is_network,
             _ => true,
         };
         let mut objects = self.catalog.unmodeled().iter();
@@ -284,8 +289,12 @@ impl Binder<'_> {
             );
         }
         let options = &column.column.options;
-        // Only a B-tree needs the ordering of the key's type.
-        let order = if is_btree { typed.ty } else { Type::Text };
+        // Only a B-tree needs the ordering of the key's type. A `jsonb` key is searched only for equality.
+        let order = if is_btree && typed.ty != Type::Jsonb {
+            typed.ty
+        } else {
+            Type::Text
+        };
         let sort = self.sort_options(options, 0, order, at)?;
         let plain = match &typed.expr {
             Expr::Column { column, .. } => Some(*column as usize),

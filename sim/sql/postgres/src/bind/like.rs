@@ -5,9 +5,10 @@ use sqlparser::ast;
 
 use super::partition::remap_columns;
 use super::table::NewTable;
-use super::{Binder, reject_if};
+use super::{Binder, error, reject_if};
 use crate::parse::control::TableLockMode;
 use crate::parse::like;
+use crate::parse::tokens::start_of;
 use crate::plan::unmodeled::ObjectKind;
 
 impl Binder<'_> {
@@ -15,24 +16,40 @@ impl Binder<'_> {
     pub(super) fn like_table(
         &mut self,
         new: &mut NewTable,
-        like: &ast::CreateTableLikeKind,
+        clause: &ast::ColumnDef,
     ) -> Result<(), DbError> {
-        let (ast::CreateTableLikeKind::Parenthesized(like) | ast::CreateTableLikeKind::Plain(like)) =
-            like;
-        let ast::CreateTableLike { name, defaults: _ } = like;
+        let start = start_of(clause.name.span);
+        let name = match &clause.data_type {
+            ast::DataType::Custom(name, modifiers)
+                if modifiers.is_empty() && clause.options.is_empty() =>
+            {
+                name
+            }
+            _ => return error("42601", "syntax error in LIKE", start),
+        };
         let source = self.existing_table(name)?;
         self.references
             .add(&source, TableLockMode::AccessShare, false);
-        let text = self.text.get(self.begin..).unwrap_or_default();
+        let text = self.text.get(start..self.end).unwrap_or_default();
         let included = like::included(text);
         let includes = |part: &str| included.iter().any(|p| p == part || p == "ALL");
         let mut map = vec![usize::MAX; source.columns.len()];
+        let first = new.table.columns.len();
         for (at, column) in source
             .columns
             .iter()
             .enumerate()
             .filter(|(_, c)| !c.dropped)
         {
+            if new.table.column(&column.name).is_some() {
+                reject_if(
+                    !new.table.parents.is_empty(),
+                    "LIKE of an inherited column",
+                    start,
+                )?;
+                let message = format!("column \"{}\" specified more than once", column.name);
+                return Err(DbError::postgres("42701", message));
+            }
             let mut column = column.clone();
             let own_sequence = column.identity.is_some() && includes("IDENTITY");
             reject_if(own_sequence, "LIKE .. INCLUDING IDENTITY", self.begin)?;
@@ -46,7 +63,7 @@ impl Binder<'_> {
             map[at] = new.table.columns.len();
             new.table.columns.push(column);
         }
-        for column in &mut new.table.columns {
+        for column in &mut new.table.columns[first..] {
             if let Some(generated) = &mut column.generated {
                 remap_columns(generated, &map);
             }

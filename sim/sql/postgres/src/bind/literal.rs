@@ -6,6 +6,7 @@ use sqlparser::ast;
 use super::{Binder, Typed, constant, error, reject_if, unsupported};
 use crate::parse::tokens::{has_location, start_of};
 use crate::plan::expr::Expr;
+use crate::plan::types::coerce::{Category, category};
 use crate::plan::types::{Type, bits, input};
 
 impl Binder<'_> {
@@ -92,6 +93,50 @@ impl Binder<'_> {
         reject_if(*uses_odbc_syntax, "ODBC syntax", at)?;
         let declared = self.data_type(data_type, at)?;
         self.explicit_cast(literal, declared)
+    }
+
+    /// Binds `'now'`, `'today'`, `'tomorrow'` or `'yesterday'` as a value of type `target` (manual,
+    /// "Special Values"). The server reads the clock when it analyzes the statement, so they are
+    /// modeled only where it does that at each execution.
+    pub(super) fn current_time_literal(
+        &mut self,
+        literal: &Typed,
+        target: Type,
+    ) -> Result<Option<Typed>, DbError> {
+        let (Expr::Const(Value::Text(text)), Type::Unknown, true) = (
+            &literal.expr,
+            literal.ty,
+            self.is_one_shot && category(target) == Category::DateTime,
+        ) else {
+            return Ok(None);
+        };
+        let days = match text.trim().to_ascii_lowercase().as_str() {
+            "now" => None,
+            _ if target == Type::Time => return Ok(None),
+            "today" => Some(0),
+            "tomorrow" => Some(1),
+            "yesterday" => Some(-1),
+            _ => return Ok(None),
+        };
+        let at = literal.at;
+        // The server would prune partitions by the constant.
+        let has_partitions = self
+            .references
+            .tables()
+            .iter()
+            .any(|t| t.partitioned.is_some());
+        reject_if(
+            has_partitions,
+            &format!("the input '{text}' with a partitioned table"),
+            at,
+        )?;
+        let now = self.call("now", Vec::new(), at)?;
+        let Some(days) = days else {
+            return Ok(Some(now));
+        };
+        let today = self.explicit_cast(now, Type::Date.into())?;
+        self.operator("+", today, constant(Value::Int(days), Type::Int4, at), at)
+            .map(Some)
     }
 
     pub(super) fn interval(

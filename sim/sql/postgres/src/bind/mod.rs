@@ -19,7 +19,7 @@ use crate::nesting::{MAX_DEPTH, SHALLOW_DEPTH, too_deep, with_room};
 use crate::parse::control::TableLockMode;
 use crate::parse::tokens::{end_of, has_location, start_of};
 use crate::parse::{Statement, StatementKind};
-use crate::plan::catalog::{Catalog, RelationId, Table};
+use crate::plan::catalog::{Catalog, RelationId, Table, ViewReference};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Cte, CteId, OutputColumn, SubPlanId};
 use crate::plan::types::{DeclaredType, Modifier, Type};
@@ -28,6 +28,7 @@ use crate::plan::{Plan, PlanError, PlanKind, TableLock, walk};
 pub(crate) mod access;
 mod aggregate;
 mod alter;
+mod alter_routine;
 mod array;
 pub(crate) mod builtins;
 mod call;
@@ -55,6 +56,7 @@ mod literal;
 mod locking;
 mod merge;
 mod names;
+mod network;
 mod operator;
 mod parameters;
 mod partition;
@@ -79,6 +81,7 @@ mod trigger;
 pub mod variables;
 mod version;
 mod view;
+mod window;
 mod window_order;
 mod write;
 
@@ -132,7 +135,14 @@ pub fn bind_with_values(
         columns_first: true,
         numbered: if values.is_empty() { 0 } else { usize::MAX },
     };
-    let plan = bind_statement(statement, catalog, params, &variables, values, false)?;
+    let plan = bind_statement(
+        statement,
+        catalog,
+        params,
+        &variables,
+        values,
+        Source::Client,
+    )?;
     if plan.params.len() > values.len() && !values.is_empty() {
         let (sent, required) = (values.len(), plan.params.len());
         return Err(DbError::postgres(
@@ -175,7 +185,25 @@ pub fn bind_in_routine(
     variables: &Variables,
     values: &[Value],
 ) -> Result<Plan, PlanError> {
-    bind_statement(statement, catalog, params, variables, values, false)
+    bind_statement(
+        statement,
+        catalog,
+        params,
+        variables,
+        values,
+        Source::Routine,
+    )
+}
+
+/// Where a statement comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Source {
+    /// A client has sent it for one execution.
+    Client,
+    /// A client has prepared it.
+    Prepared,
+    /// It is part of a function or of another statement.
+    Routine,
 }
 
 fn bind_statement(
@@ -184,8 +212,9 @@ fn bind_statement(
     params: &[Type],
     variables: &Variables,
     values: &[Value],
-    is_prepared: bool,
+    source: Source,
 ) -> Result<Plan, PlanError> {
+    let _zone = catalog.time_zone().select();
     // The depth of the views that a statement reads is not known in advance.
     let mut has_room = statement.is_deep;
     loop {
@@ -197,7 +226,8 @@ fn bind_statement(
             variables,
         );
         binder.values = values;
-        binder.is_prepared = is_prepared;
+        binder.is_prepared = source == Source::Prepared;
+        binder.is_one_shot = source == Source::Client && statement.is_optimizable();
         binder.end = statement.end;
         binder.has_room = has_room;
         let result = with_room(has_room, || bind_once(statement, &mut binder));
@@ -366,6 +396,12 @@ struct Binder<'c> {
     needs_room: bool,
     /// The views that are being expanded.
     views: Vec<RelationId>,
+    /// The [names](crate::plan::catalog::View::names) of the view whose query is being bound.
+    view_names: &'c [ViewReference],
+    /// The relations that the statement has named, if it defines a view.
+    defined_names: Option<Vec<ViewReference>>,
+    /// Whether the server analyzes the statement at each execution, rather than caching it.
+    is_one_shot: bool,
 }
 
 /// Returns an `unsupported` error at byte offset `at`.
@@ -467,6 +503,9 @@ impl<'c> Binder<'c> {
             has_room: false,
             needs_room: false,
             views: Vec::new(),
+            view_names: &[],
+            defined_names: None,
+            is_one_shot: false,
         }
     }
 }

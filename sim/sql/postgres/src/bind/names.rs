@@ -71,6 +71,8 @@ pub(super) struct Level {
     pub(super) aggregates: Vec<Aggregate>,
     /// Window functions found so far.
     pub(super) windows: Vec<Window>,
+    /// The windows of the `WINDOW` clause.
+    pub(super) named_windows: Vec<(String, ast::WindowSpec)>,
     /// The part of the query that is being bound.
     pub(super) context: ExprContext,
     /// Whether the binder is inside the arguments of an aggregate of this level.
@@ -98,6 +100,7 @@ impl Level {
             names: Namespace::default(),
             aggregates: Vec::new(),
             windows: Vec::new(),
+            named_windows: Vec::new(),
             context,
             in_aggregate: false,
             in_window: None,

@@ -49,7 +49,9 @@ pub(super) fn candidate(args: &[Type], result: Type, build: Implementation) -> C
 }
 
 /// The types that have comparison operators with themselves.
-const COMPARABLE: [Type; 21] = [
+const COMPARABLE: [Type; 23] = [
+    Type::Inet,
+    Type::MacAddr,
     Type::Bool,
     Type::Int2,
     Type::Int4,
@@ -106,6 +108,8 @@ fn comparisons(op: Compare) -> Vec<Candidate> {
         }
     }
     list.push(candidate(&[Type::InternalChar; 2], Type::Bool, build));
+    // The server needs no cast for a `cidr`, which would keep an index on it from being used.
+    list.push(candidate(&[Type::Cidr, Type::Inet], Type::Bool, build));
     list.push(candidate(&[Type::Name, Type::Text], Type::Bool, build));
     list.push(candidate(&[Type::Text, Type::Name], Type::Bool, build));
     if matches!(op, Compare::Eq | Compare::Ne) {
@@ -544,6 +548,12 @@ impl Binder<'_> {
             return Ok(special);
         }
         let mut candidates = binary_operators(symbol);
+        if [left.ty, right.ty]
+            .iter()
+            .any(|ty| category(*ty) == Category::Network)
+        {
+            candidates.extend(super::network::operator(symbol));
+        }
         if left.ty == Type::Citext || right.ty == Type::Citext {
             candidates.extend(self.citext_operators(symbol, at)?);
         }
@@ -758,6 +768,9 @@ impl Binder<'_> {
                 let (routine, types, args) = self.routine_call(id, &chosen.args, exprs, at)?;
                 if matches!(routine.returns, crate::plan::routine::Returns::Rows(_)) {
                     return unsupported("a set-returning function inside an expression", at);
+                }
+                if routine.returns_any_record {
+                    return unsupported(super::routine::ANY_RECORD, at);
                 }
                 Expr::Routine {
                     routine,

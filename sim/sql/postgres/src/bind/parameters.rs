@@ -5,7 +5,7 @@ use rowlock_model::{DbError, Value};
 use sqlparser::ast;
 
 use super::variables::Variables;
-use super::{Binder, Typed, bind_statement, client_columns, constant, error};
+use super::{Binder, Source, Typed, bind_statement, client_columns, constant, error};
 use crate::nesting::with_room;
 use crate::parse::{Statement, StatementKind};
 use crate::plan::catalog::Catalog;
@@ -34,7 +34,14 @@ pub fn bind_prepared(
         columns_first: true,
         numbered: usize::MAX,
     };
-    bind_statement(statement, catalog, declared, &variables, values, true)
+    bind_statement(
+        statement,
+        catalog,
+        declared,
+        &variables,
+        values,
+        Source::Prepared,
+    )
 }
 
 /// Binds `SELECT argument`, where the argument of an `EXECUTE` is assigned to the parameter with
@@ -48,6 +55,7 @@ pub fn bind_argument(
     index: usize,
     ty: Type,
 ) -> Result<Plan, DbError> {
+    let _zone = catalog.time_zone().select();
     with_room(true, || argument_plan(statement, catalog, index, ty))
 }
 
@@ -91,6 +99,7 @@ fn argument_plan(
 /// # Errors
 /// Returns the error of the input function or the cast, without a position.
 pub fn convert_argument(value: &Value, ty: Type, catalog: &dyn Catalog) -> Result<Value, DbError> {
+    let _zone = catalog.time_zone().select();
     match (value, ty) {
         (Value::Null, _) | (Value::Text(_), Type::Text | Type::Varchar) => Ok(value.clone()),
         (Value::Text(_), _) => {

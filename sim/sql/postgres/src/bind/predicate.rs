@@ -270,7 +270,7 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<Typed, DbError> {
         let Some(compare) = symbol(op).and_then(super::operator::parse_comparison) else {
-            return unsupported(format!("{op} with ANY or ALL"), at);
+            return self.quantified_match(left, op, right, all, at);
         };
         if let ast::Expr::Subquery(query) = strip_parens(right) {
             return self.any_of_rows(left, compare, all, query, at);
@@ -345,6 +345,72 @@ impl Binder<'_> {
             sides: Box::new((left, array)),
         };
         super::citext::fold_operands(&mut expr);
+        Ok(Typed::new(expr, Type::Bool, at))
+    }
+
+    /// Binds `ANY` or `ALL` with a pattern matching operator.
+    fn quantified_match(
+        &mut self,
+        left: &ast::Expr,
+        op: &BinaryOperator,
+        right: &ast::Expr,
+        all: bool,
+        at: usize,
+    ) -> Result<Typed, DbError> {
+        const PATTERNS: Type = Type::Array(&Type::Text);
+        let Some(symbol) = symbol(op).filter(|symbol| symbol.contains('~')) else {
+            return unsupported(format!("{op} with ANY or ALL"), at);
+        };
+        let value = self.expr(left)?;
+        let mut patterns = match strip_parens(right) {
+            ast::Expr::Subquery(query) => {
+                let plan = self.subplan(query, SubqueryKind::Rows)?;
+                self.array_subquery(plan, at)?
+            }
+            other => self.expr(other)?,
+        };
+        self.resolve_param_type(&mut patterns);
+        let element = match patterns.ty {
+            Type::Unknown => Type::Text,
+            Type::Array(element) => *element,
+            _ => {
+                return error(
+                    "42809",
+                    "op ANY/ALL (array) requires array on right side",
+                    at,
+                );
+            }
+        };
+        // The operator is resolved for one element.
+        let probe = Typed::new(Expr::Const(Value::Null), element, patterns.at);
+        let (test, negated) = match self.operator(symbol, value, probe, at)?.expr {
+            Expr::Not(test) => (*test, true),
+            test => (test, false),
+        };
+        let (is_regexp, ignore_case, mut args) = match test {
+            Expr::Call {
+                function: Function::Like(ignore_case),
+                args,
+            } => (false, ignore_case, args),
+            Expr::Call {
+                function: Function::RegexpMatch { ignore_case },
+                args,
+            } => (true, ignore_case, args),
+            _ => return unsupported(format!("{op} with ANY or ALL"), at),
+        };
+        args[1] = self.require_type(patterns, PATTERNS, "ANY")?.expr;
+        // `x NOT LIKE ALL (..)` is `NOT (x LIKE ANY (..))`, and vice versa.
+        let function = Function::MatchArray {
+            is_regexp,
+            ignore_case,
+            all: all != negated,
+        };
+        let test = Expr::Call { function, args };
+        let expr = if negated {
+            Expr::Not(Box::new(test))
+        } else {
+            test
+        };
         Ok(Typed::new(expr, Type::Bool, at))
     }
 

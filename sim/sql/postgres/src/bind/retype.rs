@@ -10,8 +10,8 @@ use super::{Binder, BoundStatement, Typed, reject_if, unsupported};
 use crate::plan::catalog::{EnumType, ForeignKey, Index, Table};
 use crate::plan::ddl::{AlterTable, Ddl};
 use crate::plan::expr::Expr;
-use crate::plan::types::coerce::Context;
-use crate::plan::types::{DeclaredType, Modifier, Type};
+use crate::plan::types::coerce::{Category, Context, category};
+use crate::plan::types::{DeclaredType, Modifier, Type, zone};
 use crate::plan::walk;
 
 /// Returns 42602 if an enum label is longer than a name.
@@ -72,16 +72,40 @@ impl Binder<'_> {
         Ok(bound_ddl(ddl, "ALTER TYPE"))
     }
 
+    /// Checks that a type can have a collation, and that the collation is modeled.
+    fn check_collation(&self, name: &str, ty: Type, at: usize) -> Result<(), DbError> {
+        let element = match ty {
+            Type::Array(element) => *element,
+            other => other,
+        };
+        if category(element) != Category::String {
+            let message = format!(
+                "collations are not supported by type {}",
+                self.type_name(ty)
+            );
+            return super::error("42804", message, at);
+        }
+        reject_if(
+            !super::table::is_bytewise(name),
+            &format!("the collation {name}"),
+            at,
+        )
+    }
+
     /// Binds `ALTER COLUMN .. TYPE`.
     pub(super) fn set_type(
         &mut self,
         table: &Table,
         column: usize,
         ty: &ast::DataType,
+        collation: Option<&str>,
         using: Option<&ast::Expr>,
         at: usize,
     ) -> Result<AlterTable, DbError> {
         let declared = self.data_type(ty, at)?;
+        if let Some(name) = collation {
+            self.check_collation(name, declared.ty, at)?;
+        }
         let definition = &table.columns[column];
         reject_if(
             definition.generated.is_some(),
@@ -138,6 +162,7 @@ impl Binder<'_> {
         Ok(AlterTable::SetType {
             column,
             declared,
+            collation: collation.map(Into::into),
             rewrites,
             is_constrained,
             value: value.expr,
@@ -183,14 +208,14 @@ fn type_without_rewrite(
     (fits && has_same_storage(from, to)).then_some((to, modifier))
 }
 
-/// Returns whether two types store a value as the same bytes. The time zone is UTC.
+/// Returns whether two types store a value as the same bytes.
 fn has_same_storage(a: Type, b: Type) -> bool {
-    use Type::{Text, Timestamp, TimestampTz, Varchar};
-    a == b
-        || matches!(
-            (a, b),
-            (Text | Varchar, Text | Varchar) | (Timestamp | TimestampTz, Timestamp | TimestampTz)
-        )
+    use Type::{Cidr, Inet, Text, Timestamp, TimestampTz, Varchar};
+    match (a, b) {
+        (Text | Varchar, Text | Varchar) | (Cidr, Inet) => true,
+        (Timestamp, TimestampTz) | (TimestampTz, Timestamp) => zone::current().is_utc(),
+        _ => a == b,
+    }
 }
 
 /// Returns whether two types have the same values in the same order.

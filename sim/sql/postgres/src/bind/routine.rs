@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_model::{DbError, ErrorClass};
 use sqlparser::ast::{self, CreateFunctionBody, DataType};
 
+use super::alter_routine::{search_path, volatility};
 use super::ddl::bound_ddl;
 use super::from::{FromItem, name_offset};
 use super::names::{ExprContext, Level};
@@ -26,6 +27,9 @@ use crate::plan::routine::{
 use crate::plan::types::coerce::{Context, can_coerce};
 use crate::plan::types::{DeclaredType, Type};
 use crate::plan::{PlanKind, qualified, walk};
+
+/// The feature that is reported if the columns of a function's result are unknown.
+pub(super) const ANY_RECORD: &str = "a function that returns record outside FROM";
 
 /// A resolved call: the function, and the types and expressions of its arguments.
 type RoutineCall = (Arc<Routine>, Vec<Type>, Vec<Expr>);
@@ -49,11 +53,10 @@ impl Binder<'_> {
             args: Vec::new(),
             outputs: Vec::new(),
             returns: Returns::Void,
-            volatility: match create.behavior {
-                Some(ast::FunctionBehavior::Immutable) => Volatility::Immutable,
-                Some(ast::FunctionBehavior::Stable) => Volatility::Stable,
-                Some(ast::FunctionBehavior::Volatile) | None => Volatility::Volatile,
-            },
+            volatility: create
+                .behavior
+                .as_ref()
+                .map_or(Volatility::Volatile, volatility),
             strict: matches!(
                 create.called_on_null,
                 Some(
@@ -61,8 +64,12 @@ impl Binder<'_> {
                         | ast::FunctionCalledOnNull::Strict
                 )
             ),
-            search_path: function_search_path(create, at)?,
+            search_path: create
+                .set_params
+                .iter()
+                .try_fold(None, |_, param| search_path(param, at))?,
             result_table: None,
+            returns_any_record: false,
             security_definer: create.security == Some(ast::FunctionSecurity::Definer),
             source: "".into(),
             body: Body::Sql(Arc::default()),
@@ -93,7 +100,7 @@ impl Binder<'_> {
     }
 
     /// Returns whether the statement uses the keyword `PROCEDURE`.
-    fn is_procedure(&self) -> bool {
+    pub(super) fn is_procedure(&self) -> bool {
         parse::procedure::is_procedure_ddl(self.text.get(self.begin..).unwrap_or_default())
     }
 
@@ -150,7 +157,7 @@ impl Binder<'_> {
         Ok(())
     }
 
-    fn argument_type(&self, ty: &DataType, at: usize) -> Result<ArgumentType, DbError> {
+    pub(super) fn argument_type(&self, ty: &DataType, at: usize) -> Result<ArgumentType, DbError> {
         let text = ty.to_string().to_ascii_lowercase();
         match text.as_str() {
             "anyelement" => Ok(ArgumentType::AnyElement),
@@ -206,7 +213,10 @@ impl Binder<'_> {
                     "trigger" => Returns::Trigger,
                     "void" => Returns::Void,
                     "event_trigger" => return unsupported("event triggers", at),
-                    "record" if routine.outputs.len() > 1 => Returns::Row(from_outputs(routine)),
+                    "record" if routine.outputs.len() != 1 => {
+                        routine.returns_any_record = routine.outputs.is_empty();
+                        Returns::Row(from_outputs(routine))
+                    }
                     _ => match self.table_columns(&text, &mut routine.result_table) {
                         Some(columns) => Returns::Row(columns),
                         None => Returns::Value(self.argument_type(ty, at)?),
@@ -218,9 +228,7 @@ impl Binder<'_> {
                 if let Some(columns) = self.table_columns(&text, &mut routine.result_table) {
                     Returns::Rows(columns)
                 } else if text == "record" {
-                    if routine.outputs.is_empty() {
-                        return unsupported("functions that return SETOF record", at);
-                    }
+                    routine.returns_any_record = routine.outputs.is_empty();
                     Returns::Rows(from_outputs(routine))
                 } else if let [(_, only)] = &routine.outputs[..]
                     && only.ty == self.data_type(ty, at)?.ty
@@ -385,6 +393,7 @@ impl Binder<'_> {
         };
         match &routine.returns {
             Returns::Void | Returns::Trigger => Ok(()),
+            _ if routine.returns_any_record && !returned.is_empty() => Ok(()),
             Returns::Value(_) => match returned {
                 [] => mismatch(
                     "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING."
@@ -400,6 +409,10 @@ impl Binder<'_> {
                 }
                 _ => mismatch("Final statement must return exactly one column.".to_owned()),
             },
+            _ if routine.returns_any_record => mismatch(
+                "Function's final statement must be SELECT or INSERT/UPDATE/DELETE RETURNING."
+                    .to_owned(),
+            ),
             Returns::Row(columns) | Returns::Rows(columns) => {
                 if let [one] = returned
                     && matches!(one.ty, Type::Row(_) | Type::Record)
@@ -418,98 +431,6 @@ impl Binder<'_> {
                 }
             }
         }
-    }
-
-    /// Binds `DROP FUNCTION`.
-    pub(super) fn drop_functions(
-        &mut self,
-        drop: &ast::DropFunction,
-    ) -> Result<BoundStatement, DbError> {
-        let at = self.begin;
-        let mut routines = Vec::new();
-        let mut missing: Vec<Arc<str>> = Vec::new();
-        for function in &drop.func_desc {
-            let (schema, name) = self.split_name(&function.name, at)?;
-            let named = self.catalog.routines(schema.as_deref(), &name);
-            let types = match &function.args {
-                None => None,
-                // The types of the arguments need not exist either.
-                Some(args)
-                    if drop.if_exists
-                        && named.is_empty()
-                        && args.iter().any(|arg| {
-                            self.argument_type(&arg.data_type, at)
-                                .is_err_and(|e| &*e.code == "42704")
-                        }) =>
-                {
-                    None
-                }
-                Some(args) => {
-                    let types: Result<Vec<ArgumentType>, DbError> = args
-                        .iter()
-                        .filter(|arg| !matches!(arg.mode, Some(ast::ArgMode::Out)))
-                        .map(|arg| self.argument_type(&arg.data_type, at))
-                        .collect();
-                    Some(types?)
-                }
-            };
-            let fits = |routine: &&Arc<Routine>| match &types {
-                None => true,
-                Some(types) => {
-                    routine.args.len() == types.len()
-                        && routine
-                            .args
-                            .iter()
-                            .zip(types)
-                            .all(|(arg, ty)| arg.ty == *ty)
-                }
-            };
-            let found: Vec<&Arc<Routine>> = named.iter().filter(fits).collect();
-            let signature = match &types {
-                None => name.clone(),
-                Some(types) => {
-                    let types: Vec<&str> = types.iter().map(|ty| ty.name()).collect();
-                    format!("{name}({})", types.join(", "))
-                }
-            };
-            if found.is_empty() && !drop.if_exists {
-                self.depend_on_named(crate::plan::unmodeled::ObjectKind::Function, &name);
-            }
-            match &found[..] {
-                [one] => routines.push(Arc::clone(one)),
-                [] if drop.if_exists => missing.push(signature.into()),
-                [] if types.is_none() => {
-                    return Err(DbError::postgres(
-                        "42883",
-                        format!("could not find a function named \"{name}\""),
-                    ));
-                }
-                [] => {
-                    return Err(DbError::postgres(
-                        "42883",
-                        format!("function {signature} does not exist"),
-                    ));
-                }
-                _ => {
-                    return Err(DbError::postgres(
-                        "42725",
-                        format!("function name \"{name}\" is not unique"),
-                    ));
-                }
-            }
-        }
-        let cascade = matches!(drop.drop_behavior, Some(ast::DropBehavior::Cascade));
-        Ok(bound_ddl(
-            Ddl::DropRoutines {
-                routines,
-                missing,
-                cascade,
-            },
-            match self.is_procedure() {
-                true => "DROP PROCEDURE",
-                false => "DROP FUNCTION",
-            },
-        ))
     }
 
     /// Returns the user-defined functions that can match a call with the given argument types.
@@ -582,7 +503,26 @@ impl Binder<'_> {
                 None => return unsupported("this argument of a function in FROM", at),
             }
         }
-        let (routine, types, args) = self.routine_call(id, &chosen.args, exprs, at)?;
+        let (mut routine, types, args) = self.routine_call(id, &chosen.args, exprs, at)?;
+        let definitions = alias.map_or(&[][..], |alias| &alias.columns);
+        let has_definitions = definitions.iter().any(|column| column.data_type.is_some());
+        if routine.returns_any_record {
+            reject_if(self.level().binds_target_sets, ANY_RECORD, at)?;
+            routine = Arc::new(self.with_result_columns(&routine, definitions, at)?);
+        } else {
+            reject_if(
+                has_definitions,
+                "a column definition list for this function",
+                at,
+            )?;
+        }
+        let bare = alias
+            .filter(|_| has_definitions)
+            .map(|alias| ast::TableAlias {
+                columns: Vec::new(),
+                ..alias.clone()
+            });
+        let alias = bare.as_ref().or(alias);
         let (Returns::Row(columns) | Returns::Rows(columns)) = &routine.returns else {
             return unsupported("this function in FROM", at);
         };
@@ -590,6 +530,7 @@ impl Binder<'_> {
         let display_name = alias.map_or(routine.name.to_string(), |a| ident(&a.name));
         if let [only] = &mut columns[..]
             && routine.outputs.is_empty()
+            && !has_definitions
             && only.name == routine.name
         {
             // The column of a function that returns scalars is named after its table alias.
@@ -612,6 +553,45 @@ impl Binder<'_> {
             entry.lateral = true;
         }
         Ok(item)
+    }
+
+    /// Returns a copy of a function that returns `record`, with the columns of a column definition list.
+    fn with_result_columns(
+        &self,
+        routine: &Routine,
+        definitions: &[ast::TableAliasColumnDef],
+        at: usize,
+    ) -> Result<Routine, DbError> {
+        let mut columns: Vec<OutputColumn> = Vec::with_capacity(definitions.len());
+        for ast::TableAliasColumnDef { name, data_type } in definitions {
+            let Some(ty) = data_type else { break };
+            let (name, declared) = (ident(name), self.data_type(ty, at)?);
+            reject_if(
+                declared.modifier.is_some(),
+                "a type modifier in a column definition list",
+                at,
+            )?;
+            if columns.iter().any(|column| *column.name == *name) {
+                return error(
+                    "42701",
+                    format!("column name \"{name}\" specified more than once"),
+                    at,
+                );
+            }
+            columns.push(OutputColumn {
+                name: name.into(),
+                ty: declared.ty,
+            });
+        }
+        if columns.is_empty() || columns.len() < definitions.len() {
+            let message = "a column definition list is required for functions returning \"record\"";
+            return error("42601", message, at);
+        }
+        let mut routine = routine.clone();
+        if let Returns::Row(result) | Returns::Rows(result) = &mut routine.returns {
+            *result = columns.into();
+        }
+        Ok(routine)
     }
 
     /// Returns the alias that names the column of a scalar function in `FROM` after its `OUT`
@@ -729,6 +709,7 @@ impl Binder<'_> {
             strict: false,
             search_path: None,
             result_table: None,
+            returns_any_record: false,
             security_definer: false,
             source: Arc::clone(&block.source),
             body: Body::Plpgsql(Arc::clone(&block.body)),
@@ -820,7 +801,7 @@ fn check_polymorphic_result(create: &ast::CreateFunction) -> Result<(), DbError>
 }
 
 /// Returns the content of a string literal and its start offset.
-fn string_literal(body: &ast::Expr) -> Option<(&str, usize)> {
+pub(super) fn string_literal(body: &ast::Expr) -> Option<(&str, usize)> {
     let ast::Expr::Value(value) = body else {
         return None;
     };
@@ -833,37 +814,6 @@ fn string_literal(body: &ast::Expr) -> Option<(&str, usize)> {
         }
         _ => None,
     }
-}
-
-/// Returns the search path that a function's `SET` clause specifies. Other settings are rejected.
-fn function_search_path(
-    create: &ast::CreateFunction,
-    at: usize,
-) -> Result<Option<Arc<str>>, DbError> {
-    let mut path = None;
-    for param in &create.set_params {
-        let name = param.name.to_string().to_ascii_lowercase();
-        let ast::FunctionSetValue::Values(values) = &param.value else {
-            return unsupported("this form of SET in CREATE FUNCTION", at);
-        };
-        reject_if(
-            name != "search_path",
-            "setting this parameter in CREATE FUNCTION",
-            at,
-        )?;
-        let mut names = Vec::with_capacity(values.len());
-        for value in values {
-            names.push(match value {
-                ast::Expr::Identifier(name) => qualified::quote_identifier(&ident(name)),
-                value => match string_literal(value) {
-                    Some((text, _)) => qualified::quote_identifier(text),
-                    None => return unsupported("this search path", at),
-                },
-            });
-        }
-        path = Some(names.join(", ").into());
-    }
-    Ok(path)
 }
 
 /// Rejects `CREATE FUNCTION` options of other SQL dialects, and PostgreSQL options that are not

@@ -87,6 +87,14 @@ impl Binder<'_> {
             SchemaStatement::AttachIndex { parent, child } => {
                 (self.attach_index(parent, child)?, "ALTER INDEX")
             }
+            SchemaStatement::IndexStatistics {
+                name,
+                if_exists,
+                column,
+            } => (
+                self.index_statistics(name, *if_exists, *column)?,
+                "ALTER INDEX",
+            ),
             SchemaStatement::OwnSequence { name, owner } => {
                 (self.own_sequence(name, owner.as_ref())?, "ALTER SEQUENCE")
             }
@@ -192,6 +200,7 @@ impl Binder<'_> {
             ..create.clone()
         };
         self.needs_rows = is_populated;
+        self.defined_names = Some(Vec::new());
         let (mut kind, columns, tag) = self.create_table(&create)?;
         let (PlanKind::Ddl(ddl), Some(query)) = (&mut kind, create.query) else {
             return unsupported("this form of CREATE MATERIALIZED VIEW", self.begin);
@@ -206,6 +215,8 @@ impl Binder<'_> {
                     .iter()
                     .map(|used| used.id)
                     .collect(),
+                names: self.defined_names.take().unwrap_or_default(),
+                time_zone: self.catalog.time_zone(),
             };
             table.materialized = Some(Materialized {
                 definition,
@@ -262,6 +273,45 @@ impl Binder<'_> {
         let tables = self.catalog.all_tables();
         let mut objects = tables.iter().flat_map(|table| &table.unmodeled);
         objects.find(|object| object.name == name.name).cloned()
+    }
+
+    fn index_statistics(
+        &self,
+        name: &RelationName,
+        if_exists: bool,
+        column: u16,
+    ) -> Result<Ddl, DbError> {
+        if self.unmodeled_index(name).is_some() && self.catalog.is_loading() {
+            return Ok(Ddl::Group(Vec::new()));
+        }
+        let (table, at) = match self.find_index(name)? {
+            Some(found) => found,
+            None if if_exists => return Ok(skipped(name)),
+            None => return Err(missing(name)),
+        };
+        let (index, position) = (&table.indexes[at], usize::from(column) - 1);
+        let (kind, at) = match index.keys.get(position).map(|key| key.column) {
+            Some(None) => {
+                let (relation, mode) = (index.id, TableLockMode::ShareUpdateExclusive);
+                return Ok(Ddl::Lock { relation, mode });
+            }
+            Some(Some(at)) => ("non-expression", at),
+            None if let Some(at) = index.include.get(position - index.keys.len()) => {
+                ("included", *at)
+            }
+            None => {
+                let message = format!(
+                    "column number {column} of relation \"{}\" does not exist",
+                    index.name
+                );
+                return Err(DbError::postgres("42703", message));
+            }
+        };
+        let message = format!(
+            "cannot alter statistics on {kind} column \"{}\" of index \"{}\"",
+            table.columns[at].name, index.name
+        );
+        Err(DbError::postgres("0A000", message))
     }
 
     fn attach_index(&self, parent: &RelationName, child: &RelationName) -> Result<Ddl, DbError> {

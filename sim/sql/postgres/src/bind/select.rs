@@ -64,6 +64,7 @@ impl Binder<'_> {
         }
         self.references.enter(Clause::Targets);
         self.level().binds_target_sets = true;
+        self.define_windows(&select.named_window)?;
         let mut targets = self.targets(&select.projection)?;
         let mut filter = self.filter(select.selection.as_ref())?;
         self.resolve_target_types(&mut targets, expected, keep_untyped)?;
@@ -82,6 +83,7 @@ impl Binder<'_> {
         let mut sort = self.sort(tail.order, &mut targets, visible)?;
         self.references.enter(Clause::Distinct);
         let distinct = self.distinct(select.distinct.as_ref(), &mut targets, visible, &mut sort)?;
+        self.check_named_windows()?;
         let explicit = keys.is_some();
         self.check_locking_allowed(tail, select, explicit)?;
         let mut exprs: Vec<Expr> = targets.list.iter().map(|t| t.expr.clone()).collect();
@@ -754,7 +756,7 @@ fn reject_unsupported_clauses(select: &ast::Select, at: usize) -> Result<(), DbE
         distribute_by,
         sort_by,
         having: _,
-        named_window,
+        named_window: _,
         qualify,
         window_before_qualify: _,
         value_table_mode,
@@ -772,7 +774,7 @@ fn reject_unsupported_clauses(select: &ast::Select, at: usize) -> Result<(), DbE
     reject_if(!cluster_by.is_empty(), "CLUSTER BY", at)?;
     reject_if(!distribute_by.is_empty(), "DISTRIBUTE BY", at)?;
     reject_if(!sort_by.is_empty(), "SORT BY", at)?;
-    reject_if(!named_window.is_empty(), "WINDOW", at)?;
+
     reject_if(qualify.is_some(), "QUALIFY", at)?;
     reject_if(value_table_mode.is_some(), "SELECT AS VALUE", at)?;
     reject_if(

@@ -51,6 +51,7 @@ pub(super) fn candidates(name: &str) -> Vec<Candidate> {
         "pg_function_is_visible" => (BY_OID, visible(ObjectClass::Function)),
         "pg_collation_is_visible" => (BY_OID, visible(ObjectClass::Collation)),
         "format_type" => (&[&[Oid, Int4]], (Text, F::FormatType)),
+        "oidvectortypes" => (&[&[Type::Vector(&Oid)]], (Text, F::VectorTypes)),
         "pg_get_expr" => (
             &[&[NodeTree, Oid], &[NodeTree, Oid, Bool]],
             (Text, F::Expression),

@@ -164,11 +164,13 @@ impl Binder<'_> {
                 create.if_not_exists,
             )?;
         }
-        if let Some(like) = &create.like {
-            self.like_table(&mut new, like)?;
-        }
+        reject_if(create.like.is_some(), "LIKE without parentheses", at)?;
         let mut pending = Vec::new();
         for def in &create.columns {
+            if def.name.value == crate::parse::like::CLAUSE {
+                self.like_table(&mut new, def)?;
+                continue;
+            }
             if create.partition_of.is_none() {
                 self.new_column(&mut new, def, &mut pending)?;
                 continue;
@@ -273,9 +275,6 @@ impl Binder<'_> {
         } = def;
         let at = start_of(name.span);
         let folded = ident(name);
-        // `sqlparser` takes `LIKE` for a name unless it comes first.
-        let is_like = folded == "like" && name.quote_style.is_none();
-        reject_if(is_like, "LIKE among column definitions", at)?;
         if new.table.column(&folded).is_some() {
             let mut parents = new
                 .table
@@ -365,7 +364,7 @@ impl Binder<'_> {
                 ColumnOption::Collation(collation) => {
                     let name = last_ident(collation);
                     new.table.columns[index].collation = Some(name.as_str().into());
-                    if !matches!(name.as_str(), "C" | "POSIX" | "default" | "ucs_basic") {
+                    if !is_bytewise(&name) {
                         make_opaque(
                             &mut new.table.columns[index],
                             &format!("the collation {name}"),
@@ -738,6 +737,11 @@ pub(super) fn bare_column(name: &str, declared: DeclaredType) -> Column {
         unmodeled: None,
         unmodeled_type: None,
     }
+}
+
+/// Returns whether a collation orders strings by their bytes.
+pub(super) fn is_bytewise(collation: &str) -> bool {
+    matches!(collation, "C" | "POSIX" | "default" | "ucs_basic")
 }
 
 /// Returns whether a constraint is deferrable, and whether it is initially deferred.

@@ -10,7 +10,7 @@ use super::ddl::bound_ddl;
 use super::from::{FromItem, name_offset};
 use super::variables::Variables;
 use super::{Binder, BoundStatement, client_columns, ident, reject_if, unsupported};
-use crate::plan::catalog::{RelationId, Table, View};
+use crate::plan::catalog::{Relation, RelationId, Table, View, ViewReference};
 use crate::plan::ddl::Ddl;
 use crate::plan::query::{OutputColumn, Query, RangeKind};
 
@@ -62,6 +62,7 @@ impl Binder<'_> {
         )?;
         let (schema, name) = self.new_name(name, at)?;
         self.needs_rows = false;
+        self.defined_names = Some(Vec::new());
         let bound_query = self.query(query, &[])?;
         let mut table = Table::named(&name);
         table.schema = schema;
@@ -87,12 +88,44 @@ impl Binder<'_> {
                 .iter()
                 .map(|used| used.id)
                 .collect(),
+            names: self.defined_names.take().unwrap_or_default(),
+            time_zone: self.catalog.time_zone(),
         });
         let ddl = Ddl::CreateView {
             view: Box::new(table),
             replace: *or_replace,
         };
         Ok(bound_ddl(ddl, "CREATE VIEW"))
+    }
+
+    /// Resolves the name of a relation in `FROM`. In the query of a view, a relation has the name and
+    /// the column names that it had when the view was created.
+    pub(super) fn named_relation(&mut self, schema: Option<&str>, name: &str) -> Option<Relation> {
+        let mut known = self.view_names.iter();
+        if let Some(known) =
+            known.find(|known| known.schema.as_deref() == schema && known.name == name)
+        {
+            return self.catalog.table(known.id).map(Relation::Table);
+        }
+        let relation = self.catalog.relation(schema, name)?;
+        if let (Some(names), Relation::Table(table)) = (&mut self.defined_names, &relation) {
+            names.push(ViewReference {
+                schema: schema.map(str::to_owned),
+                name: name.to_owned(),
+                id: table.id,
+                columns: table.columns.iter().map(|c| Arc::clone(&c.name)).collect(),
+            });
+        }
+        Some(relation)
+    }
+
+    /// Returns the name by which the query refers to a column of a table. A view has no name for a column
+    /// that was added after it.
+    pub(super) fn visible_column_name(&self, table: &Table, column: usize) -> Arc<str> {
+        match self.view_names.iter().find(|known| known.id == table.id) {
+            Some(known) => known.columns.get(column).cloned().unwrap_or_default(),
+            None => Arc::clone(&table.columns[column].name),
+        }
     }
 
     /// Binds a view reference in `FROM`.
@@ -151,6 +184,8 @@ impl Binder<'_> {
         inner.needs_rows = self.needs_rows;
         (inner.depth, inner.has_room) = (self.depth, true);
         inner.views.clone_from(&self.views);
+        inner.view_names = &view.names;
+        let _zone = view.time_zone.select();
         let query = inner.query(&view.query, &[]);
         self.dependencies
             .get_mut()

@@ -153,6 +153,56 @@ pub(super) fn quote_row_stars(tokens: &mut [TokenWithSpan]) {
     }
 }
 
+/// Rewrites `[NOT] LIKE` and `[NOT] ILIKE` before `ANY`, `SOME` or `ALL` as the equivalent operators,
+/// which `sqlparser` can quantify.
+pub(super) fn quantify_pattern_operators(tokens: &mut Vec<TokenWithSpan>) {
+    for i in (1..tokens.len()).rev() {
+        let word = |i: usize, w: &str| tokens.get(i).is_some_and(|t| is_keyword(&t.token, w));
+        if !(word(i, "LIKE") || word(i, "ILIKE"))
+            || !["ANY", "SOME", "ALL"].iter().any(|w| word(i + 1, w))
+        {
+            continue;
+        }
+        let negated = word(i - 1, "NOT");
+        let operator = match (negated, word(i, "ILIKE")) {
+            (false, false) => Token::DoubleTilde,
+            (false, true) => Token::DoubleTildeAsterisk,
+            (true, false) => Token::ExclamationMarkDoubleTilde,
+            (true, true) => Token::ExclamationMarkDoubleTildeAsterisk,
+        };
+        let first = i - usize::from(negated);
+        let operator = TokenWithSpan::new(operator, tokens[first].span);
+        tokens.splice(first..=i, [operator]);
+    }
+}
+
+/// Rewrites `f(..) AS (a int)` as `f(..) AS f (a int)`, because `sqlparser` requires an alias before a
+/// column definition list.
+pub(super) fn name_column_definitions(tokens: &mut Vec<TokenWithSpan>) {
+    const QUERIES: [&str; 8] = [
+        "SELECT", "WITH", "VALUES", "TABLE", "INSERT", "UPDATE", "DELETE", "MERGE",
+    ];
+    for i in (1..tokens.len().saturating_sub(2)).rev() {
+        let [before, word, open, first] = [i - 1, i, i + 1, i + 2].map(|at| &tokens[at].token);
+        let is_list = *before == Token::RParen
+            && is_keyword(word, "AS")
+            && *open == Token::LParen
+            && matches!(first, Token::Word(_))
+            && !QUERIES.iter().any(|w| is_keyword(first, w));
+        if !is_list {
+            continue;
+        }
+        let mut depth = 0;
+        let arguments = tokens[..i].iter().rposition(|t| {
+            depth += i32::from(t.token == Token::RParen) - i32::from(t.token == Token::LParen);
+            depth == 0
+        });
+        if let Some(name) = arguments.and_then(|at| at.checked_sub(1)) {
+            tokens.insert(i + 1, tokens[name].clone());
+        }
+    }
+}
+
 /// Inserts `WHERE true` between a select list without `FROM` and a following `ON CONFLICT`,
 /// `FOR UPDATE` or `RETURNING`. Otherwise `sqlparser` would parse the first keyword as an alias.
 pub(super) fn end_select_lists(tokens: Vec<TokenWithSpan>) -> Vec<TokenWithSpan> {

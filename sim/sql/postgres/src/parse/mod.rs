@@ -19,6 +19,7 @@ use sqlparser::parser::{Parser, ParserError};
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 pub mod arbiter;
+pub mod collation;
 mod compat;
 pub mod control;
 mod dialect;
@@ -135,7 +136,6 @@ const UNKNOWN_TO_PARSER: &[&str] = &[
     "EVENT",
     "EXTENSION",
     "FOREIGN",
-    "FUNCTION",
     "LANGUAGE",
     "LARGE",
     "MATERIALIZED",
@@ -233,12 +233,15 @@ fn parse_one(
     let gap = compat::unsupported_syntax_error(&folded);
     procedure::rewrite_as_function(&mut folded);
     trigger::drop_arguments(&mut folded);
-    like::drop_options(&mut folded);
+    like::encode(&mut folded);
     referential::drop_column_lists(&mut folded)?;
     schema::rewrite_clauses(&mut folded);
     compat::alter_attributes_as_columns(&mut folded);
     compat::drop_planner_hints(&mut folded);
     compat::quote_row_stars(&mut folded);
+    compat::quantify_pattern_operators(&mut folded);
+    compat::name_column_definitions(&mut folded);
+    collation::drop_clauses(&mut folded);
     let folded = compat::end_select_lists(folded);
     parse_data(text, folded, next, depth)
         .map_err(|e| gap.unwrap_or_else(|| doubt::classify_end(e, part)))
@@ -251,7 +254,7 @@ fn do_block(tokens: &mut Tokens<'_>) -> Result<StatementKind, DbError> {
     while !tokens.is_end() {
         if tokens.eat_word("LANGUAGE") {
             let at = tokens.position();
-            let language = tokens.name()?;
+            let language = tokens.string().or_else(|_| tokens.name())?;
             if language != "plpgsql" {
                 return Err(DbError::unsupported(format!("DO in {language}"), Some(at)));
             }

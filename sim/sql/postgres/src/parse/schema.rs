@@ -54,6 +54,16 @@ pub enum SchemaStatement {
         /// The index of the partition.
         child: RelationName,
     },
+    /// `ALTER INDEX .. ALTER COLUMN .. SET STATISTICS`. The target has no effect, because the
+    /// simulator's statistics are exact.
+    IndexStatistics {
+        /// The index.
+        name: RelationName,
+        /// `IF EXISTS`.
+        if_exists: bool,
+        /// The number of the index column, starting at 1.
+        column: u16,
+    },
     /// `ALTER SEQUENCE .. OWNED BY`.
     OwnSequence {
         /// The sequence.
@@ -340,9 +350,33 @@ fn alter_index(
     } else if tokens.eat_words(&["ATTACH", "PARTITION"]) {
         let (parent, child) = (name, relation(tokens)?);
         Some(SchemaStatement::AttachIndex { parent, child })
+    } else if tokens.eat_word("ALTER") {
+        tokens.eat_word("COLUMN");
+        let column = number(tokens).filter(|column| *column > 0);
+        let has_target = tokens.eat_words(&["SET", "STATISTICS"])
+            && match tokens.eat(&Token::Minus) {
+                true => number(tokens) == Some(1),
+                false => number(tokens).is_some(),
+            };
+        column
+            .filter(|_| has_target)
+            .map(|column| SchemaStatement::IndexStatistics {
+                name,
+                if_exists,
+                column,
+            })
     } else {
         None
     })
+}
+
+/// Consumes a small unsigned integer.
+fn number(tokens: &mut Tokens<'_>) -> Option<u16> {
+    let Token::Number(digits, _) = tokens.peek()? else {
+        return None;
+    };
+    tokens.advance();
+    digits.parse().ok()
 }
 
 /// Parses `NONE` or `[schema.]table.column`.

@@ -14,6 +14,7 @@ use crate::plan::partition::{Bound, Partitioning};
 use crate::plan::qualified::PUBLIC;
 use crate::plan::routine::{Routine, RoutineId};
 use crate::plan::types::composite::RowType;
+use crate::plan::types::zone::Zone;
 use crate::plan::types::{DeclaredType, EnumId, Type, citext, key};
 use crate::plan::unmodeled::{ObjectKind, Unmodeled};
 
@@ -368,13 +369,35 @@ pub struct View {
     pub query: Arc<sqlparser::ast::Query>,
     /// The relations that it reads.
     pub uses: Vec<RelationId>,
+    /// What the relation names in the query meant when the view was created.
+    pub names: Vec<ViewReference>,
+    /// The time zone in which the literals of the query are read.
+    pub time_zone: Zone,
 }
 
-/// Prints only the text, which determines the syntax tree.
+/// A relation as the query of a view names it. The view keeps these names if the relation or its
+/// columns are renamed.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ViewReference {
+    /// The schema, if the query names one.
+    pub schema: Option<String>,
+    /// The name of the relation.
+    pub name: String,
+    /// The relation.
+    pub id: RelationId,
+    /// The names of its columns.
+    pub columns: Vec<Arc<str>>,
+}
+
+/// Omits the syntax tree, because the text determines it.
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let text = &self.text;
-        f.debug_struct("View").field("text", text).finish()
+        f.debug_struct("View")
+            .field("text", text)
+            .field("names", &self.names)
+            .field("time_zone", &self.time_zone)
+            .finish()
     }
 }
 
@@ -645,6 +668,11 @@ pub trait Catalog {
     /// Returns the version of the server, which determines the built-in objects and the accepted
     /// syntax.
     fn server_version(&self) -> PostgresVersion;
+
+    /// Returns the time zone of the session.
+    fn time_zone(&self) -> Zone {
+        Zone::UTC
+    }
 
     /// Returns whether a schema with this name exists.
     fn has_schema(&self, name: &str) -> bool {

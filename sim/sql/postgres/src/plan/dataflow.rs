@@ -15,7 +15,7 @@ use super::query::{
     Access, Body, Cte, CteBody, CteId, Distinct, From, Query, RangeKind, Select, SetOp, Source,
 };
 use super::types::convert::{Conversion, convert};
-use super::types::{Modifier, Type};
+use super::types::{Modifier, Type, zone};
 use super::write::{Assignment, ConflictAction, Returning, Write};
 use super::{Plan, PlanKind, walk};
 
@@ -26,7 +26,7 @@ const NOW: Origin = Origin::Clock {
     resolution: 1,
 };
 
-/// Returns the data flow of a plan that runs with `args`.
+/// Returns the data flow of a plan that runs with `args` in the [current](zone::current) time zone.
 pub fn statement_flow(plan: &Plan, args: &[Value]) -> StatementFlow {
     let mut analyzer = Analyzer::new(args);
     // The visitors of `walk` need mutable access.
@@ -506,9 +506,9 @@ impl<'a> Analyzer<'a> {
         is_explicit: bool,
     ) -> Option<Origins> {
         if is_timestamp(from) && is_timestamp(to) {
-            // Every session uses UTC.
             let keeps_precision = matches!(modifier, None | Some(Modifier::Fraction(6)));
-            return keeps_precision.then(|| self.expr(operand));
+            let keeps_value = keeps_precision && (from == to || zone::current().is_utc());
+            return keeps_value.then(|| self.expr(operand));
         }
         let is_string =
             |ty: Type| matches!(ty, Type::Text | Type::Varchar | Type::Uuid | Type::Unknown);
@@ -605,14 +605,16 @@ impl<'a> Analyzer<'a> {
         true
     }
 
-    /// Returns the length of a constant interval without months, in microseconds.
+    /// Returns the length of a constant interval in microseconds, unless it depends on the calendar.
     fn duration(&mut self, expr: &Expr) -> Option<i64> {
         match self.constant(expr)? {
             Value::Interval {
                 months: 0,
                 days,
                 micros,
-            } => (i64::from(days).checked_mul(MICROS_PER_DAY)?).checked_add(micros),
+            } if days == 0 || zone::current().is_fixed() => {
+                (i64::from(days).checked_mul(MICROS_PER_DAY)?).checked_add(micros)
+            }
             _ => None,
         }
     }

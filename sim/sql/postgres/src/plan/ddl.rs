@@ -105,6 +105,8 @@ pub enum Ddl {
     },
     /// `CREATE TYPE .. AS (..)`, represented as a table without rows.
     CreateComposite(Box<Table>),
+    /// `ALTER FUNCTION`, with the new definition.
+    AlterRoutine(Box<Routine>),
     /// `CREATE FUNCTION`.
     CreateRoutine {
         /// The function.
@@ -335,6 +337,8 @@ pub enum AlterTable {
         column: usize,
         /// The new type.
         declared: DeclaredType,
+        /// The collation, if the statement names one.
+        collation: Option<Arc<str>>,
         /// The expression that computes the new value from the old row.
         value: Expr,
         /// Whether the change requires a table rewrite.

@@ -109,6 +109,9 @@ pub struct Routine {
     pub returns: Returns,
     /// The table or composite type whose rows the function returns.
     pub result_table: Option<ResultTable>,
+    /// Whether the result is `record` without `OUT` arguments. `returns` then has no columns, except in
+    /// the copy that a call makes for its column definition list.
+    pub returns_any_record: bool,
     /// `IMMUTABLE`, `STABLE`, `VOLATILE`.
     pub volatility: Volatility,
     /// `STRICT`: if any argument is NULL, the result is NULL and the function is not called.
@@ -268,6 +271,7 @@ impl fmt::Debug for Routine {
             .field("args", &self.args)
             .field("outputs", &self.outputs)
             .field("returns", &self.returns)
+            .field("returns_any_record", &self.returns_any_record)
             .field("volatility", &self.volatility)
             .field("strict", &self.strict)
             .field("search_path", &self.search_path)

@@ -1,6 +1,8 @@
 //! Visitors for the expressions of a plan, including those in subqueries.
 
-use crate::plan::expr::{Aggregate, Expr, HostFunction, Volatility, Window, WindowFunction};
+use crate::plan::expr::{
+    Aggregate, Expr, FrameBound, HostFunction, Volatility, Window, WindowFunction,
+};
 use crate::plan::query::{
     Access, Body, Conjunct, Cte, CteBody, From, Query, RangeKind, Select, Source,
 };
@@ -151,6 +153,11 @@ pub fn window(w: &mut Window, depth: u32, visit: &mut Visit<'_>) {
     }
     for e in &mut w.order {
         expr(e, depth, visit);
+    }
+    for bound in [&mut w.frame.start, &mut w.frame.end] {
+        if let FrameBound::Offset { offset, .. } = bound {
+            expr(offset, depth, visit);
+        }
     }
     match &mut w.function {
         WindowFunction::Aggregate(a) => aggregate(a, depth, visit),

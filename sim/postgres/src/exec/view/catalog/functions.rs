@@ -156,6 +156,14 @@ fn call(
             all.into_value()
         }
         F::IsVisible(class) => is_visible(schema, class, oid).into_value(),
+        F::VectorTypes => {
+            let oids = args.0[0].as_str().unwrap_or_default().split_whitespace();
+            let name = |oid: &str| oid::format_type(oid.parse().ok()?, None, schema);
+            let names: Vec<String> = oids
+                .map(|oid| name(oid).unwrap_or_else(|| "???".to_owned()))
+                .collect();
+            names.join(", ").into_value()
+        }
         F::FormatType if args.0[0].is_null() => Value::Null,
         F::FormatType => match oid::format_type(oid, args.int(1).map(|n| n as i32), schema) {
             Some(name) => name.into_value(),

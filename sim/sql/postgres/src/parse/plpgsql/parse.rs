@@ -315,7 +315,7 @@ impl BodyParser<'_> {
             }
             "OPEN" | "FETCH" | "MOVE" | "CLOSE" => self.unsupported("cursors in plpgsql"),
             "COMMIT" | "ROLLBACK" => self.unsupported("COMMIT and ROLLBACK in plpgsql"),
-            "DO" => self.unsupported("DO in plpgsql"),
+
             _ => self.sql(),
         }
     }

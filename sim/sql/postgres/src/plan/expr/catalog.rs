@@ -44,6 +44,8 @@ pub enum CatalogFunction {
     IsVisible(ObjectClass),
     /// `format_type`, which is not strict.
     FormatType,
+    /// `oidvectortypes`.
+    VectorTypes,
     /// `pg_get_expr`.
     Expression,
     /// `pg_get_indexdef`.

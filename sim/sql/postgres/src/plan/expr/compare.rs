@@ -7,7 +7,7 @@ use rowlock_model::{Value, comparisons};
 
 use super::{Compare, Comparison};
 use crate::plan::types::datetime::interval_span;
-use crate::plan::types::{Type, composite, json, range};
+use crate::plan::types::{Type, composite, json, network, range};
 
 impl Compare {
     /// Returns whether an ordering satisfies the operator.
@@ -75,6 +75,7 @@ fn order_unrecorded(a: &Value, b: &Value, by: &Comparison) -> Ordering {
                 Comparison::Citext => x.to_lowercase().cmp(&y.to_lowercase()),
                 Comparison::Row(fields) => order_rows(x, y, fields),
                 Comparison::Range(element) => range::order(x, y, *element),
+                Comparison::Network => network::order(x, y),
                 Comparison::Tid => {
                     let (x, y) = (x.split(','), y.split(','));
                     x.map(|n| (n.len(), n)).cmp(y.map(|n| (n.len(), n)))

@@ -4,7 +4,7 @@ use rowlock_engine::{calendar, clock};
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 
-use crate::plan::types::datetime::{DAY, INFINITY, calendar_year};
+use crate::plan::types::datetime::{DAY, INFINITY, calendar_year, zone_of};
 
 /// The modeled patterns. A pattern appears before any pattern that is a prefix of it.
 const PATTERNS: [&str; 24] = [
@@ -12,8 +12,8 @@ const PATTERNS: [&str; 24] = [
     "day", "Dy", "DY", "dy", "HH", "MM", "MI", "SSSSS", "SSSS", "SS", "MS", "US",
 ];
 
-/// Implements `to_char(timestamp, pattern)`. A `timestamptz` is formatted in UTC, the time zone of
-/// the simulated server.
+/// Implements `to_char(timestamp, pattern)`. A `timestamptz` is formatted in the time zone of
+/// the session.
 ///
 /// # Errors
 /// Returns `unsupported` for a pattern that is not modeled.
@@ -25,6 +25,7 @@ pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
         return Ok(Value::Null);
     }
     clock::mark_observed();
+    let timestamp = zone_of(value).to_local(*timestamp);
     let mut output = String::new();
     let mut rest = pattern;
     while let Some(c) = rest.chars().next() {
@@ -46,7 +47,7 @@ pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
         // `AM` and `PM` both print the actual meridiem. `DD` followed by a suffix (`DDth`) is
         // rejected below.
         let (length, text) = match found {
-            Some(found) => (found.len(), format_field(found, *timestamp)),
+            Some(found) => (found.len(), format_field(found, timestamp)),
             None if rest.starts_with("AM") || rest.starts_with("PM") => {
                 let half = if timestamp.rem_euclid(DAY) < DAY / 2 {
                     "AM"
@@ -57,7 +58,7 @@ pub(super) fn to_char(value: &Value, pattern: &str) -> Result<Value, DbError> {
             }
             None if rest.starts_with("DD") => (
                 2,
-                format!("{:02}", civil::from_days(epoch_day(*timestamp)).2),
+                format!("{:02}", civil::from_days(epoch_day(timestamp)).2),
             ),
             None => {
                 let feature = format!("to_char with {rest}");

@@ -8,6 +8,7 @@ use rowlock_model::{DbError, Value};
 
 use super::compare::{is_not_distinct, order};
 use super::{Comparison, format, json, number, pattern, temporal, text};
+use crate::plan::types::network::NetworkFunction;
 use crate::plan::types::{Type, bits, composite, output, range};
 
 /// The arithmetic operators.
@@ -254,6 +255,13 @@ pub enum Function {
     },
     /// `to_char` of a `timestamp` or `timestamptz`.
     ToChar,
+    Network(NetworkFunction),
+    /// `LIKE` or `~` with `ANY` or `ALL` of an array of patterns.
+    MatchArray {
+        is_regexp: bool,
+        ignore_case: bool,
+        all: bool,
+    },
 }
 
 /// Unwraps an argument that the binder has checked to be an integer.
@@ -310,6 +318,7 @@ impl Function {
                 | Function::NumNulls(_)
                 | Function::RowIsNull(_)
                 | Function::MakeRange(_)
+                | Function::MatchArray { .. }
         )
     }
 
@@ -403,7 +412,16 @@ impl Function {
             F::RegexpMatch { .. } | F::RegexpReplace | F::RegexpSubstring | F::RegexpCaptures => {
                 pattern::call(self, args)
             }
+            F::Network(function) => function.call(args),
             F::ToChar => format::to_char(args[0], string(args[1])),
+            F::MatchArray {
+                is_regexp: true,
+                ignore_case,
+                all,
+            } => F::RegexpMatch { ignore_case }.quantify(args[0], args[1], all),
+            F::MatchArray {
+                ignore_case, all, ..
+            } => F::Like(ignore_case).quantify(args[0], args[1], all),
             F::RowField(at, ty) => composite::field(string(args[0]), at, ty),
             F::RowIsNull(negated) => Ok(Value::Bool(match args[0] {
                 Value::Text(row) => composite::is_null(row, negated),
@@ -411,6 +429,22 @@ impl Function {
             })),
             _ => self.call_text(args),
         }
+    }
+
+    /// Evaluates a binary predicate for `ANY` or `ALL` elements of an array.
+    fn quantify(self, value: &Value, array: &Value, all: bool) -> Result<Value, DbError> {
+        let mut is_unknown = array.is_null();
+        for item in items(array) {
+            match self.call(&[value, item])?.as_bool() {
+                Some(found) if found != all => return Ok(Value::Bool(found)),
+                found => is_unknown |= found.is_none(),
+            }
+        }
+        Ok(if is_unknown {
+            Value::Null
+        } else {
+            Value::Bool(all)
+        })
     }
 
     /// Estimates the memory that a call needs, in bytes, or fails as the server does if the result
@@ -547,7 +581,7 @@ impl Function {
                 let escape = args.get(2).map_or("\\", |e| string(e));
                 Value::Bool(text::like(string(args[0]), string(args[1]), escape, fold)?)
             }
-            F::Output(ty) => Value::text(output::text(args[0], ty)),
+            F::Output(ty) => Value::text(output::checked_text(args[0], ty)?),
             F::HashText => Value::Int(i64::from(hash::hash_text(string(args[0]).as_bytes()))),
             F::HashTextExtended => Value::Int(hash::hash_text_extended(
                 string(args[0]).as_bytes(),

@@ -706,8 +706,13 @@ fn to_json(value: &Value, ty: Type) -> Json {
             json::parse(&json_output(value, ty)).unwrap_or_else(|| Json::String(s.to_string()))
         }
         (Value::Timestamp(_) | Value::TimestampTz(_), _) => {
-            let text = output::text(value, ty).replacen(' ', "T", 1);
-            Json::String(text.replace("+00", "+00:00"))
+            let mut text = output::text(value, ty).replacen(' ', "T", 1);
+            // The offset always has minutes.
+            let end = text.find(' ').unwrap_or(text.len());
+            if matches!(value, Value::TimestampTz(_)) && text[end - 3..].starts_with(['+', '-']) {
+                text.insert_str(end, ":00");
+            }
+            Json::String(text)
         }
         _ => Json::String(output::text(value, ty)),
     }

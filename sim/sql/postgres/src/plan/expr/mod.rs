@@ -248,6 +248,8 @@ pub enum Comparison {
     Range(Type),
     /// `tid`: by the page, then by the item.
     Tid,
+    /// `inet` and `cidr`: by the network, then by the host.
+    Network,
 }
 
 /// The system columns that are modeled.
@@ -345,6 +347,55 @@ pub struct Window {
     pub sort: Vec<SortKey>,
     /// The expressions that `sort` refers to.
     pub order: Vec<Expr>,
+    /// The frame.
+    pub frame: Frame,
+}
+
+/// The rows of a partition that an aggregate, `first_value`, `last_value` or `nth_value` sees.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Frame {
+    /// The unit of the bounds.
+    pub unit: FrameUnit,
+    /// The first row.
+    pub start: FrameBound,
+    /// The last row.
+    pub end: FrameBound,
+}
+
+/// The unit in which the bounds of a frame are measured.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FrameUnit {
+    /// `ROWS`.
+    Rows,
+    /// `RANGE`: the difference between values of the sort key.
+    Range,
+    /// `GROUPS`: groups of peers.
+    Groups,
+}
+
+/// One end of a frame.
+#[derive(Clone, Debug, PartialEq)]
+pub enum FrameBound {
+    /// The same end of the partition.
+    Unbounded,
+    /// `CURRENT ROW`, which includes its peers unless the unit is `ROWS`.
+    CurrentRow,
+    /// A distance from the current row.
+    Offset {
+        /// The distance: a `bigint`, a `numeric` or an `interval`.
+        offset: Expr,
+        /// True for `PRECEDING`, false for `FOLLOWING`.
+        precedes: bool,
+    },
+}
+
+impl Frame {
+    /// The frame of a window without a frame clause.
+    pub const DEFAULT: Frame = Frame {
+        unit: FrameUnit::Range,
+        start: FrameBound::Unbounded,
+        end: FrameBound::CurrentRow,
+    };
 }
 
 /// The window functions.
@@ -373,15 +424,13 @@ pub enum WindowFunction {
         /// The result if there is no row at that offset.
         default: Box<Expr>,
     },
-    /// `first_value(value)`: the value at the start of the partition, where the default frame
-    /// begins.
+    /// `first_value(value)`: the value at the start of the frame.
     FirstValue(Box<Expr>),
-    /// `last_value(value)`: the value at the current row's last peer, where the default frame ends.
+    /// `last_value(value)`: the value at the end of the frame.
     LastValue(Box<Expr>),
-    /// `nth_value(value, n)` within the default frame.
+    /// `nth_value(value, n)` within the frame.
     NthValue(Box<Expr>, Box<Expr>),
-    /// An aggregate over the whole partition (no `ORDER BY` in the window), or up to the current
-    /// row's last peer (with `ORDER BY`).
+    /// An aggregate over the frame.
     Aggregate(Box<Aggregate>),
 }
 

@@ -10,8 +10,9 @@ use super::function::Arithmetic;
 use crate::plan::types::Type;
 use crate::plan::types::datetime::{
     self, DAY, INFINITY, add_interval, calendar_year, checked_date, days_in_month, difference,
-    scale_interval, truncate,
+    scale_interval, truncate, zone_of,
 };
+use crate::plan::types::zone::Zone;
 
 const SECOND: i64 = 1_000_000;
 
@@ -102,12 +103,13 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
         clock::mark_observed();
     }
     Ok(match (function, args) {
-        (F::TimestampPlusInterval, [t, i]) => {
-            timestamp_like(t, add_interval(timestamp_micros(t)?, interval_parts(i))?)
-        }
+        (F::TimestampPlusInterval, [t, i]) => timestamp_like(
+            t,
+            zone_of(t).add_interval(timestamp_micros(t)?, interval_parts(i))?,
+        ),
         (F::TimestampMinusInterval, [t, i]) => timestamp_like(
             t,
-            add_interval(timestamp_micros(t)?, negate_interval(interval_parts(i))?)?,
+            zone_of(t).add_interval(timestamp_micros(t)?, negate_interval(interval_parts(i))?)?,
         ),
         (F::TimestampMinusTimestamp, [a, b]) => {
             let (a, b) = (timestamp_micros(a)?, timestamp_micros(b)?);
@@ -157,8 +159,12 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
         }
         (F::TimeMinusTime, [Value::Time(a), Value::Time(b)]) => interval((0, 0, a - b)),
         (F::Truncate(ty), [Value::Text(field), t]) => {
-            timestamp_like(t, truncate(field, timestamp_micros(t)?, ty)?)
+            timestamp_like(t, truncate_in(zone_of(t), field, timestamp_micros(t)?, ty)?)
         }
+        (F::Truncate(ty), [Value::Text(field), t, Value::Text(zone)]) => timestamp_like(
+            t,
+            truncate_in(Zone::named(zone)?, field, timestamp_micros(t)?, ty)?,
+        ),
         (F::Extract(ty), [Value::Text(field), v]) => Value::Decimal(extract(field, v, ty)?),
         (F::DatePart(ty), [Value::Text(field), v]) => {
             let exact = extract(field, v, ty)?;
@@ -167,19 +173,16 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
         (F::ToTimestamp, [Value::Float(x)]) => to_timestamp(*x)?,
         (F::MakeInterval, args) => make_interval(args)?,
         (F::MakeDate, [Value::Int(y), Value::Int(m), Value::Int(d)]) => make_date(*y, *m, *d)?,
-        (F::AtTimeZone, [Value::Text(zone), t]) => {
-            let offset = datetime::zone_offset(zone)? * SECOND;
-            match t {
-                Value::TimestampTz(t) => Value::Timestamp(t + offset),
-                other => Value::TimestampTz(timestamp_micros(other)? - offset),
-            }
-        }
+        (F::AtTimeZone, [zone, t]) => at_time_zone(t, zone)?,
         (F::IsFinite, [Value::Interval { .. }]) => Value::Bool(true),
         (F::IsFinite, [v]) => Value::Bool(match v {
             Value::Date(d) => *d != i32::MAX && *d != i32::MIN,
             other => timestamp_micros(other)? != INFINITY && timestamp_micros(other)? != i64::MIN,
         }),
-        (F::Age, [a, b]) => datetime::age(timestamp_micros(a)?, timestamp_micros(b)?)?,
+        (F::Age, [a, b]) => {
+            let local = |t| timestamp_micros(t).map(|micros| zone_of(t).to_local(micros));
+            datetime::age(local(a)?, local(b)?)?
+        }
         (F::JustifyInterval, [a]) => {
             let (m, d, u) = interval_parts(a);
             let span = datetime::interval_span(m, d, u);
@@ -192,6 +195,34 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
         }
         (function, args) => panic!("{function:?} got {args:?}"),
     })
+}
+
+/// Implements `AT TIME ZONE`, whose zone is a name or an interval.
+fn at_time_zone(time: &Value, zone: &Value) -> Result<Value, DbError> {
+    let zone = match zone {
+        Value::Text(name) => Zone::named(name)?,
+        Value::Interval {
+            months: 0,
+            days: 0,
+            micros,
+        } if (-DAY..=DAY).contains(micros) => Zone::fixed(micros / SECOND),
+        _ => return Err(DbError::unsupported("this interval as a time zone", None)),
+    };
+    Ok(match time {
+        Value::TimestampTz(t) => Value::Timestamp(zone.to_local(*t)),
+        local => Value::TimestampTz(zone.to_utc(timestamp_micros(local)?)?),
+    })
+}
+
+/// Implements `date_trunc` in a time zone. Truncating to less than a day keeps the offset.
+fn truncate_in(zone: Zone, field: &str, t: i64, ty: Type) -> Result<i64, DbError> {
+    let local = truncate(field, zone.to_local(t), ty)?;
+    match datetime::unit_name(field).as_str() {
+        "microsecond" | "millisecond" | "second" | "minute" | "hour" => {
+            Zone::fixed(zone.offset_at(t)).to_utc(local)
+        }
+        _ => zone.to_utc(local),
+    }
 }
 
 fn to_timestamp(seconds: f64) -> Result<Value, DbError> {
@@ -288,7 +319,9 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
         return Err(DbError::unsupported("extract from infinity", None));
     }
     let is_date = matches!(value, Value::Date(_));
-    let day = t.div_euclid(DAY);
+    let zone = zone_of(value);
+    let (offset, local) = (zone.offset_at(t), zone.to_local(t));
+    let day = local.div_euclid(DAY);
     let (y, m, d) = civil::from_days(day);
     let whole = |n: i64| Decimal::from(n);
     Ok(match lower.as_str() {
@@ -314,9 +347,11 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
                 whole(calendar_year(year))
             }
         }
-        "timezone" | "timezone_hour" | "timezone_minute" if ty == Type::TimestampTz => whole(0),
+        "timezone" if ty == Type::TimestampTz => whole(offset),
+        "timezone_hour" if ty == Type::TimestampTz => whole(offset / 3600),
+        "timezone_minute" if ty == Type::TimestampTz => whole(offset / 60 % 60),
         _ if is_date => return Err(unknown()),
-        other => extract_time_field(other, t.rem_euclid(DAY)).ok_or_else(unknown)?,
+        other => extract_time_field(other, local.rem_euclid(DAY)).ok_or_else(unknown)?,
     })
 }
 

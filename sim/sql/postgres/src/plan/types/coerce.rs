@@ -31,6 +31,8 @@ pub enum Category {
     Array,
     /// Bit strings.
     BitString,
+    /// `inet` and `cidr`.
+    Network,
     /// Ranges.
     Range,
     /// Enums.
@@ -61,12 +63,14 @@ pub fn category(ty: Type) -> Category {
         Type::Interval => Category::Timespan,
         Type::Array(_) | Type::Vector(_) => Category::Array,
         Type::Bit => Category::BitString,
+        Type::Inet | Type::Cidr => Category::Network,
         Type::Range(_) => Category::Range,
         Type::Enum(_) => Category::Enum,
         Type::Void | Type::Record | Type::Row(_) => Category::Pseudo,
         Type::Unknown => Category::Unknown,
         Type::Bytea
         | Type::Uuid
+        | Type::MacAddr
         | Type::Json
         | Type::Jsonb
         | Type::Xid
@@ -81,7 +85,13 @@ pub fn category(ty: Type) -> Category {
 pub fn is_preferred(ty: Type) -> bool {
     matches!(
         ty,
-        Type::Bool | Type::Float8 | Type::Oid | Type::Text | Type::TimestampTz | Type::Interval
+        Type::Bool
+            | Type::Float8
+            | Type::Oid
+            | Type::Text
+            | Type::TimestampTz
+            | Type::Interval
+            | Type::Inet
     )
 }
 
@@ -150,7 +160,8 @@ pub fn cast_context(from: Type, to: Type) -> Option<Context> {
         | (Type::Reg(RegKind::Procedure), Type::Reg(RegKind::Proc)) => Context::Implicit,
         (Type::Vector(_), Type::Array(Int2 | Int4 | Int8 | Oid)) => Context::Explicit,
         (Type::Reg(_), Int4 | Int8) => Context::Assignment,
-        (Type::Citext, Text | Varchar) => Context::Implicit,
+        (Type::Cidr, Type::Inet) | (Type::Citext, Text | Varchar) => Context::Implicit,
+        (Type::Inet, Type::Cidr) => Context::Assignment,
         (_, Type::Citext) => Context::Assignment,
         (Type::InternalChar, Text) => Context::Implicit,
         (Text | Varchar | Char, Type::InternalChar) => Context::Assignment,

@@ -7,7 +7,7 @@ use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
 use super::json::{self, Json};
-use super::{Modifier, Type, bits, coerce, datetime, input, number, output};
+use super::{Modifier, Type, bits, coerce, datetime, input, network, number, output, zone};
 use crate::plan::catalog::EnumType;
 
 /// A resolved cast.
@@ -58,6 +58,15 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
     let (from, to) = (conversion.from, conversion.to);
     Ok(match (value, to) {
         (Value::Text(s), _) if is_text(from) && !is_text(to) => from_text(s, conversion)?,
+        (Value::Text(s), _)
+            if matches!(from, Type::Inet | Type::Cidr)
+                && !matches!(to, Type::Name | Type::Citext) =>
+        {
+            network::cast(s, to)
+        }
+        (Value::Text(_) | Value::Array(_), _) if is_text(to) && !is_text(from) => {
+            Value::text(output::checked_text(value, from)?)
+        }
         (Value::Text(s), Type::Name) if from != Type::Char => input::parse(s, to)?,
         (Value::Text(s), Type::Text | Type::Varchar | Type::Name | Type::Citext)
             if from == Type::Char =>
@@ -111,15 +120,19 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
         (Value::Float(x), Type::Float8) => Value::Float(*x),
         (Value::Float(x), Type::Numeric) => Value::Decimal(number::float_to_decimal(*x, from)?),
         (Value::Date(d), Type::Timestamp) => Value::Timestamp(datetime::from_date(*d)?),
-        (Value::Date(d), Type::TimestampTz) => Value::TimestampTz(datetime::from_date(*d)?),
-        (Value::Timestamp(t), Type::TimestampTz) => Value::TimestampTz(*t),
-        (Value::TimestampTz(t), Type::Timestamp) => Value::Timestamp(*t),
+        (Value::Date(d), Type::TimestampTz) => {
+            Value::TimestampTz(zone::current().to_utc(datetime::from_date(*d)?)?)
+        }
+        (Value::Timestamp(t), Type::TimestampTz) => Value::TimestampTz(zone::current().to_utc(*t)?),
+        (Value::TimestampTz(t), Type::Timestamp) => Value::Timestamp(zone::current().to_local(*t)),
         (Value::Timestamp(t) | Value::TimestampTz(t), Type::Date) => Value::Date(match *t {
             datetime::INFINITY => i32::MAX,
             i64::MIN => i32::MIN,
             t => {
                 clock::mark_observed();
-                t.div_euclid(datetime::DAY) as i32
+                datetime::zone_of(value)
+                    .to_local(t)
+                    .div_euclid(datetime::DAY) as i32
             }
         }),
         (
@@ -129,7 +142,11 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
         ) => Value::Null,
         (Value::Timestamp(t) | Value::TimestampTz(t), Type::Time) => {
             clock::mark_observed();
-            Value::Time(t.rem_euclid(datetime::DAY))
+            Value::Time(
+                datetime::zone_of(value)
+                    .to_local(*t)
+                    .rem_euclid(datetime::DAY),
+            )
         }
         (Value::Time(t), Type::Interval) => Value::Interval {
             months: 0,

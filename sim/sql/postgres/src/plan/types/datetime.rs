@@ -1,11 +1,11 @@
-//! Parsing and arithmetic for dates, times and intervals. Assumes `TimeZone = UTC` and
-//! `DateStyle = ISO`.
+//! Parsing and arithmetic for dates, times and intervals. Assumes `DateStyle = ISO`.
 
 use rowlock_engine::{clock, interrupt};
 use rowlock_model::value::civil;
 use rowlock_model::{DbError, Value};
 
 use super::Type;
+use super::zone::{self, Zone};
 
 /// Microseconds in a day.
 pub const DAY: i64 = civil::DAY_MICROS;
@@ -83,8 +83,7 @@ fn field_overflow(text: &str) -> DbError {
 struct Parts {
     day: Option<i64>,
     time: Option<i64>,
-    /// Offset east of UTC in seconds.
-    zone: Option<i64>,
+    zone: Option<Zone>,
 }
 
 /// Parses a `date`, `time`, `timestamp` or `timestamptz`.
@@ -118,12 +117,14 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
     })?;
     let day = |p: &Parts| p.day.ok_or_else(|| invalid(ty, text));
     let time = i128::from(parts.time.unwrap_or(0));
-    let zone = i128::from(parts.zone.unwrap_or(0) * SECOND);
+    let zone = parts.zone.unwrap_or_else(zone::current);
     let value = match ty {
         Type::Time => return Ok(Value::Time(parts.time.ok_or_else(|| invalid(ty, text))?)),
         Type::Date => checked_date(day(&parts)?),
         Type::Timestamp => checked_timestamp(day(&parts)?, time).map(Value::Timestamp),
-        _ => checked_timestamp(day(&parts)?, time - zone).map(Value::TimestampTz),
+        _ => checked_timestamp(day(&parts)?, time)
+            .and_then(|local| zone.to_utc(local))
+            .map(Value::TimestampTz),
     };
     value.map_err(|error| match &*error.code {
         "22008" => DbError::postgres("22008", format!("{}: \"{text}\"", error.message)),
@@ -174,7 +175,18 @@ fn parse_parts(lower: &str, text: &str, ty: Type) -> Result<Parts, DbError> {
         rest = after.trim_start();
     }
     if !rest.is_empty() {
-        let zone = read_zone(rest).ok_or_else(|| invalid(ty, text))?;
+        let is_name = rest.starts_with(|c: char| c.is_ascii_alphabetic());
+        let zone = match read_offset(rest) {
+            Some(seconds) => Zone::fixed(seconds),
+            None if is_name && rest.contains('/') && parts.day.is_some() => Zone::named(rest)?,
+            // Any other word may be a part of a format that is not modeled.
+            None => {
+                let zone = Zone::named(rest)
+                    .ok()
+                    .filter(|zone| is_name && (zone.is_fixed() || parts.day.is_some()));
+                zone.ok_or_else(|| invalid(ty, text))?
+            }
+        };
         parts.zone = Some(zone);
     }
     if parts.day.is_none() && parts.time.is_none() {
@@ -238,47 +250,14 @@ fn fraction_micros(digits: &str) -> i64 {
     (seven + 5) / 10
 }
 
-/// Parses an offset or zone name as seconds east of UTC.
-fn read_zone(s: &str) -> Option<i64> {
-    if matches!(s, "z" | "utc" | "gmt" | "zulu") {
-        return Some(0);
-    }
-    let (sign, rest) = match s.split_at_checked(1)? {
-        ("+", rest) => (1, rest),
-        ("-", rest) => (-1, rest),
-        _ => return None,
-    };
-    let (hours, rest) = digits(rest)?;
-    let (hours, minutes) = if rest.is_empty() && hours.len() == 4 {
-        hours.split_at(2)
-    } else if let Some(rest) = rest.strip_prefix(':') {
-        let (minutes, rest) = digits(rest)?;
-        if !rest.is_empty() {
-            return None;
+/// Parses a numeric time zone as seconds east of UTC.
+fn read_offset(s: &str) -> Option<i64> {
+    match s.strip_prefix(['+', '-']).map(digits)?? {
+        (digits, "") if digits.len() == 4 => {
+            zone::parse_offset(&format!("{}:{}", &s[..3], &s[3..]), 15)
         }
-        (hours, minutes)
-    } else if rest.is_empty() {
-        (hours, "0")
-    } else {
-        return None;
-    };
-    let (h, m): (i64, i64) = (hours.parse().ok()?, minutes.parse().ok()?);
-    (h <= 15 && m < 60).then(|| sign * (h * 3600 + m * 60))
-}
-
-/// Returns the offset of a time zone, in seconds east of UTC.
-///
-/// # Errors
-/// Returns `unsupported` for zones other than UTC.
-pub fn zone_offset(name: &str) -> Result<i64, DbError> {
-    let lower = name.trim().to_ascii_lowercase();
-    if let "utc" | "gmt" | "z" | "etc/utc" = lower.as_str() {
-        return Ok(0);
+        _ => zone::parse_offset(s, 15),
     }
-    Err(DbError::unsupported(
-        format!("the time zone \"{name}\""),
-        None,
-    ))
 }
 
 /// Returns the standard name of a unit, or the name in lowercase if it is not a known spelling. The
@@ -580,6 +559,15 @@ pub fn add_interval(
     moved
 }
 
+/// Returns the zone in which the fields of a date or a timestamp are computed.
+#[inline]
+pub fn zone_of(value: &Value) -> Zone {
+    match value {
+        Value::TimestampTz(_) => zone::current(),
+        _ => Zone::UTC,
+    }
+}
+
 /// Implements `generate_series(from, to, step)` for timestamps.
 ///
 /// # Errors
@@ -615,7 +603,7 @@ pub fn series(values: &[Value]) -> Result<Vec<Value>, DbError> {
             Value::Timestamp(_) => Value::Timestamp(at),
             _ => Value::TimestampTz(at),
         });
-        at = add_interval(at, (months, days, micros))?;
+        at = zone_of(from).add_interval(at, (months, days, micros))?;
     }
     Ok(series)
 }

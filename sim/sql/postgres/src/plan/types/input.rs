@@ -6,7 +6,7 @@ use rowlock_engine::interrupt;
 use rowlock_model::{DbError, Value};
 use rust_decimal::Decimal;
 
-use super::{Type, bits, datetime, json, number, range};
+use super::{Type, bits, datetime, json, network, number, range};
 
 /// Returns 22P02 for text that is not a valid value of the type.
 pub fn invalid(ty: Type, text: &str) -> DbError {
@@ -37,6 +37,8 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
         Type::Date | Type::Time | Type::Timestamp | Type::TimestampTz => datetime::parse(text, ty)?,
         Type::Interval => datetime::parse_interval(text, "second")?,
         Type::Uuid => Value::text(uuid(text).ok_or_else(|| invalid(ty, text))?),
+        Type::Inet | Type::Cidr => network::parse(text, ty)?,
+        Type::MacAddr => network::parse_mac(text)?,
         Type::Json => {
             json::admit(text)?;
             if json::parse(text).is_none() {

@@ -6,13 +6,13 @@
 
 use rowlock_model::Value;
 
-use super::{Type, citext, json};
+use super::{Type, citext, json, network};
 
 /// Returns the form of a value of type `ty` that all equal values share.
 #[inline]
 pub fn normalize(value: Value, ty: Type) -> Value {
     match ty {
-        Type::Char | Type::Citext | Type::Jsonb | Type::Row(_) | Type::Array(_) => {
+        Type::Char | Type::Citext | Type::Cidr | Type::Jsonb | Type::Row(_) | Type::Array(_) => {
             normalize_text(value, ty)
         }
         _ => value,
@@ -30,6 +30,8 @@ fn normalize_text(value: Value, ty: Type) -> Value {
             Value::Array(items.collect())
         }
         (Value::Text(text), Type::Char) => Value::text(text.trim_end_matches(' ')),
+        // A `cidr` is compared with `inet` values, which omit the netmask of a host address.
+        (Value::Text(text), Type::Cidr) => network::cast(text, Type::Inet),
         (Value::Text(_), Type::Citext) => citext::lower(&value),
         (Value::Text(text), Type::Jsonb) if text.contains('.') => match json::parse(text) {
             Some(mut document) => {
@@ -53,9 +55,13 @@ fn normalize_text(value: Value, ty: Type) -> Value {
 /// Returns whether an index can find the values of a type in their order.
 pub fn is_indexed_in_order(ty: Type) -> bool {
     match ty {
-        Type::Jsonb | Type::Range(_) | Type::Row(_) | Type::Tid | Type::Array(Type::Enum(_)) => {
-            false
-        }
+        Type::Inet
+        | Type::Cidr
+        | Type::Jsonb
+        | Type::Range(_)
+        | Type::Row(_)
+        | Type::Tid
+        | Type::Array(Type::Enum(_)) => false,
         Type::Array(element) => is_indexed_in_order(*element),
         _ => true,
     }

@@ -11,9 +11,11 @@ pub mod datetime;
 pub mod input;
 pub mod json;
 pub mod key;
+pub mod network;
 pub mod number;
 pub mod output;
 pub mod range;
+pub mod zone;
 
 /// Identifies a user-defined enum type by its position in the catalog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -23,8 +25,8 @@ pub struct EnumId(pub u32);
 ///
 /// Values are represented in a [`rowlock_model::Value`] as follows. All integers, `oid`, `xid` and
 /// `xid8` are `Int`. All character types, `uuid`, `json`, `regclass` (the relation name), enums
-/// (the label), `bit` (the digits), and ranges and rows (their output text) are `Text`. `void` is
-/// an empty `Text`.
+/// (the label), `bit` (the digits), and network addresses, ranges and rows (their output text) are
+/// `Text`. `void` is an empty `Text`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Type {
     /// `boolean`.
@@ -104,6 +106,12 @@ pub enum Type {
     Array(&'static Type),
     /// The case-insensitive string type of the extension [`citext`].
     Citext,
+    /// `inet`.
+    Inet,
+    /// `cidr`.
+    Cidr,
+    /// `macaddr`.
+    MacAddr,
 }
 
 /// The kinds of objects that an object identifier type can name (manual, "Object Identifier
@@ -186,6 +194,9 @@ impl Type {
             Type::TimestampTz => "timestamp with time zone",
             Type::Interval => "interval",
             Type::Uuid => "uuid",
+            Type::Inet => "inet",
+            Type::Cidr => "cidr",
+            Type::MacAddr => "macaddr",
             Type::Json => "json",
             Type::Jsonb => "jsonb",
             Type::Bit => "bit",
@@ -229,6 +240,9 @@ impl Type {
                 Type::TimestampTz => "timestamp with time zone[]",
                 Type::Interval => "interval[]",
                 Type::Uuid => "uuid[]",
+                Type::Inet => "inet[]",
+                Type::Cidr => "cidr[]",
+                Type::MacAddr => "macaddr[]",
                 Type::Json => "json[]",
                 Type::Jsonb => "jsonb[]",
                 Type::Oid => "oid[]",
@@ -276,6 +290,9 @@ impl Type {
                 Type::TimestampTz => "_timestamptz",
                 Type::Interval => "_interval",
                 Type::Uuid => "_uuid",
+                Type::Inet => "_inet",
+                Type::Cidr => "_cidr",
+                Type::MacAddr => "_macaddr",
                 Type::Json => "_json",
                 Type::Jsonb => "_jsonb",
                 Type::Oid => "_oid",

@@ -1,14 +1,17 @@
-//! Output functions: format values as PostgreSQL prints them with `TimeZone = UTC` and
-//! `DateStyle = ISO`.
+//! Output functions: format values as PostgreSQL prints them with `DateStyle = ISO`.
+//!
+//! Rows and ranges are stored as their text in UTC, and are converted to the session's time zone
+//! when they are printed.
 
 use std::cell::Cell;
 
 use rowlock_engine::clock;
-use rowlock_model::Value;
 use rowlock_model::value::civil;
+use rowlock_model::{DbError, Value};
 
-use super::Type;
 use super::datetime::{DAY, INFINITY, calendar_year};
+use super::zone::{self, Zone};
+use super::{Type, range};
 
 thread_local! {
     /// Thread-local because output functions have no reference to the session.
@@ -54,8 +57,44 @@ pub fn text(value: &Value, ty: Type) -> String {
         Value::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
         Value::Array(items) => array(items, ty),
         Value::Decimal(d) => d.to_string(),
+        Value::Text(stored) if !zone::current().is_utc() && depends_on_zone(ty) => match ty {
+            Type::Range(element) => range::in_current_zone(stored, *element),
+            Type::Row(row) => {
+                let types = row.fields().map(|(_, ty)| ty);
+                record_in_current_zone(
+                    &row.values(value).into_iter().zip(types).collect::<Vec<_>>(),
+                )
+            }
+            _ => stored.to_string(),
+        },
         other => other.to_string(),
     }
+}
+
+/// Returns whether the output text of a type can depend on the time zone.
+pub fn depends_on_zone(ty: Type) -> bool {
+    match ty {
+        Type::TimestampTz | Type::Record => true,
+        Type::Array(element) | Type::Range(element) => depends_on_zone(*element),
+        Type::Row(row) => row.fields().any(|(_, ty)| depends_on_zone(ty)),
+        _ => false,
+    }
+}
+
+/// Like [`text`], for a value that may be a row whose field types are not known.
+///
+/// # Errors
+/// Returns `unsupported` if such a row may contain a timestamp that would have to be converted.
+pub fn checked_text(value: &Value, ty: Type) -> Result<String, DbError> {
+    let text = text(value, ty);
+    if matches!(ty, Type::Record | Type::Array(Type::Record))
+        && !zone::current().is_utc()
+        && text.contains("+00")
+    {
+        let feature = "the text of an anonymous row with a timestamp in a time zone other than UTC";
+        return Err(DbError::unsupported(feature, None));
+    }
+    Ok(text)
 }
 
 fn timestamp(micros: i64, ty: Type) -> String {
@@ -64,7 +103,14 @@ fn timestamp(micros: i64, ty: Type) -> String {
         i64::MIN => "-infinity".to_owned(),
         _ => {
             clock::mark_observed();
-            let zone = if ty == Type::Timestamp { "" } else { "+00" };
+            let zone = zone::current();
+            let (micros, zone) = match ty {
+                Type::Timestamp => (micros, String::new()),
+                _ => (
+                    zone.to_local(micros),
+                    zone::format_offset(zone.offset_at(micros)),
+                ),
+            };
             let time = format!(" {}{zone}", civil::time(micros.rem_euclid(DAY)));
             with_era(micros.div_euclid(DAY), &time)
         }
@@ -234,8 +280,13 @@ fn quote(text: &str, out: &mut String, double: bool) {
     out.push('"');
 }
 
-/// Formats a row, such as `(1,x,)`.
+/// Formats a row as it is stored, such as `(1,x,)`.
 pub fn record(fields: &[(Value, Type)]) -> String {
+    let _zone = Zone::UTC.select();
+    record_in_current_zone(fields)
+}
+
+fn record_in_current_zone(fields: &[(Value, Type)]) -> String {
     let mut out = String::from("(");
     for (i, (value, ty)) in fields.iter().enumerate() {
         if i > 0 {

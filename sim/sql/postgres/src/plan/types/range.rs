@@ -3,6 +3,7 @@
 
 use rowlock_model::{DbError, Value, comparisons};
 
+use super::zone::Zone;
 use super::{Type, input, output};
 
 /// The modeled range types, by name and element type.
@@ -171,7 +172,13 @@ pub fn make(lower: &Value, upper: &Value, bounds: &str, element: Type) -> Result
         upper,
         inclusive: includes,
     };
+    let _zone = Zone::UTC.select();
     Ok(text(span.canonical(element), element))
+}
+
+/// Converts the stored text of a range to the current time zone.
+pub(super) fn in_current_zone(stored: &str, element: Type) -> String {
+    text(read(stored, element), element)
 }
 
 /// Parses a range and returns its text as the server prints it.
