@@ -68,6 +68,7 @@ pub fn run(
         on_failure(&Failure::Files(vec![problem]));
     });
     let mut server = server.map_err(failure)?;
+    server.allow_databases(|| database::direct(args.version));
     if let Some(setup) = input::read_setup(&args.setup, dialect)? {
         supervise::run(&limits, || set_up(&mut server, &setup, dialect))??;
     }

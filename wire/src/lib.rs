@@ -15,5 +15,5 @@ pub mod serve;
 
 #[cfg(feature = "postgres")]
 pub use self::postgres::Connection;
-pub use self::protocol::{ClientConnection, Demand, Greeting, protocol_of};
+pub use self::protocol::{ClientConnection, DatabaseStatement, Demand, Greeting, protocol_of};
 pub use self::serve::{ServeError, Served, serve_command};

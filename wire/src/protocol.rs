@@ -70,6 +70,34 @@ pub trait ClientConnection: Send {
     fn application_name(&self) -> Option<&str> {
         None
     }
+
+    /// Returns the database that the client named, if each database needs an engine of its own.
+    fn database(&self) -> Option<&str> {
+        None
+    }
+
+    /// Recognizes a request that concerns the set of such databases.
+    fn database_statement(&self, _sql: &str) -> Option<DatabaseStatement> {
+        None
+    }
+}
+
+/// A statement that no single engine can answer, because it concerns the set of databases.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DatabaseStatement {
+    /// `CREATE DATABASE` for an empty database with this name.
+    Create(String),
+    /// `DROP DATABASE`.
+    Drop {
+        /// The name of the database.
+        name: String,
+        /// `IF EXISTS`.
+        if_exists: bool,
+        /// `WITH (FORCE)`, which terminates the sessions that are connected to it.
+        is_forced: bool,
+    },
+    /// A statement that names `pg_database`.
+    List,
 }
 
 /// Returns the protocol that the clients of a database speak.

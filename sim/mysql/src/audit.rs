@@ -61,9 +61,17 @@ impl MySql {
     /// Returns the quoted names of all non-temporary base tables.
     pub(super) fn user_tables(&self) -> Vec<String> {
         let tables = self.store.schema().tables_by_name();
+        let quoted = |stored_name: &str| {
+            let (database, name) = self.store.split_name(stored_name);
+            let name = name.replace('`', "``");
+            match database == &*self.store.default_database {
+                true => format!("`{name}`"),
+                false => format!("`{database}`.`{name}`"),
+            }
+        };
         tables
             .filter(|shape| !shape.table.temporary)
-            .map(|shape| format!("`{}`", shape.table.name.replace('`', "``")))
+            .map(|shape| quoted(&shape.table.name))
             .collect()
     }
 }

@@ -38,7 +38,7 @@ use crate::txn::purge_timing::PurgeTiming;
 use crate::{Store, errors};
 
 /// A parsed SQL string: its statements up to the first syntax error, followed by that error.
-pub(super) type Script = Rc<[Result<Rc<ParsedStatement>, DbError>]>;
+pub(crate) type Script = Rc<[Result<Rc<ParsedStatement>, DbError>]>;
 
 /// A simulated MySQL or MariaDB server with one database.
 #[derive(Clone, Debug)]
@@ -50,6 +50,8 @@ pub struct MySql {
     pub(super) texts: Vec<Arc<str>>,
     ids: FxHashMap<Arc<str>, StatementId>,
     pub(super) scripts: FxHashMap<Arc<str>, Script>,
+    /// The same for the SQL mode `ANSI_QUOTES`.
+    pub(super) ansi_scripts: FxHashMap<Arc<str>, Script>,
     /// The prepared statements that stand for other steps of the wire protocol than an execution.
     pub(super) steps: FxHashMap<StatementId, ExtendedStatement>,
     pub(super) step_ids: FxHashMap<ExtendedStatement, StatementId>,
@@ -88,6 +90,7 @@ impl MySql {
             texts: Vec::new(),
             ids: FxHashMap::default(),
             scripts: FxHashMap::default(),
+            ansi_scripts: FxHashMap::default(),
             steps: FxHashMap::default(),
             step_ids: FxHashMap::default(),
             serves_clients: false,
@@ -296,7 +299,10 @@ impl MySql {
             }
             None => {}
         }
-        let script = Rc::clone(&self.prepared[id.0 as usize]);
+        let script = match self.has_ansi_quotes(session) {
+            true => self.parse_for_session(session, &Arc::clone(&self.texts[id.0 as usize])),
+            false => Rc::clone(&self.prepared[id.0 as usize]),
+        };
         let result = match &script[..] {
             [] => Err(errors::mysql(1065, "42000", "Query was empty")),
             [Err(error)] => Err(error.clone()),
@@ -389,7 +395,8 @@ impl MySql {
         text: &str,
         active: &mut ActiveRequest,
     ) -> Result<Response, WaitReason> {
-        let script = self.parse_script(text);
+        let mut had_ansi_quotes = self.has_ansi_quotes(session);
+        let mut script = self.parse_for_session(session, text);
         while active.statement < script.len() {
             let result = match &script[active.statement] {
                 Err(error) => Err(error.clone()),
@@ -413,6 +420,10 @@ impl MySql {
             }
             active.statement += 1;
             active.journal = StatementJournal::new(self.store.now_unrecorded());
+            if self.has_ansi_quotes(session) != had_ansi_quotes {
+                had_ansi_quotes = !had_ansi_quotes;
+                script = self.parse_for_session(session, text);
+            }
         }
         let results = std::mem::take(&mut active.results);
         Ok(self.batch_response(session, results, None))

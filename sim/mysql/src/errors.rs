@@ -1,6 +1,7 @@
 //! Constructors for errors with the codes and messages of MySQL and MariaDB.
 
 use rowlock_model::{DbError, Value};
+use rowlock_sql_mysql_sqlite::catalog::unqualified;
 
 use crate::flavor::Flavor;
 pub use rowlock_sql_mysql_sqlite::errors::mysql;
@@ -11,7 +12,7 @@ pub fn level(code: u16) -> &'static str {
     match code {
         // Mostly "already exists" and "does not exist" conditions for tables, databases and
         // routines.
-        1008 | 1031 | 1050 | 1060 | 1061 | 1091 | 1051 | 1305 | 1592 | 4092 => "Note",
+        1007 | 1008 | 1031 | 1050 | 1060 | 1061 | 1091 | 1051 | 1305 | 1592 | 4092 => "Note",
         _ => "Warning",
     }
 }
@@ -75,6 +76,7 @@ pub fn user_lock_deadlock(flavor: Flavor) -> DbError {
 
 /// Error 1020: under snapshot isolation, a record is newer than the read view.
 pub fn record_changed(table: &str) -> DbError {
+    let table = unqualified(table);
     mysql(
         1020,
         "HY000",
@@ -89,7 +91,7 @@ pub fn duplicate(flavor: Flavor, table: &str, index: &str, key: &str) -> DbError
     let index = if flavor.is_mariadb() {
         index.to_owned()
     } else {
-        format!("{table}.{index}")
+        format!("{}.{index}", unqualified(table))
     };
     let message = format!("Duplicate entry '{key}' for key '{index}'");
     mysql(1062, "23000", message).with_constraint(index)

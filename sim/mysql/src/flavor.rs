@@ -89,6 +89,11 @@ impl Flavor {
         self.server == Server::MariaDb118
     }
 
+    /// Returns whether `information_schema.columns` has the columns for system-time periods.
+    pub fn has_period_columns(self) -> bool {
+        self.server == Server::MariaDb118
+    }
+
     /// Returns whether `SHOW TABLES` and `information_schema.tables` list the session's temporary
     /// tables (since MariaDB 11.2; observed on 11.8).
     pub fn lists_temporary_tables(self) -> bool {

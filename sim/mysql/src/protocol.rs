@@ -116,6 +116,7 @@ impl MySql {
     /// transaction for that. It waits for a DDL statement on the tables, which is not modeled: the
     /// execution waits instead.
     pub(crate) fn describe(&mut self, session: SessionId, sql: &str) -> Result<(), DbError> {
+        let sql = &*self.without_ansi_quotes(session, sql)?;
         if let [Err(error), ..] = &self.parse_script(sql)[..] {
             return Err(error.clone());
         }
@@ -164,7 +165,7 @@ impl MySql {
         settings.isolation = isolation.unwrap_or(settings.isolation);
         SessionState {
             reports_found_rows: self.counts_found_rows(),
-            ..SessionState::new(settings, Arc::clone(&self.store.database))
+            ..SessionState::new(settings, Arc::clone(&self.store.default_database))
         }
     }
 
@@ -250,10 +251,13 @@ impl Protocol for MySql {
     }
 
     fn startup_settings(&self) -> Vec<(Arc<str>, Arc<str>)> {
-        vec![
+        [
             ("version".into(), self.store.flavor.version().into()),
-            ("database".into(), Arc::clone(&self.store.database)),
+            ("database".into(), Arc::clone(&self.store.default_database)),
         ]
+        .into_iter()
+        .chain((self.store.databases().into_keys()).map(|name| ("user_database".into(), name)))
+        .collect()
     }
 
     fn backend_pid(&self, session: SessionId) -> i32 {
@@ -278,7 +282,8 @@ impl Protocol for MySql {
 
     fn discard_history(&mut self) {
         self.store.world.clear_undo_log();
-        if self.scripts.len() > MAX_CACHED_SCRIPTS {
+        if self.scripts.len() + self.ansi_scripts.len() > MAX_CACHED_SCRIPTS {
+            self.ansi_scripts.clear();
             self.scripts.clear();
         }
     }

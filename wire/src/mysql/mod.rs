@@ -45,8 +45,12 @@ struct Prepared {
 #[derive(Debug)]
 pub(crate) struct MySqlConnection {
     dialect: Dialect,
-    /// The name of the server's only database.
+    /// The name of the database that the handshake selects.
     database: Arc<str>,
+    /// The databases that existed when the client connected.
+    databases: Vec<Arc<str>>,
+    /// Whether the session has yet to change from the default database to `database`.
+    must_select_database: bool,
     inbox: Inbox,
     outbox: Outbox,
     demands: VecDeque<Demand>,
@@ -70,6 +74,11 @@ impl MySqlConnection {
         MySqlConnection {
             dialect: greeting.dialect,
             database: greeting.setting("database"),
+            databases: (greeting.settings.iter())
+                .filter(|(name, _)| &**name == "user_database")
+                .map(|(_, database)| Arc::clone(database))
+                .collect(),
+            must_select_database: false,
             inbox: Inbox::default(),
             outbox,
             demands: VecDeque::new(),
@@ -101,6 +110,10 @@ impl MySqlConnection {
             self.outbox.admit(&login);
             self.allows_multiple_statements =
                 (login.capabilities).contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
+            if let Some(named) = self.databases.iter().find(|name| ***name == login.database) {
+                self.must_select_database = *named != self.database;
+                self.database = Arc::clone(named);
+            }
             self.login = Some(login);
             return Ok(true);
         }
@@ -127,7 +140,7 @@ impl MySqlConnection {
             Command::Query(bytes) => self.query(self.decode(bytes)?)?,
             Command::InitDb(name) => {
                 let name = self.decode(name)?;
-                // Whichever database the handshake names stands for the server's only one.
+                // An unknown database in the handshake stands for the default one.
                 let is_alias = self.login.iter().any(|login| login.database == *name);
                 let name = if is_alias { &self.database } else { &name };
                 self.query(format!("USE `{}`", name.replace('`', "``")).into())?;
@@ -244,6 +257,10 @@ impl MySqlConnection {
     }
 
     fn submit(&mut self, mut request: ClientRequest, mut purpose: Purpose) {
+        if std::mem::take(&mut self.must_select_database) {
+            purpose = Purpose::Connect(Box::new((request, purpose)));
+            request = ClientRequest::Query(format!("USE `{}`", self.database).into());
+        }
         if !self.is_initialized {
             purpose = Purpose::Connect(Box::new((request, purpose)));
             request = self.initialization(false, None);

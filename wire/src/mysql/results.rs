@@ -155,7 +155,10 @@ impl ResultWriter<'_> {
     fn definitions(&mut self, columns: &[ColumnDefinition], status: StatusFlags) {
         for column in columns {
             let [database, table, name] = match &column.origin {
-                Some((table, name)) => [self.database, table, name],
+                Some((table, name)) => {
+                    let (database, table) = table.split_once('.').unwrap_or((self.database, table));
+                    [database, table, name]
+                }
                 None => [""; 3],
             };
             let mut body = Vec::new();

@@ -10,6 +10,7 @@ mod backend;
 mod codec;
 mod copy;
 mod copy_format;
+mod database;
 mod extended;
 mod frontend;
 mod lexer;
@@ -418,6 +419,14 @@ impl ClientConnection for Connection {
 
     fn application_name(&self) -> Option<&str> {
         Connection::application_name(self)
+    }
+
+    fn database(&self) -> Option<&str> {
+        self.startup.database.as_deref()
+    }
+
+    fn database_statement(&self, sql: &str) -> Option<crate::DatabaseStatement> {
+        database::parse(sql)
     }
 }
 

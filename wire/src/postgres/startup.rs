@@ -25,6 +25,7 @@ const GSS_REQUEST: u32 = 80_877_104;
 #[derive(Debug, Default)]
 pub(super) struct StartupSettings {
     pub(super) application_name: Option<String>,
+    pub(super) database: Option<String>,
     /// The values that differ from the server's defaults, by lowercase name.
     values: BTreeMap<String, String>,
     /// The names of the settings that must be set before the next request.
@@ -223,7 +224,7 @@ impl Connection {
             let message = "no PostgreSQL user name specified in startup packet";
             return Err(DbError::postgres("28000", message));
         }
-        parameters.remove("database");
+        self.startup.database = parameters.remove("database");
         if let Some(mode) = parameters.remove("replication")
             && !matches!(&*mode, "false" | "off" | "no" | "0")
         {

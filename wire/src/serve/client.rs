@@ -4,6 +4,7 @@ use std::io::{ErrorKind, Read, Write};
 
 use bytes::{Buf, BytesMut};
 use rowlock_engine::protocol::ClientRequest;
+use rowlock_model::TransactionStatus;
 use rowlock_model::schedule::SessionId;
 use rowlock_program::Transport;
 use rustix::event::{PollFd, PollFlags};
@@ -28,7 +29,11 @@ pub(super) struct Client {
     pub(super) key: (i32, i32),
     /// The request that the server is executing.
     pub(super) request: Option<ClientRequest>,
+    /// The first request of a client that is moving to the database that it has named.
+    pub(super) held_request: Option<ClientRequest>,
     pub(super) has_made_request: bool,
+    /// The transaction status after the last request.
+    pub(super) status: TransactionStatus,
     /// The time at which the blocked request checks for a deadlock, unless it has done so.
     pub(super) deadlock_check_micros: Option<i64>,
     /// Whether the client has closed its side of the socket.
@@ -52,7 +57,9 @@ impl Client {
             session,
             key,
             request: None,
+            held_request: None,
             has_made_request: false,
+            status: TransactionStatus::Idle,
             deadlock_check_micros: None,
             has_hung_up: false,
             read_ahead_bytes: 0,

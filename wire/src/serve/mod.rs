@@ -3,9 +3,10 @@
 //! The engine is not `Send`, so one thread polls all sockets and executes all requests.
 
 mod client;
+mod databases;
 mod socket;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::{BuildHasher, RandomState};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use std::{fmt, io};
 
 use rowlock_engine::database::{BoxedEngine, Progress, Request, Response, ServerEvent};
 use rowlock_engine::panics::{self, Panic};
-use rowlock_engine::protocol::{ClientReply, ClientRequest, Protocol};
+use rowlock_engine::protocol::{ClientReply, ClientRequest, Description, Protocol};
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::verdict::Limits;
@@ -23,6 +24,7 @@ use rowlock_program::{Denial, Program, ProgramError, Supervised};
 use rustix::event::{PollFd, PollFlags, Timespec};
 
 use self::client::Client;
+use self::databases::Database;
 pub use self::socket::Listener;
 use crate::{Demand, Greeting, protocol_of};
 
@@ -119,6 +121,14 @@ pub struct Server<'a> {
     clients: Vec<Client>,
     /// The sessions that have ended, whose IDs are reused.
     closed_sessions: VecDeque<SessionId>,
+    /// Creates the engine of a new database, if clients may create databases.
+    new_engine: Option<Box<dyn Fn() -> BoxedEngine + 'a>>,
+    /// The databases that clients have created.
+    databases: BTreeMap<String, Database>,
+    /// The created database that `engine`, `clients` and `closed_sessions` now belong to, if any.
+    current_database: Option<String>,
+    /// The keys of the cancel requests that have not been applied.
+    cancellations: Vec<(i32, i32)>,
     accepted: u32,
     /// An instant, and the server's time at that instant.
     start: (Instant, i64),
@@ -163,6 +173,10 @@ impl<'a> Server<'a> {
             isolation: None,
             clients: Vec::new(),
             closed_sessions: VecDeque::new(),
+            new_engine: None,
+            databases: BTreeMap::new(),
+            current_database: None,
+            cancellations: Vec::new(),
             accepted: 0,
             start: (Instant::now(), now_micros),
             seen_micros: now_micros,
@@ -232,10 +246,11 @@ impl<'a> Server<'a> {
             }
             // A client may have sent its last request and exited without waiting for the reply.
             self.serve_ready_clients();
-            self.advance_clock();
-            let message = "terminating connection due to administrator command";
-            self.disconnect_all(&DbError::postgres("57P01", message));
-            (0..self.clients.len()).for_each(|index| self.end_session(index));
+            self.in_each_database(|server| {
+                server.advance_clock();
+                server.disconnect_all(&administrator_shutdown());
+                (0..server.clients.len()).for_each(|index| server.end_session(index));
+            });
             Ok(())
         });
         outcome.unwrap_or_else(|panic| {
@@ -323,8 +338,9 @@ impl<'a> Server<'a> {
             tv_sec: 0,
             tv_nsec: (wait_micros.max(0) * 1_000) as _,
         };
-        let mut sockets: Vec<PollFd<'_>> =
-            self.clients.iter().filter_map(Client::interest).collect();
+        let others = self.databases.values().flat_map(|other| &other.clients);
+        let clients = self.clients.iter().chain(others);
+        let mut sockets: Vec<PollFd<'_>> = clients.filter_map(Client::interest).collect();
         sockets.push(PollFd::new(&self.listener, PollFlags::IN));
         match rustix::event::poll(&mut sockets, Some(&timeout)) {
             Ok(_) | Err(rustix::io::Errno::INTR) => Ok(()),
@@ -335,6 +351,15 @@ impl<'a> Server<'a> {
     fn serve_ready_clients(&mut self) {
         self.advance_clock();
         self.accept();
+        self.in_each_database(Self::serve_database);
+        for key in std::mem::take(&mut self.cancellations) {
+            self.in_each_database(|server| server.cancel(key));
+        }
+    }
+
+    fn serve_database(&mut self) {
+        self.advance_clock();
+        self.admit_clients();
         for client in &mut self.clients {
             client.write();
             client.read(&mut self.read_buffer);
@@ -348,6 +373,7 @@ impl<'a> Server<'a> {
                 break;
             }
         }
+        self.hand_over_clients();
         self.clients.iter_mut().for_each(Client::write);
         self.clients.retain(|client| !client.is_finished());
         self.protocol().discard_history();
@@ -382,11 +408,18 @@ impl<'a> Server<'a> {
         };
         let has_hung_up = client.has_hung_up;
         match client.connection.poll() {
+            Some(Demand::Request(request)) if self.belongs_elsewhere(index) => {
+                self.end_session(index);
+                self.clients[index].held_request = Some(request);
+            }
             Some(Demand::Request(request)) => self.submit(index, session, request),
             Some(Demand::Unsupported(sql, error)) => self.report_unsupported(&sql, &error),
             Some(Demand::Cancel { pid, secret }) => {
                 self.end_session(index);
-                self.cancel((pid, secret));
+                match self.databases.is_empty() {
+                    true => self.cancel((pid, secret)),
+                    false => self.cancellations.push((pid, secret)),
+                }
             }
             Some(Demand::Close) => self.end_session(index),
             None if has_hung_up => self.end_session(index),
@@ -416,6 +449,11 @@ impl<'a> Server<'a> {
             self.engine.set_client_name(session, name);
         }
         client.request = Some(request.clone());
+        if let Some(response) = self.answer_database_statement(index, &request) {
+            let mut report = self.protocol().take_report(session);
+            report.descriptions = vec![Description::default()];
+            return self.reply(index, &ClientReply { response, report });
+        }
         self.execute(index, session, |engine| {
             let protocol = engine.protocol().expect("checked by the constructor");
             let prepared = request.prepare(protocol);
@@ -536,16 +574,19 @@ impl<'a> Server<'a> {
     }
 
     fn complete(&mut self, index: usize, session: SessionId, response: Response) {
+        let report = self.protocol().take_report(session);
+        self.reply(index, &ClientReply { response, report });
+    }
+
+    fn reply(&mut self, index: usize, reply: &ClientReply) {
         if let Some(request) = self.clients[index].request.take()
-            && let Some(error) = response.error().filter(|error| is_not_modeled(error))
+            && let Some(error) = reply.response.error().filter(|error| is_not_modeled(error))
             && !is_interrupt(error)
         {
             self.report_unsupported(sql_of(&request), error);
         }
-        let report = self.protocol().take_report(session);
-        self.clients[index]
-            .connection
-            .complete(&ClientReply { response, report });
+        self.clients[index].status = reply.report.status;
+        self.clients[index].connection.complete(reply);
     }
 
     fn report_unsupported(&mut self, sql: &Arc<str>, error: &DbError) {
@@ -573,6 +614,13 @@ impl<'a> Server<'a> {
 /// Returns whether a real server might have executed the statement that failed with `error`.
 fn is_not_modeled(error: &DbError) -> bool {
     error.class == ErrorClass::Unsupported || error.is_parser_failure()
+}
+
+fn administrator_shutdown() -> DbError {
+    DbError::postgres(
+        "57P01",
+        "terminating connection due to administrator command",
+    )
 }
 
 fn is_interrupt(error: &DbError) -> bool {

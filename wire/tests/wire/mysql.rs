@@ -126,6 +126,18 @@ fn a_reset_ends_the_transaction_and_releases_locks() {
 }
 
 #[test]
+fn the_handshake_selects_a_created_database() {
+    let server = server();
+    let mut first = Client::connect(&server, 0);
+    assert_eq!(first.value("SELECT database()"), "test");
+    assert_eq!(error_number(&first.run("CREATE DATABASE shop")), None);
+    assert_eq!(
+        Client::connect(&server, 0).value("SELECT database()"),
+        "shop"
+    );
+}
+
+#[test]
 fn a_bad_command_leaves_the_connection_usable() {
     let server = server();
     let mut client = Client::connect(&server, 0);

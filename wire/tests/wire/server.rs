@@ -42,6 +42,34 @@ fn a_blocked_request_resumes_after_a_commit_or_a_disconnect() {
 }
 
 #[test]
+fn a_created_database_has_its_own_tables_until_it_is_dropped() {
+    let server = TestServer::start();
+    let name = format!("{}_copy", server.database);
+    let mut admin = server.connect();
+    admin.run("CREATE TABLE t (id int); INSERT INTO t VALUES (1)");
+    let (create, drop) = (
+        format!("CREATE DATABASE {name}"),
+        format!("DROP DATABASE {name}"),
+    );
+    assert_eq!(
+        admin.exchange(&[statement(&create, &[]), sync()]),
+        "1 2 C(CREATE DATABASE) Z(I)"
+    );
+    assert!(admin.query(&create).contains("42P04"));
+
+    let mut client = server.socket();
+    client.exchange(&[startup(0, &["database", &name])]);
+    client.run("CREATE TABLE t (id int)");
+    assert!(client.query("SELECT count(*) FROM t").contains("D(0)"));
+    assert!(admin.query("SELECT count(*) FROM t").contains("D(1)"));
+    assert!(client.query(&drop).contains("55006"));
+    assert!(admin.query(&drop).contains("55006"));
+    admin.run(&format!("{drop} WITH (FORCE)"));
+    assert!(client.read_through(b'Z').contains("57P01"));
+    assert!(admin.query(&drop).contains("3D000"));
+}
+
+#[test]
 fn a_deadlock_has_one_victim() {
     let (_server, mut first, mut second) = with_locked_row();
     second.run("BEGIN; UPDATE t SET n = 1 WHERE id = 2");

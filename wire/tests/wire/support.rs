@@ -56,8 +56,9 @@ impl TestServer {
         let stop = Arc::new(AtomicBool::new(false));
         let is_stopped = Arc::clone(&stop);
         let thread = thread::Builder::new().stack_size(8 << 20).spawn(move || {
-            let mut engine = engine();
-            let server = Server::new(&mut engine, listener, |_, _| {}).unwrap();
+            let mut first = engine();
+            let mut server = Server::new(&mut first, listener, |_, _| {}).unwrap();
+            server.allow_databases(engine);
             server.run(|| is_stopped.load(Ordering::Relaxed)).unwrap();
         });
         TestServer {

@@ -40,7 +40,7 @@ pub(crate) struct MySqlHarness {
     /// The session whose read view delays the purge, if the run needs that.
     purge_blocker: Option<MySqlConn>,
     /// Keeps the throwaway server alive. `None` for an external server.
-    _server: Option<Arc<MySqlServer>>,
+    server: Option<Arc<MySqlServer>>,
     /// The database of the run.
     target: MySqlTarget,
     database: String,
@@ -60,7 +60,7 @@ impl MySqlHarness {
             observer,
             purge_blocker: None,
             target: server.target().with_database(DATABASE),
-            _server: Some(server),
+            server: Some(server),
             database: DATABASE.to_owned(),
             wait_tracker: queue,
         })
@@ -106,7 +106,7 @@ impl MySqlHarness {
         Ok(MySqlHarness {
             observer,
             purge_blocker: None,
-            _server: None,
+            server: None,
             target: target.clone(),
             database,
             wait_tracker: queue,
@@ -132,7 +132,8 @@ impl MySqlHarness {
 
     pub(crate) async fn reset(&mut self, setup: &[String]) -> Result<(), HarnessError> {
         self.purge_blocker = None;
-        self.terminate_others().await?;
+        self.terminate_others(&self.database.clone()).await?;
+        self.drop_other_databases().await?;
         let name = quote_identifier(&self.database);
         // Preserve the character set of a database that the user created.
         let create = match self
@@ -155,6 +156,33 @@ impl MySqlHarness {
             .await
             .map_err(with_context("cannot switch to the empty database"))?;
         self.run_setup(setup).await
+    }
+
+    /// Drops the databases that the last run has created, if the server is a throwaway one.
+    async fn drop_other_databases(&mut self) -> Result<(), HarnessError> {
+        const KEPT: [&str; 5] = [
+            DATABASE,
+            "information_schema",
+            "mysql",
+            "performance_schema",
+            "sys",
+        ];
+        if self.server.is_none() {
+            return Ok(());
+        }
+        let listed = self.observer_query("SHOW DATABASES").await?;
+        let names = listed.rows.iter().filter_map(|row| row[0].as_str());
+        for name in names.filter(|name| !KEPT.contains(name)) {
+            self.terminate_others(name).await?;
+            // Another database can have a foreign key into this one.
+            let sql = format!(
+                "SET foreign_key_checks = 0; DROP DATABASE {}; SET foreign_key_checks = DEFAULT",
+                quote_identifier(name)
+            );
+            let dropped = self.observer.batch_execute(&sql).await;
+            dropped.map_err(with_context("cannot drop a database of the last run"))?;
+        }
+        Ok(())
     }
 
     /// Keeps InnoDB from purging the records that are deleted until the next reset.
@@ -189,11 +217,11 @@ impl MySqlHarness {
     }
 
     /// Terminates all other sessions connected to the database of the run.
-    async fn terminate_others(&mut self) -> Result<(), HarnessError> {
+    async fn terminate_others(&mut self, database: &str) -> Result<(), HarnessError> {
         let sql = format!(
             "SELECT id FROM {} WHERE db = {} AND id <> CONNECTION_ID()",
             self.wait_tracker.processlist_table(),
-            quote_text(&self.database)
+            quote_text(database)
         );
         let result = self.observer_query(&sql).await?;
         for id in result.rows.iter().filter_map(|row| row[0].as_int()) {

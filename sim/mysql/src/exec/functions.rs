@@ -379,7 +379,7 @@ impl Host for Handler<'_> {
     }
 
     fn database_name(&self) -> &str {
-        &self.store.database
+        self.store.database()
     }
 
     fn is_strict(&self) -> bool {

@@ -1,5 +1,6 @@
 //! Client sessions: their state and variables, and the life cycle of a statement.
 
+pub(crate) mod ansi_quotes;
 pub(crate) mod columns;
 pub(crate) mod fk_prelocking;
 pub(crate) mod open_tables;

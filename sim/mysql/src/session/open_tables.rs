@@ -159,8 +159,9 @@ impl MySql {
     ) -> Result<(), Interrupt> {
         self.commit_once(session, journal)?;
         self.begin_table_use(session, self.store.flavor.is_mariadb(), journal)?;
-        let names = names.iter().map(|name| Arc::clone(&name.name.name));
-        self.lock_each(session, &requests_in_mode(names, MdlMode::SharedRead), true)
+        let names = names.iter().map(|name| self.stored_name(session, name));
+        let requests = requests_in_mode(names, MdlMode::SharedRead);
+        self.lock_each(session, &requests, true)
     }
 
     /// Locks the tables of a DDL statement. It first checks under a weak lock whether there is any

@@ -40,7 +40,7 @@ const MODES: &[ModeDef] = {
         mode("REAL_AS_FLOAT", BOTH, None),
         // Statements that contain `||` are unsupported in this mode.
         mode("PIPES_AS_CONCAT", BOTH, Some(Modeled)),
-        mode("ANSI_QUOTES", BOTH, None),
+        mode("ANSI_QUOTES", BOTH, Some(Modeled)),
         mode("IGNORE_SPACE", BOTH, Some(Harmless("it only permits a space after a function name"))),
         mode("IGNORE_BAD_TABLE_OPTIONS", MARIADB, None),
         mode("ONLY_FULL_GROUP_BY", BOTH, Some(Modeled)),
@@ -78,6 +78,7 @@ const MODES: &[ModeDef] = {
 };
 
 impl SqlMode {
+    pub(crate) const ANSI_QUOTES: SqlMode = SqlMode::of(&["ANSI_QUOTES"]);
     pub(crate) const PIPES_AS_CONCAT: SqlMode = SqlMode::of(&["PIPES_AS_CONCAT"]);
     pub(crate) const ONLY_FULL_GROUP_BY: SqlMode = SqlMode::of(&["ONLY_FULL_GROUP_BY"]);
     pub(crate) const NO_AUTO_VALUE_ON_ZERO: SqlMode = SqlMode::of(&["NO_AUTO_VALUE_ON_ZERO"]);

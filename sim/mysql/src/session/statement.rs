@@ -253,7 +253,7 @@ impl MySql {
         NameResolver {
             schema: self.store.schema(),
             flavor: self.store.flavor,
-            user_database: &self.store.database,
+            primary_database: self.store.database(),
             database: &self.store.session(session).schema,
             session,
             locals: None,
@@ -348,6 +348,9 @@ impl MySql {
         }
         if journal.caller_context.is_some() && parsed.tree.tree.ends_transaction() {
             return Err(commit_not_allowed(self.store.flavor.dialect()).into());
+        }
+        if let Err(error) = self.enter_database(session, parsed) {
+            return self.finish_statement(session, journal, Err(error.into()));
         }
         if let ast::Statement::Control(control) = &parsed.tree.tree {
             if parsed.tree.tree.ends_transaction() {

@@ -17,10 +17,12 @@ use super::layout::TableLayout;
 use crate::exec::program::StoredProgram;
 use crate::flavor::Flavor;
 use crate::session::state::BindSettings;
+use crate::utility::databases::{Databases, is_system_database};
 use crate::utility::unmodeled::{Object, Unmodeled};
 use crate::utility::{information_schema, lock_views};
 
-/// The schema of the server's only user database.
+/// The objects of all user databases. Tables and views are listed by their
+/// [stored names](Catalog::stored_name).
 #[derive(Clone, Debug, Default)]
 pub struct Schema {
     names: BTreeMap<Arc<str>, TableId>,
@@ -33,6 +35,8 @@ pub struct Schema {
     programs: Vec<Rc<StoredProgram>>,
     /// The objects that the setup created but that are not modeled.
     pub(crate) unmodeled: Rc<Unmodeled>,
+    /// The user databases, or `None` as long as there is only the default one.
+    pub(crate) databases: Option<Databases>,
     /// Identifies this version of the schema. A plan is valid for one version only.
     pub stamp: u64,
 }
@@ -209,6 +213,16 @@ impl Schema {
         children
     }
 
+    /// Returns whether there is no object of any kind.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.layouts.is_empty() && !self.has_stored_code() && self.unmodeled.0.is_empty()
+    }
+
+    /// Returns whether there is a view or a stored program.
+    pub(crate) fn has_stored_code(&self) -> bool {
+        !self.views.is_empty() || !self.programs.is_empty()
+    }
+
     /// Returns whether the digest includes session IDs, which it does for owners of temporary
     /// tables.
     pub fn mentions_sessions(&self) -> bool {
@@ -218,6 +232,9 @@ impl Schema {
     /// Adds the whole schema to `digest`. `rank` maps a commit number to the number of read views
     /// that do not see that commit.
     pub fn digest(&self, rank: impl Fn(u64) -> u64, digest: &mut Digest) {
+        if let Some(databases) = &self.databases {
+            databases.hash(digest);
+        }
         let owned = self.temporaries.iter().map(|((owner, name), id)| {
             owner.hash(digest);
             (name, id)
@@ -251,8 +268,8 @@ pub struct NameResolver<'s> {
     pub schema: &'s Schema,
     /// The server flavor, which determines the system views.
     pub flavor: Flavor,
-    /// The name of the database that contains the user tables.
-    pub user_database: &'s str,
+    /// The name of the database whose tables are stored without a qualifier.
+    pub primary_database: &'s str,
     /// The session's current database.
     pub database: &'s str,
     /// The session whose temporary tables are visible.
@@ -265,12 +282,13 @@ pub struct NameResolver<'s> {
 
 impl Catalog for NameResolver<'_> {
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
-        let schema = schema.unwrap_or(self.database);
-        if schema != self.user_database {
-            let view = lock_views::find(self.flavor, schema, name)?;
+        let database = schema.unwrap_or(self.database);
+        if is_system_database(database) {
+            let view = lock_views::find(self.flavor, database, name)?;
             let view = information_schema::without_unknown_text(self.flavor, self.schema, view);
             return Some(Relation::Virtual(view));
         }
+        let name = &*self.stored_name(schema, &name.into());
         if let Some(layout) = self.schema.temporary(self.session, name) {
             return Some(Relation::Table(Arc::clone(&layout.table)));
         }
@@ -292,6 +310,30 @@ impl Catalog for NameResolver<'_> {
 
     fn database(&self) -> &str {
         self.database
+    }
+
+    fn stored_name(&self, schema: Option<&str>, name: &Arc<str>) -> Arc<str> {
+        let database = schema.unwrap_or(self.database);
+        match database == self.primary_database && !name.contains('.') {
+            true => Arc::clone(name),
+            false => format!("{database}.{name}").into(),
+        }
+    }
+
+    fn primary_database(&self) -> &str {
+        self.primary_database
+    }
+
+    fn has_database(&self, name: &str) -> bool {
+        match &self.schema.databases {
+            Some(databases) => databases.collation(name).is_some(),
+            None => name == self.primary_database,
+        }
+    }
+
+    fn database_collation(&self, schema: Option<&str>) -> Option<Collation> {
+        let databases = self.schema.databases.as_ref()?;
+        databases.collation(schema.unwrap_or(self.database))
     }
 
     fn variable_kind(&self, name: &str) -> Kind {

@@ -61,13 +61,12 @@ impl Store {
         let columns = key.columns.iter().map(|c| &*child.table.columns[*c].name);
         let parents = parent_columns(parent, key);
         let parents = parents.iter().map(|c| &*parent.table.columns[*c].name);
+        let (database, name) = self.split_name(&child.table.name);
         let mut constraint = format!(
-            "`{}`.`{}`, CONSTRAINT `{}` FOREIGN KEY ({}) REFERENCES `{}` ({})",
-            self.database,
-            child.table.name,
+            "`{database}`.`{name}`, CONSTRAINT `{}` FOREIGN KEY ({}) REFERENCES {} ({})",
             key.name,
             quoted(columns.collect()),
-            key.parent,
+            self.quoted_parent(&child.table, key),
             quoted(parents.collect()),
         );
         for (event, action) in [("DELETE", key.on_delete), ("UPDATE", key.on_update)] {

@@ -33,8 +33,8 @@ use crate::txn::trx::Trx;
 pub struct Store {
     /// The simulated server flavor.
     pub flavor: Flavor,
-    /// The name of the user database.
-    pub database: std::sync::Arc<str>,
+    /// The database that exists at the start, and in which new sessions begin.
+    pub default_database: std::sync::Arc<str>,
     pub(crate) world: World<Object>,
     server: Slot,
     schema: Slot,
@@ -88,7 +88,7 @@ impl Store {
         let user_locks = world.create(None, Object::UserLocks(UserLocks::default()));
         Store {
             flavor,
-            database: database.into(),
+            default_database: database.into(),
             world,
             server,
             schema,

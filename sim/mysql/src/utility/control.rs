@@ -113,10 +113,29 @@ impl MySql {
                 Ok(QueryResult::tag("DO"))
             }
             Control::Use(name) => self.change_database(session, &name.name),
+            Control::CreateDatabase {
+                name,
+                if_not_exists,
+                options,
+            } => {
+                self.begin_commit(session)?;
+                let result = self.create_database(session, name, *if_not_exists, options, journal);
+                self.finish_statement(session, journal, result.map_err(Interrupt::from))
+            }
+            Control::AlterDatabase { name, options } => {
+                self.begin_commit(session)?;
+                let result = self.alter_database(session, name.as_ref(), options, journal);
+                self.finish_statement(session, journal, result.map_err(Interrupt::from))
+            }
+            Control::DropDatabase { name, if_exists } => {
+                self.begin_commit(session)?;
+                let result = self.drop_database(session, name, *if_exists, journal);
+                self.finish_statement(session, journal, result.map_err(Interrupt::from))
+            }
             Control::Analyze(names) => {
                 let result = self
                     .open_tables_for_analyze(session, names, journal)
-                    .map(|()| self.analyze(names));
+                    .map(|()| self.analyze(session, names));
                 self.finish_statement(session, journal, result)
             }
             Control::Flush(words, _) => self.flush(session, words, parsed, journal),
@@ -252,11 +271,11 @@ impl MySql {
 
     /// Returns the server's result set for `ANALYZE TABLE`. There is nothing to update: the
     /// optimizer always derives its statistics from the current rows.
-    fn analyze(&self, names: &[ast::TableName]) -> QueryResult {
+    fn analyze(&self, session: SessionId, names: &[ast::TableName]) -> QueryResult {
         let mut rows = Vec::new();
         for name in names {
-            let name = &name.name.name;
-            let full = format!("{}.{name}", self.store.database);
+            let name = &self.stored_name(session, name);
+            let full = self.store.qualified(name);
             let mut row = |kind: &str, text: String| {
                 let texts = [full.clone(), "analyze".to_owned(), kind.to_owned(), text];
                 rows.push(texts.map(Value::text).to_vec());
@@ -274,14 +293,15 @@ impl MySql {
         result
     }
 
-    /// Executes `USE`. Only one database has tables; the others contain system views.
+    /// Executes `USE`.
     fn change_database(
         &mut self,
         session: SessionId,
         name: &str,
     ) -> Result<QueryResult, Interrupt> {
         let views = ["information_schema", "performance_schema"];
-        let exists = name == &*self.store.database || views.contains(&name);
+        self.store.record_schema_read();
+        let exists = self.store.has_database(name) || views.contains(&name);
         if !exists && matches!(name, "mysql" | "sys") {
             return Err(DbError::unsupported(format!("the database {name}"), None).into());
         }
@@ -608,8 +628,9 @@ impl MySql {
             self.acquire_global_write_intention(session, true)?;
         }
         let mut requested: BTreeMap<Arc<str>, bool> = BTreeMap::new();
-        for lock in locks {
-            let name = &lock.name.name.name;
+        let stored_name = |lock: &ast::TableLock| self.stored_name(session, &lock.name);
+        let names: Vec<_> = locks.iter().map(stored_name).collect();
+        for (lock, name) in locks.iter().zip(&names) {
             let unmodeled = &self.store.schema().unmodeled;
             unmodeled.check(super::unmodeled::Object::Relation, name)?;
             if self.store.schema().table(name).is_none() {
@@ -646,10 +667,7 @@ impl MySql {
         };
         // MariaDB takes write locks in name order, then read locks in statement order. MySQL takes
         // all locks in name order.
-        let read = locks
-            .iter()
-            .map(|lock| &lock.name.name.name)
-            .filter(|name| !requested[*name]);
+        let read = names.iter().filter(|name| !requested[*name]);
         let written = requested.iter().filter(|(_, write)| **write);
         let mut locks: Vec<_> = written.map(|(name, _)| is_requested(name, true)).collect();
         if is_mariadb {
@@ -712,7 +730,7 @@ impl MySql {
 
     /// Returns error 1146 (`ER_NO_SUCH_TABLE`).
     pub(crate) fn no_such_table(&self, name: &str) -> DbError {
-        let database = &self.store.database;
+        let (database, name) = self.store.split_name(name);
         errors::mysql(
             1146,
             "42S02",

@@ -8,7 +8,7 @@ use rowlock_engine::stamp;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{Table, TableId, View};
+use rowlock_sql_mysql_sqlite::catalog::{Table, TableId, View, unqualified};
 use rowlock_sql_mysql_sqlite::errors::cannot_drop;
 use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 
@@ -79,7 +79,7 @@ impl MySql {
             && let [Alter::Option(name, _)] = &actions[..]
             && name.eq_ignore_ascii_case("optimize")
         {
-            return Ok(optimize_result(&self.store.database, &table.name));
+            return Ok(optimize_result(&self.store.qualified(&table.name)));
         }
         Ok(QueryResult {
             affected: self.copied_rows(session, ddl),
@@ -125,20 +125,21 @@ impl MySql {
             return Ok(());
         };
         Err(if self.store.flavor.is_mariadb() {
+            let (database, child) = self.store.split_name(child);
             let reason = "errno: 150 \"Foreign key constraint is incorrectly formed\"";
             errors::mysql(
                 1005,
                 "HY000",
-                format!(
-                    "Can't create table `{}`.`{child}` ({reason})",
-                    self.store.database
-                ),
+                format!("Can't create table `{database}`.`{child}` ({reason})"),
             )
         } else {
             errors::mysql(
                 1824,
                 "HY000",
-                format!("Failed to open the referenced table '{parent}'"),
+                format!(
+                    "Failed to open the referenced table '{}'",
+                    unqualified(&parent)
+                ),
             )
         })
     }
@@ -181,13 +182,6 @@ impl MySql {
         ddl: &Ddl,
         warnings: &mut Vec<(u16, String)>,
     ) -> Result<(), DbError> {
-        let schema = &self.store.session(session).schema;
-        if *schema != self.store.database {
-            return Err(DbError::unsupported(
-                format!("DDL in the database {schema}"),
-                None,
-            ));
-        }
         match ddl {
             Ddl::CreateTable {
                 table,
@@ -264,6 +258,22 @@ impl MySql {
         }
     }
 
+    /// Drops tables and views.
+    pub(super) fn drop_relations(
+        &mut self,
+        session: SessionId,
+        relations: Vec<Arc<str>>,
+    ) -> Result<(), DbError> {
+        let is_view = |name: &Arc<str>| self.store.schema().view(name).is_some();
+        let (views, tables): (Vec<_>, Vec<_>) = relations.into_iter().partition(is_view);
+        let warnings = &mut Vec::new();
+        self.drop_tables(session, &tables, false, false, warnings)?;
+        for view in &views {
+            self.drop_view(view, false, warnings)?;
+        }
+        Ok(())
+    }
+
     /// Executes `TRUNCATE TABLE`, which replaces the table with an empty one.
     fn truncate_table(&mut self, session: SessionId, table: &Table) -> Result<(), DbError> {
         let checks = self.store.session(session).settings.foreign_key_checks && !table.temporary;
@@ -272,8 +282,9 @@ impl MySql {
             .iter()
             .find(|(child, _)| checks && child.table.id != table.id)
         {
-            let (database, key) = (&self.store.database, &child.table.foreign_keys[*at].name);
-            let constraint = format!("`{database}`.`{}`, CONSTRAINT `{key}`", child.table.name);
+            let (database, name) = self.store.split_name(&child.table.name);
+            let key = &child.table.foreign_keys[*at].name;
+            let constraint = format!("`{database}`.`{name}`, CONSTRAINT `{key}`");
             let message = format!(
                 "Cannot truncate a table referenced in a foreign key constraint ({constraint})"
             );
@@ -347,7 +358,8 @@ impl MySql {
         warnings: &mut Vec<(u16, String)>,
     ) -> Result<(), DbError> {
         if self.store.schema().view(name).is_none() {
-            let (code, message) = self.store.flavor.unknown_view(&self.store.database, name);
+            let (database, name) = self.store.split_name(name);
+            let (code, message) = self.store.flavor.unknown_view(database, name);
             if !if_exists {
                 return Err(errors::mysql(code, "42S02", message));
             }
@@ -382,7 +394,7 @@ impl MySql {
             if !if_not_exists {
                 return Err(table_exists_error(&table.name));
             }
-            warnings.push((1050, format!("Table '{}' already exists", table.name)));
+            warnings.push((1050, table_exists_error(&table.name).message.to_string()));
             return Ok(());
         }
         let mut table = table.clone();
@@ -411,9 +423,11 @@ impl MySql {
         let missing: Vec<String> = names
             .iter()
             .filter(|name| temporary || self.store.schema().table(name).is_none())
-            .map(|name| format!("{}.{name}", self.store.database))
+            .map(|name| self.store.qualified(name))
             .collect();
-        for name in names.iter().filter(|_| !temporary) {
+        // On MySQL the statement is atomic. MariaDB drops the tables that exist.
+        let fails = !missing.is_empty() && !if_exists && !self.store.flavor.is_mariadb();
+        for name in names.iter().filter(|_| !temporary && !fails) {
             let Some(layout) = self.store.schema().table(name).cloned() else {
                 continue;
             };
@@ -436,9 +450,10 @@ impl MySql {
                     3730,
                     "HY000",
                     format!(
-                        "Cannot drop table '{name}' referenced by a foreign key constraint \
+                        "Cannot drop table '{}' referenced by a foreign key constraint \
                          '{constraint}' on table '{}'.",
-                        child.table.name
+                        unqualified(name),
+                        unqualified(&child.table.name)
                     ),
                 ));
             }
@@ -593,7 +608,10 @@ pub(crate) fn add_foreign_key_indexes(table: &mut Table) {
         if covered {
             continue;
         }
-        let named = !key.name.is_empty() && !key.name.starts_with(&format!("{}_ibfk_", table.name));
+        let named = !key.name.is_empty()
+            && !key
+                .name
+                .starts_with(&format!("{}_ibfk_", unqualified(&table.name)));
         let name = if named {
             Arc::clone(&key.name)
         } else {
@@ -622,10 +640,10 @@ pub(crate) fn add_foreign_key_indexes(table: &mut Table) {
 }
 
 /// Returns the result set of `OPTIMIZE TABLE`, which InnoDB implements as a table rebuild.
-fn optimize_result(database: &str, table: &str) -> QueryResult {
+fn optimize_result(table: &str) -> QueryResult {
     let row = |kind: &str, text: &str| {
         vec![
-            Value::text(format!("{database}.{table}")),
+            Value::text(table),
             Value::text("optimize"),
             Value::text(kind),
             Value::text(text),
@@ -640,5 +658,6 @@ fn optimize_result(database: &str, table: &str) -> QueryResult {
 
 /// Returns error 1050 (`ER_TABLE_EXISTS_ERROR`).
 pub(crate) fn table_exists_error(name: &str) -> DbError {
+    let name = unqualified(name);
     errors::mysql(1050, "42S01", format!("Table '{name}' already exists"))
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Value};
 use rowlock_sql_mysql_sqlite::catalog::{
-    Check, Column, Index, KeyPart, ReferentialAction, Table, VirtualTable,
+    Check, Column, ForeignKey, Index, KeyPart, ReferentialAction, Table, VirtualTable, unqualified,
 };
 use rowlock_sql_mysql_sqlite::plan::expr::Expr;
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
@@ -30,9 +30,11 @@ const NUMBER: DeclaredType = DeclaredType::Int {
 /// The definition of an `information_schema` table.
 struct TableDefinition {
     name: &'static str,
+    /// The columns of the generated rows. The others are in [`CONSTANT_COLUMNS`] or are NULL.
     columns: &'static [(&'static str, DeclaredType)],
-    /// Columns that exist on a real server but are not modeled.
-    unmodeled_columns: &'static [&'static str],
+    /// The names of all columns, in the server's order. A suffix restricts one to MySQL (`/my`), to
+    /// MariaDB (`/ma`) or to MariaDB 11.8 (`/11`).
+    layout: &'static str,
     /// The position of the column that holds the database name.
     database_column: usize,
 }
@@ -47,7 +49,8 @@ const ALL: [TableDefinition; 7] = [
             ("TABLE_NAME", TEXT),
             ("CHECK_CLAUSE", LONG_TEXT),
         ],
-        unmodeled_columns: &["CHECK_CLAUSE", "LEVEL"],
+        layout: "CONSTRAINT_CATALOG CONSTRAINT_SCHEMA TABLE_NAME/ma CONSTRAINT_NAME \
+            CHECK_CLAUSE",
         database_column: 1,
     },
     TableDefinition {
@@ -60,25 +63,14 @@ const ALL: [TableDefinition; 7] = [
             ("ENGINE", TEXT),
             ("TABLE_COLLATION", TEXT),
             ("TABLE_COMMENT", LONG_TEXT),
+            ("VERSION", NUMBER),
+            ("ROW_FORMAT", TEXT),
+            ("TEMPORARY", TEXT),
         ],
-        unmodeled_columns: &[
-            "VERSION",
-            "ROW_FORMAT",
-            "TABLE_ROWS",
-            "AVG_ROW_LENGTH",
-            "DATA_LENGTH",
-            "MAX_DATA_LENGTH",
-            "INDEX_LENGTH",
-            "DATA_FREE",
-            "AUTO_INCREMENT",
-            "CREATE_TIME",
-            "UPDATE_TIME",
-            "CHECK_TIME",
-            "CHECKSUM",
-            "CREATE_OPTIONS",
-            "MAX_INDEX_LENGTH",
-            "TEMPORARY",
-        ],
+        layout: "TABLE_CATALOG TABLE_SCHEMA TABLE_NAME TABLE_TYPE ENGINE VERSION ROW_FORMAT \
+            TABLE_ROWS AVG_ROW_LENGTH DATA_LENGTH MAX_DATA_LENGTH INDEX_LENGTH DATA_FREE \
+            AUTO_INCREMENT CREATE_TIME UPDATE_TIME CHECK_TIME TABLE_COLLATION CHECKSUM \
+            CREATE_OPTIONS TABLE_COMMENT MAX_INDEX_LENGTH/ma TEMPORARY/ma",
         database_column: 1,
     },
     TableDefinition {
@@ -102,15 +94,16 @@ const ALL: [TableDefinition; 7] = [
             ("EXTRA", TEXT),
             ("COLUMN_COMMENT", LONG_TEXT),
             ("COLUMN_DEFAULT", LONG_TEXT),
+            ("CHARACTER_OCTET_LENGTH", NUMBER),
+            ("IS_GENERATED", TEXT),
+            ("GENERATION_EXPRESSION", LONG_TEXT),
         ],
-        unmodeled_columns: &[
-            "COLUMN_DEFAULT",
-            "CHARACTER_OCTET_LENGTH",
-            "PRIVILEGES",
-            "IS_GENERATED",
-            "GENERATION_EXPRESSION",
-            "SRS_ID",
-        ],
+        layout: "TABLE_CATALOG TABLE_SCHEMA TABLE_NAME COLUMN_NAME ORDINAL_POSITION \
+            COLUMN_DEFAULT IS_NULLABLE DATA_TYPE CHARACTER_MAXIMUM_LENGTH \
+            CHARACTER_OCTET_LENGTH NUMERIC_PRECISION NUMERIC_SCALE DATETIME_PRECISION \
+            CHARACTER_SET_NAME COLLATION_NAME COLUMN_TYPE COLUMN_KEY EXTRA PRIVILEGES \
+            COLUMN_COMMENT IS_GENERATED/ma GENERATION_EXPRESSION SRS_ID/my \
+            IS_SYSTEM_TIME_PERIOD_START/11 IS_SYSTEM_TIME_PERIOD_END/11",
         database_column: 1,
     },
     TableDefinition {
@@ -129,15 +122,9 @@ const ALL: [TableDefinition; 7] = [
             ("NULLABLE", TEXT),
             ("INDEX_TYPE", TEXT),
         ],
-        unmodeled_columns: &[
-            "CARDINALITY",
-            "PACKED",
-            "COMMENT",
-            "INDEX_COMMENT",
-            "IS_VISIBLE",
-            "EXPRESSION",
-            "IGNORED",
-        ],
+        layout: "TABLE_CATALOG TABLE_SCHEMA TABLE_NAME NON_UNIQUE INDEX_SCHEMA INDEX_NAME \
+            SEQ_IN_INDEX COLUMN_NAME COLLATION CARDINALITY SUB_PART PACKED NULLABLE \
+            INDEX_TYPE COMMENT INDEX_COMMENT IS_VISIBLE/my EXPRESSION/my IGNORED/ma",
         database_column: 1,
     },
     TableDefinition {
@@ -154,8 +141,12 @@ const ALL: [TableDefinition; 7] = [
             ("REFERENCED_TABLE_SCHEMA", TEXT),
             ("REFERENCED_TABLE_NAME", TEXT),
             ("REFERENCED_COLUMN_NAME", TEXT),
+            ("POSITION_IN_UNIQUE_CONSTRAINT", NUMBER),
         ],
-        unmodeled_columns: &["POSITION_IN_UNIQUE_CONSTRAINT"],
+        layout: "CONSTRAINT_CATALOG CONSTRAINT_SCHEMA CONSTRAINT_NAME TABLE_CATALOG \
+            TABLE_SCHEMA TABLE_NAME COLUMN_NAME ORDINAL_POSITION \
+            POSITION_IN_UNIQUE_CONSTRAINT REFERENCED_TABLE_SCHEMA REFERENCED_TABLE_NAME \
+            REFERENCED_COLUMN_NAME",
         database_column: 4,
     },
     TableDefinition {
@@ -168,7 +159,8 @@ const ALL: [TableDefinition; 7] = [
             ("TABLE_NAME", TEXT),
             ("CONSTRAINT_TYPE", TEXT),
         ],
-        unmodeled_columns: &["ENFORCED"],
+        layout: "CONSTRAINT_CATALOG CONSTRAINT_SCHEMA CONSTRAINT_NAME TABLE_SCHEMA TABLE_NAME \
+            CONSTRAINT_TYPE ENFORCED/my",
         database_column: 3,
     },
     TableDefinition {
@@ -181,56 +173,94 @@ const ALL: [TableDefinition; 7] = [
             ("DELETE_RULE", TEXT),
             ("TABLE_NAME", TEXT),
             ("REFERENCED_TABLE_NAME", TEXT),
+            ("UNIQUE_CONSTRAINT_SCHEMA", TEXT),
+            ("UNIQUE_CONSTRAINT_NAME", TEXT),
         ],
-        unmodeled_columns: &[
-            "UNIQUE_CONSTRAINT_CATALOG",
-            "UNIQUE_CONSTRAINT_SCHEMA",
-            "UNIQUE_CONSTRAINT_NAME",
-            "MATCH_OPTION",
-        ],
+        layout: "CONSTRAINT_CATALOG CONSTRAINT_SCHEMA CONSTRAINT_NAME UNIQUE_CONSTRAINT_CATALOG \
+            UNIQUE_CONSTRAINT_SCHEMA UNIQUE_CONSTRAINT_NAME MATCH_OPTION UPDATE_RULE \
+            DELETE_RULE TABLE_NAME REFERENCED_TABLE_NAME",
         database_column: 1,
     },
+];
+
+/// The columns that have one value in all rows.
+const CONSTANT_COLUMNS: [(&str, &str); 10] = [
+    ("COMMENT", ""),
+    ("ENFORCED", "YES"),
+    ("IGNORED", "NO"),
+    ("INDEX_COMMENT", ""),
+    ("IS_SYSTEM_TIME_PERIOD_END", "NO"),
+    ("IS_SYSTEM_TIME_PERIOD_START", "NO"),
+    ("IS_VISIBLE", "YES"),
+    ("MATCH_OPTION", "NONE"),
+    ("PRIVILEGES", "select,insert,update,references"),
+    ("UNIQUE_CONSTRAINT_CATALOG", "def"),
+];
+
+/// The columns for statistics, times and options that are not tracked.
+const UNTRACKED_COLUMNS: &[&str] = &[
+    "AUTO_INCREMENT",
+    "AVG_ROW_LENGTH",
+    "CARDINALITY",
+    "CREATE_OPTIONS",
+    "CREATE_TIME",
+    "DATA_FREE",
+    "DATA_LENGTH",
+    "INDEX_COMMENT",
+    "INDEX_LENGTH",
+    "MAX_DATA_LENGTH",
+    "MAX_INDEX_LENGTH",
+    "TABLE_ROWS",
+    "UPDATE_TIME",
 ];
 
 /// Returns the table called `name`, which must be lowercase.
 pub(crate) fn find(flavor: Flavor, name: &str) -> Option<VirtualTable> {
     let found = ALL.iter().find(|definition| definition.name == name)?;
-    let column = |(name, ty): &(&str, DeclaredType)| ((*name).into(), ty.clone());
-    let exists = |(column, _): &&(&str, DeclaredType)| {
-        flavor.is_mariadb() || (name, *column) != ("check_constraints", "TABLE_NAME")
+    let column = |entry: &str| {
+        let (name, servers) = entry.split_once('/').unwrap_or((entry, ""));
+        let exists = match servers {
+            "my" => !flavor.is_mariadb(),
+            "ma" => flavor.is_mariadb(),
+            "11" => flavor.has_period_columns(),
+            _ => true,
+        };
+        let generated = found.columns.iter().find(|(other, _)| *other == name);
+        exists.then(|| (name.into(), generated.map_or(TEXT, |(_, ty)| ty.clone())))
     };
     Some(VirtualTable {
         name: format!("information_schema.{name}").into(),
-        columns: found.columns.iter().filter(exists).map(column).collect(),
-        unsupported_columns: found.unmodeled_columns,
+        columns: found.layout.split(' ').filter_map(column).collect(),
+        unsupported_columns: match name {
+            "check_constraints" => &["CHECK_CLAUSE", "LEVEL"],
+            "columns" => &["COLUMN_DEFAULT", "GENERATION_EXPRESSION"],
+            _ => &[],
+        },
+        untracked_columns: UNTRACKED_COLUMNS,
         database_column: Some(found.database_column),
         uses_declared_names: !flavor.is_mariadb(),
     })
 }
 
-/// Removes the last column of `columns` or `check_constraints` if the server's text for one of the
-/// schema's expressions is not known. Reading the column is then unsupported.
+/// Removes a column of `columns` or `check_constraints` if the server's text for one of the schema's
+/// expressions is not known. Reading the column is then unsupported.
 pub(crate) fn without_unknown_text(
     flavor: Flavor,
     schema: &Schema,
     mut view: Arc<VirtualTable>,
 ) -> Arc<VirtualTable> {
-    let mut tables = schema.tables_by_name().map(|layout| &layout.table);
-    let is_known = match &*view.name {
-        "information_schema.columns" => tables.all(|t| {
-            t.columns
-                .iter()
-                .all(|c| column_default(flavor, c).is_some())
-        }),
-        "information_schema.check_constraints" => tables.all(|t| {
-            t.checks
-                .iter()
-                .all(|c| check_clause(flavor, t, c).is_some())
-        }),
+    let tables = || schema.tables_by_name().map(|layout| &layout.table);
+    let columns = || tables().flat_map(|table| &table.columns);
+    let is_known = |name: &str| match name {
+        "COLUMN_DEFAULT" => columns().all(|c| column_default(flavor, c).is_some()),
+        "GENERATION_EXPRESSION" => columns().all(|c| c.generated.is_none()),
+        "CHECK_CLAUSE" => {
+            tables().all(|t| (t.checks.iter()).all(|c| check_clause(flavor, t, c).is_some()))
+        }
         _ => true,
     };
-    if !is_known {
-        Arc::make_mut(&mut view).columns.pop();
+    if !view.unsupported_columns.is_empty() {
+        (Arc::make_mut(&mut view).columns).retain(|(name, _)| is_known(name));
     }
     view
 }
@@ -288,15 +318,13 @@ fn check_clause(flavor: Flavor, table: &Table, check: &Check) -> Option<String> 
 fn checks(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     let table = &layout.table;
     let row = |name: &str, clause: Option<String>| {
-        let mut row = vec![text("def"), Value::Text(store.database.clone()), text(name)];
-        row.extend(
-            store
-                .flavor
-                .is_mariadb()
-                .then(|| Value::Text(table.name.clone())),
-        );
-        row.push(clause.map_or(Value::Null, text));
-        row
+        vec![
+            text("def"),
+            database_of(store, &table.name),
+            text(name),
+            text(unqualified(&table.name)),
+            clause.map_or(Value::Null, text),
+        ]
     };
     let declared = table.checks.iter().map(|check| {
         row(
@@ -312,7 +340,7 @@ fn checks(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
 /// Returns the listed name of a `CHECK` constraint. MariaDB names that of a column after the column.
 fn check_name<'c>(table: &Table, check: &'c Check) -> &'c str {
     let name = check.name.as_deref().unwrap_or_default();
-    name.strip_prefix(&format!("{}.", table.name))
+    name.strip_prefix(&format!("{}.", unqualified(&table.name)))
         .unwrap_or(name)
 }
 
@@ -384,13 +412,47 @@ pub(crate) fn show_index(store: &Store, layout: &Rc<TableLayout>) -> Result<Quer
     Ok(text_result(&columns, rows.collect()))
 }
 
-/// Returns the rows of a table given its qualified name, or `None` if it is not one of these
-/// tables.
-pub(crate) fn rows(store: &Store, session: SessionId, name: &str) -> Option<Vec<Vec<Value>>> {
-    let name = name.strip_prefix("information_schema.")?;
-    ALL.iter().find(|definition| definition.name == name)?;
+/// Executes `SHOW TABLE STATUS`, without the `AUTO_INCREMENT` values.
+pub(crate) fn table_status(store: &Store, session: SessionId, database: &str) -> QueryResult {
+    let names = "Name Engine Version Row_format Rows Avg_row_length Data_length Max_data_length \
+        Index_length Data_free Auto_increment Create_time Update_time Check_time Collation Checksum \
+        Create_options Comment Max_index_length Temporary";
+    let mut view = find(store.flavor, "tables").expect("the table is defined");
+    let is_shown = |name: &str| !matches!(name, "TABLE_CATALOG" | "TABLE_TYPE");
+    view.columns.retain(|(name, _)| is_shown(name));
+    let names: Vec<&str> = names.split(' ').take(view.columns.len() - 1).collect();
+    let mut rows = rows(store, session, &view).unwrap_or_default();
+    rows.retain_mut(|row| row.remove(0).as_str() == Some(database));
+    text_result(&names, rows)
+}
+
+/// Returns the rows of a table, or `None` if it is not one of these tables.
+pub(crate) fn rows(
+    store: &Store,
+    session: SessionId,
+    view: &VirtualTable,
+) -> Option<Vec<Vec<Value>>> {
+    let name = view.name.strip_prefix("information_schema.")?;
+    let definition = ALL.iter().find(|definition| definition.name == name)?;
+    let value = |row: &[Value], column: &str| {
+        if let Some(at) = definition
+            .columns
+            .iter()
+            .position(|(name, _)| *name == column)
+        {
+            return row[at].clone();
+        }
+        let constant = CONSTANT_COLUMNS.iter().find(|(name, _)| *name == column);
+        constant.map_or(Value::Null, |(_, value)| text(*value))
+    };
+    let arrange = |row: Vec<Value>| {
+        view.columns
+            .iter()
+            .map(|(name, _)| value(&row, name))
+            .collect()
+    };
     if name == "tables" {
-        return Some(tables(store, session));
+        return Some(tables(store, session).into_iter().map(arrange).collect());
     }
     let rows_of = match name {
         "check_constraints" => checks,
@@ -401,11 +463,16 @@ pub(crate) fn rows(store: &Store, session: SessionId, name: &str) -> Option<Vec<
         _ => references,
     };
     let layouts = store.schema().tables_by_name();
-    Some(layouts.flat_map(|layout| rows_of(store, layout)).collect())
+    let rows = layouts.flat_map(|layout| rows_of(store, layout));
+    Some(rows.map(arrange).collect())
 }
 
 fn text(text: impl Into<Arc<str>>) -> Value {
     Value::text(text)
+}
+
+fn database_of(store: &Store, stored_name: &str) -> Value {
+    text(store.split_name(stored_name).0)
 }
 
 fn number(number: usize) -> Value {
@@ -413,40 +480,50 @@ fn number(number: usize) -> Value {
 }
 
 fn tables(store: &Store, session: SessionId) -> Vec<Vec<Value>> {
-    let row = |name: Arc<str>| {
-        let table = store.schema().table(&name).map(|layout| &layout.table);
-        let collation = table.map_or(Value::Null, |table| text(table.collation.name()));
+    let row = |name: &Arc<str>, table: Option<&Table>| {
+        let if_table = |value: &dyn Fn(&Table) -> Value| table.map_or(Value::Null, value);
         vec![
             text("def"),
-            Value::Text(store.database.clone()),
-            Value::Text(name),
-            text(if table.is_some() {
-                "BASE TABLE"
-            } else {
-                "VIEW"
+            database_of(store, name),
+            text(unqualified(name)),
+            text(match table {
+                Some(table) if table.temporary => "TEMPORARY",
+                Some(_) => "BASE TABLE",
+                None => "VIEW",
             }),
-            table.map_or(Value::Null, |_| text("InnoDB")),
-            collation,
+            if_table(&|_| text("InnoDB")),
+            if_table(&|table| text(table.collation.name())),
             text(table.map_or("VIEW", |table| table.comment.as_deref().unwrap_or(""))),
+            if_table(&|_| {
+                number(
+                    10 + usize::from(
+                        store.flavor.is_mariadb() && table.is_some_and(has_expressions),
+                    ),
+                )
+            }),
+            if_table(&|table| {
+                let format = table.row_format.as_deref().unwrap_or("DYNAMIC");
+                text(format!("{}{}", &format[..1], format[1..].to_lowercase()))
+            }),
+            if_table(&|table| text(if table.temporary { "Y" } else { "N" })),
         ]
     };
-    let names = store.schema().relation_names();
-    let mut rows: Vec<Vec<Value>> = names.into_iter().map(row).collect();
+    let schema = store.schema();
+    let permanent = |name: &Arc<str>| row(name, schema.table(name).map(|layout| &*layout.table));
+    let mut rows: Vec<Vec<Value>> = schema.relation_names().iter().map(permanent).collect();
     if store.flavor.lists_temporary_tables() {
-        for (_, id) in store.schema().temporary_tables(session) {
-            let table = &store.layout(id).table;
-            rows.push(vec![
-                text("def"),
-                Value::Text(store.database.clone()),
-                Value::Text(table.name.clone()),
-                text("TEMPORARY"),
-                text("InnoDB"),
-                text(table.collation.name()),
-                text(table.comment.as_deref().unwrap_or("")),
-            ]);
+        for (name, id) in schema.temporary_tables(session) {
+            rows.push(row(name, Some(&store.layout(id).table)));
         }
     }
     rows
+}
+
+/// Returns whether a table has expressions, for which MariaDB uses a newer format of definitions.
+fn has_expressions(table: &Table) -> bool {
+    let has_expression =
+        |c: &Column| c.is_json || c.generated.is_some() || c.has_default_expression;
+    !table.checks.is_empty() || table.columns.iter().any(has_expression)
 }
 
 fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
@@ -461,10 +538,17 @@ fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
                 | DeclaredType::Enum(_)
         );
         let if_text_column = |name: &'static str| if has_set { text(name) } else { Value::Null };
+        let character_bytes = match (&column.ty, column.collation.charset()) {
+            (DeclaredType::Text(_), _) => 1,
+            (_, "utf8mb4") if has_set => 4,
+            (_, "utf8mb3") if has_set => 3,
+            _ => 1,
+        };
+        let bytes = attributes.characters.as_int().map(|n| n * character_bytes);
         vec![
             text("def"),
-            Value::Text(store.database.clone()),
-            Value::Text(table.name.clone()),
+            database_of(store, &table.name),
+            text(unqualified(&table.name)),
             Value::Text(column.name.clone()),
             number(at + 1),
             text(if column.not_null.is_some() {
@@ -485,6 +569,17 @@ fn columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
             describe_extra(store.flavor, column).map_or(Value::Null, text),
             text(column.comment.as_deref().unwrap_or("")),
             column_default(store.flavor, column).unwrap_or(Value::Null),
+            bytes.map_or(Value::Null, Value::Int),
+            text(if column.generated.is_some() {
+                "ALWAYS"
+            } else {
+                "NEVER"
+            }),
+            if store.flavor.is_mariadb() {
+                Value::Null
+            } else {
+                text("")
+            },
         ]
     };
     table.columns.iter().enumerate().map(row).collect()
@@ -573,10 +668,10 @@ fn statistics(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
             let column = &table.columns[column];
             rows.push(vec![
                 text("def"),
-                Value::Text(store.database.clone()),
-                Value::Text(table.name.clone()),
+                database_of(store, &table.name),
+                text(unqualified(&table.name)),
                 Value::Int(i64::from(!index.unique)),
-                Value::Text(store.database.clone()),
+                database_of(store, &table.name),
                 Value::Text(index.name.clone()),
                 number(at + 1),
                 Value::Text(column.name.clone()),
@@ -593,7 +688,7 @@ fn statistics(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
 
 fn key_columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     let table = &layout.table;
-    let database = || Value::Text(store.database.clone());
+    let database = || database_of(store, &table.name);
     let row =
         |name: &Arc<str>, at: usize, column: usize, parent: Option<(&Arc<str>, &Arc<str>)>| {
             vec![
@@ -602,12 +697,13 @@ fn key_columns(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
                 Value::Text(name.clone()),
                 text("def"),
                 database(),
-                Value::Text(table.name.clone()),
+                text(unqualified(&table.name)),
                 Value::Text(table.columns[column].name.clone()),
                 number(at + 1),
-                parent.map_or(Value::Null, |_| database()),
-                parent.map_or(Value::Null, |(table, _)| Value::Text(table.clone())),
+                parent.map_or(Value::Null, |(table, _)| database_of(store, table)),
+                parent.map_or(Value::Null, |(table, _)| text(unqualified(table))),
                 parent.map_or(Value::Null, |(_, column)| Value::Text(column.clone())),
+                parent.map_or(Value::Null, |_| number(at + 1)),
             ]
         };
     let mut rows = Vec::new();
@@ -635,10 +731,10 @@ fn constraints(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     let row = |name: Value, kind: &str| {
         vec![
             text("def"),
-            Value::Text(store.database.clone()),
+            database_of(store, &table.name),
             name,
-            Value::Text(store.database.clone()),
-            Value::Text(table.name.clone()),
+            database_of(store, &table.name),
+            text(unqualified(&table.name)),
             text(kind),
         ]
     };
@@ -662,6 +758,18 @@ fn constraints(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     keys.chain(foreign).chain(checks).chain(documents).collect()
 }
 
+/// Returns the name of the first index of the parent table that starts with the referenced columns.
+fn referenced_index(store: &Store, key: &ForeignKey) -> Option<Arc<str>> {
+    let parent = &store.schema().table(&key.parent)?.table;
+    let referenced = || key.parent_columns.iter().map(|name| parent.column(name));
+    let leads = |index: &&Index| {
+        let leading = index.keys.iter().take(key.parent_columns.len());
+        leading.map(|part| part.column()).eq(referenced())
+    };
+    let index = indexes_in_listing_order(parent).into_iter().find(leads)?;
+    Some(Arc::clone(&index.name))
+}
+
 fn references(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
     let rule = |rule: ReferentialAction| {
         text(match rule {
@@ -674,15 +782,17 @@ fn references(store: &Store, layout: &Rc<TableLayout>) -> Vec<Vec<Value>> {
             ReferentialAction::SetDefault => "SET DEFAULT",
         })
     };
-    let row = |key: &rowlock_sql_mysql_sqlite::catalog::ForeignKey| {
+    let row = |key: &ForeignKey| {
         vec![
             text("def"),
-            Value::Text(store.database.clone()),
+            database_of(store, &layout.table.name),
             Value::Text(key.name.clone()),
             rule(key.on_update),
             rule(key.on_delete),
-            Value::Text(layout.table.name.clone()),
-            Value::Text(key.parent.clone()),
+            text(unqualified(&layout.table.name)),
+            text(unqualified(&key.parent)),
+            database_of(store, &key.parent),
+            referenced_index(store, key).map_or(Value::Null, Value::Text),
         ]
     };
     layout.table.foreign_keys.iter().map(row).collect()

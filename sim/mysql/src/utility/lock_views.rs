@@ -9,7 +9,7 @@ use rowlock_engine::observation::Observed;
 use rowlock_engine::{server_ids, uncommitted};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::VirtualTable;
+use rowlock_sql_mysql_sqlite::catalog::{VirtualTable, unqualified};
 use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use crate::exec::functions::connection_id;
@@ -208,13 +208,17 @@ pub fn find(flavor: Flavor, schema: &str, name: &str) -> Option<Arc<VirtualTable
     let name = name.to_ascii_lowercase();
     if schema == "information_schema"
         && let Some(described) = super::information_schema::find(flavor, &name)
+            .or_else(|| super::stored_objects::find(flavor, &name))
     {
         return Some(Arc::new(described));
     }
     let columns = columns(flavor, &schema, &name)?.iter();
     let columns =
         columns.filter(|(name, _)| !flavor.is_mariadb() || !NOT_IN_MARIADB.contains(name));
-    let column = |(name, ty): &(&str, DeclaredType)| ((*name).into(), ty.clone());
+    let column = |(name, ty): &(&str, DeclaredType)| match *name {
+        "DEFAULT_ENCRYPTION" if flavor.is_mariadb() => ("SCHEMA_COMMENT".into(), ty.clone()),
+        name => (name.into(), ty.clone()),
+    };
     Some(Arc::new(VirtualTable {
         name: format!("{schema}.{name}").into(),
         columns: columns.map(column).collect(),
@@ -225,8 +229,11 @@ pub fn find(flavor: Flavor, schema: &str, name: &str) -> Option<Arc<VirtualTable
 
 /// Returns whether a view is backed by the data dictionary tables.
 pub fn is_dictionary(name: &str) -> bool {
-    const ALL: [&str; 7] = [
+    const ALL: [&str; 10] = [
         "schemata",
+        "views",
+        "routines",
+        "triggers",
         "tables",
         "columns",
         "statistics",
@@ -321,10 +328,9 @@ pub fn rows(
         "information_schema.innodb_lock_waits" => lock_waits(store, false),
         "information_schema.processlist" => processes(store, reader),
         "information_schema.schemata" => schemata(store),
-        other => match super::information_schema::rows(store, reader.session, other) {
-            Some(rows) => rows,
-            None => return Err(DbError::unsupported(format!("the view {other}"), None)),
-        },
+        other => super::information_schema::rows(store, reader.session, table)
+            .or_else(|| super::stored_objects::rows(store, other))
+            .ok_or_else(|| DbError::unsupported(format!("the view {other}"), None))?,
     };
     Ok(rows.into_iter().map(Row::from).collect())
 }
@@ -339,8 +345,8 @@ fn data_locks(store: &Store) -> Vec<Vec<Value>> {
                 trx_id(session),
                 thread_id(session),
                 Value::Int(1),
-                Value::Text(store.database.clone()),
-                text(lock.table),
+                text(store.split_name(&lock.table).0),
+                text(unqualified(&lock.table)),
                 Value::Null,
                 Value::Null,
                 optional(lock.index.clone()),
@@ -389,10 +395,14 @@ fn lock_waits(store: &Store, mysql: bool) -> Vec<Vec<Value>> {
 
 fn metadata_locks(store: &Store) -> Vec<Vec<Value>> {
     let row = |kind: &str, name: &str, mode: &str, explicit: bool, waiting: bool, owner| {
+        let (database, name) = match kind {
+            "TABLE" => store.split_name(name),
+            _ => (&**store.database(), name),
+        };
         vec![
             text(kind),
             if matches!(kind, "TABLE" | "PROCEDURE" | "FUNCTION") {
-                Value::Text(store.database.clone())
+                text(database)
             } else {
                 Value::Null
             },
@@ -539,7 +549,11 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
                 trx_id(owner),
                 text(mode_text),
                 text("RECORD"),
-                text(format!("`{}`.`{}`", store.database, layout.table.name)),
+                text(format!(
+                    "`{}`.`{}`",
+                    store.split_name(&layout.table.name).0,
+                    unqualified(&layout.table.name)
+                )),
                 text(index.name.to_string()),
                 Value::Int(0),
                 Value::Int(0),
@@ -622,15 +636,8 @@ fn schemata(store: &Store) -> Vec<Vec<Value>> {
             text(if mariadb { "" } else { "NO" }),
         ]
     };
-    let (charset, collation) = if mariadb {
-        ("utf8mb4", "utf8mb4_general_ci")
-    } else {
-        ("utf8mb4", "utf8mb4_0900_ai_ci")
-    };
-    let first = if mariadb {
-        row("information_schema", "utf8mb3", "utf8mb3_general_ci")
-    } else {
-        row("mysql", charset, collation)
-    };
-    vec![first, row(&store.database, charset, collation)]
+    let databases = store.all_databases().into_iter();
+    databases
+        .map(|(name, collation)| row(&name, collation.charset(), collation.name()))
+        .collect()
 }

@@ -26,6 +26,7 @@ impl MySql {
         journal: &mut StatementJournal,
     ) -> Result<QueryResult, Interrupt> {
         let text = self.dynamic_text(session, from, parsed, args, journal)?;
+        let text: Arc<str> = self.without_ansi_quotes(session, &text)?.into();
         let name: Arc<str> = name.name.to_lowercase().into();
         let state = self.store.session_mut(session);
         Rc::make_mut(&mut state.prepared).remove(&name);

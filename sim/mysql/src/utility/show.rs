@@ -6,17 +6,21 @@ use std::sync::Arc;
 use rowlock_engine::observation::Observed;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Column, DbError, QueryResult, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{self, Index, ReferentialAction, Table};
+use rowlock_sql_mysql_sqlite::catalog::{
+    self, Catalog as _, Index, ReferentialAction, Table, unqualified,
+};
 use rowlock_sql_mysql_sqlite::collate::like;
-use rowlock_sql_mysql_sqlite::parse::ast::{Show, ShowFilter, TableName};
+use rowlock_sql_mysql_sqlite::parse::ast::{Ident, Show, ShowFilter, TableName};
 use rowlock_sql_mysql_sqlite::plan::expr::{Expr, HostFunction};
 use rowlock_sql_mysql_sqlite::types::{Collation, DeclaredType};
 
 use super::lock_views::{self, Reader};
 use crate::database::MySql;
 use crate::flavor::Flavor;
+use crate::session::ansi_quotes::requote;
 use crate::session::statement::{Interrupt, ParsedStatement};
 use crate::storage::layout::TableLayout;
+use crate::storage::store::Store;
 
 /// Builds a result set whose columns are all reported as `varchar`.
 pub(crate) fn text_result(columns: &[&str], rows: Vec<Vec<Value>>) -> QueryResult {
@@ -64,6 +68,14 @@ fn apply_filter(
     Ok(result)
 }
 
+/// Returns the name of the first column of a listing, which repeats a `LIKE` pattern.
+fn header(name: &str, filter: Option<&ShowFilter>) -> String {
+    match filter {
+        Some(ShowFilter::Like(pattern)) => format!("{name} ({pattern})"),
+        _ => name.to_owned(),
+    }
+}
+
 fn matches(name: &str, pattern: Option<&String>) -> bool {
     pattern.is_none_or(|pattern| like(Collation::Utf8mb4GeneralCi, name, pattern, Some('\\')))
 }
@@ -83,10 +95,17 @@ impl MySql {
                 self.show_warnings(session, *errors_only, *count)
             }
             Show::CreateTable(name) => {
-                let layout = self.table_for_show(name)?;
+                let layout = self.table_for_show(session, name)?;
                 let next = self.store.next_auto_increment(layout.table.id);
-                let text = create_table_text(self.store.flavor, &layout.table, next)?;
-                let row = vec![Value::Text(layout.table.name.clone()), Value::text(text)];
+                let mut text = create_table_text(&self.store, &layout.table, next)?;
+                if self.has_ansi_quotes(session) {
+                    text = requote(&text, self.store.flavor.dialect(), '`', '"')
+                        .map_err(|error| error.at(name.name.at))?;
+                }
+                let row = vec![
+                    Value::text(unqualified(&layout.table.name)),
+                    Value::text(text),
+                ];
                 text_result(&["Table", "Create Table"], vec![row])
             }
             Show::Columns { name, full, filter } => {
@@ -94,9 +113,17 @@ impl MySql {
                 apply_filter(self.store.flavor, result, filter.as_ref())?
             }
             Show::Index { name, filter } => {
-                let layout = self.table_for_show(name)?;
+                let layout = self.table_for_show(session, name)?;
                 let result = super::information_schema::show_index(&self.store, &layout)?;
                 apply_filter(self.store.flavor, result, filter.as_ref())?
+            }
+            Show::TableStatus { schema, filter } => {
+                let database = self.named_database(session, schema.as_ref())?;
+                let result =
+                    super::information_schema::table_status(&self.store, session, &database);
+                let mut result = apply_filter(self.store.flavor, result, filter.as_ref())?;
+                self.fill_in_auto_increments(session, &database, &mut result);
+                result
             }
             Show::Processlist => {
                 self.store.observe(Observed::Activity);
@@ -120,61 +147,96 @@ impl MySql {
                 schema,
                 full,
                 filter,
-            } => {
-                let current = &self.store.session(session).schema;
-                let schema = schema
-                    .as_ref()
-                    .map_or(current, |schema| &schema.name)
-                    .clone();
-                if schema != self.store.database {
-                    return Err(DbError::unsupported("SHOW TABLES for this database", None).into());
+            } => self.show_tables(session, schema.as_ref(), *full, filter.as_ref())?,
+            Show::CreateDatabase(name) => {
+                let name = self.named_database(session, Some(name))?;
+                let (charset, collation, is_default) =
+                    collation_info(self.store.databases()[&name]);
+                let is_mariadb = self.store.flavor.is_mariadb();
+                let mut text =
+                    format!("CREATE DATABASE `{name}` /*!40100 DEFAULT CHARACTER SET {charset}");
+                if is_mariadb || !is_default || charset == "utf8mb4" {
+                    let _ = write!(text, " COLLATE {collation}");
                 }
-                let mut names = Vec::new();
-                if self.store.flavor.lists_temporary_tables() {
-                    let temporary_tables = self.store.schema().temporary_tables(session);
-                    names.extend(temporary_tables.map(|(name, _)| Arc::clone(name)));
-                }
-                let temporary = names.len();
-                names.extend(self.store.schema().relation_names());
-                let header = match filter {
-                    Some(ShowFilter::Like(pattern)) => format!("Tables_in_{schema} ({pattern})"),
-                    _ => format!("Tables_in_{schema}"),
+                text += if is_mariadb {
+                    " */"
+                } else {
+                    " */ /*!80016 DEFAULT ENCRYPTION='N' */"
                 };
-                let is_table = |name: &str| self.store.schema().table(name).is_some();
-                let rows = names.into_iter().enumerate().map(|(at, name)| {
-                    let kind = match () {
-                        () if at < temporary => "TEMPORARY TABLE",
-                        () if is_table(&name) => "BASE TABLE",
-                        () => "VIEW",
-                    };
-                    let mut row = vec![Value::Text(name), Value::text(kind)];
-                    row.truncate(1 + usize::from(*full));
-                    row
-                });
-                let rows = rows.collect();
-                let columns = [&*header, "Table_type"];
-                let result = text_result(&columns[..=usize::from(*full)], rows);
-                apply_filter(self.store.flavor, result, filter.as_ref())?
-            }
-            Show::CreateDatabase(name)
-                if name.name == self.store.database && !self.store.flavor.is_mariadb() =>
-            {
-                let text = format!(
-                    "CREATE DATABASE `{0}` /*!40100 DEFAULT CHARACTER SET utf8mb4 COLLATE \
-                     utf8mb4_0900_ai_ci */ /*!80016 DEFAULT ENCRYPTION='N' */",
-                    name.name
-                );
-                let row = vec![Value::Text(name.name.clone()), Value::text(text)];
+                if self.has_ansi_quotes(session) {
+                    text = text.replace('`', "\"");
+                }
+                let row = vec![Value::Text(name), Value::text(text)];
                 text_result(&["Database", "Create Database"], vec![row])
             }
-            Show::CreateDatabase(name) => {
-                let feature = "SHOW CREATE DATABASE for this database";
-                return Err(DbError::unsupported(feature, Some(name.at)).into());
-            }
-            Show::Databases(_) => {
-                return Err(DbError::unsupported("SHOW DATABASES", None).into());
+            Show::Databases(filter) => {
+                self.store.record_schema_read();
+                let mut all = self.store.all_databases();
+                all.sort_by(|a, b| a.0.cmp(&b.0));
+                let rows = all.into_iter().map(|(name, _)| vec![Value::Text(name)]);
+                let result = text_result(&[&header("Database", filter.as_ref())], rows.collect());
+                apply_filter(self.store.flavor, result, filter.as_ref())?
             }
         })
+    }
+
+    fn show_tables(
+        &mut self,
+        session: SessionId,
+        database: Option<&Ident>,
+        full: bool,
+        filter: Option<&ShowFilter>,
+    ) -> Result<QueryResult, DbError> {
+        let database = self.named_database(session, database)?;
+        let schema = self.store.schema();
+        let mut tables = Vec::new();
+        if self.store.flavor.lists_temporary_tables() {
+            let temporary = schema.temporary_tables(session);
+            tables.extend(temporary.map(|(name, _)| (Arc::clone(name), "TEMPORARY TABLE")));
+        }
+        for name in schema.relation_names() {
+            let kind = schema.table(&name).map_or("VIEW", |_| "BASE TABLE");
+            tables.push((name, kind));
+        }
+        let width = 1 + usize::from(full);
+        let rows = tables.iter().filter_map(|(name, kind)| {
+            let (home, name) = self.store.split_name(name);
+            (*home == *database).then(|| [name, kind].map(Value::text)[..width].to_vec())
+        });
+        let columns = [
+            &*header(&format!("Tables_in_{database}"), filter),
+            "Table_type",
+        ];
+        let result = text_result(&columns[..width], rows.collect());
+        apply_filter(self.store.flavor, result, filter)
+    }
+
+    /// Sets the column `Auto_increment` of `SHOW TABLE STATUS`. MySQL shows no value until the table
+    /// has had a row.
+    fn fill_in_auto_increments(
+        &mut self,
+        session: SessionId,
+        database: &str,
+        result: &mut QueryResult,
+    ) {
+        const AUTO_INCREMENT: usize = 10;
+        let with_counter = |row: &Row| {
+            let mut row = row.to_vec();
+            let name = row[0].as_str().unwrap_or_default().into();
+            let name = self
+                .name_resolver(session)
+                .stored_name(Some(database), &name);
+            let layout = self.store.schema().table(&name);
+            let counted = layout.filter(|layout| layout.table.auto_increment().is_some());
+            if let Some(id) = counted.map(|layout| layout.table.id) {
+                let next = self.store.next_auto_increment(id);
+                if next > 1 || self.store.flavor.is_mariadb() {
+                    row[AUTO_INCREMENT] = Value::Int(next);
+                }
+            }
+            Row::from(row)
+        };
+        result.rows = result.rows.iter().map(with_counter).collect();
     }
 
     /// Executes `SHOW VARIABLES`. Rejects a pattern that could match unmodeled variables, because
@@ -231,16 +293,16 @@ impl MySql {
         text_result(&["Level", "Code", "Message"], rows)
     }
 
-    fn table_for_show(&self, name: &TableName) -> Result<std::rc::Rc<TableLayout>, DbError> {
-        let home = match &name.schema {
-            Some(schema) => *schema.name == *self.store.database,
-            None => true,
-        };
+    fn table_for_show(
+        &self,
+        session: SessionId,
+        name: &TableName,
+    ) -> Result<std::rc::Rc<TableLayout>, DbError> {
+        let name = self.stored_name(session, name);
         let unmodeled = &self.store.schema().unmodeled;
-        unmodeled.check(super::unmodeled::Object::Relation, &name.name.name)?;
-        let found = self.store.schema().table(&name.name.name).filter(|_| home);
-        let Some(layout) = found else {
-            return Err(self.no_such_table(&name.name.name));
+        unmodeled.check(super::unmodeled::Object::Relation, &name)?;
+        let Some(layout) = self.store.schema().table(&name) else {
+            return Err(self.no_such_table(&name));
         };
         Ok(std::rc::Rc::clone(layout))
     }
@@ -254,7 +316,7 @@ impl MySql {
         let columns = ["Field", "Type", "Null", "Key", "Default", "Extra"];
         let current = self.store.session(session).schema.clone();
         let schema = name.schema.as_ref().map_or(&current, |s| &s.name);
-        if *schema != self.store.database
+        if *schema != *self.store.database()
             && let Some(view) = lock_views::find(self.store.flavor, schema, &name.name.name)
         {
             if full {
@@ -266,7 +328,7 @@ impl MySql {
             let rows = lock_views::describe_rows(self.store.flavor, &view)?;
             return Ok(text_result(&columns, rows));
         }
-        let layout = self.table_for_show(name)?;
+        let layout = self.table_for_show(session, name)?;
         let (flavor, table) = (self.store.flavor, &layout.table);
         let mut rows = Vec::new();
         for (position, column) in table.columns.iter().enumerate() {
@@ -540,7 +602,8 @@ pub(crate) fn quoted(text: &str) -> String {
 }
 
 /// Returns the output of `SHOW CREATE TABLE`.
-fn create_table_text(flavor: Flavor, table: &Table, next: i64) -> Result<String, DbError> {
+fn create_table_text(store: &Store, table: &Table, next: i64) -> Result<String, DbError> {
+    let flavor = store.flavor;
     if !table.checks.is_empty() {
         return Err(DbError::unsupported("CHECK constraints in SHOW", None));
     }
@@ -565,10 +628,10 @@ fn create_table_text(flavor: Flavor, table: &Table, next: i64) -> Result<String,
             .map(|c| format!("`{c}`"))
             .collect();
         let mut text = format!(
-            "CONSTRAINT `{}` FOREIGN KEY ({}) REFERENCES `{}` ({})",
+            "CONSTRAINT `{}` FOREIGN KEY ({}) REFERENCES {} ({})",
             key.name,
             columns.join(", "),
-            key.parent,
+            store.quoted_parent(table, key),
             parents.join(", ")
         );
         for (event, action) in [("DELETE", key.on_delete), ("UPDATE", key.on_update)] {
@@ -585,7 +648,7 @@ fn create_table_text(flavor: Flavor, table: &Table, next: i64) -> Result<String,
     }
     let mut text = format!(
         "CREATE TABLE `{}` (\n  {}\n)",
-        table.name,
+        unqualified(&table.name),
         parts.join(",\n  ")
     );
     text += " ENGINE=InnoDB";

@@ -39,7 +39,8 @@ pub(crate) struct Unmodeled(pub(crate) BTreeMap<(Object, String), Gap>);
 /// Returns the key of an object. Routine names are not case-sensitive.
 pub(crate) fn key(object: Object, name: &str) -> (Object, String) {
     match object {
-        Object::Relation => (object, name.to_owned()),
+        // The database of a skipped definition is not known, so the name stands for all of them.
+        Object::Relation => (object, name.rsplit('.').next().unwrap_or(name).to_owned()),
         _ => (object, name.to_ascii_lowercase()),
     }
 }

@@ -20,7 +20,7 @@ pub struct TableId(pub u32);
 pub struct Table {
     /// The table ID.
     pub id: TableId,
-    /// The name as given at creation.
+    /// The name under which the catalog stores it ([`Catalog::stored_name`]).
     pub name: Arc<str>,
     /// The default collation for columns that do not specify one.
     pub collation: Collation,
@@ -253,8 +253,10 @@ pub struct VirtualTable {
     pub name: Arc<str>,
     /// The column names and types.
     pub columns: Vec<(Arc<str>, DeclaredType)>,
-    /// Columns that exist on the real server but are not modeled.
+    /// Columns that exist on the real server, and are not modeled unless they are in `columns`.
     pub unsupported_columns: &'static [&'static str],
+    /// Columns whose values are placeholders. They are part of `*`, but cannot be named.
+    pub untracked_columns: &'static [&'static str],
     /// The column that holds the database name, if only rows for the simulated database exist. A
     /// query must filter on that database or on table names.
     pub database_column: Option<usize>,
@@ -285,6 +287,21 @@ pub struct View {
     pub query: Arc<str>,
 }
 
+/// Returns a [stored name](Catalog::stored_name) of MySQL without its database.
+pub fn unqualified(stored_name: &str) -> &str {
+    stored_name
+        .split_once('.')
+        .map_or(stored_name, |(_, name)| name)
+}
+
+/// Returns the database and the name in a stored name of MySQL, which may omit the database
+/// `primary`.
+pub fn split_name<'n>(stored_name: &'n str, primary: &'n str) -> (&'n str, &'n str) {
+    stored_name
+        .split_once('.')
+        .unwrap_or((primary, stored_name))
+}
+
 /// The interface through which the binder resolves names.
 pub trait Catalog: fmt::Debug {
     /// Looks up the table or view called `name`. Table names are case-sensitive on MySQL but not on
@@ -300,6 +317,30 @@ pub trait Catalog: fmt::Debug {
 
     /// Returns the current database, for messages (`test` in `Table 'test.t' doesn't exist`).
     fn database(&self) -> &str;
+
+    /// Returns the name that identifies a table or view among those of all databases. On MySQL, it is
+    /// either `database.name`, or a name without a period.
+    fn stored_name(&self, schema: Option<&str>, name: &Arc<str>) -> Arc<str> {
+        let _ = schema;
+        Arc::clone(name)
+    }
+
+    /// Returns the database of the stored names that have none.
+    fn primary_database(&self) -> &str {
+        self.database()
+    }
+
+    /// Returns whether a database exists.
+    fn has_database(&self, name: &str) -> bool {
+        let _ = name;
+        true
+    }
+
+    /// Returns the default collation of a database, or `None` for the dialect's default.
+    fn database_collation(&self, schema: Option<&str>) -> Option<Collation> {
+        let _ = schema;
+        None
+    }
 
     /// Returns the type of the system variable `name` (lowercase): string, signed integer or
     /// unsigned integer.

@@ -141,3 +141,17 @@ pub(crate) fn select_nested_too_deeply() -> DbError {
 pub(crate) fn number_too_large() -> DbError {
     DbError::unsupported("a number of this size", None)
 }
+
+/// Returns MySQL's warning if the name of a character set is deprecated.
+pub(crate) fn deprecated_charset(charset: &str) -> Option<(u16, String)> {
+    const UTF8: &str = "'utf8' is currently an alias for the character set UTF8MB3, but will be an \
+                        alias for UTF8MB4 in a future release. Please consider using UTF8MB4 in \
+                        order to be unambiguous.";
+    const UTF8MB3: &str = "'utf8mb3' is deprecated and will be removed in a future release. Please \
+                           use utf8mb4 instead";
+    match charset.to_ascii_lowercase().as_str() {
+        "utf8" => Some((3719, UTF8.to_owned())),
+        "utf8mb3" => Some((1287, UTF8MB3.to_owned())),
+        _ => None,
+    }
+}

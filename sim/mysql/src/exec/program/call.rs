@@ -84,7 +84,7 @@ impl MySql {
         journal: &mut StatementJournal,
     ) {
         if result.is_err() && self.store.flavor.is_mariadb() {
-            journal.stack_trace = program.stack_trace(&self.store.database);
+            journal.stack_trace = program.stack_trace(self.store.database());
         }
     }
 
@@ -93,7 +93,7 @@ impl MySql {
         name: &TableName,
     ) -> Result<Rc<StoredProgram>, DbError> {
         self.store.record_schema_read();
-        let user_database = &self.store.database;
+        let user_database = self.store.database();
         let database = name
             .schema
             .as_ref()
@@ -144,7 +144,7 @@ impl MySql {
         journal: &mut StatementJournal,
     ) -> Result<Vec<Value>, Interrupt> {
         let program = &stored.program;
-        let name = format!("{}.{}", self.store.database, program.name);
+        let name = format!("{}.{}", self.store.database(), program.name);
         if args.len() != program.parameter_count() {
             let message = format!(
                 "Incorrect number of arguments for PROCEDURE {name}; expected {}, got {}",
@@ -378,7 +378,7 @@ impl Handler<'_> {
     pub(crate) fn stored_function(&mut self, name: &str, args: &[Value]) -> Result<Value, Stop> {
         let schema = self.store.schema();
         let Some(stored) = schema.program(ProgramKind::Function, name).cloned() else {
-            let database = &self.store.database;
+            let database = self.store.database();
             let message = format!("FUNCTION {database}.{name} does not exist");
             return Err(errors::mysql(1305, "42000", message).into());
         };

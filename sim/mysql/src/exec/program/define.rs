@@ -67,7 +67,7 @@ impl MySql {
                     (1359, "Trigger already exists".to_owned())
                 }
                 ProgramKind::Trigger => {
-                    let database = &self.store.database;
+                    let database = self.store.database();
                     let message = format!("Trigger '{database}.{}' already exists", program.name);
                     (1359, message)
                 }
@@ -153,7 +153,7 @@ impl MySql {
             self.store.schema_mut().remove_program(kind, name, stamp);
             return Ok(());
         }
-        let database = &self.store.database;
+        let database = self.store.database();
         let (code, state, message) = match kind {
             ProgramKind::Trigger => (1360, "HY000", "Trigger does not exist".to_owned()),
             _ => {

@@ -39,6 +39,9 @@ impl Binder<'_> {
         if call.filter.is_some() {
             return errors::unsupported("FILTER on a non-aggregate function", call.name.at);
         }
+        if name == "REGEXP_LIKE" && self.dialect == Dialect::MySql {
+            return self.regexp_like(&call.args, node.at);
+        }
         if let Some(host) = self.host_call(call, &name, node.at)? {
             return Ok(host);
         }
@@ -47,7 +50,12 @@ impl Binder<'_> {
             .iter()
             .map(|arg| self.expr(arg))
             .collect::<Result<Vec<_>, _>>()?;
-        self.pure_call(&name, args, call)
+        match (&*name, self.is_sqlite()) {
+            ("REGEXP_INSTR", false) => self.regexp_call(Function::RegexpInstr, args, node.at),
+            ("REGEXP_REPLACE", false) => self.regexp_call(Function::RegexpReplace, args, node.at),
+            ("REGEXP_SUBSTR", false) => self.regexp_call(Function::RegexpSubstr, args, node.at),
+            _ => self.pure_call(&name, args, call),
+        }
     }
 
     pub(super) fn wrong_arg_count(&self, call: &Call) -> DbError {

@@ -6,7 +6,7 @@ use rowlock_model::{DbError, Dialect};
 
 use super::table::name_indexes;
 use super::{Binder, BoundStatement};
-use crate::catalog::{Check, ConflictAction, Table, View};
+use crate::catalog::{Check, ConflictAction, Table, View, split_name, unqualified};
 use crate::errors;
 use crate::parse::ast::{self, AlterAction, IndexDef, Statement};
 use crate::plan::alter::columns_read;
@@ -44,7 +44,7 @@ impl Binder<'_> {
                 if_exists,
                 temporary,
             } => {
-                let names = names.iter().map(|n| n.name.name.clone()).collect();
+                let names = names.iter().map(|n| self.stored_name(n)).collect();
                 let ddl = Ddl::DropTable {
                     names,
                     if_exists: *if_exists,
@@ -94,7 +94,7 @@ impl Binder<'_> {
             }
             Statement::DropView { name, if_exists } => {
                 let ddl = Ddl::DropView {
-                    name: name.name.name.clone(),
+                    name: self.stored_name(name),
                     if_exists: *if_exists,
                 };
                 (ddl, "DROP VIEW")
@@ -110,7 +110,7 @@ impl Binder<'_> {
             Statement::Rename(pairs) => {
                 let mut bound = Vec::new();
                 for (from, to) in pairs {
-                    bound.push((self.table(from)?, to.name.name.clone()));
+                    bound.push((self.table(from)?, self.stored_name(to)));
                 }
                 (Ddl::Rename(bound), "RENAME TABLE")
             }
@@ -186,12 +186,16 @@ impl Binder<'_> {
             let bound = self.query(query)?;
             self.rename_columns(bound.columns, columns, name.name.at)?;
             // The servers hide the view that is being replaced, which prevents a cycle.
-            if self.views.iter().any(|(used, _)| *used == name.name.name) {
+            if self
+                .views
+                .iter()
+                .any(|(used, _)| *used == self.stored_name(name))
+            {
                 return Err(self.no_such_table(name));
             }
         }
         Ok(View {
-            name: name.name.name.clone(),
+            name: self.stored_name(name),
             columns: columns.iter().map(|c| c.name.clone()).collect(),
             query: self.text[query.at..query.end].into(),
         })
@@ -310,7 +314,8 @@ impl Binder<'_> {
                 None => {
                     let message = format!(
                         "Key '{}' doesn't exist in table '{}'",
-                        name.name, table.name
+                        name.name,
+                        unqualified(&table.name)
                     );
                     return Err(errors::mysql(1176, "42000", message).at(name.at));
                 }
@@ -385,7 +390,7 @@ impl Binder<'_> {
                 }
                 result => result?,
             },
-            AlterAction::RenameTo(name) => vec![Alter::Rename(name.name.name.clone())],
+            AlterAction::RenameTo(name) => vec![Alter::Rename(self.stored_name(name))],
             AlterAction::Option(name, value) => {
                 if name == "KEYS" {
                     self.warn_keys_unsupported(table);
@@ -419,7 +424,7 @@ impl Binder<'_> {
         // MariaDB takes the first free number, and MySQL the one after the highest.
         let prefix = match is_mariadb {
             true => "CONSTRAINT_".to_owned(),
-            false => format!("{}_chk_", table.name),
+            false => format!("{}_chk_", unqualified(&table.name)),
         };
         let number = |check: &Check| check.name.as_ref()?.strip_prefix(&prefix)?.parse().ok();
         let used: Vec<usize> = table.checks.iter().filter_map(number).collect();
@@ -464,7 +469,7 @@ impl Binder<'_> {
 
     /// Adds the note with which InnoDB ignores `DISABLE KEYS` and `ENABLE KEYS`.
     fn warn_keys_unsupported(&mut self, table: &Table) {
-        let (database, name) = (self.catalog.database(), &table.name);
+        let (database, name) = split_name(&table.name, self.catalog.primary_database());
         let message = match self.dialect {
             Dialect::MariaDb => format!(
                 "Storage engine InnoDB of the table `{database}`.`{name}` doesn't have this option"
@@ -484,7 +489,10 @@ impl Binder<'_> {
                     self.dialect,
                     1054,
                     "42S22",
-                    format!("Unknown column '{display_name}' in '{}'", table.name),
+                    format!(
+                        "Unknown column '{display_name}' in '{}'",
+                        unqualified(&table.name)
+                    ),
                     format!("no such column: \"{display_name}\""),
                 )
                 .at(name.at))

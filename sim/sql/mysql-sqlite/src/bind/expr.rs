@@ -238,6 +238,50 @@ impl Binder<'_> {
         Ok(self.predicate(is_null, at))
     }
 
+    /// Binds MySQL's `REGEXP_LIKE`, whose match type must be the constant `c` or `i`.
+    pub(super) fn regexp_like(&mut self, args: &[Node], at: usize) -> Result<TypedExpr, DbError> {
+        let chosen = match (args.len(), args.last().map(|arg| &arg.kind)) {
+            (2, _) => None,
+            (3, Some(NodeKind::Text(flag))) if flag == "c" => Some(Collation::Utf8mb4Bin),
+            (3, Some(NodeKind::Text(flag))) if flag == "i" => Some(Collation::Utf8mb4GeneralCi),
+            _ => return errors::unsupported("these arguments of REGEXP_LIKE", at),
+        };
+        let mut typed = self.pattern_match(Match::Regexp, &args[0], &args[1], None, false, at)?;
+        if let Expr::Match { collation, .. } = &mut typed.expr {
+            *collation = chosen.unwrap_or(*collation);
+        }
+        Ok(typed)
+    }
+
+    /// Binds `REGEXP_INSTR`, `REGEXP_REPLACE` or `REGEXP_SUBSTR` on text, without optional arguments.
+    pub(super) fn regexp_call(
+        &mut self,
+        function: Function,
+        args: Vec<TypedExpr>,
+        at: usize,
+    ) -> Result<TypedExpr, DbError> {
+        let is_text = |arg: &TypedExpr| {
+            matches!(arg.ty.kind, Kind::Text | Kind::Null) && arg.ty.collation != Collation::Binary
+        };
+        if args.len() != 2 + usize::from(function == Function::RegexpReplace)
+            || !args.iter().all(is_text)
+        {
+            return errors::unsupported("these arguments of a regular expression function", at);
+        }
+        let collation = rules::collation(&args[0].ty, &args[1].ty);
+        let mut ty = rules::text(args[0].ty.width.chars, self.dialect);
+        ty.collation = collation;
+        ty.coercibility = args[0].ty.coercibility.min(args[1].ty.coercibility);
+        match function {
+            Function::RegexpInstr => ty = rules::default_type(Kind::Int, self.dialect),
+            Function::RegexpReplace => ty.width.chars = u32::MAX / 4,
+            _ => {}
+        }
+        let mut args: Vec<Expr> = args.into_iter().map(|arg| arg.expr).collect();
+        args.push(Expr::Const(Value::text(collation.name())));
+        Ok(self.typed(Expr::Call { function, args }, ty, at))
+    }
+
     /// Binds a pattern match such as `LIKE` or `REGEXP`.
     fn pattern_match(
         &mut self,
@@ -251,6 +295,15 @@ impl Binder<'_> {
         let (expr, pattern) = (self.expr(expr)?, self.expr(pattern)?);
         if kind == Match::Regexp && self.is_sqlite() {
             return Err(errors::sqlite(1, "no such function: REGEXP").at(at));
+        }
+        let is_binary = |operand: &TypedExpr| {
+            operand.ty.kind == Kind::Bytes || operand.ty.collation == Collation::Binary
+        };
+        if kind == Match::Regexp
+            && self.dialect == Dialect::MySql
+            && (is_binary(&expr) || is_binary(&pattern))
+        {
+            return errors::unsupported("a regular expression on a binary string", at);
         }
         let escape = match escape {
             Some(escape) => Some(self.expr(escape)?.expr),

@@ -7,6 +7,7 @@ use rowlock_model::{DbError, Dialect};
 use super::names::Level;
 use super::rules::{self, TypedExpr};
 use super::{Binder, Clause, VisibleCte};
+use crate::catalog::unqualified;
 use crate::catalog::{Relation, Table, View};
 use crate::errors;
 use crate::functions::table_function::TableFunction;
@@ -230,6 +231,20 @@ impl Binder<'_> {
                 .range
                 .iter()
                 .any(|other| other.alias == entry.alias);
+        let stored_name = |entry: &RangeEntry| match &entry.kind {
+            RangeKind::Table(table) if unqualified(&table.name) == &*entry.alias => {
+                Some(Arc::clone(&table.name))
+            }
+            _ => None,
+        };
+        let is_namesake = |other: &RangeEntry| {
+            let names = stored_name(other).zip(stored_name(&entry));
+            other.alias == entry.alias && names.is_some_and(|(a, b)| a != b)
+        };
+        if clash && self.level().range.iter().any(is_namesake) {
+            let feature = "tables of the same name from two databases, without aliases";
+            return errors::unsupported(feature, entry.position);
+        }
         if clash {
             let display_name = &entry.alias;
             return Err(errors::mysql(

@@ -33,7 +33,7 @@ const MARIADB_FUNCTIONS: &str = include_str!("mariadb_functions.txt");
 
 /// Further functions that are not modeled, including those of SQLite and those with their own
 /// syntax.
-const UNSUPPORTED: [&str; 129] = [
+const UNSUPPORTED: [&str; 125] = [
     "STR_TO_DATE",
     "FORMAT",
     "LOG",
@@ -68,10 +68,6 @@ const UNSUPPORTED: [&str; 129] = [
     "JSON_PATCH",
     "JSON_TREE",
     "JSON_EACH",
-    "REGEXP_REPLACE",
-    "REGEXP_SUBSTR",
-    "REGEXP_INSTR",
-    "REGEXP_LIKE",
     "SOUNDEX",
     "EXPORT_SET",
     "MAKE_SET",

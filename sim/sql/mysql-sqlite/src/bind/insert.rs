@@ -43,7 +43,7 @@ impl Binder<'_> {
         let alias = insert
             .alias
             .as_ref()
-            .map_or_else(|| table.name.clone(), |a| a.name.clone());
+            .map_or_else(|| self.default_alias(&table), |a| a.name.clone());
         let target_entry = self.table_entry(&table, alias, insert.table.name.at);
         let touched = std::mem::take(&mut self.tables);
         let source = self.insert_source(insert, &table, width, &target_entry);

@@ -93,11 +93,28 @@ impl Binder<'_> {
         }
     }
 
+    /// Returns the name under which the catalog stores a table or view.
+    pub(super) fn stored_name(&self, name: &TableName) -> Arc<str> {
+        self.catalog.stored_name(name.database(), &name.name.name)
+    }
+
+    /// Returns the name that qualifies the columns of a table.
+    pub(super) fn default_alias(&self, table: &Table) -> Arc<str> {
+        match self.is_sqlite() {
+            true => Arc::clone(&table.name),
+            false => crate::catalog::unqualified(&table.name).into(),
+        }
+    }
+
     pub(super) fn no_such_table(&self, name: &TableName) -> DbError {
         let schema = name
             .schema
             .as_ref()
             .map_or(self.catalog.database(), |s| &*s.name);
+        if self.dialect == rowlock_model::Dialect::MySql && !self.catalog.has_database(schema) {
+            let message = format!("Unknown database '{schema}'");
+            return errors::mysql(1049, "42000", message).at(name.name.at);
+        }
         let display_name = &name.name.name;
         let sqlite = match &name.schema {
             Some(schema) => format!("no such table: {}.{display_name}", schema.name),
@@ -257,6 +274,12 @@ impl Binder<'_> {
                 .columns
                 .iter()
                 .position(|c| c.name.eq_ignore_ascii_case(&column.name));
+            if let (Some(c), RangeKind::Virtual(table)) = (position, &entry.kind)
+                && table.untracked_columns.contains(&&*table.columns[c].0)
+            {
+                let feature = format!("the column {} of this system table", column.name);
+                return errors::unsupported(feature, at);
+            }
             let typed = match position {
                 Some(c) if qualifier.is_none() && level.merged.contains(&(i, c)) => continue,
                 Some(c) => TypedExpr {

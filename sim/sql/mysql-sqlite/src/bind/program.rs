@@ -7,6 +7,7 @@ use rowlock_model::DbError;
 
 use super::Binder;
 use super::rules::{self, TypedExpr};
+use crate::catalog::split_name;
 use crate::catalog::{Column, Relation, Table};
 use crate::errors;
 use crate::parse::ast::{Call, Ident};
@@ -25,7 +26,8 @@ impl Binder<'_> {
         if_not_exists: bool,
     ) -> Result<(Ddl, &'static str), DbError> {
         let name = &code.name.name;
-        let collation = Collation::default_for(self.dialect);
+        let collation =
+            (self.catalog.database_collation(None)).unwrap_or(Collation::default_for(self.dialect));
         let mut variables = Vec::new();
         for def in &code.variables {
             variables.push(self.column(def, collation)?);
@@ -75,6 +77,11 @@ impl Binder<'_> {
                 return Err(errors::mysql(1361, "HY000", message).at(on.table.name.at));
             }
         };
+        if split_name(&table.name, self.catalog.primary_database()).0 != self.catalog.database() {
+            return Err(
+                errors::mysql(1435, "HY000", "Trigger in wrong schema").at(on.table.name.at)
+            );
+        }
         for (row, column) in &on.columns {
             if table.column(&column.name).is_none() {
                 let row = match row {

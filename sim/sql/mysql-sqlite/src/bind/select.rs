@@ -369,7 +369,8 @@ impl Binder<'_> {
                 continue;
             }
             if let RangeKind::Virtual(table) = &entry.kind
-                && !table.unsupported_columns.is_empty()
+                && (table.unsupported_columns.iter())
+                    .any(|name| table.columns.iter().all(|(known, _)| **known != **name))
                 && !self.in_exists
             {
                 return errors::unsupported("selecting all columns of this system table", at);
@@ -476,6 +477,8 @@ impl Binder<'_> {
         visible: usize,
         distinct: bool,
     ) -> Result<Vec<SortKey>, DbError> {
+        let allows_hidden_keys = self.dialect == Dialect::MariaDb
+            || (self.dialect == Dialect::MySql && !self.catalog.only_full_group_by());
         let mut sort = Vec::new();
         for key in &query.order {
             let number = match &key.expr.kind {
@@ -509,7 +512,7 @@ impl Binder<'_> {
                 });
                 match index {
                     Some(position) => position,
-                    None if distinct => {
+                    None if distinct && !allows_hidden_keys => {
                         return errors::unsupported(
                             "DISTINCT with ORDER BY expressions that are not in the select list",
                             key.expr.at,

@@ -9,6 +9,7 @@ use super::expr::coerce_hex_literal;
 use super::names::Level;
 use crate::catalog::{
     Check, Column, ConflictAction, ForeignKey, Index, IndexKey, KeyPart, Relation, Table,
+    split_name, unqualified,
 };
 use crate::errors;
 use crate::parse::ast::{
@@ -26,10 +27,11 @@ impl Binder<'_> {
     ) -> Result<Ddl, DbError> {
         let mut table = Table {
             id: crate::catalog::TableId::default(),
-            name: create.name.name.name.clone(),
+            name: self.stored_name(&create.name),
             collation: match &create.collation {
                 Some(name) => self.resolve_collation(name)?,
-                None => Collation::default_for(self.dialect),
+                None => (self.catalog.database_collation(create.name.database()))
+                    .unwrap_or(Collation::default_for(self.dialect)),
             },
             columns: Vec::new(),
             indexes: Vec::new(),
@@ -187,6 +189,7 @@ impl Binder<'_> {
                 None => collation,
             },
         };
+        let collation = self.apply_binary_attribute(def, collation)?;
         let width = def.ty.as_ref().and_then(|ty| match &*ty.name {
             "BOOL" | "BOOLEAN" => Some(1),
             _ => ty.numbers.first().copied(),
@@ -237,17 +240,35 @@ impl Binder<'_> {
         Ok(column)
     }
 
+    /// Returns the `_bin` collation of the same character set if the type has the attribute `BINARY`.
+    fn apply_binary_attribute(
+        &mut self,
+        def: &ColumnDef,
+        collation: Collation,
+    ) -> Result<Collation, DbError> {
+        let Some(ty) = def.ty.as_ref().filter(|ty| ty.has_binary_collation) else {
+            return Ok(collation);
+        };
+        if def
+            .options
+            .iter()
+            .any(|option| matches!(option, ColumnOption::Collate(_)))
+        {
+            return errors::unsupported("the attribute BINARY together with COLLATE", ty.at);
+        }
+        self.warn_deprecated(
+            1287,
+            "'BINARY as attribute of a type' is deprecated and will be removed in a future \
+             release. Please use a CHARACTER SET clause with _bin collation instead",
+        );
+        let name = format!("{}_bin", collation.charset());
+        Ok(Collation::from_name(&name, self.dialect).unwrap_or(Collation::Binary))
+    }
+
     /// Adds MySQL's warning for a deprecated character set.
     fn warn_deprecated_charset(&mut self, charset: &str) {
-        const UTF8: &str = "'utf8' is currently an alias for the character set UTF8MB3, but will be an \
-                            alias for UTF8MB4 in a future release. Please consider using UTF8MB4 in \
-                            order to be unambiguous.";
-        const UTF8MB3: &str = "'utf8mb3' is deprecated and will be removed in a future release. Please \
-                               use utf8mb4 instead";
-        match charset.to_ascii_lowercase().as_str() {
-            "utf8" => self.warn_deprecated(3719, UTF8),
-            "utf8mb3" => self.warn_deprecated(1287, UTF8MB3),
-            _ => {}
+        if let Some((code, message)) = errors::deprecated_charset(charset) {
+            self.warn_deprecated(code, &message);
         }
     }
 
@@ -361,7 +382,7 @@ impl Binder<'_> {
     /// Binds an expression over the columns of `table`, as entry 0.
     pub(super) fn row_expr(&mut self, table: &Table, node: &Node) -> Result<Expr, DbError> {
         let table = Arc::new(table.clone());
-        let entry = self.table_entry(&table, table.name.clone(), node.at);
+        let entry = self.table_entry(&table, self.default_alias(&table), node.at);
         let level = Level {
             range: vec![entry],
             no_aggregates: true,
@@ -458,7 +479,7 @@ impl Binder<'_> {
                     let mut name = name.clone();
                     if self.dialect == Dialect::MariaDb && name.is_none() {
                         name = Some(ast::Ident {
-                            name: format!("{}.{}", table.name, def.name.name).into(),
+                            name: format!("{}.{}", unqualified(&table.name), def.name.name).into(),
                             ..def.name.clone()
                         });
                     }
@@ -553,10 +574,7 @@ impl Binder<'_> {
         let name: Arc<str> = match name {
             Some(name) => name.name.clone(),
             None if self.is_sqlite() => "".into(),
-            None if self.dialect == Dialect::MariaDb => {
-                format!("{}_ibfk_{number}", table.name).into()
-            }
-            None => format!("{}_ibfk_{number}", table.name).into(),
+            None => format!("{}_ibfk_{number}", unqualified(&table.name)).into(),
         };
         if !self.is_sqlite() {
             // InnoDB requires an index on the foreign key columns and creates one if none exists.
@@ -573,7 +591,7 @@ impl Binder<'_> {
                     prefix: None,
                 });
                 let keys = keys.collect();
-                let named = name.starts_with(&format!("{}_ibfk_", table.name));
+                let named = name.starts_with(&format!("{}_ibfk_", unqualified(&table.name)));
                 table.indexes.push(Index {
                     name: match named {
                         true => "".into(),
@@ -589,10 +607,13 @@ impl Binder<'_> {
                 });
             }
         }
+        // An unqualified parent is in the database of the child.
+        let (own_database, _) = split_name(&table.name, self.catalog.primary_database());
+        let database = reference.parent.database().or(Some(own_database));
         ForeignKey {
             name,
             columns,
-            parent: reference.parent.name.name.clone(),
+            parent: (self.catalog).stored_name(database, &reference.parent.name.name),
             parent_columns: reference.columns.iter().map(|c| c.name.clone()).collect(),
             on_delete: reference.on_delete,
             on_update: reference.on_update,
@@ -839,7 +860,7 @@ fn name_checks(table: &mut Table, dialect: Dialect) {
         let number = at + 1;
         let name = match dialect {
             Dialect::MariaDb => format!("CONSTRAINT_{number}"),
-            _ => format!("{}_chk_{number}", table.name),
+            _ => format!("{}_chk_{number}", unqualified(&table.name)),
         };
         check.name = Some(name.into());
     }

@@ -99,7 +99,7 @@ impl Binder<'_> {
                         let name = &table.columns[c].name;
                         return Err(errors::generated_column_value(
                             self.dialect,
-                            &table.name,
+                            crate::catalog::unqualified(&table.name),
                             name,
                         ));
                     }

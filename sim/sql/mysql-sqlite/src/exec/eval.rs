@@ -591,7 +591,7 @@ fn matches<E: Env>(
             collate::like(collation, &text, &pattern, escape)
         }
         Match::Glob => collate::glob(&text, &pattern)?,
-        Match::Regexp => return Err(DbError::unsupported("REGEXP", None).into()),
+        Match::Regexp => crate::functions::regexp::is_match(&text, &pattern, collation)?,
     };
     Ok(bool_value(Some(found != negated)))
 }

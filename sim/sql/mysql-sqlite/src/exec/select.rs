@@ -466,10 +466,24 @@ pub(super) fn find_row(
 }
 
 fn distinct(rows: Vec<Targets>, select: &Select) -> Result<Vec<Targets>, DbError> {
-    match &select.distinct {
-        Some(by) => limits::distinct(rows, |a, b| rows_equal(by, a, b)),
-        None => Ok(rows),
+    let Some(by) = &select.distinct else {
+        return Ok(rows);
+    };
+    // The values after those that are compared are sort keys. If duplicates differ in them, the
+    // server sorts by those of whichever row its plan reads first.
+    let is_ambiguous = std::cell::Cell::new(false);
+    let rows = limits::distinct(rows, |a, b| {
+        let is_duplicate = rows_equal(by, a, b);
+        if is_duplicate && a[by.len()..] != b[by.len()..] {
+            is_ambiguous.set(true);
+        }
+        is_duplicate
+    })?;
+    if is_ambiguous.get() {
+        let feature = "DISTINCT with ORDER BY expressions that differ between duplicate rows";
+        return Err(DbError::unsupported(feature, None));
     }
+    Ok(rows)
 }
 
 fn sort_rows(mut rows: Vec<Targets>, sort: &[SortKey]) -> Result<Vec<Targets>, DbError> {

@@ -11,7 +11,7 @@ use super::insert::implicit_default;
 use super::join::{CurrentRows, ReadRequest, set_current_row, to_tuple};
 use super::select::compare_key;
 use super::{Executor, Outcome, filesort};
-use crate::catalog::{ConflictAction, Table};
+use crate::catalog::{ConflictAction, Table, split_name, unqualified};
 use crate::errors;
 use crate::exec::assign::coerce_for_storage;
 use crate::exec::eval::{Frame, Tuple, eval};
@@ -45,12 +45,8 @@ impl<'e, S: Storage> Executor<'e, S> {
             {
                 return DbError::unsupported("storing a zero date in strict mode", None);
             }
-            let names = (
-                self.storage.database_name(),
-                &*table.name,
-                &*definition.name,
-            );
-            errors::with_full_name(error, self.dialect, names)
+            let (database, name) = split_name(&table.name, self.storage.database_name());
+            errors::with_full_name(error, self.dialect, (database, name, &*definition.name))
         })?)
     }
 
@@ -210,8 +206,8 @@ impl<'e, S: Storage> Executor<'e, S> {
                 "23000",
                 format!(
                     "CONSTRAINT `{name}` failed for `{}`.`{}`",
-                    self.storage.database_name(),
-                    table.name
+                    split_name(&table.name, self.storage.database_name()).0,
+                    unqualified(&table.name)
                 ),
             ),
             _ => errors::mysql(

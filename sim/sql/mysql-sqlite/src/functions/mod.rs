@@ -5,6 +5,7 @@ pub(crate) mod encode;
 pub(crate) mod json;
 pub(crate) mod mysql_time;
 pub(crate) mod numeric;
+pub(crate) mod regexp;
 pub mod size;
 pub(crate) mod sqlite_time;
 pub mod table_function;
@@ -236,6 +237,12 @@ pub enum Function {
     BinToUuid,
     /// `IS_UUID(x)`.
     IsUuid,
+    /// `REGEXP_INSTR(x, pattern)`, followed by the name of the collation.
+    RegexpInstr,
+    /// `REGEXP_REPLACE(x, pattern, replacement)`, followed by the name of the collation.
+    RegexpReplace,
+    /// `REGEXP_SUBSTR(x, pattern)`, followed by the name of the collation.
+    RegexpSubstr,
 }
 
 impl Function {
@@ -451,6 +458,9 @@ fn call_strict(function: Function, args: &[Value], dialect: Dialect) -> Result<V
             }
         }
         Function::BitCount => Value::Int(i64::from(int(0).count_ones())),
+        Function::RegexpInstr | Function::RegexpReplace | Function::RegexpSubstr => {
+            regexp::call(function, args, dialect)?
+        }
         Function::Unhex
         | Function::ToBase64
         | Function::FromBase64

@@ -30,6 +30,13 @@ pub struct TableName {
     pub name: Ident,
 }
 
+impl TableName {
+    /// Returns the qualifier.
+    pub fn database(&self) -> Option<&str> {
+        self.schema.as_ref().map(|schema| &*schema.name)
+    }
+}
+
 /// An expression.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
@@ -205,6 +212,8 @@ pub struct TypeName {
     pub unsigned: bool,
     /// The character set and the name of its default collation (MySQL).
     pub charset: Option<(Ident, Ident)>,
+    /// The attribute `BINARY`, which selects the `_bin` collation of the character set (MySQL).
+    pub has_binary_collation: bool,
     pub at: usize,
 }
 
@@ -624,6 +633,9 @@ impl Statement {
                     | Control::Rollback { .. }
                     | Control::LockTables(_)
                     | Control::Analyze(_)
+                    | Control::CreateDatabase { .. }
+                    | Control::AlterDatabase { .. }
+                    | Control::DropDatabase { .. }
                     | Control::Flush(..)
             ),
             _ => true,
@@ -661,8 +673,22 @@ pub enum Show {
         full: bool,
         filter: Option<ShowFilter>,
     },
-    Databases(Option<String>),
+    /// `SHOW TABLE STATUS`.
+    TableStatus {
+        schema: Option<Ident>,
+        filter: Option<ShowFilter>,
+    },
+    Databases(Option<ShowFilter>),
     CreateDatabase(Ident),
+}
+
+/// The options of `CREATE DATABASE` and `ALTER DATABASE`.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct DatabaseOptions {
+    /// The default collation of new tables.
+    pub collation: Option<crate::types::Collation>,
+    /// The warnings about deprecated names.
+    pub warnings: Vec<(u16, String)>,
 }
 
 /// The row filter of a `SHOW` statement.
@@ -727,6 +753,20 @@ pub enum Control {
         id: Node,
     },
     Use(Ident),
+    CreateDatabase {
+        name: Ident,
+        if_not_exists: bool,
+        options: DatabaseOptions,
+    },
+    /// `ALTER DATABASE`, by default of the session's database.
+    AlterDatabase {
+        name: Option<Ident>,
+        options: DatabaseOptions,
+    },
+    DropDatabase {
+        name: Ident,
+        if_exists: bool,
+    },
     /// `SHOW ..`, `DESCRIBE t`.
     Show(Show),
     Do(Vec<Node>),

@@ -4,9 +4,11 @@ use rowlock_model::{DbError, Dialect};
 
 use super::Parser;
 use crate::parse::ast::{
-    AlterAction, Constraint, CreateIndex, Ident, IndexDef, IndexedColumn, NodeKind, Statement,
+    AlterAction, Constraint, Control, CreateIndex, DatabaseOptions, Ident, IndexDef, IndexedColumn,
+    NodeKind, Statement,
 };
 use crate::plan::program::ProgramKind;
+use crate::types::Collation;
 
 impl Parser<'_> {
     pub(super) fn create(&mut self) -> Result<Statement, DbError> {
@@ -18,6 +20,9 @@ impl Parser<'_> {
             && let Some(program) = self.create_program()?
         {
             return Ok(program);
+        }
+        if self.eat_database() {
+            return self.create_database();
         }
         let temporary = self.eat_word("TEMPORARY") || (self.is_sqlite() && self.eat_word("TEMP"));
         if self.is_word("TABLE") {
@@ -63,6 +68,67 @@ impl Parser<'_> {
             }
         }
         Err(self.error())
+    }
+
+    fn eat_database(&mut self) -> bool {
+        !self.is_sqlite() && (self.eat_word("DATABASE") || self.eat_word("SCHEMA"))
+    }
+
+    /// Parses the rest of `CREATE DATABASE`.
+    fn create_database(&mut self) -> Result<Statement, DbError> {
+        Ok(Statement::Control(Control::CreateDatabase {
+            if_not_exists: self.if_not_exists(),
+            name: self.ident()?,
+            options: self.database_options()?,
+        }))
+    }
+
+    /// Parses the rest of `ALTER DATABASE`.
+    fn alter_database(&mut self) -> Result<Statement, DbError> {
+        let options = ["DEFAULT", "CHARACTER", "CHARSET", "COLLATE"];
+        let name = match options.iter().any(|word| self.is_word(word)) {
+            true => None,
+            false => Some(self.ident()?),
+        };
+        let options = self.database_options()?;
+        if options.collation.is_none() {
+            return Err(self.error());
+        }
+        Ok(Statement::Control(Control::AlterDatabase { name, options }))
+    }
+
+    fn database_options(&mut self) -> Result<DatabaseOptions, DbError> {
+        let mut options = DatabaseOptions::default();
+        let mut is_explicit = false;
+        while !self.is_end() && !self.is_symbol(";") {
+            self.eat_word("DEFAULT");
+            let is_charset = self.eat_words(&["CHARACTER", "SET"]) || self.eat_word("CHARSET");
+            if !is_charset && !self.eat_word("COLLATE") {
+                return self.unsupported("this option of a database");
+            }
+            self.eat("=");
+            let name = self.word_or_text()?;
+            let named = match is_charset {
+                true => Collation::default_for_charset(&name.name, self.dialect),
+                false => Collation::from_name(&name.name, self.dialect),
+            };
+            let agrees = |named: &Collation| {
+                let earlier = options.collation;
+                *named != Collation::Binary
+                    && earlier.is_none_or(|earlier| earlier.charset() == named.charset())
+            };
+            let Some(named) = named.filter(agrees) else {
+                return crate::errors::unsupported("this character set or collation", name.at);
+            };
+            if is_charset && self.dialect == Dialect::MySql {
+                (options.warnings).extend(crate::errors::deprecated_charset(&name.name));
+            }
+            if !is_charset || !is_explicit {
+                options.collation = Some(named);
+            }
+            is_explicit |= !is_charset;
+        }
+        Ok(options)
     }
 
     pub(super) fn if_not_exists(&mut self) -> bool {
@@ -230,6 +296,14 @@ impl Parser<'_> {
 
     pub(super) fn drop(&mut self) -> Result<Statement, DbError> {
         self.expect_word("DROP")?;
+        if self.eat_database() {
+            let if_exists = self.if_exists();
+            let name = self.ident()?;
+            return Ok(Statement::Control(Control::DropDatabase {
+                name,
+                if_exists,
+            }));
+        }
         let temporary = !self.is_sqlite() && self.eat_word("TEMPORARY");
         if self.eat_word("TABLE") || (!self.is_sqlite() && self.eat_word("TABLES")) {
             let if_exists = self.if_exists();
@@ -329,6 +403,9 @@ impl Parser<'_> {
                 if_not_exists: false,
                 replaces: true,
             });
+        }
+        if self.eat_database() {
+            return self.alter_database();
         }
         if !self.eat_word("TABLE") {
             return self.unsupported("ALTER on an object other than a table");

@@ -3,7 +3,7 @@
 use rowlock_model::DbError;
 
 use super::Parser;
-use crate::parse::ast::{Show, ShowFilter, TableName};
+use crate::parse::ast::{Ident, Show, ShowFilter, TableName};
 use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
@@ -34,6 +34,11 @@ impl Parser<'_> {
             };
             return Ok(Show::Index { name, filter });
         }
+        if self.eat_words(&["TABLE", "STATUS"]) {
+            let schema = self.shown_database()?;
+            let filter = self.filter()?;
+            return Ok(Show::TableStatus { schema, filter });
+        }
         let full = self.eat_word("FULL");
         if self.eat_word("PROCESSLIST") {
             return Ok(Show::Processlist);
@@ -44,10 +49,7 @@ impl Parser<'_> {
             return Ok(Show::Columns { name, full, filter });
         }
         if self.eat_word("TABLES") {
-            let schema = match self.eat_word("IN") || self.eat_word("FROM") {
-                true => Some(self.ident()?),
-                false => None,
-            };
+            let schema = self.shown_database()?;
             let filter = self.filter()?;
             return Ok(Show::Tables {
                 schema,
@@ -59,7 +61,7 @@ impl Parser<'_> {
             return crate::errors::unsupported("this SHOW statement", at);
         }
         if self.eat_word("DATABASES") || self.eat_word("SCHEMAS") {
-            return Ok(Show::Databases(self.pattern()?));
+            return Ok(Show::Databases(self.filter()?));
         }
         let global = self.eat_word("GLOBAL");
         if !global {
@@ -72,15 +74,21 @@ impl Parser<'_> {
         crate::errors::unsupported("this SHOW statement", at)
     }
 
+    /// `[FROM database]`.
+    fn shown_database(&mut self) -> Result<Option<Ident>, DbError> {
+        match self.eat_word("IN") || self.eat_word("FROM") {
+            true => self.ident().map(Some),
+            false => Ok(None),
+        }
+    }
+
     /// `FROM table [FROM database]`.
     fn shown_table(&mut self) -> Result<TableName, DbError> {
         if !self.eat_word("IN") {
             self.expect_word("FROM")?;
         }
         let mut name = self.table_name()?;
-        if self.eat_word("IN") || self.eat_word("FROM") {
-            name.schema = Some(self.ident()?);
-        }
+        name.schema = self.shown_database()?.or(name.schema);
         Ok(name)
     }
 

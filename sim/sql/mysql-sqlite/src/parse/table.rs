@@ -308,7 +308,7 @@ impl Parser<'_> {
         let ends = self.is_symbol(",") || self.is_symbol(")") || self.is_end();
         let ty: Option<TypeName> = match self.is_sqlite() {
             true if ends || self.starts_column_option() => None,
-            _ => Some(self.type_name()?),
+            _ => Some(self.column_type()?),
         };
         let mut options = Vec::new();
         let mut ty = ty;

@@ -8,8 +8,17 @@ use crate::parse::ast::{Ident, TypeName};
 use crate::parse::lex::TokenKind;
 
 impl Parser<'_> {
-    /// Parses the type of a column or cast.
+    /// Parses the type of a cast, variable or parameter.
     pub(super) fn type_name(&mut self) -> Result<TypeName, DbError> {
+        let ty = self.column_type()?;
+        match ty.has_binary_collation {
+            true => crate::errors::unsupported("the attribute BINARY outside a column", ty.at),
+            false => Ok(ty),
+        }
+    }
+
+    /// Parses the type of a column.
+    pub(super) fn column_type(&mut self) -> Result<TypeName, DbError> {
         let at = self.at();
         let mut ty = TypeName {
             name: String::new(),
@@ -17,6 +26,7 @@ impl Parser<'_> {
             labels: Vec::new(),
             unsigned: false,
             charset: None,
+            has_binary_collation: false,
             at,
         };
         let first = self.any_word()?;
@@ -83,8 +93,23 @@ impl Parser<'_> {
             if self.is_word("ZEROFILL") {
                 return self.unsupported("ZEROFILL");
             }
+            let is_text = matches!(
+                &*ty.name,
+                "CHAR"
+                    | "CHARACTER"
+                    | "VARCHAR"
+                    | "TINYTEXT"
+                    | "TEXT"
+                    | "MEDIUMTEXT"
+                    | "LONGTEXT"
+                    | "ENUM"
+                    | "SET"
+            );
+            ty.has_binary_collation = is_text && self.eat_word("BINARY");
             if self.eat_words(&["CHARACTER", "SET"]) || self.eat_word("CHARSET") {
                 ty.charset = self.charset_type(at)?.charset;
+                ty.has_binary_collation =
+                    ty.has_binary_collation || (is_text && self.eat_word("BINARY"));
             }
         }
         Ok(ty)
@@ -101,6 +126,7 @@ impl Parser<'_> {
             labels: Vec::new(),
             unsigned: false,
             charset: Some((charset, collation)),
+            has_binary_collation: false,
             at,
         })
     }

@@ -301,6 +301,9 @@ impl Binder<'_> {
             let value = input::parse(text, declared.ty).map_err(|e| e.at(at))?;
             return Ok(constant(value, declared.ty, at));
         }
+        if let (ast::Expr::Array(array), Type::Vector(Type::Oid)) = (inner, declared.ty) {
+            return self.oid_vector(&array.elem, at);
+        }
         // In `ARRAY[..]::t[]`, the cast determines the element type.
         if let (ast::Expr::Array(array), Type::Array(element)) = (inner, declared.ty) {
             let mut items = Vec::with_capacity(array.elem.len());

@@ -603,7 +603,10 @@ impl Binder<'_> {
                     .compare_composites(op, (left, a), (right, b), at)
                     .map(Some);
             }
-            for ty in array.into_iter().chain(enum_type) {
+            // An `oidvector` is held as its text, which has a different order.
+            let vector = Some(Type::Vector(&Type::Oid))
+                .filter(|ty| pair.contains(ty) && matches!(op, Compare::Eq | Compare::Ne));
+            for ty in array.into_iter().chain(enum_type).chain(vector) {
                 if fits(ty) {
                     let chosen = both(ty, Type::Bool, Implementation::Compare(op));
                     return self

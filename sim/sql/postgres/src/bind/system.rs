@@ -261,6 +261,21 @@ impl Binder<'_> {
         Ok(Some(call(function, vec![typed.expr.clone()])))
     }
 
+    /// Binds `ARRAY[..]::oidvector`.
+    pub(super) fn oid_vector(&mut self, items: &[ast::Expr], at: usize) -> Result<Typed, DbError> {
+        let mut oids = Vec::new();
+        for item in items {
+            let typed = self.expr(item)?;
+            let target = crate::plan::types::DeclaredType {
+                ty: Type::Oid,
+                modifier: None,
+            };
+            oids.push(self.explicit_cast(typed, target)?.expr);
+        }
+        let vector = call(CatalogFunction::VectorFromElements, vec![Expr::Array(oids)]);
+        Ok(Typed::new(vector, Type::Vector(&Type::Oid), at))
+    }
+
     /// Binds a `regtype[]` literal as an array of OIDs. Returns `None` for any other expression.
     pub(super) fn type_oids(
         &mut self,

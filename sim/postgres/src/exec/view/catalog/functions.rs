@@ -142,6 +142,13 @@ fn call(
         }
         F::FromOid(kind) => reg_output(schema, kind, oid).into_value(),
         F::ToOid(kind) => reg_input(schema, kind, args.text(0))?.into_value(),
+        F::VectorFromElements => {
+            let oids: Option<Vec<i64>> = args.items(0).iter().map(Value::as_int).collect();
+            match oids.filter(|oids| !oids.is_empty()) {
+                Some(oids) => super::vector(oids).into_value(),
+                None => unknown("an oidvector from an array that is empty or contains NULL")?,
+            }
+        }
         F::VectorElements => {
             let items = args.text(0).split(' ').filter_map(|n| n.parse().ok());
             items.collect::<Vec<i64>>().into_value()

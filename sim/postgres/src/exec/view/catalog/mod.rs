@@ -301,13 +301,16 @@ impl Exec<'_> {
             let feature = format!("reading {name} as a role other than a superuser");
             return Err(DbError::unsupported(feature, None).into());
         }
-        self.reject_omitted_rows(view, outer)?;
+        let catalog_column = self.catalog_column_row(view, outer);
+        if catalog_column.is_none() {
+            self.reject_omitted_rows(view, outer)?;
+        }
         let candidates = match name {
             settings::PG_SETTINGS => self.setting_rows(view, outer)?,
             _ => self.generated_rows(definition, view.unused),
         };
         let mut rows = Vec::new();
-        'rows: for row in candidates.iter() {
+        'rows: for row in candidates.iter().chain(&catalog_column) {
             let unknown = row.unknown.as_ref().map_or(0, |(columns, _)| *columns);
             for (condition, columns) in &view.filter {
                 if columns & unknown == 0

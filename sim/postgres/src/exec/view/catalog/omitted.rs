@@ -16,8 +16,8 @@ use rowlock_sql_postgres::plan::{is_system_relation, oid};
 
 use super::objects::{self, PG_CATALOG};
 use super::server::COLLATIONS;
-use super::tables::PG_CLASS;
-use super::{Cell, name_of};
+use super::tables::{CASE_FUNCTIONS, PG_CLASS};
+use super::{CatalogRow, Cell, DATABASE, definition, name_of};
 use crate::exec::bound::OuterScope;
 use crate::exec::{Exec, Stop, walk};
 use crate::storage::catalog::Schema;
@@ -112,7 +112,8 @@ fn function_rows(schema: &Schema, name: &str) -> Vec<KnownValues> {
     {
         return Vec::new();
     }
-    let builtin = oid::is_builtin_function(name).then_some(PG_CATALOG);
+    let is_listed = CASE_FUNCTIONS.iter().any(|(listed, ..)| *listed == name);
+    let builtin = (oid::is_builtin_function(name) && !is_listed).then_some(PG_CATALOG);
     let added = providing_extension(schema, name)
         .map(|extension| objects::namespace_oid(schema, &schema.extensions[extension]));
     let namespaces = builtin.into_iter().chain(added);
@@ -128,6 +129,10 @@ fn rows_with_oid(schema: &Schema, catalog: &str, column: &str, oid: u32) -> Vec<
     let is_omitted = match (catalog, column) {
         ("pg_class", "oid") | ("pg_attribute", "attrelid") | ("pg_index", "indrelid") => {
             name_of(oid).is_some()
+        }
+        ("pg_cast", "castsource" | "casttarget") => {
+            let mut types = oid::EXTENSION_TYPES.iter().map(|(name, _)| *name);
+            types.any(|name| oid::of_extension_type(name) == Some(oid))
         }
         ("pg_trigger", "tgrelid") => return trigger_rows(schema, oid),
         ("pg_constraint", "contypid") => schema
@@ -191,6 +196,44 @@ fn selection(condition: &Expr) -> Option<(usize, &Expr)> {
 }
 
 impl Exec<'_> {
+    /// Returns the row of `information_schema.columns` for a query that only asks whether a catalog
+    /// has a column, if that column is modeled. TypeORM detects features in this way.
+    pub(super) fn catalog_column_row(
+        &mut self,
+        view: &VirtualTable,
+        outer: OuterScope<'_>,
+    ) -> Option<CatalogRow> {
+        // The first four columns hold the names of the database, schema, table and column.
+        const NAMES: usize = 4;
+        let reads_only_names = (NAMES..view.columns.len()).all(|at| view.unused >> at & 1 == 1);
+        if &*view.name != "information_schema.columns" || !reads_only_names {
+            return None;
+        }
+        let mut selected = |column: usize| {
+            let mut selections = view.filter.iter().filter_map(|(c, _)| selection(c));
+            let (_, operand) = selections.find(|(at, _)| *at == column)?;
+            self.eval_on_row(operand, &Row::from([]), outer).ok()
+        };
+        let (table, column) = (selected(2)?, selected(3)?);
+        let version = self.schema.server_version;
+        let mut columns = definition(table.as_str()?)?.columns.iter();
+        columns.find(|(name, _, since)| Some(*name) == column.as_str() && *since <= version)?;
+        if !is_system_relation("pg_catalog", table.as_str()?) {
+            return None;
+        }
+        let mut values = vec![
+            Value::text(DATABASE),
+            Value::text("pg_catalog"),
+            table,
+            column,
+        ];
+        values.resize(view.columns.len(), Value::Null);
+        Some(CatalogRow {
+            values: values.into(),
+            unknown: None,
+        })
+    }
+
     /// Rejects a query whose conditions on `view` select an omitted row.
     pub(super) fn reject_omitted_rows(
         &mut self,

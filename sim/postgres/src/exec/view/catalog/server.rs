@@ -102,6 +102,13 @@ pub(super) static CATALOGS: &[Definition] = &[
         spcname: NAME = *name,
         spcowner: OID = OWNER,
     }),
+    catalog!("pg_cast", 2_605, Partial, |schema| casts(schema), |cast| {
+        castsource: OID = cast[0].parse::<u32>().ok(),
+        casttarget: OID = cast[1].parse::<u32>().ok(),
+        castfunc: OID = cast[2].parse::<u32>().ok(),
+        castcontext: CHAR = cast[3],
+        castmethod: CHAR = cast[4],
+    }),
     catalog!("pg_database", 1_262, Partial, |_| [DATABASE], |name| {
         oid: OID = DATABASE_OID,
         datname: NAME = *name,
@@ -323,4 +330,15 @@ pub(super) fn operator_class(
         Some(class) => Ok(class.oid),
         None => unknown("the operator class of an extension in a system catalog"),
     }
+}
+
+/// Returns the built-in casts. Each line of the file has the first version that has the cast,
+/// followed by the columns of the server's `pg_cast` after `oid`.
+fn casts(schema: &Schema) -> Vec<Vec<&'static str>> {
+    let is_new = schema.server_version >= rowlock_model::PostgresVersion::V18;
+    let lines = include_str!("casts.txt").lines();
+    let lines = lines.filter(|line| is_new || line.starts_with("15 "));
+    lines
+        .map(|line| line.split(' ').skip(1).collect())
+        .collect()
 }

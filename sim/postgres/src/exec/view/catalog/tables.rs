@@ -325,21 +325,29 @@ pub(super) static CATALOGS: &[Definition] = &[
             _ => namespace_oid(schema, &modeled(name, *routine)?.schema),
         },
         proowner: OID = owner(schema)?,
-        prolang: OID = match modeled(name, *routine)?.body {
-            Body::Sql(_) => super::server::SQL_LANGUAGE,
-            Body::Plpgsql(_) => super::server::PLPGSQL_LANGUAGE,
+        prolang: OID = match properties(name, *oid, *routine)?.map(|routine| &routine.body) {
+            None => INTERNAL_LANGUAGE,
+            Some(Body::Sql(_)) => super::server::SQL_LANGUAGE,
+            Some(Body::Plpgsql(_)) => super::server::PLPGSQL_LANGUAGE,
         },
-        prosecdef: BOOL = modeled(name, *routine)?.security_definer,
-        proisstrict: BOOL = modeled(name, *routine)?.strict,
-        proretset: BOOL = matches!(modeled(name, *routine)?.returns, Returns::Rows(_)),
-        provolatile: CHAR = match modeled(name, *routine)?.volatility {
-            Volatility::Immutable => "i",
-            Volatility::Stable => "s",
-            Volatility::Volatile => "v",
+        prosecdef: BOOL = properties(name, *oid, *routine)?.is_some_and(|r| r.security_definer),
+        proisstrict: BOOL = properties(name, *oid, *routine)?.is_none_or(|r| r.strict),
+        proretset: BOOL = properties(name, *oid, *routine)?
+            .is_some_and(|routine| matches!(routine.returns, Returns::Rows(_))),
+        provolatile: CHAR = match properties(name, *oid, *routine)?.map(|r| &r.volatility) {
+            None | Some(Volatility::Immutable) => "i",
+            Some(Volatility::Stable) => "s",
+            Some(Volatility::Volatile) => "v",
         },
-        pronargs: INT2 = modeled(name, *routine)?.args.len(),
-        proargtypes: OIDVECTOR = vector(argument_types(schema, modeled(name, *routine)?)),
-        prosrc: TEXT = &modeled(name, *routine)?.source,
+        pronargs: INT2 = properties(name, *oid, *routine)?.map_or(1, |routine| routine.args.len()),
+        proargtypes: OIDVECTOR = match case_function(*oid) {
+            Some((_, _, argument, _)) => vector([argument]),
+            None => vector(argument_types(schema, modeled(name, *routine)?)),
+        },
+        prosrc: TEXT = match case_function(*oid) {
+            Some((.., source)) => source,
+            None => &*modeled(name, *routine)?.source,
+        },
     }),
     // Only the dependencies of sequences on their columns are listed.
     catalog!("pg_depend", 2_608, Complete,
@@ -507,11 +515,46 @@ fn trigger_type(trigger: &Trigger) -> i32 {
 /// types, as far as they are known.
 fn functions(schema: &Schema) -> Vec<(&str, Option<u32>, Option<&Routine>)> {
     let builtin = objects::type_functions(schema).into_iter();
+    let builtin = builtin.chain(CASE_FUNCTIONS.map(|(name, oid, ..)| (name, oid)));
     let defined = schema.routines.values();
     (builtin.map(|(name, oid)| (name, Some(oid), None)))
         .chain(defined.map(|routine| (&*routine.name, Some(routine.id.0), Some(&**routine))))
         .chain(objects::unmodeled(schema, ObjectKind::Function).map(|name| (name, None, None)))
         .collect()
+}
+
+/// The name, OID, argument type and C function of a built-in function.
+type Builtin = (&'static str, u32, u32, &'static str);
+
+/// The overloads of `lower` and `upper`. Active Record looks them up to learn whether it can compare a
+/// column without regard to case.
+pub(super) const CASE_FUNCTIONS: [Builtin; 6] = [
+    ("lower", 870, 25, "lower"),
+    ("upper", 871, 25, "upper"),
+    ("lower", 3_848, 3_831, "range_lower"),
+    ("upper", 3_849, 3_831, "range_upper"),
+    ("lower", 4_235, 4_537, "multirange_lower"),
+    ("upper", 4_236, 4_537, "multirange_upper"),
+];
+
+/// The OID of the language `internal`.
+const INTERNAL_LANGUAGE: u32 = 12;
+
+fn case_function(oid: Option<u32>) -> Option<Builtin> {
+    CASE_FUNCTIONS.into_iter().find(|f| Some(f.1) == oid)
+}
+
+/// Returns the definition of a function, or `None` for one of [`CASE_FUNCTIONS`], which are all strict
+/// and immutable.
+fn properties<'r>(
+    name: &str,
+    oid: Option<u32>,
+    routine: Option<&'r Routine>,
+) -> Result<Option<&'r Routine>, DbError> {
+    match case_function(oid) {
+        Some(_) => Ok(None),
+        None => modeled(name, routine).map(Some),
+    }
 }
 
 /// Returns the OIDs of a function's argument types.

@@ -35,6 +35,8 @@ pub enum CatalogFunction {
     ToOid(RegKind),
     /// The elements of an `int2vector` or `oidvector`, as an array.
     VectorElements,
+    /// The `oidvector` with the elements of an array.
+    VectorFromElements,
     /// `generate_subscripts`.
     Subscripts {
         /// The subscript of the array's first element.
