@@ -107,7 +107,8 @@ impl Seeds {
         let mut is_needed = false;
         for program in self.programs.values() {
             let mut recording = program.recording.borrow_mut();
-            if recording.is_sharing_refuted.get() {
+            // The next search may stop before it has replaced the recording.
+            if recording.is_sharing_refuted.take() {
                 let numbers = 1..=recording.seeds.count as u64;
                 recording.seeds.options = numbers.map(|number| vec![number]).collect();
                 is_needed = true;

@@ -50,15 +50,15 @@ pub(crate) struct Sleep {
 }
 
 /// The novelty of the current step of an external program, relative to its history.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Novelty {
+    /// It only repeats itself, as in polling an empty queue.
+    Repeating,
+    /// It has done this before, but not since it last did something new.
+    Familiar,
     /// It has just learned something, or is about to do something, for the first time.
     #[default]
     New,
-    /// It has done this before, but not since it last did something new.
-    Familiar,
-    /// It only repeats itself, as in polling an empty queue.
-    Repeating,
 }
 
 /// The next timer of an external program.

@@ -207,6 +207,7 @@ impl GlobalState {
         self.db.set_pause(Some(PauseAt::Nth(point)));
         let result = self.dispatch(run.into());
         self.db.set_pause(None);
+        self.end_routine();
         result
     }
 

@@ -3,8 +3,10 @@
 use rowlock_engine::database::ServerEvent;
 use rowlock_model::schedule::{Choice, Loss, ProcessId, RequestId, SessionId};
 
+use super::delays::Allowed;
 use super::global::{ClientState, GlobalState, Phase};
 use super::trie::{Action, NodeId};
+use crate::runtime::Novelty;
 
 /// Returns whether a choice makes progress. The other choices (faults, clock advances and
 /// preemptions) are optional.
@@ -49,9 +51,9 @@ impl GlobalState {
     pub(crate) fn choices(&mut self, out: &mut Vec<Choice>) -> bool {
         let start = out.len();
         self.work_choices(out);
-        let advance = match self.config.has_programs {
+        let Allowed { advance, has_turns } = match self.config.has_programs {
             true => self.bound_delays(out, start),
-            false => None,
+            false => Allowed::default(),
         };
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.state.budget.clock > 0 {
@@ -66,8 +68,12 @@ impl GlobalState {
         if let Some(advance) = advance.filter(|advance| !out[start..].contains(advance)) {
             out.push(advance);
         }
-        if self.state.budget.preemptions > 0 && !self.only_repeats(&out[start..]) {
-            self.preemption_choices(out, start);
+        let uneventful = match self.state.budget.is_routine {
+            true => Novelty::Familiar,
+            false => Novelty::Repeating,
+        };
+        if self.state.budget.preemptions > 0 && !self.stays_within(uneventful, &out[start..]) {
+            self.preemption_choices(out, start, has_turns);
         }
         work
     }

@@ -2,18 +2,21 @@
 //!
 //! Each order of its inputs is a history for which a program must run again. So an instance gets
 //! the reply to its oldest request that is not waiting for a lock, and a notification only while it
-//! has no such request. Time passes only when nothing can run, up to the next timer. Two things
-//! cost one delay each (Emmi, Qadeer and Rakamarić, "Delay-bounded scheduling", POPL 2011):
+//! has no such request. Time passes only when nothing can run, up to the next timer. The *round* that
+//! begins then is *routine* until some process does something new, and in a routine round the
+//! programs run one after the other. Three things cost one delay each (Emmi, Qadeer and Rakamarić,
+//! "Delay-bounded scheduling", POPL 2011):
 //!
 //! * Any other input.
+//! * All other orders of a routine round.
 //! * A *pause*, whatever its length: time passes although a process could go on. The process may
 //!   resume once another has done something new, at a deadline, or after `max_delay`.
 //!
-//! The interleavings of different processes cost nothing. A program has delays only where it does
-//! something new, and faults only until it merely repeats itself. While all programs do that, no
-//! statement is preempted.
+//! Otherwise the interleavings of different processes cost nothing. A program has other inputs and
+//! pauses only where it does something new, and no delays or faults once it merely repeats itself.
+//! While all programs do that, no statement is preempted.
 //!
-//! Neither kind needs a choice of its own, so schedules and replays do not know of them. A pause
+//! No kind needs a choice of its own, so schedules and replays do not know of them. A pause
 //! begins with an advance, which every reduction takes to conflict with everything. Between two
 //! advances, the steps of other processes can only enable the choices of a process.
 
@@ -27,7 +30,7 @@ use super::learned::Fact;
 use super::programs::START_REQUEST;
 use super::stops::MARGIN_MICROS;
 use super::trie::{Action, Pending};
-use crate::reduction::footprints::Fault;
+use crate::reduction::footprints::{ExplorerObject, Fault};
 use crate::runtime::Novelty;
 
 /// Converts microseconds to steps of the time grid, of which a [`Pause`] has room for 30 bits.
@@ -56,6 +59,22 @@ impl Pause {
     fn steps_left(self) -> u32 {
         self.0 >> 2
     }
+}
+
+/// The process that takes the next step of a routine round by default.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    /// Whether the step is anything but the end of a sleep.
+    is_request: bool,
+    process: usize,
+}
+
+/// What the programs allow in a state, apart from the choices that are listed.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Allowed {
+    pub(super) advance: Option<Choice>,
+    /// Whether the steps of some processes are left out because it is not their turn.
+    pub(super) has_turns: bool,
 }
 
 /// The reason why the clock stops at the end of an advance.
@@ -101,37 +120,73 @@ impl GlobalState {
         }
     }
 
+    /// A script always does something new, and so does an end.
+    fn novelty(&self, process: usize) -> Novelty {
+        match self.is_running_program(process) {
+            true => self.node(process).novelty(),
+            false => Novelty::New,
+        }
+    }
+
     fn is_repeating(&self, process: usize) -> bool {
-        self.is_running_program(process) && self.node(process).novelty() == Novelty::Repeating
+        self.novelty(process) == Novelty::Repeating
     }
 
-    /// Returns whether a process does something new. A script always does, and so does an end.
     fn is_new(&self, process: usize) -> bool {
-        !self.is_running_program(process) || self.node(process).novelty() == Novelty::New
+        self.novelty(process) == Novelty::New
     }
 
-    /// Returns whether all enabled work is that of programs which repeat themselves, both before and
-    /// after it.
-    pub(super) fn only_repeats(&mut self, enabled: &[Choice]) -> bool {
+    /// Returns whether all processes that are still running only repeat themselves.
+    pub(crate) fn only_polls(&self) -> bool {
+        let mut processes = self.state.processes.iter().enumerate();
+        processes.all(|(at, process)| process.phase != Phase::Running || self.is_repeating(at))
+    }
+
+    /// Returns whether all enabled work is that of programs which are at most this novel, both before
+    /// and after it.
+    pub(super) fn stays_within(&mut self, novelty: Novelty, enabled: &[Choice]) -> bool {
         let work = || enabled.iter().copied().filter(|choice| is_work(*choice));
-        let repeats = |global: &Self, choice| {
-            (global.process_of(choice)).is_some_and(|process| global.is_repeating(process))
+        let is_within = |global: &Self, choice| {
+            (global.process_of(choice)).is_some_and(|process| global.novelty(process) <= novelty)
         };
-        if !self.config.has_programs || !work().all(|choice| repeats(self, choice)) {
+        if !self.config.has_programs || !work().all(|choice| is_within(self, choice)) {
             return false;
         }
         let (effects, counters) = (std::mem::take(&mut self.effects), self.counters);
         let tracks_footprints = std::mem::take(&mut self.config.tracks_footprints);
         let mark = self.mark();
-        let only_repeats = work().all(|choice| {
+        let stays_within = work().all(|choice| {
             // An error recurs when the search takes the step.
-            let still_repeats = self.apply(choice).is_ok() && repeats(self, choice);
+            let is_within = self.apply(choice).is_ok() && is_within(self, choice);
             self.undo_to(mark);
-            still_repeats
+            is_within
         });
         (self.effects, self.counters) = (effects, counters);
         self.config.tracks_footprints = tracks_footprints;
-        only_repeats
+        stays_within
+    }
+
+    /// Returns the process whose turn it is, if the round is routine and several can take a step.
+    /// All timers fire first, because any of them may end the routine.
+    fn turn(&self, enabled: &[Choice]) -> Option<Turn> {
+        if !self.state.budget.is_routine {
+            return None;
+        }
+        let mut turns = Vec::new();
+        for choice in enabled.iter().filter(|choice| is_work(**choice)) {
+            let process = self.process_of(*choice)?;
+            match *choice {
+                _ if self.pause(process).is_held() => {}
+                _ if self.is_new(process) => return None,
+                Choice::Step(_, request) => turns.push(Turn {
+                    is_request: self.wake_of(process).is_none_or(|(id, _)| id != request.0),
+                    process,
+                }),
+                _ => {}
+            }
+        }
+        let first = turns.iter().min().copied();
+        first.filter(|first| turns.iter().any(|turn| turn.process != first.process))
     }
 
     /// Returns whether performing this request of a process departs from the default order.
@@ -167,7 +222,7 @@ impl GlobalState {
         can_afford
     }
 
-    fn is_within_delays(&mut self, choice: Choice) -> bool {
+    fn is_within_delays(&mut self, choice: Choice, turn: Option<Turn>) -> bool {
         let running = |process: &usize| self.state.processes[*process].phase == Phase::Running;
         let Some(process) = self.process_of(choice).filter(running) else {
             return true;
@@ -178,6 +233,9 @@ impl GlobalState {
             Choice::Step(..) if pause.is_paused() && self.late_start(process).is_some() => false,
             Choice::Step(_, request) if self.is_delay(process, request.0) => {
                 self.is_new(process) && self.can_afford(1)
+            }
+            Choice::Step(..) if turn.is_some_and(|turn| turn.process != process) => {
+                turn.is_some_and(|turn| turn.is_request) && !is_repeating && self.can_afford(1)
             }
             Choice::LoseConnection(_, request, _) if self.is_delay(process, request.0) => false,
             // A fault during a pause has the effect of one at its start.
@@ -190,31 +248,29 @@ impl GlobalState {
     }
 
     /// Reduces the choices from `out[start]` on to those within the bound on delays, and appends the
-    /// late starts. Returns the advance of the clock that the programs allow, if there is one.
+    /// late starts.
     #[inline(never)]
-    pub(super) fn bound_delays(&mut self, out: &mut Vec<Choice>, start: usize) -> Option<Choice> {
+    pub(super) fn bound_delays(&mut self, out: &mut Vec<Choice>, start: usize) -> Allowed {
         let pausing = self.processes_to_pause(&out[start..]);
-        let mut kept = start;
-        for at in start..out.len() {
-            if self.is_within_delays(out[at]) {
-                out[kept] = out[at];
-                kept += 1;
-            }
-        }
-        out.truncate(kept);
+        let turn = self.turn(&out[start..]);
+        let mut enabled = out.split_off(start);
+        enabled.retain(|choice| self.is_within_delays(*choice, turn));
+        out.append(&mut enabled);
         let resumable = |p: &usize| self.pause(*p).is_paused() && !self.pause(*p).is_held();
-        let processes = 0..self.state.processes.len();
-        out.extend(
-            processes
-                .filter(resumable)
-                .filter_map(|p| self.late_start(p)),
-        );
-        let pausing = pausing?;
-        let cost = self.cost_of_pausing(&pausing);
+        let resumable = (0..self.state.processes.len()).filter(resumable);
+        out.extend(resumable.filter_map(|process| self.late_start(process)));
+        Allowed {
+            advance: pausing.and_then(|pausing| self.affordable_advance(&pausing)),
+            has_turns: turn.is_some(),
+        }
+    }
+
+    fn affordable_advance(&mut self, pausing: &[usize]) -> Option<Choice> {
+        let cost = self.cost_of_pausing(pausing);
         if cost > self.state.budget.delays && self.findings.has_more_delays {
             return None;
         }
-        let (by, _) = self.next_target(&pausing)?;
+        let (by, _) = self.next_target(pausing)?;
         self.can_afford(cost).then_some(Choice::Advance(by))
     }
 
@@ -396,6 +452,7 @@ impl GlobalState {
         }
         let steps = grid_steps(by.unsigned_abs());
         budget.polling = budget.polling.saturating_sub(steps);
+        budget.is_routine = true;
         if let Some(Target::Polling { is_recovery }) = target {
             budget.polling = self.config.polling_steps;
             budget.awaits_recovery &= !is_recovery;
@@ -423,12 +480,32 @@ impl GlobalState {
 
     /// Ends the pause of a process that performs a request, and charges a delay if that is one.
     pub(super) fn begin_step(&mut self, process: usize, request: u32) {
+        let may_depart = request != START_REQUEST && self.state.budget.delays > 0;
+        let mut turn = None;
+        if may_depart && self.state.budget.is_routine {
+            let mut enabled = Vec::new();
+            self.work_choices(&mut enabled);
+            turn = self.turn(&enabled);
+            // What the other steps of the round cost depends on this one.
+            self.touch(ExplorerObject::Budget(Fault::Delay));
+        }
+        let is_out_of_turn = turn.is_some_and(|turn| turn.process != process);
         self.set_pause(process, Pause::default());
-        if request != START_REQUEST
-            && self.state.budget.delays > 0
-            && self.is_delay(process, request)
-        {
+        if is_out_of_turn || (may_depart && self.is_delay(process, request)) {
             self.spend_budget(Some(Fault::Delay), |budget| &mut budget.delays);
+        }
+        if is_out_of_turn || self.is_new(process) {
+            self.end_routine();
+        }
+    }
+
+    /// Lets the processes interleave in every way until the clock advances.
+    pub(super) fn end_routine(&mut self) {
+        if self.state.budget.is_routine {
+            self.set_budget(Budget {
+                is_routine: false,
+                ..self.state.budget
+            });
         }
     }
 
@@ -438,6 +515,7 @@ impl GlobalState {
         if acting.is_none_or(|process| !self.is_new(process)) {
             return;
         }
+        self.end_routine();
         if self.state.budget.polling != self.config.polling_steps {
             self.set_budget(Budget {
                 polling: self.config.polling_steps,

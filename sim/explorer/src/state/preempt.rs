@@ -52,9 +52,15 @@ struct Candidate {
 }
 
 impl GlobalState {
-    /// Appends a preemption for each point of the choices in `out[start..]`.
+    /// Appends a preemption for each point of the choices in `out[start..]`. `has_others` says that
+    /// a preemption enables further steps, with which any prefix may conflict.
     #[inline(never)]
-    pub(super) fn preemption_choices(&mut self, out: &mut Vec<Choice>, start: usize) {
+    pub(super) fn preemption_choices(
+        &mut self,
+        out: &mut Vec<Choice>,
+        start: usize,
+        has_others: bool,
+    ) {
         let mut candidates = Vec::new();
         let mut others = Vec::new();
         for choice in &out[start..] {
@@ -65,7 +71,8 @@ impl GlobalState {
         }
         for candidate in &candidates {
             let process = self.process_of(candidate.run.into());
-            let keeps_all = !self.config.prunes_preemptions
+            let keeps_all = has_others
+                || !self.config.prunes_preemptions
                 || others
                     .iter()
                     .any(|other| self.may_interfere(*other, process));
