@@ -10,7 +10,8 @@ use std::{env, fs, process};
 
 use rowlock::internals::model::value::civil;
 use tempfile::TempDir;
-use tokio_postgres::{NoTls, SimpleQueryMessage};
+use tokio::sync::mpsc::UnboundedReceiver;
+use tokio_postgres::{AsyncMessage, Client, NoTls, SimpleQueryMessage};
 
 const SCHEMA: &str = "CREATE TABLE counter (n int, owner uuid, due timestamptz);
 INSERT INTO counter VALUES (0);
@@ -29,7 +30,7 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 /// * `exit-unless-row`, which exits unless the last statement returned a row;
 /// * `measure`, which stores a large number that no seed determines, through a parameter;
 /// * `within SECONDS SQL`, which sends a statement with a timeout in the client;
-/// * `await`, which waits for a notification;
+/// * `await`, which waits for a notification, and `reconnect`, which replaces the connection;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
 ///   statement returned a row.
 #[tokio::test]
@@ -38,14 +39,7 @@ async fn program() {
     let Ok(statements) = env::var("STATEMENTS") else {
         return;
     };
-    let url = env::var("DATABASE_URL").unwrap();
-    let (client, mut connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
-    let (notify, mut notified) = tokio::sync::mpsc::unbounded_channel();
-    tokio::spawn(async move {
-        while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
-            let _ = notify.send(message);
-        }
-    });
+    let (mut client, mut notified) = connect().await;
     let (mut last, mut has_row) = (String::new(), false);
     let mut remaining = statements.split("; ");
     let wall_clock = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -105,6 +99,7 @@ async fn program() {
                 let reply = tokio::time::timeout(limit, client.simple_query(sql)).await;
                 messages = reply.unwrap().unwrap();
             }
+            "reconnect" => (client, notified) = connect().await,
             "await" => drop(notified.recv().await),
             "connect" => drop(std::net::TcpStream::connect(rest).unwrap()),
             "call" => last = call(rest),
@@ -128,6 +123,19 @@ async fn program() {
     }
     // The test harness would print the elapsed time.
     process::exit(0);
+}
+
+/// Opens a connection, and returns it with its notices and notifications.
+async fn connect() -> (Client, UnboundedReceiver<AsyncMessage>) {
+    let url = env::var("DATABASE_URL").unwrap();
+    let (client, mut connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+    let (notify, notified) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        while let Some(Ok(message)) = std::future::poll_fn(|cx| connection.poll_message(cx)).await {
+            let _ = notify.send(message);
+        }
+    });
+    (client, notified)
 }
 
 /// Sends the HTTP request `ADDRESS METHOD PATH [KEY]`, and returns the body of the response.

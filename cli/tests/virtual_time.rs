@@ -170,6 +170,69 @@ fn a_stopped_search_says_what_multiplies() {
 }
 
 #[test]
+fn a_stopped_search_says_when_most_steps_are_polls() {
+    let worker = shell_command("SELECT n FROM counter WHERE n > 0; poll 1");
+    let options = ["--never=SELECT WHERE false", "--max-states=150"];
+    let expected = ["only repeated earlier ones", "use `--idle-after`"];
+    assert_reports(&run(directory().path(), &options, &worker), 3, &expected);
+}
+
+/// Checks a program that polls beside one that acts once, and returns the report.
+fn check_beside_poller(poller: &str, other: &str, rest: &str) -> (i32, String) {
+    let directory = directory();
+    let process = |name: &str, statements: &str| {
+        let command = shell_command(statements);
+        format!("[[process]]\nname = '{name}'\ncommand = ['sh', '-c', '''{command}''']\n")
+    };
+    let file = format!(
+        "title = 't'\ndatabases = ['postgres']\nsetup_file = 'schema.sql'\n{rest}\n{}{}",
+        process("poller", poller),
+        process("other", other)
+    );
+    fs::write(directory.path().join("case.toml"), file).unwrap();
+    rowlock(
+        directory.path(),
+        &["check", "--allow-programs", "case.toml"],
+    )
+}
+
+#[test]
+fn a_paused_program_resumes_although_the_others_only_repeat_themselves() {
+    let checked = check_beside_poller(
+        "UPDATE counter SET n = n + 1; sleep 20; again",
+        "sleep 50; SELECT n FROM counter; SELECT n FROM counter WHERE n <> :last; exit-unless-row; \
+         report changed",
+        "never = [{ name = 'unchanged', report = 'changed' }]",
+    );
+    assert_reports(&checked, 1, &["violated: unchanged", "pauses for"]);
+}
+
+#[test]
+fn another_order_of_a_routine_round_is_one_delay() {
+    // Both have done everything once before they wake up together.
+    let check = |delays: u32| {
+        let round = "UPDATE counter SET n = n + 1; UPDATE counter SET n = n - 1";
+        check_beside_poller(
+            &format!("sleep 10; {round}; sleep 10; {round}"),
+            &format!("sleep 5; {round}; sleep 15; {round}"),
+            &format!(
+                "bounds = {{ delays = {delays}, max_delay = '1s' }}\n\
+                 never = [{{ name = 'overlap', sql = 'SELECT n FROM counter WHERE n > 1' }}]"
+            ),
+        )
+    };
+    assert_reports(&check(0), 0, &["no delays"]);
+    assert_reports(&check(1), 1, &["violated: overlap"]);
+}
+
+#[test]
+fn a_worker_may_connect_anew_for_every_poll() {
+    let worker = shell_command("SELECT n FROM counter WHERE n > 0; reconnect; poll 1");
+    let checked = check_alone(&worker, "end", &["--delays=0", "--idle-after=210s"]);
+    assert_reports(&checked, 0, &[" holds "]);
+}
+
+#[test]
 fn removed_options_name_their_replacements() {
     for option in [
         "--clock=1",

@@ -56,6 +56,10 @@ pub(super) fn check_case(
             // A random choice can explain an outcome that no serial run with one seed has.
             Verdict::Violated(found) if found.property != Guarantee::NoRace.name() => false,
             Verdict::Unsupported(_) => false,
+            // Another search would stop at once, and could not say what takes so long.
+            Verdict::Incomplete(_) if options.programs.must_stop() || interrupt::is_pending() => {
+                false
+            }
             verdict @ Verdict::Incomplete(_) if !verdict.is_clean_sample() => seeds.separate(),
             _ => seeds.separate() || seeds.widen(&options.programs),
         };

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{DbError, Dialect, TransactionStatus, Value};
+use rowlock_model::{DbError, Dialect, Isolation, TransactionStatus, Value};
 
 use crate::database::{Progress, Request, Response, StatementId};
 use crate::mysql_protocol::MySqlReport;
@@ -198,6 +198,10 @@ pub trait Protocol {
     /// # Errors
     /// Returns the server's error if too many sessions are open.
     fn accept(&mut self, closed: Option<SessionId>) -> Result<SessionId, DbError>;
+
+    /// Gives a terminated session the state of a new one with this default isolation level. It keeps
+    /// its ID and its process ID.
+    fn reopen(&mut self, session: SessionId, isolation: Option<Isolation>);
 
     /// Frees the memory that only undo needs, which invalidates all marks. A long-running server
     /// calls it regularly.

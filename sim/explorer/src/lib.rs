@@ -51,7 +51,7 @@ mod state;
 #[cfg(feature = "selfcheck")]
 pub mod toy;
 
-pub use coverage::DeclaredStep;
+pub use coverage::{DeclaredStep, abbreviate};
 pub use error::{ExploreError, output_tail};
 pub use explorer::{DetailedExploration, Explorer};
 pub use program::{

@@ -168,17 +168,6 @@ impl MySql {
             ..SessionState::new(settings, Arc::clone(&self.store.default_database))
         }
     }
-
-    /// Gives a terminated session the state of a new one.
-    fn reopen(&mut self, session: SessionId, isolation: Option<Isolation>) {
-        let fresh = self.new_session_state(isolation);
-        let state = self.store.session_mut(session);
-        *state = SessionState {
-            uuid_count: state.uuid_count,
-            ..fresh
-        };
-        self.restart_idle_timer(session);
-    }
 }
 
 impl Protocol for MySql {
@@ -278,6 +267,16 @@ impl Protocol for MySql {
             return Err(errors::mysql(1040, "08004", "Too many connections"));
         }
         Ok(self.connect(None))
+    }
+
+    fn reopen(&mut self, session: SessionId, isolation: Option<Isolation>) {
+        let fresh = self.new_session_state(isolation);
+        let state = self.store.session_mut(session);
+        *state = SessionState {
+            uuid_count: state.uuid_count,
+            ..fresh
+        };
+        self.restart_idle_timer(session);
     }
 
     fn discard_history(&mut self) {

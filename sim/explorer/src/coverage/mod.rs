@@ -17,6 +17,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::{DbError, Dialect, ErrorClass, sql_text};
 use rustc_hash::FxHashMap;
 
+pub use self::notes::abbreviate;
 use crate::program::ProcessSpec;
 use crate::runtime::{Completion, HostRequest, HostResponse, Label, Sleep};
 use crate::state::trie::{Node, Trie};

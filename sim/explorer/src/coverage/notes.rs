@@ -330,7 +330,7 @@ impl StatementCoverage {
 }
 
 /// Returns the beginning of an SQL text, on one line.
-pub(super) fn abbreviate(sql: &str) -> String {
+pub fn abbreviate(sql: &str) -> String {
     let sql = sql.split_whitespace().collect::<Vec<_>>().join(" ");
     match sql.char_indices().nth(SQL_SHOWN_MAX) {
         Some((end, _)) => format!("{} ...", sql[..end].trim_end()),

@@ -338,7 +338,7 @@ impl GlobalState {
     /// multiple of the grid, so that no sleep is shorter than it should be.
     fn next_target(&mut self, pausing: &[usize]) -> Option<(i64, Target)> {
         let pauses = || self.state.processes.iter().map(|process| process.pause);
-        let max_delay = i64::from(self.config.max_delay_steps) * TIME_GRID;
+        let max_delay = self.max_delay_micros();
         let left = pauses().filter(|pause| pause.is_paused());
         let left = left.map(|pause| i64::from(pause.steps_left()) * TIME_GRID);
         let limit = left.chain(pausing.first().map(|_| max_delay)).min();
@@ -355,16 +355,13 @@ impl GlobalState {
         if limit.is_some() && self.causes_timeout(timeout, &stops, timer) {
             return None;
         }
-        if has_idle && timeout.is_none() && first.is_none_or(|(_, is_repeating)| !is_repeating) {
-            let recovery = self.state.budget.awaits_recovery.then_some(max_delay);
-            if let Some(end) = horizon
-                .or(recovery)
-                .filter(|end| *end > self.polling_micros())
-            {
-                let by = end - i64::from(self.config.polling_steps) * TIME_GRID;
-                let is_recovery = timer.is_none();
-                return Some((by.max(TIME_GRID), Target::Polling { is_recovery }));
-            }
+        let is_quiet = timeout.is_none() && first.is_none_or(|(_, is_repeating)| !is_repeating);
+        if let Some(by) = self
+            .skip_to_polling(horizon)
+            .filter(|_| has_idle && is_quiet)
+        {
+            let is_recovery = timer.is_none();
+            return Some((by, Target::Polling { is_recovery }));
         }
         let deadline = stops.first().copied().filter(|_| limit.is_some());
         if let Some(by) = deadline.or(timeout) {
@@ -372,10 +369,23 @@ impl GlobalState {
         }
         match timer {
             Some(wait) if limit.is_none_or(|limit| wait < limit) => Some((wait, Target::Timer)),
-            // The end of the pause would differ from earlier ones only in the program's clock.
-            None if !self.may_hide_deadlines() => None,
+            // The end of the pause would differ from earlier ones only in the program's clock. Polls
+            // let no process resume, although they may change rows.
+            None if !is_polled && !self.may_hide_deadlines() => None,
             _ => Some((limit?, Target::Deadline)),
         }
+    }
+
+    /// Returns the advance after which idle programs poll again until `horizon`, or else until the
+    /// leases of a fault's victim have expired. Returns `None` if they poll for that long anyway.
+    fn skip_to_polling(&self, horizon: Option<i64>) -> Option<i64> {
+        let recovery = (self.state.budget.awaits_recovery).then(|| self.max_delay_micros());
+        let end = (horizon.or(recovery)).filter(|end| *end > self.polling_micros())?;
+        Some((end - i64::from(self.config.polling_steps) * TIME_GRID).max(TIME_GRID))
+    }
+
+    fn max_delay_micros(&self) -> i64 {
+        i64::from(self.config.max_delay_steps) * TIME_GRID
     }
 
     /// Returns whether a statement would time out before the clock has another reason to stop.
@@ -411,7 +421,7 @@ impl GlobalState {
         }
         if let Some(limit) = limit.filter(|_| !is_polled && self.may_hide_deadlines()) {
             // A program that rounds its clock to seconds needs one more to see a deadline pass.
-            let since = now + limit - i64::from(self.config.max_delay_steps) * TIME_GRID;
+            let since = now + limit - self.max_delay_micros();
             let durations = self.config.program_durations.iter();
             stops.extend(durations.map(|micros| since + micros + 1_000_000 - MARGIN_MICROS));
         }

@@ -898,10 +898,35 @@ pub(crate) fn open_session(
     actor: &Actor,
     local: u16,
 ) -> Result<SessionId, PathAbort> {
-    let session = match local {
-        0 => db.connect_client(actor.isolation, &actor.name),
-        _ => db.connect_client(actor.isolation, &format!("{}/{}", actor.name, local + 1)),
-    };
+    let session = db.connect_client(actor.isolation, &client_name(actor, local));
+    set_up_session(db, actor, session)
+}
+
+/// Like [`open_session`], in the place of a terminated session of an external program.
+pub(super) fn reopen_session(
+    db: &mut BoxedEngine,
+    actor: &Actor,
+    local: u16,
+    session: SessionId,
+) -> Result<SessionId, PathAbort> {
+    let server = db.protocol().expect("a program has connected to it");
+    server.reopen(session, actor.isolation);
+    db.set_client_name(session, &client_name(actor, local));
+    set_up_session(db, actor, session)
+}
+
+fn client_name(actor: &Actor, local: u16) -> String {
+    match local {
+        0 => actor.name.to_string(),
+        _ => format!("{}/{}", actor.name, local + 1),
+    }
+}
+
+fn set_up_session(
+    db: &mut BoxedEngine,
+    actor: &Actor,
+    session: SessionId,
+) -> Result<SessionId, PathAbort> {
     if actor.is_external {
         let Some(server) = db.protocol() else {
             let feature = "external programs need PostgreSQL without a pooler, or MySQL".to_owned();

@@ -11,8 +11,11 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::coarse_time;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
 
-use super::global::{ClientState, Connection, GlobalState, PathAbort, Phase, open_session};
+use super::global::{
+    ClientState, Connection, GlobalState, PathAbort, Phase, open_session, reopen_session,
+};
 use super::trie::{Action, Pending};
+use crate::reduction::footprints::ExplorerObject;
 use crate::runtime::{HostResponse, ProcessInput, Wake};
 
 /// The request of the step in which a program that has done nothing yet starts at the current time.
@@ -112,7 +115,8 @@ impl GlobalState {
     ///
     /// The server numbers its sessions in order, and pools open and close connections all the time.
     /// So the first program to need its n-th session reserves that of every program. Otherwise each
-    /// order of opening them would remain in the state for the rest of the run.
+    /// order of opening them would remain in the state for the rest of the run. Once sessions are
+    /// scarce, a program takes the place of the oldest one that it has closed.
     pub(super) fn reserved_connection(
         &mut self,
         process: usize,
@@ -126,17 +130,33 @@ impl GlobalState {
         let find = |all: &[Connection]| all.iter().position(|conn| *conn == reserved(process));
         let actors = &self.config.actors;
         let programs = Vec::from_iter((0..actors.len()).filter(|at| actors[*at].is_external));
-        if find(&self.state.connections).is_none()
-            && programs.contains(&process)
-            && programs.iter().all(|at| actors[*at].connect.is_none())
-            && self.state.connections.len() + programs.len() <= RESERVING_MAX
-        {
+        let is_needed = find(&self.state.connections).is_none() && programs.contains(&process);
+        let is_scarce = self.state.connections.len() + programs.len() > RESERVING_MAX;
+        if is_needed && !is_scarce && programs.iter().all(|at| actors[*at].connect.is_none()) {
             for owner in programs {
                 open_session(&mut self.db, &self.config.actors[owner], local)?;
                 self.add_connection(reserved(owner));
             }
+        } else if is_needed
+            && is_scarce
+            && let Some(conn) = self.oldest_closed_connection(process)
+        {
+            let (session, actor) = (self.server_id(conn), &self.config.actors[process]);
+            reopen_session(&mut self.db, actor, local, session)?;
+            self.touch(ExplorerObject::Sessions);
+            self.set_connection(conn, reserved(process));
         }
         Ok(find(&self.state.connections).inspect(|conn| self.set_connection(*conn, open)))
+    }
+
+    /// Returns the first connection that a process has opened and closed, if the server has noticed.
+    fn oldest_closed_connection(&self, process: usize) -> Option<usize> {
+        let is_closed = |(_, conn): &(usize, &Connection)| {
+            usize::from(conn.process) == process && conn.client == ClientState::Closed
+        };
+        let closed = self.state.connections.iter().enumerate().filter(is_closed);
+        let (oldest, _) = closed.min_by_key(|(_, conn)| conn.local)?;
+        (self.db.is_terminated(self.server_id(oldest))).then_some(oldest)
     }
 
     /// Returns whether the server has notifications for an idle session of a program.

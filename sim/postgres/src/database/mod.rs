@@ -31,7 +31,7 @@ use rustc_hash::FxHashMap;
 use crate::lock::{Deadlock, DeadlockCheck};
 use crate::optimizer::choices::PlanChoices;
 use crate::session::result_interner::ResultInterner;
-use crate::session::settings::{SettingStack, Settings};
+use crate::session::settings::SettingStack;
 use crate::session::state::{BlockState, SessionState, WaitReason};
 use crate::session::statement::{Attempt, Parsed};
 use crate::{Message, Store, errors};
@@ -361,8 +361,7 @@ impl Database for Postgres {
     }
 
     fn connect(&mut self, isolation: Option<Isolation>) -> SessionId {
-        let mut settings = Settings::new(isolation.unwrap_or(Isolation::ReadCommitted));
-        settings.server_version = self.store.server_version;
+        let settings = self.default_settings(isolation);
         let now = self.now_micros();
         self.store
             .open_session(SessionState::new(SettingStack::new(settings), now))

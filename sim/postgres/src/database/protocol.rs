@@ -24,8 +24,8 @@ const MAX_CONNECTIONS: u8 = FIRST_DUMMY_SESSION - 12;
 const MAX_CACHED_SCRIPTS: usize = 1_024;
 
 impl Postgres {
-    fn default_settings(&self) -> Settings {
-        let mut settings = Settings::new(Isolation::ReadCommitted);
+    pub(super) fn default_settings(&self, isolation: Option<Isolation>) -> Settings {
+        let mut settings = Settings::new(isolation.unwrap_or(Isolation::ReadCommitted));
         settings.server_version = self.store.server_version;
         settings
     }
@@ -131,7 +131,7 @@ impl Protocol for Postgres {
     }
 
     fn startup_settings(&self) -> Vec<(Arc<str>, Arc<str>)> {
-        startup_settings(&self.default_settings())
+        startup_settings(&self.default_settings(None))
     }
 
     fn backend_pid(&self, session: SessionId) -> i32 {
@@ -145,11 +145,7 @@ impl Protocol for Postgres {
 
     fn accept(&mut self, closed: Option<SessionId>) -> Result<SessionId, DbError> {
         if let Some(session) = closed.filter(|session| self.is_terminated(*session)) {
-            let settings = SettingStack::new(self.default_settings());
-            let fresh = SessionState::new(settings, self.now_micros());
-            let state = self.store.session_mut(session);
-            let generated = state.generated.discarded();
-            *state = SessionState { generated, ..fresh };
+            self.reopen(session, None);
             return Ok(session);
         }
         if self.store.session_count() >= MAX_CONNECTIONS {
@@ -157,6 +153,14 @@ impl Protocol for Postgres {
             return Err(DbError::postgres("53300", message));
         }
         Ok(self.connect(None))
+    }
+
+    fn reopen(&mut self, session: SessionId, isolation: Option<Isolation>) {
+        let settings = SettingStack::new(self.default_settings(isolation));
+        let fresh = SessionState::new(settings, self.now_micros());
+        let state = self.store.session_mut(session);
+        let generated = state.generated.discarded();
+        *state = SessionState { generated, ..fresh };
     }
 
     fn discard_history(&mut self) {

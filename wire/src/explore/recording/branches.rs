@@ -3,16 +3,16 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::note::Note;
+use rowlock_explorer::abbreviate;
+use rowlock_model::note::{Note, Setting};
 
-use super::{Input, Node, NodeId, Recording, Sharing, describe_request};
+use super::{Input, Node, Recording, Sharing, describe_request};
 use crate::explore::sql_of;
 use crate::explore::symbols::Symbol;
 use crate::explore::tokens::{SECOND, Token, Tokens};
 
-/// The number of branching points that a stopped search names, and the characters shown of each.
+/// The number of branching points that a stopped search names.
 const BRANCHES_SHOWN: usize = 3;
-const SQL_SHOWN_MAX: usize = 70;
 
 /// The greatest distance from the clock at which a number is taken for a time, in microseconds.
 const EPOCH_DISTANCE_MAX: f64 = 86_400e6;
@@ -99,16 +99,6 @@ impl Recording {
         })
     }
 
-    /// Returns the beginning of the last statement that a history has sent on a session.
-    fn last_statement(&self, node: NodeId, session: usize) -> String {
-        let sql = sql_of(self.request_of(node, session));
-        let sql = sql.split_whitespace().collect::<Vec<_>>().join(" ");
-        match sql.char_indices().nth(SQL_SHOWN_MAX) {
-            Some((end, _)) => format!("{} ...", sql[..end].trim_end()),
-            None => sql,
-        }
-    }
-
     /// Describes the difference between the input of `branch` and those of its `earlier` siblings.
     fn describe_branch(&self, branch: &Node, earlier: &[&Input]) -> Option<String> {
         let (parent, input) = branch.parent.as_ref()?;
@@ -122,7 +112,8 @@ impl Recording {
                     (false, true) => "different results of",
                     (false, false) => "another order of replies at",
                 };
-                format!("{kind} `{}`", self.last_statement(*parent, *session))
+                let sql = abbreviate(sql_of(self.request_of(*parent, *session)));
+                format!("{kind} `{sql}`")
             }
             Input::Start => "its seed or the time of its start".to_owned(),
             Input::Timer => "the time at which it wakes up".to_owned(),
@@ -132,7 +123,7 @@ impl Recording {
         })
     }
 
-    /// Returns a note for each of the causes for which the program had to be run again most often.
+    /// Returns notes on the causes for which the program had to be run again most often, and for long.
     pub(in crate::explore) fn branch_notes(&self) -> Vec<Note> {
         let mut inputs = vec![Vec::new(); self.nodes.len()];
         let mut counts: BTreeMap<String, usize> = BTreeMap::new();
@@ -156,6 +147,19 @@ impl Recording {
                 "{count} of the {total} reruns of `{name}` were for {cause}"
             ))
         };
-        causes.into_iter().take(BRANCHES_SHOWN).map(note).collect()
+        let notes = causes.into_iter().take(BRANCHES_SHOWN).map(note);
+        notes.chain(self.polling_note()).collect()
+    }
+
+    /// Returns a note if most steps of the program only wait for it to count as idle.
+    fn polling_note(&self) -> Option<Note> {
+        let polls = self.steps().filter(|step| step.repetition.is_polling());
+        let (polls, total) = (polls.count(), self.steps().count());
+        let text = format!(
+            "{polls} of the {total} steps of `{}` only repeated earlier ones; if it never waits {:?} \
+             for a retry or a job, ",
+            self.name, self.supervision.idle_after
+        );
+        (2 * polls > total).then(|| Note::hint(text).setting(Setting::IdleAfter, " to stop sooner"))
     }
 }
