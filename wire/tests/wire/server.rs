@@ -70,6 +70,18 @@ fn a_created_database_has_its_own_tables_until_it_is_dropped() {
 }
 
 #[test]
+fn local_settings_apply_to_the_last_result_of_an_implicit_transaction() {
+    let server = TestServer::start();
+    let mut client = server.connect();
+    client.run("SET TIME ZONE 'America/Chicago'");
+    for (zone, time) in [("Asia/Tokyo", "21:00:00+09"), ("UTC", "12:00:00+00")] {
+        let sql = format!("SET LOCAL TIME ZONE '{zone}'; SELECT timestamptz '2024-01-01 12:00+00'");
+        let reply = client.query(&sql);
+        assert!(reply.contains(time), "{reply}");
+    }
+}
+
+#[test]
 fn a_deadlock_has_one_victim() {
     let (_server, mut first, mut second) = with_locked_row();
     second.run("BEGIN; UPDATE t SET n = 1 WHERE id = 2");

@@ -224,8 +224,8 @@ impl Postgres {
                 Err(Interrupt::Error(error)) => Err(*error),
             };
             match self.finish_statement_result(session, result) {
-                Ok(mut query_result) => {
-                    self.report_result(session, at, &mut query_result);
+                Ok(query_result) => {
+                    self.report_result(session, at, &query_result);
                     results.push(query_result);
                 }
                 Err(error) => {

@@ -171,9 +171,14 @@ impl Postgres {
             StatementKind::Control(Control::Declare { .. }) => {
                 self.declare(session, parsed, Some(arguments), attempt)
             }
-            _ => self.statement(session, parsed, &[], attempt, step.syncs),
+            _ => {
+                let result = self.statement(session, parsed, &[], attempt, step.syncs)?;
+                self.report_result(session, 0, &result);
+                return Ok(result);
+            }
         }?;
-        self.report_result(session, 0, &mut result);
+        self.style_result(session, &mut result);
+        self.report_result(session, 0, &result);
         Ok(result)
     }
 }

@@ -186,14 +186,9 @@ impl Postgres {
         }
     }
 
-    /// Prepares the result of the request's statement number `at` for an attached session, and makes
-    /// sure that it has a description.
-    pub(crate) fn report_result(
-        &mut self,
-        session: SessionId,
-        at: usize,
-        result: &mut QueryResult,
-    ) {
+    /// Makes sure that the result of the request's statement number `at` has a description, if the
+    /// session is attached.
+    pub(crate) fn report_result(&mut self, session: SessionId, at: usize, result: &QueryResult) {
         let Some(unreported) = self.unreported_mut(session) else {
             return;
         };
@@ -202,7 +197,17 @@ impl Postgres {
         if descriptions[at].columns.is_none() && !result.columns.is_empty() {
             descriptions[at].columns = Some(text_columns(&result.columns));
         }
-        let settings = &self.store.session(session).settings;
+    }
+
+    /// Applies the output settings to a result for an attached session. This must precede an implicit
+    /// commit, which ends the effect of `SET LOCAL`.
+    #[inline]
+    pub(super) fn style_result(&self, session: SessionId, result: &mut QueryResult) {
+        let state = self.store.session(session);
+        let settings = &state.settings;
+        if settings.is_plain() || state.unreported.is_none() {
+            return;
+        }
         let has_iso_intervals = settings.get().has_iso_intervals();
         if has_iso_intervals || !settings.time_zone().is_utc() {
             let _zone = settings.time_zone().select();

@@ -318,7 +318,7 @@ impl Postgres {
         }
         self.reject_if_failed(session, parsed, attempt)?;
         interrupt::check()?;
-        let result = match &parsed.statement.kind {
+        let mut result = match &parsed.statement.kind {
             StatementKind::Control(rowlock_sql_postgres::parse::control::Control::Execute {
                 name,
                 args,
@@ -339,6 +339,7 @@ impl Postgres {
                 self.run_data_statement(session, parsed, args, attempt)?
             }
         };
+        self.style_result(session, &mut result);
         self.commit_implicit(session, result, attempt, last)
     }
 

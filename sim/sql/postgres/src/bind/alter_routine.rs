@@ -120,7 +120,15 @@ impl Binder<'_> {
                     apply(&mut new, action, at)?;
                 }
             }
-            AlterFunctionOperation::RenameTo { new_name } => new.name = ident(new_name).into(),
+            AlterFunctionOperation::RenameTo { new_name } => {
+                let name = ident(new_name);
+                reject_if(
+                    *name == *old.name,
+                    "renaming a function to its own name",
+                    at,
+                )?;
+                rename(&mut new, name.into());
+            }
             AlterFunctionOperation::SetSchema { schema_name } => {
                 new.schema = self.split_name(schema_name, at)?.1.into();
                 self.require_schema(&new.schema)?;
@@ -169,6 +177,21 @@ impl Binder<'_> {
             },
         ))
     }
+}
+
+/// Renames a function. The column of a set of scalars is named after it.
+fn rename(routine: &mut Routine, name: Arc<str>) {
+    if let Returns::Rows(columns) = &mut routine.returns
+        && let [only] = &columns[..]
+        && only.name == routine.name
+        && routine.outputs.is_empty()
+        && routine.result_table.is_none()
+    {
+        let mut renamed = only.clone();
+        renamed.name = Arc::clone(&name);
+        *columns = Arc::from([renamed]);
+    }
+    routine.name = name;
 }
 
 fn apply(routine: &mut Routine, action: &AlterFunctionAction, at: usize) -> Result<(), DbError> {

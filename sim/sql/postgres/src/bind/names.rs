@@ -92,6 +92,16 @@ pub(super) struct Level {
     pub(super) returning: Option<ReturningEntries>,
 }
 
+/// Returns whether `*` omits a column, because it was dropped or is newer than the view that reads it.
+pub(super) fn is_hidden(entry: &RangeEntry, column: usize) -> bool {
+    match &entry.kind {
+        RangeKind::Table(table) => {
+            table.columns[column].dropped || entry.columns[column].name.is_empty()
+        }
+        _ => false,
+    }
+}
+
 impl Level {
     pub(super) fn new(context: ExprContext) -> Level {
         Level {
@@ -115,15 +125,11 @@ impl Level {
     /// Adds a range-table entry and returns the names that it brings into scope.
     pub(super) fn add(&mut self, entry: RangeEntry, declared: Vec<DeclaredType>) -> Namespace {
         let index = self.range.len();
-        let dropped: Vec<bool> = match &entry.kind {
-            RangeKind::Table(table) => table.columns.iter().map(|c| c.dropped).collect(),
-            _ => vec![false; entry.columns.len()],
-        };
         let columns = entry
             .columns
             .iter()
             .enumerate()
-            .filter(|(i, _)| !dropped[*i])
+            .filter(|(i, _)| !is_hidden(&entry, *i))
             .map(|(i, c)| NamedColumn {
                 name: c.name.clone(),
                 expr: Expr::Column {

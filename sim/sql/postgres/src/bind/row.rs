@@ -228,9 +228,16 @@ impl Binder<'_> {
         // A NOT NULL column is null only in a row that an outer join null-extended.
         let mut never_null = None;
         for (i, each) in found.columns.iter().enumerate() {
+            let mut field = &each.name;
             if let RangeKind::Table(table) = &found.kind {
                 if table.columns[i].dropped {
                     continue;
+                }
+                // The row has the current columns of the table, even in an older view.
+                if field.is_empty() {
+                    field = &table.columns[i].name;
+                } else if self.visible_column_name(table, i) != table.columns[i].name {
+                    return unsupported("a whole row with a renamed column in a view", at);
                 }
                 if table.columns[i].not_null {
                     never_null.get_or_insert(i);
@@ -238,7 +245,7 @@ impl Binder<'_> {
             }
             let typed = Typed::new(column(i), each.ty, at);
             self.record_column_ref(index, distance, &typed);
-            fields.push((each.name.to_string(), typed));
+            fields.push((field.to_string(), typed));
         }
         let absent = match never_null {
             _ if alone => None,

@@ -377,15 +377,11 @@ impl Binder<'_> {
             return unsupported(format!("all columns of {catalog}"), at);
         }
         let declared = level.declared[entry].clone();
-        let dropped = |i: usize| match &found.kind {
-            RangeKind::Table(t) => t.columns[i].dropped,
-            _ => false,
-        };
         for (i, column) in found
             .columns
             .iter()
             .enumerate()
-            .filter(|(i, _)| !dropped(*i))
+            .filter(|(i, _)| !super::names::is_hidden(&found, *i))
         {
             let typed = Typed {
                 expr: Expr::Column {
@@ -774,7 +770,6 @@ fn reject_unsupported_clauses(select: &ast::Select, at: usize) -> Result<(), DbE
     reject_if(!cluster_by.is_empty(), "CLUSTER BY", at)?;
     reject_if(!distribute_by.is_empty(), "DISTRIBUTE BY", at)?;
     reject_if(!sort_by.is_empty(), "SORT BY", at)?;
-
     reject_if(qualify.is_some(), "QUALIFY", at)?;
     reject_if(value_table_mode.is_some(), "SELECT AS VALUE", at)?;
     reject_if(

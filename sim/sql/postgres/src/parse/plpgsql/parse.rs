@@ -315,7 +315,6 @@ impl BodyParser<'_> {
             }
             "OPEN" | "FETCH" | "MOVE" | "CLOSE" => self.unsupported("cursors in plpgsql"),
             "COMMIT" | "ROLLBACK" => self.unsupported("COMMIT and ROLLBACK in plpgsql"),
-
             _ => self.sql(),
         }
     }

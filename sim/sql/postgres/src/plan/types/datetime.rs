@@ -178,7 +178,9 @@ fn parse_parts(lower: &str, text: &str, ty: Type) -> Result<Parts, DbError> {
         let is_name = rest.starts_with(|c: char| c.is_ascii_alphabetic());
         let zone = match read_offset(rest) {
             Some(seconds) => Zone::fixed(seconds),
-            None if is_name && rest.contains('/') && parts.day.is_some() => Zone::named(rest)?,
+            None if is_name && rest.contains('/') && !rest.contains(' ') && parts.day.is_some() => {
+                Zone::named(rest)?
+            }
             // Any other word may be a part of a format that is not modeled.
             None => {
                 let zone = Zone::named(rest)

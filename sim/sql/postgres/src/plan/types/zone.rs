@@ -53,8 +53,8 @@ const ABBREVIATIONS: [(&str, i64); 27] = [
 ];
 
 thread_local! {
-/// Thread-local because scalar functions have no reference to the session.
-static CURRENT: Cell<Zone> = const { Cell::new(Zone::UTC) };
+    /// Thread-local because scalar functions have no reference to the session.
+    static CURRENT: Cell<Zone> = const { Cell::new(Zone::UTC) };
 }
 
 /// Returns the [selected](Zone::select) time zone, which is that of the session whose statement is being
@@ -227,6 +227,10 @@ impl Zone {
             .iter()
             .find(|(known, _)| known.eq_ignore_ascii_case(name))
         {
+            // Since version 18, the meaning in the session's zone takes precedence.
+            if *minutes != 0 && current().has_other_meaning(name, minutes * 60) {
+                return Err(unsupported(name));
+            }
             return Ok(Zone::fixed(minutes * 60));
         }
         match Zone::find(name) {
@@ -237,6 +241,18 @@ impl Zone {
             )),
             None => Err(unsupported(name)),
         }
+    }
+
+    /// Returns whether the zone has used an abbreviation for an offset other than `seconds`.
+    fn has_other_meaning(self, abbreviation: &str, seconds: i64) -> bool {
+        self.rules.is_some_and(|Rules(rules)| {
+            rules
+                .preceding(representative(100 * 365 * DAY))
+                .any(|change| {
+                    change.abbreviation().eq_ignore_ascii_case(abbreviation)
+                        && i64::from(change.offset().seconds()) != seconds
+                })
+        })
     }
 
     /// Resolves a value of the setting `TimeZone`. Also returns the value as `SHOW` prints it.
