@@ -14,6 +14,10 @@ pub struct MySqlReport {
     pub results: Vec<ResultMetadata>,
     /// The number of parameters of a statement that was prepared.
     pub parameters: usize,
+    /// The current database after the request.
+    pub database: Arc<str>,
+    /// The user databases, if the request has initialized the session. Empty if they have never changed.
+    pub databases: Vec<Arc<str>>,
 }
 
 /// The status flags of a session.

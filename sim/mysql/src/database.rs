@@ -40,7 +40,7 @@ use crate::{Store, errors};
 /// A parsed SQL string: its statements up to the first syntax error, followed by that error.
 pub(crate) type Script = Rc<[Result<Rc<ParsedStatement>, DbError>]>;
 
-/// A simulated MySQL or MariaDB server with one database.
+/// A simulated MySQL or MariaDB server.
 #[derive(Clone, Debug)]
 pub struct MySql {
     pub(super) store: Store,

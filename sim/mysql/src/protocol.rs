@@ -156,6 +156,13 @@ impl MySql {
             (state.attachment, state.schema) = (attachment, schema);
         }
         self.store.session_mut(session).reports_found_rows = counts_found_rows;
+        if self.store.schema().databases.is_some() {
+            self.store.record_schema_read();
+            let databases: Vec<Arc<str>> = self.store.databases().into_keys().collect();
+            if let Some(attachment) = self.attachment_mut(session) {
+                attachment.report.databases = databases;
+            }
+        }
     }
 
     /// Returns the state of a session that has just connected.
@@ -213,6 +220,7 @@ impl Protocol for MySql {
             mysql = std::mem::take(&mut attachment.report);
         }
         mysql.status = self.session_status(session);
+        mysql.database = Arc::clone(&self.store.session(session).schema);
         SessionReport {
             status: self.store.session(session).status(),
             mysql,
@@ -240,13 +248,10 @@ impl Protocol for MySql {
     }
 
     fn startup_settings(&self) -> Vec<(Arc<str>, Arc<str>)> {
-        [
+        vec![
             ("version".into(), self.store.flavor.version().into()),
             ("database".into(), Arc::clone(&self.store.default_database)),
         ]
-        .into_iter()
-        .chain((self.store.databases().into_keys()).map(|name| ("user_database".into(), name)))
-        .collect()
     }
 
     fn backend_pid(&self, session: SessionId) -> i32 {

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use mysql_common::collations::{Collation, CollationId};
 use mysql_common::constants::{CapabilityFlags, StatusFlags};
 use rowlock_engine::database::Response;
+use rowlock_engine::mysql_protocol::MySqlReport;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction, ExtendedStatement};
 use rowlock_model::schedule::ProtocolStep;
 use rowlock_model::{DbError, Dialect, ErrorClass, Value, sql_text};
@@ -38,6 +39,8 @@ enum Purpose {
 #[derive(Debug)]
 struct Prepared {
     sql: Arc<str>,
+    /// The database that was current, in which the server resolves the names in `sql`.
+    database: Arc<str>,
     parameters: Parameters,
 }
 
@@ -47,8 +50,8 @@ pub(crate) struct MySqlConnection {
     dialect: Dialect,
     /// The name of the database that the handshake selects.
     database: Arc<str>,
-    /// The databases that existed when the client connected.
-    databases: Vec<Arc<str>>,
+    /// The session's database after the last request, if there was one.
+    current_database: Option<Arc<str>>,
     /// Whether the session has yet to change from the default database to `database`.
     must_select_database: bool,
     inbox: Inbox,
@@ -74,10 +77,7 @@ impl MySqlConnection {
         MySqlConnection {
             dialect: greeting.dialect,
             database: greeting.setting("database"),
-            databases: (greeting.settings.iter())
-                .filter(|(name, _)| &**name == "user_database")
-                .map(|(_, database)| Arc::clone(database))
-                .collect(),
+            current_database: None,
             must_select_database: false,
             inbox: Inbox::default(),
             outbox,
@@ -110,10 +110,6 @@ impl MySqlConnection {
             self.outbox.admit(&login);
             self.allows_multiple_statements =
                 (login.capabilities).contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
-            if let Some(named) = self.databases.iter().find(|name| ***name == login.database) {
-                self.must_select_database = *named != self.database;
-                self.database = Arc::clone(named);
-            }
             self.login = Some(login);
             return Ok(true);
         }
@@ -142,6 +138,12 @@ impl MySqlConnection {
                 let name = self.decode(name)?;
                 // An unknown database in the handshake stands for the default one.
                 let is_alias = self.login.iter().any(|login| login.database == *name);
+                if is_alias && !self.is_initialized {
+                    // The reply to this request determines what the name stands for.
+                    let request = self.initialization(false, None);
+                    self.submit(request, Purpose::Results(Format::Text));
+                    return Ok(());
+                }
                 let name = if is_alias { &self.database } else { &name };
                 self.query(format!("USE `{}`", name.replace('`', "``")).into())?;
             }
@@ -157,8 +159,13 @@ impl MySqlConnection {
                 self.submit(request, Purpose::Prepare);
             }
             Command::Execute(id, body) => {
+                let database = self.current_database.clone();
                 let statement = self.statement(id, "mysqld_stmt_execute")?;
                 let args = statement.parameters.bind(body)?;
+                if database.is_some_and(|current| current != statement.database) {
+                    let feature = "a statement that was prepared in another database";
+                    return Err(DbError::unsupported(feature, None));
+                }
                 let request = step(ExtendedAction::Execute, Arc::clone(&statement.sql), args);
                 self.submit(request, Purpose::Results(Format::Binary));
             }
@@ -289,6 +296,22 @@ impl MySqlConnection {
         }
     }
 
+    /// Records the session's database. The first reply also tells whether the database that the handshake
+    /// names exists.
+    fn follow_database(&mut self, report: &MySqlReport) {
+        let previous = self.current_database.replace(Arc::clone(&report.database));
+        if previous.is_none()
+            && let Some(login) = &self.login
+            && let Some(named) = report
+                .databases
+                .iter()
+                .find(|name| ***name == *login.database)
+        {
+            self.must_select_database = *named != report.database;
+            self.database = Arc::clone(named);
+        }
+    }
+
     fn answer_prepare(&mut self, sql: &Arc<str>, reply: &ClientReply) -> Result<(), DbError> {
         let report = &reply.report.mysql;
         let id = self.last_statement_id.wrapping_add(1);
@@ -296,6 +319,7 @@ impl MySqlConnection {
         self.last_statement_id = id;
         let statement = Prepared {
             sql: Arc::clone(sql),
+            database: Arc::clone(&report.database),
             parameters: Parameters::new(report.parameters),
         };
         self.statements.insert(id, statement);
@@ -330,6 +354,7 @@ impl ClientConnection for MySqlConnection {
             return;
         };
         self.status = status_flags(reply.report.mysql.status);
+        self.follow_database(&reply.report.mysql);
         let outcome = match (purpose, error, &reply.response) {
             (Purpose::Connect(_), Some(error), _) => return self.terminate(error),
             (Purpose::Connect(next), None, _) => return self.submit(next.0, next.1),

@@ -138,6 +138,28 @@ fn the_handshake_selects_a_created_database() {
 }
 
 #[test]
+fn a_database_that_is_created_after_the_greeting_is_selected() {
+    let server = server();
+    let [mut first, mut second] = [(); 2].map(|()| Client::connect(&server, 0));
+    assert_eq!(error_number(&first.run("CREATE DATABASE shop")), None);
+    assert_eq!(error_number(&second.command(b"\x02shop", 1)[0]), None);
+    assert_eq!(second.value("SELECT database()"), "shop");
+}
+
+#[test]
+fn a_prepared_statement_is_unsupported_in_another_database() {
+    let server = server();
+    let mut client = Client::connect(&server, 0);
+    client.run("CREATE DATABASE other");
+    assert_eq!(error_number(&client.command(b"\x16DO 1", 1)[0]), None);
+    let execute = b"\x17\x01\0\0\0\0\x01\0\0\0";
+    client.run("USE other");
+    assert!(String::from_utf8_lossy(&client.command(execute, 1)[0]).contains("not modeled"));
+    client.run("USE test");
+    assert_eq!(error_number(&client.command(execute, 1)[0]), None);
+}
+
+#[test]
 fn a_bad_command_leaves_the_connection_usable() {
     let server = server();
     let mut client = Client::connect(&server, 0);

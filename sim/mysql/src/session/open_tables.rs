@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, ErrorClass, Value};
-use rowlock_sql_mysql_sqlite::catalog::Table;
+use rowlock_sql_mysql_sqlite::catalog::{Table, unqualified};
 use rowlock_sql_mysql_sqlite::parse::ast::{Statement, TableName};
 use rowlock_sql_mysql_sqlite::plan::program::ProgramKind;
 use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl, TableUse};
@@ -396,8 +396,9 @@ impl MySql {
         if locked.is_empty() {
             return Ok(());
         }
-        for (table, mode) in requests {
-            match locked.get(table) {
+        for (stored_name, mode) in requests {
+            let table = unqualified(stored_name);
+            match locked.get(stored_name) {
                 None => {
                     let message = format!("Table '{table}' was not locked with LOCK TABLES");
                     return Err(errors::mysql(1100, "HY000", message));

@@ -303,8 +303,8 @@ pub struct SessionState {
     pub reports_found_rows: bool,
     /// The number of calls to `UUID()`.
     pub uuid_count: u64,
-    /// The SQL text of each statement prepared with `PREPARE`, by name.
-    pub prepared: Rc<BTreeMap<Arc<str>, Arc<str>>>,
+    /// The statements prepared with `PREPARE`, by name.
+    pub prepared: Rc<BTreeMap<Arc<str>, PreparedText>>,
     /// The state for a client that speaks the wire protocol.
     pub attachment: Option<Rc<Attachment>>,
     /// The pending request.
@@ -313,6 +313,15 @@ pub struct SessionState {
     pub idle_deadline_micros: Option<i64>,
     /// If the session has been terminated, the error that further requests get.
     pub closed_error: Option<Box<DbError>>,
+}
+
+/// A statement prepared with `PREPARE`.
+#[derive(Clone, Debug, Hash)]
+pub struct PreparedText {
+    /// The SQL text.
+    pub text: Arc<str>,
+    /// The database that was current, in which the server resolves the names in the text.
+    pub database: Arc<str>,
 }
 
 impl SessionState {

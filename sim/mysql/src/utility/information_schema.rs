@@ -1,6 +1,6 @@
 //! The `information_schema` tables that describe the schema, as read by migration tools and ORMs.
 //!
-//! They contain rows for the user database only. A query that could also see the system databases
+//! They contain rows for the user databases only. A query that could also see the system databases
 //! on a real server is rejected.
 
 use std::rc::Rc;

@@ -11,6 +11,7 @@ use rowlock_sql_mysql_sqlite::parse::ast::{self, Control, Node, Statement};
 
 use crate::database::MySql;
 use crate::errors;
+use crate::session::state::PreparedText;
 use crate::session::statement::{Interrupt, ParsedStatement};
 use crate::storage::journal::StatementJournal;
 
@@ -26,7 +27,6 @@ impl MySql {
         journal: &mut StatementJournal,
     ) -> Result<QueryResult, Interrupt> {
         let text = self.dynamic_text(session, from, parsed, args, journal)?;
-        let text: Arc<str> = self.without_ansi_quotes(session, &text)?.into();
         let name: Arc<str> = name.name.to_lowercase().into();
         let state = self.store.session_mut(session);
         Rc::make_mut(&mut state.prepared).remove(&name);
@@ -49,7 +49,8 @@ impl MySql {
             self.find_procedure(name)?;
         }
         let state = self.store.session_mut(session);
-        Rc::make_mut(&mut state.prepared).insert(name, text);
+        let database = Arc::clone(&state.schema);
+        Rc::make_mut(&mut state.prepared).insert(name, PreparedText { text, database });
         Ok(QueryResult::tag("PREPARE"))
     }
 
@@ -62,9 +63,14 @@ impl MySql {
         args: &[Value],
         journal: &mut StatementJournal,
     ) -> Result<QueryResult, Interrupt> {
-        let prepared = &self.store.session(session).prepared;
-        let text = prepared.get(&*name.name.to_lowercase()).cloned();
-        let text = text.ok_or_else(|| unknown_statement_error(&name.name, "EXECUTE"))?;
+        let state = self.store.session(session);
+        let prepared = state.prepared.get(&*name.name.to_lowercase()).cloned();
+        let PreparedText { text, database } =
+            prepared.ok_or_else(|| unknown_statement_error(&name.name, "EXECUTE"))?;
+        if database != state.schema {
+            let feature = "a statement that was prepared in another database";
+            return Err(DbError::unsupported(feature, Some(name.at)).into());
+        }
         self.run_text(session, &text, using, (parsed, args), journal)
     }
 
@@ -130,7 +136,7 @@ impl MySql {
         result
     }
 
-    /// Evaluates the SQL text of a dynamic statement.
+    /// Evaluates the SQL text of a dynamic statement, and returns its equivalent in the default mode.
     fn dynamic_text(
         &mut self,
         session: SessionId,
@@ -143,7 +149,7 @@ impl MySql {
             Value::Null => "NULL".to_owned(),
             other => errors::display_value(&other),
         };
-        Ok(text.into())
+        Ok(self.without_ansi_quotes(session, &text)?.into())
     }
 
     /// Evaluates an expression that must not block.

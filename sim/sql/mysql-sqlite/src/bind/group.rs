@@ -3,6 +3,7 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Binder;
+use crate::catalog::split_name;
 use crate::errors;
 use crate::limits;
 use crate::plan::expr::{Aggregate, AggregateKind, Arithmetic, Comparison, Expr};
@@ -127,7 +128,10 @@ impl Binder<'_> {
             }
         }
         let name = &range.columns[*c as usize].name;
-        let database = self.catalog.database();
+        let database = match &range.kind {
+            RangeKind::Table(table) => split_name(&table.name, self.catalog.primary_database()).0,
+            _ => self.catalog.database(),
+        };
         let full = format!("{database}.{}.{name}", range.alias);
         let error = match regroup.has_group_by {
             true => errors::mysql(

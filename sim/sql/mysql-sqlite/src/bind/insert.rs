@@ -88,7 +88,17 @@ impl Binder<'_> {
         self.level().only_qualified = vec![1];
         let mut upserts = Vec::new();
         for upsert in &insert.upserts {
-            upserts.push(self.upsert(upsert, &table)?);
+            // The clause can also read the tables of the query.
+            let has_query = !self.is_sqlite() && matches!(source, InsertSource::Query(_));
+            let bound = self.upsert(upsert, &table);
+            if let Err(error) = &bound
+                && has_query
+                && &*error.code == "1054"
+            {
+                let feature = "a column of the query in ON DUPLICATE KEY UPDATE";
+                return Err(DbError::unsupported(feature, error.position));
+            }
+            upserts.push(bound?);
         }
         self.level().range.truncate(1);
         let (returning, output) =

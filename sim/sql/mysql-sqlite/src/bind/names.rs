@@ -7,7 +7,7 @@ use rowlock_model::{DbError, Value};
 use super::Binder;
 use super::alias::Reference;
 use super::rules::{self, TypedExpr};
-use crate::catalog::{Relation, Table};
+use crate::catalog::{Relation, Table, split_name, unqualified};
 use crate::errors;
 use crate::parse::ast::{Ident, Over, TableName};
 use crate::plan::expr::{Aggregate, Expr, Window};
@@ -102,7 +102,7 @@ impl Binder<'_> {
     pub(super) fn default_alias(&self, table: &Table) -> Arc<str> {
         match self.is_sqlite() {
             true => Arc::clone(&table.name),
-            false => crate::catalog::unqualified(&table.name).into(),
+            false => unqualified(&table.name).into(),
         }
     }
 
@@ -160,12 +160,12 @@ impl Binder<'_> {
         let Some((column, qualifier)) = parts.split_last() else {
             return errors::unsupported("an empty name", at);
         };
-        // A database qualifier can be ignored because there is only one database.
+        let database = qualifier.iter().rev().nth(1);
         let qualifier = qualifier.last();
         if let Some(typed) = self.local_variable(qualifier, column, at)? {
             return Ok(typed);
         }
-        if let Some(mut typed) = self.find_column(qualifier, column, at)? {
+        if let Some(mut typed) = self.find_column((database, qualifier), column, at)? {
             // An alias expands to its whole expression.
             walk::reserve_copies(&mut typed.expr, 1)?;
             return Ok(typed);
@@ -216,7 +216,7 @@ impl Binder<'_> {
 
     fn find_column(
         &mut self,
-        qualifier: Option<&Ident>,
+        (database, qualifier): (Option<&Ident>, Option<&Ident>),
         column: &Ident,
         at: usize,
     ) -> Result<Option<TypedExpr>, DbError> {
@@ -229,8 +229,13 @@ impl Binder<'_> {
                 && level.alias_first == Some(true)
                 && !level.no_aggregates;
             if !hides_columns
-                && let Some(typed) =
-                    self.find_column_in_level(level, levels_up as u32, qualifier, column, at)?
+                && let Some(typed) = self.find_column_in_level(
+                    level,
+                    levels_up as u32,
+                    (database, qualifier),
+                    column,
+                    at,
+                )?
             {
                 return Ok(Some(typed));
             }
@@ -257,7 +262,7 @@ impl Binder<'_> {
         &self,
         level: &Level,
         levels_up: u32,
-        qualifier: Option<&Ident>,
+        (database, qualifier): (Option<&Ident>, Option<&Ident>),
         column: &Ident,
         at: usize,
     ) -> Result<Option<TypedExpr>, DbError> {
@@ -268,6 +273,7 @@ impl Binder<'_> {
                 // is rare, and is an error only there.
                 Some(qualifier) if !self.same_table_name(&entry.alias, &qualifier.name) => continue,
                 None if level.only_qualified.contains(&i) => continue,
+                _ if self.is_outside(entry, database) => continue,
                 _ => {}
             }
             let position = entry
@@ -352,6 +358,17 @@ impl Binder<'_> {
             ty: rules::column_type(&declared, crate::types::Collation::Binary),
             at,
         })
+    }
+
+    /// Returns whether a qualifier names another database than that of an entry's table. The name of a
+    /// database that does not exist is ignored, because a dump keeps it in the text of its views.
+    pub(super) fn is_outside(&self, entry: &RangeEntry, database: Option<&Ident>) -> bool {
+        let (RangeKind::Table(table), Some(database)) = (&entry.kind, database) else {
+            return false;
+        };
+        !self.is_sqlite()
+            && self.catalog.has_database(&database.name)
+            && split_name(&table.name, self.catalog.primary_database()).0 != &*database.name
     }
 
     pub(super) fn same_table_name(&self, a: &str, b: &str) -> bool {

@@ -327,8 +327,11 @@ impl Binder<'_> {
         self.text.get(node.at..node.end).unwrap_or_default().into()
     }
 
-    fn star_error(&mut self, qualifier: Option<&ast::Ident>, at: usize) -> DbError {
-        let name = qualifier.map_or("*", |q| &*q.name);
+    fn star_error(&mut self, qualifier: Option<&ast::TableName>, at: usize) -> DbError {
+        let mut name = qualifier.map_or("*", |q| &*q.name.name).to_owned();
+        if let Some(database) = qualifier.and_then(ast::TableName::database) {
+            name = format!("{database}.{name}");
+        }
         match qualifier {
             Some(_) => errors::for_dialect(
                 self.dialect,
@@ -350,19 +353,20 @@ impl Binder<'_> {
 
     fn expand_star(
         &mut self,
-        qualifier: Option<&ast::Ident>,
+        qualifier: Option<&ast::TableName>,
         at: usize,
         targets: &mut Vec<TypedExpr>,
         columns: &mut Vec<OutputColumn>,
     ) -> Result<(), DbError> {
-        let sqlite = self.is_sqlite();
         let Some(level) = self.levels.last() else {
             return Ok(());
         };
         for (i, entry) in level.range.iter().enumerate() {
             let is_selected = match qualifier {
-                Some(q) if sqlite => q.name.eq_ignore_ascii_case(&entry.alias),
-                Some(q) => q.name == entry.alias,
+                Some(q) => {
+                    self.same_table_name(&entry.alias, &q.name.name)
+                        && !self.is_outside(entry, q.schema.as_ref())
+                }
                 None => !level.only_qualified.contains(&i),
             };
             if !is_selected {

@@ -84,7 +84,9 @@ impl Binder<'_> {
             if (sqlite && i > 0) || qualified_only.contains(&i) {
                 continue;
             }
-            if qualifier.last().is_some_and(|q| q.name != entry.alias) {
+            if qualifier.last().is_some_and(|q| q.name != entry.alias)
+                || self.is_outside(entry, qualifier.iter().rev().nth(1))
+            {
                 continue;
             }
             let RangeKind::Table(table) = &entry.kind else {
@@ -123,6 +125,10 @@ impl Binder<'_> {
         }
         match found {
             Some(assignment) => Ok(assignment),
+            None if !sqlite && path.len() == 3 => {
+                let parts: Vec<&str> = path.iter().map(|part| &*part.name).collect();
+                Err(self.no_such_column(&parts.join("."), column.at))
+            }
             None => Err(self.no_such_column(&column.name, column.at)),
         }
     }
@@ -282,8 +288,13 @@ impl Binder<'_> {
     fn delete_targets(&mut self, names: &[ast::TableName]) -> Result<Vec<usize>, DbError> {
         let mut targets = Vec::new();
         for name in names {
-            let range = &self.level().range;
-            match range.iter().position(|e| e.alias == name.name.name) {
+            let mut range = self
+                .levels
+                .last()
+                .into_iter()
+                .flat_map(|level| &level.range);
+            let database = name.schema.as_ref();
+            match range.position(|e| e.alias == name.name.name && !self.is_outside(e, database)) {
                 Some(target) => targets.push(target),
                 None => {
                     let message = format!("Unknown table '{}' in MULTI DELETE", name.name.name);

@@ -288,7 +288,7 @@ pub struct Select {
 #[derive(Clone, Debug, PartialEq)]
 pub enum SelectItem {
     /// `*` or `t.*`.
-    Star(Option<Ident>, usize),
+    Star(Option<TableName>, usize),
     /// An expression with its alias.
     Expr(Node, Option<Ident>),
 }

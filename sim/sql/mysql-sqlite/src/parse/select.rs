@@ -5,7 +5,7 @@ use rowlock_model::{DbError, Dialect};
 use super::Parser;
 use crate::limits;
 use crate::parse::ast::{
-    Body, Cte, Hint, JoinKind, LockingClause, Node, Query, Select, SelectItem, TableRef,
+    Body, Cte, Hint, JoinKind, LockingClause, Node, Query, Select, SelectItem, TableName, TableRef,
 };
 use crate::parse::lex::TokenKind;
 use crate::plan::query::{HintKind, LockClause, LockStrength, LockWaitPolicy, SetOp};
@@ -388,14 +388,21 @@ impl Parser<'_> {
             if parser.eat("*") {
                 return Ok(SelectItem::Star(None, at));
             }
+            let has_database =
+                !parser.is_sqlite() && parser.symbol_ahead(3, ".") && parser.symbol_ahead(4, "*");
             if matches!(parser.token().kind, TokenKind::Word { .. })
                 && parser.symbol_ahead(1, ".")
-                && parser.symbol_ahead(2, "*")
+                && (has_database || parser.symbol_ahead(2, "*"))
             {
+                let mut schema = None;
+                if has_database {
+                    schema = Some(parser.any_word()?);
+                    parser.advance();
+                }
                 let name = parser.any_word()?;
                 parser.advance();
                 parser.advance();
-                return Ok(SelectItem::Star(Some(name), at));
+                return Ok(SelectItem::Star(Some(TableName { schema, name }), at));
             }
             let expr = parser.expr()?;
             let alias = match &parser.token().kind {
