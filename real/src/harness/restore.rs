@@ -37,12 +37,14 @@ BEGIN
 END
 $do$";
 
-/// Lists the triggers and sequences of the user. MySQL cannot disable the former.
+/// Lists the user's triggers, which MySQL cannot disable, and the sequences and the tables of other
+/// databases, which are not copied.
 const MYSQL_OBSTACLES: &str = r"
 SELECT 1 FROM information_schema.triggers
 WHERE trigger_schema = DATABASE() AND trigger_name NOT LIKE 'rowlock\_delay\_%'
 UNION ALL SELECT 1 FROM information_schema.tables
-WHERE table_schema = DATABASE() AND table_type NOT IN ('BASE TABLE', 'VIEW')";
+WHERE table_schema NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')
+    AND (table_schema <> DATABASE() OR table_type NOT IN ('BASE TABLE', 'VIEW'))";
 
 /// Lists each table with its next `AUTO_INCREMENT` value and its stored columns.
 const MYSQL_COLUMNS: &str = "

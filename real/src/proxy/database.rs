@@ -133,12 +133,12 @@ impl Database {
     }
 
     /// Opens the session for the queries of a run. One that stayed in a lock queue would block the
-    /// processes, so they time out.
+    /// processes, so they time out. A serializable one could cause their serialization failures.
     pub(super) fn connect_observer(&self) -> Result<Backend, DbError> {
         let (mut observer, sql) = match &self.harness {
             Harness::Postgres(harness) => (
                 Backend::connect(harness.target(), "observer")?,
-                "SET lock_timeout = '100ms'",
+                "SET lock_timeout = '100ms'; SET default_transaction_isolation = 'read committed'",
             ),
             Harness::MySql(harness) => {
                 let harness = harness.borrow();

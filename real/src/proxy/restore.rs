@@ -9,12 +9,17 @@ use super::reduction::fold;
 use crate::client::Backend;
 use crate::harness::restore::{SavedTable, copy_mysql_rows, copy_mysql_rows_back};
 
+/// The maximum time that a session may take to drop its temporary tables and exit.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
 /// Returns a row if restoring would fire a trigger, undo an `ANALYZE`, or take longer than copying
-/// a template.
+/// a template. `TRUNCATE` would also empty a foreign table that is a partition or a child, whose rows
+/// are in another database.
 const POSTGRES_OBSTACLES: &str = "
 SELECT FROM pg_trigger WHERE tgenabled IN ('A', 'R')
 UNION ALL SELECT FROM pg_rewrite WHERE ev_enabled IN ('A', 'R')
 UNION ALL SELECT FROM pg_event_trigger
+UNION ALL SELECT FROM pg_inherits JOIN pg_foreign_table ON ftrelid = inhrelid
 UNION ALL SELECT FROM pg_stats WHERE schemaname NOT IN ('pg_catalog', 'information_schema')
 UNION ALL SELECT FROM pg_class WHERE oid >= 16384 AND row_security_active(oid)
 UNION ALL SELECT FROM pg_class WHERE oid >= 16384 AND relkind = 'r'
@@ -36,7 +41,8 @@ SELECT oid::text, relname::text, oid::regclass::text,
         WHERE attrelid = c.oid AND relkind = 'r' AND attnum > 0 AND NOT attisdropped
             AND attgenerated = ''),
     (SELECT string_agg(target::text, ' ') FROM reach WHERE source = c.oid)
-FROM pg_class c WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't' ORDER BY oid";
+FROM pg_class c WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't'
+ORDER BY c.oid";
 
 /// Generates the queries that return the statements that restore the sequences.
 const POSTGRES_SEQUENCES: &str = "
@@ -93,6 +99,11 @@ impl SavedRows {
         })
     }
 
+    /// Drops the copies, and waits until they are gone.
+    pub(super) fn discard(mut self) {
+        self.session.close(CLOSE_TIMEOUT);
+    }
+
     /// Restores the rows and the sequences. Returns `None` if that failed.
     pub(super) fn restore(&mut self) -> Option<()> {
         let is_written = |name: &str| self.written.iter().any(|table| **table == *name);
@@ -144,7 +155,7 @@ fn save_postgres(session: &mut Backend) -> Option<Saved> {
 pub(super) fn rewrite_tables(mut session: Backend) -> bool {
     let is_done = matches!(save_postgres(&mut session), Some(Saved::Postgres(tables, _))
         if query(&mut session, &postgres_script(&tables, |_| true)).is_some());
-    session.close(Duration::from_secs(10));
+    session.close(CLOSE_TIMEOUT);
     is_done
 }
 

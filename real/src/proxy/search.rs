@@ -491,7 +491,7 @@ impl<'a> Explorer<'a> {
         let mut checks = Checks::new(self.case, None, baseline, run)?;
         // If the run stops early, nothing is known about what it has written.
         let saved = self.saved.take();
-        run.tracker = self.analysis.clone().map(Tracker::new);
+        run.tracker = (self.analysis.clone()).map(|analysis| Tracker::new(analysis, saved));
         run.start_processes(self.case)?;
         let finding = self.follow(run, &mut checks, prefix);
         let progress = &mut self.progress;
@@ -514,10 +514,9 @@ impl<'a> Explorer<'a> {
         if let Some(outcomes) = &mut self.outcomes {
             outcomes.push(describe_outcome(run)?);
         }
-        let written = run.tracker.as_ref().and_then(Tracker::written_tables);
-        if let Some((saved, written)) = saved.zip(written) {
+        if let Some(saved) = run.tracker.take().and_then(Tracker::into_saved_rows) {
             (0..run.connections.len()).try_for_each(|at| run.close_backend(at))?;
-            self.saved.insert(saved).written = written;
+            self.saved = Some(saved);
         }
         // Parsing takes a weak table lock and reads the schema, so now its order matters.
         if run.has_locked_table && std::mem::take(&mut self.policy.unscheduled.parses) {

@@ -11,7 +11,7 @@ use rowlock_model::{DbError, Dialect, Value};
 
 use super::filter::{KeyType, rows_read};
 use super::footprint::{Footprint, Object};
-use super::token::Token::{self, Symbol, Text};
+use super::token::Token::{self, Quoted, Symbol, Text, Word};
 use super::token::{fold, tokenize};
 use crate::client::Backend;
 
@@ -45,7 +45,7 @@ const PRIVATE_FUNCTIONS: &str = "random random_normal setseed gen_random_uuid uu
 
 const CLOCK_FUNCTIONS: &str = "now current_timestamp localtimestamp current_time localtime \
     clock_timestamp statement_timestamp transaction_timestamp timeofday uuidv7 sysdate \
-    utc_timestamp unix_timestamp curtime";
+    utc_timestamp utc_time unix_timestamp curtime uuid_v7";
 
 const MYSQL_LOCK_FUNCTIONS: &str =
     "get_lock release_lock release_all_locks is_free_lock is_used_lock";
@@ -56,6 +56,16 @@ fn is_among(word: &str, list: &str) -> bool {
 
 fn mentions(tokens: &[Token], list: &str) -> bool {
     (tokens.iter().filter_map(Token::word)).any(|word| is_among(word, list))
+}
+
+/// Returns whether one of the words in `list` is part of a setting's value, which may be quoted.
+fn has_value(tokens: &[Token], list: &str) -> bool {
+    tokens.iter().any(|token| match token {
+        Word(text) | Quoted(text) | Text(Some(text)) => {
+            (text.split(',')).any(|part| is_among(&part.trim().to_ascii_lowercase(), list))
+        }
+        Text(None) | Symbol(_) => false,
+    })
 }
 
 /// What a statement may do to the tables that it names. Each level includes the previous ones.
@@ -160,8 +170,12 @@ impl Catalog {
     fn add(&mut self, kind: &str, name: Arc<str>, text: &str) {
         let tokens = match self.dialect {
             Dialect::Postgres => tokenize(text, self.dialect),
-            // The catalog drops the escapes in strings, so it is not certain where they end.
-            _ => tokenize(&text.replace(['\'', '"', '#'], " "), self.dialect),
+            // The catalog drops the escapes in strings, so it is not certain where they end, or
+            // whether a comment starts.
+            _ => {
+                let text = text.replace(['\'', '"', '#'], " ");
+                tokenize(&text.replace("/*", " ").replace("--", " "), self.dialect)
+            }
         };
         let entry = self.entries.entry(Arc::clone(&name)).or_default();
         let mut column = |key_type| entry.columns.extend([(text.into(), key_type)]);
@@ -250,6 +264,8 @@ impl Catalog {
             let creates_table = is_postgres && has("into") && !has("insert merge");
             effects.footprint.is_global |= creates_table;
             effects.may_take_snapshot = true;
+            // MySQL commits each statement of a procedure by itself.
+            effects.may_end_transaction |= command == "call" && !is_postgres;
             let has_parenthesis =
                 (tokens.iter().take_while(|t| !t.is("from"))).any(|token| *token == Symbol('('));
             let is_simple = !has_parenthesis && !mentions(&tokens[1..], "select union having join");
@@ -263,8 +279,8 @@ impl Catalog {
             effects.footprint.is_global |= has("prepared");
         } else if is_among(command, SESSION_COMMANDS) || (command == "do" && !is_postgres) {
             // Without standard strings, the tokens of later statements would be wrong.
-            let changes_syntax = has("no_backslash_escapes")
-                || (has("standard_conforming_strings") && has("off false"));
+            let changes_syntax = has_value(tokens, "no_backslash_escapes")
+                || (has("standard_conforming_strings") && has_value(tokens, "off false no 0"));
             let hides_level = command == "set"
                 && has("transaction_isolation tx_isolation")
                 && !tokens.iter().any(|token| matches!(token, Text(_)));
@@ -274,9 +290,11 @@ impl Catalog {
             effects.may_take_snapshot |= command == "deallocate";
             if !is_postgres {
                 effects.may_end_transaction |= has("begin start autocommit");
-                effects.may_take_snapshot |= has("snapshot select");
                 effects.takes_locks |= command != "show";
                 self.add_names(tokens, Level::of(tokens), effects);
+                // A function can run a query.
+                effects.may_take_snapshot |=
+                    has("snapshot select") || (command != "show" && !effects.read.is_empty());
             }
         } else {
             effects.footprint.is_global = true;
@@ -285,6 +303,10 @@ impl Catalog {
 
     fn add_names(&self, tokens: &[Token], level: Level, effects: &mut Effects) {
         for (at, token) in tokens.iter().enumerate() {
+            // PostgreSQL converts this constant to the value of `now()`.
+            if matches!(token, Text(Some(text)) if text.eq_ignore_ascii_case("now")) {
+                effects.footprint.write(Object::Clock);
+            }
             let Some(name) = token.name().map(fold) else {
                 continue;
             };
@@ -376,5 +398,55 @@ impl Catalog {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn effects(dialect: Dialect, sql: &str) -> Effects {
+        let mut catalog = Catalog {
+            dialect,
+            entries: BTreeMap::new(),
+            is_opaque: false,
+        };
+        for (kind, name, text) in [
+            ("table", "t", ""),
+            ("table", "log", ""),
+            ("body", "total", "RETURN (SELECT count(*) FROM t)"),
+            ("body", "glob", "SET @a = 'image/*'; DELETE FROM log"),
+            ("body", "dashes", "SET @a = '-- '; DELETE FROM log"),
+        ] {
+            catalog.add(kind, name.into(), text);
+        }
+        catalog.effects(sql, &[], false)
+    }
+
+    #[test]
+    fn follows_stored_programs() {
+        for sql in ["CALL glob()", "CALL dashes()"] {
+            let call = effects(Dialect::MySql, sql);
+            assert!(call.written.contains("log"), "{sql}");
+            assert!(call.may_end_transaction, "{sql}");
+        }
+        assert!(effects(Dialect::MySql, "SET @n = total()").may_take_snapshot);
+    }
+
+    #[test]
+    fn notices_a_change_in_the_syntax_of_strings() {
+        let is_global = |dialect: Dialect, sql: &str| effects(dialect, sql).footprint.is_global;
+        let sql = "SET sql_mode = 'ANSI,NO_BACKSLASH_ESCAPES'";
+        assert!(is_global(Dialect::MySql, sql));
+        for (value, expected) in [("'off'", true), ("off", true), ("on", false)] {
+            let sql = format!("SET standard_conforming_strings = {value}");
+            assert_eq!(is_global(Dialect::Postgres, &sql), expected, "{sql}");
+        }
+    }
+
+    #[test]
+    fn a_constant_can_read_the_clock() {
+        let insert = effects(Dialect::Postgres, "INSERT INTO t VALUES ('now')");
+        assert!(insert.footprint.has(&Object::Clock));
     }
 }

@@ -64,7 +64,7 @@ pub(super) fn rows_read(
         return None;
     };
     let is_table_position = tokens[item - 1].is("from") || tokens[item - 1].is("join");
-    if item > start || !is_table_position || !top_level(tokens).any(|(at, _)| at == item) {
+    if item >= start || !is_table_position || !top_level(tokens).any(|(at, _)| at == item) {
         return None;
     }
     let keywords = [

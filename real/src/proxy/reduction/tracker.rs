@@ -15,6 +15,7 @@ use crate::postgres::message::Reader;
 use crate::proxy::connection::Running;
 use crate::proxy::execution::{Execution, Observation};
 use crate::proxy::request::Request;
+use crate::proxy::restore::SavedRows;
 use crate::proxy::search::Move;
 
 /// The size of the largest table whose rows are told apart.
@@ -95,6 +96,8 @@ pub(in crate::proxy) struct Tracker {
     tables: BTreeMap<Arc<str>, Option<Versions>>,
     /// Whether a statement has had unknown effects, after which the catalog cannot be trusted.
     is_lost: bool,
+    /// The initial rows, as long as the run has changed only rows and sequences.
+    saved: Option<SavedRows>,
     step: Footprint,
     /// The processes that have taken part in the step.
     processes: BTreeSet<usize>,
@@ -107,12 +110,13 @@ pub(in crate::proxy) struct Tracker {
 }
 
 impl Tracker {
-    pub(in crate::proxy) fn new(analysis: Arc<Analysis>) -> Tracker {
+    pub(in crate::proxy) fn new(analysis: Arc<Analysis>, saved: Option<SavedRows>) -> Tracker {
         Tracker {
             analysis,
             sessions: BTreeMap::new(),
             tables: BTreeMap::new(),
             is_lost: false,
+            saved,
             step: Footprint::default(),
             processes: BTreeSet::new(),
             committed: BTreeSet::new(),
@@ -121,10 +125,11 @@ impl Tracker {
         }
     }
 
-    /// Returns the folded names of the tables that the run may have written, or `None` if it may have
-    /// changed more than rows and sequences.
-    pub(in crate::proxy) fn written_tables(&self) -> Option<Vec<Arc<str>>> {
-        (!self.is_lost).then(|| self.tables.keys().cloned().collect())
+    /// Returns the initial rows, if restoring them undoes the run.
+    pub(in crate::proxy) fn into_saved_rows(self) -> Option<SavedRows> {
+        let mut saved = self.saved?;
+        saved.written = self.tables.into_keys().collect();
+        Some(saved)
     }
 
     /// Adds the accesses that were not known until a later step of the run.
@@ -225,10 +230,16 @@ impl Execution<'_> {
             );
         let mut effects = catalog.effects(sql, args, is_strict && !is_postgres);
         // Text that is not UTF-8 is read as empty.
-        let is_unreadable = is_postgres
-            && (request.statement.as_ref()).is_some_and(|s| s.sql.is_empty())
-            && std::str::from_utf8(&request.bytes).is_err();
+        let is_empty = request.analyzes.as_deref() == Some("")
+            || (request.statement.as_ref()).is_some_and(|s| s.sql.is_empty());
+        let is_unreadable = is_postgres && is_empty && std::str::from_utf8(&request.bytes).is_err();
         tracker.is_lost |= effects.footprint.is_global || kinds.contains(&b'F') || is_unreadable;
+        // The copies depend on the types of their columns, so `DROP TYPE` would fail.
+        if tracker.is_lost
+            && let Some(saved) = tracker.saved.take()
+        {
+            saved.discard();
+        }
         let session = tracker.sessions.entry(at).or_default();
         session.may_take_snapshot = effects.may_take_snapshot || request.analyzes.is_some();
         session.may_end_transaction = effects.may_end_transaction;

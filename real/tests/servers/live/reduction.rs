@@ -99,11 +99,19 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
         });
         trials.extend([few, skips].map(|trial| needs(trial, dialect, found)));
         trials.push(many.with_ignored_flag(true));
+        if dialect != Dialect::Postgres {
+            let resets = Trial::test(name("reduction_resets_other_databases"), move || {
+                resets_other_databases(dialect)
+            });
+            trials.push(needs(resets, dialect, found));
+        }
     }
-    let on_postgres: [(&str, fn() -> TestResult); 3] = [
+    let on_postgres: [(&str, fn() -> TestResult); 5] = [
         ("keeps_special_outcomes", keeps_special_outcomes),
         ("orders_transaction_times", orders_transaction_times),
         ("reports_its_bound", reports_its_bound),
+        ("causes_no_errors", causes_no_errors),
+        ("restores_tables", restores_tables),
     ];
     for (name, test) in on_postgres {
         let trial = Trial::test(format!("live::postgres::reduction_{name}"), test);
@@ -280,6 +288,48 @@ fn keeps_special_outcomes() -> TestResult {
     for text in texts {
         compare(&mut proxy, &text)?;
     }
+    Ok(())
+}
+
+/// A failure to save the rows only makes the search slower, so this looks for the copies.
+fn restores_tables() -> TestResult {
+    let steps = "UPDATE parent SET n = n + 1 WHERE id = 1|INSERT INTO audit (n) VALUES (0)";
+    let text = pair("", [steps, steps])
+        + "[[at_end]]\nname = \"restored\"\nsql = \"SELECT 1 FROM parent WHERE id = 1 AND n <> 2 \
+           OR (SELECT sum(id) FROM audit) <> 3 OR (SELECT count(*) FROM child) <> 1 \
+           OR NOT EXISTS (SELECT FROM pg_class WHERE relpersistence = 't')\"\n";
+    assert!(verdict(&text, 99)?.is_none());
+    Ok(())
+}
+
+/// Neither the copies of the initial rows nor the readings of written tables make a statement fail.
+fn causes_no_errors() -> TestResult {
+    let with_type = "CREATE TYPE mood AS ENUM ('calm'); CREATE TABLE diary (m mood); \
+        INSERT INTO diary VALUES ('calm');";
+    let migration = "ALTER TABLE diary ALTER m TYPE text|DROP TYPE mood";
+    let serializable = "DO $$ BEGIN EXECUTE format('ALTER DATABASE %I SET \
+        default_transaction_isolation = serializable', current_database()); END $$;";
+    let transaction = "BEGIN|SELECT n FROM item|INSERT INTO audit (n) VALUES (1)|COMMIT";
+    let mut proxy = open(Dialect::Postgres);
+    for (setup, steps, error) in [
+        (with_type, migration, "p0: 2BP01"),
+        (serializable, transaction, "p0: 40001"),
+    ] {
+        let text = pair(setup, [steps, "UPDATE item SET n = 5"]);
+        for outcome in outcomes(&mut proxy, &text, true)? {
+            assert!(!outcome.contains(error), "{outcome}");
+        }
+    }
+    Ok(())
+}
+
+fn resets_other_databases(dialect: Dialect) -> TestResult {
+    let setup = "CREATE TABLE item (id int); CREATE DATABASE other; \
+        CREATE TABLE other.tally (n int); INSERT INTO other.tally VALUES (0);";
+    let process = vec!["UPDATE other.tally SET n = n + 1".to_owned()];
+    let text = scenario(dialect, LEVELS[0], setup, &[process.clone(), process])
+        + "[[at_end]]\nname = \"two\"\nsql = \"SELECT n FROM other.tally WHERE n <> 2\"\n";
+    assert_eq!(outcomes(&mut open(dialect), &text, true)?.len(), 2);
     Ok(())
 }
 
