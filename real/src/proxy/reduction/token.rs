@@ -52,7 +52,7 @@ pub(super) fn tokenize(sql: &str, dialect: Dialect) -> Option<Vec<Token>> {
         if is_executable || rest.starts_with("U&") || rest.starts_with("u&") {
             return None;
         }
-        if let Some(end) = sql_text::skip_quoted_or_comment(sql, at, dialect) {
+        if let Some(end) = skip_token_or_comment(sql, at, dialect) {
             let inner = sql.get(at + 1..end - 1).unwrap_or_default();
             let content = || inner.replace(&format!("{first}{first}"), &first.to_string());
             match first {
@@ -74,6 +74,26 @@ pub(super) fn tokenize(sql: &str, dialect: Dialect) -> Option<Vec<Token>> {
     (!sql.contains(char::REPLACEMENT_CHARACTER)).then_some(tokens)
 }
 
+/// Like [`sql_text::skip_quoted_or_comment`], but a doubled quote does not end the token.
+fn skip_token_or_comment(sql: &str, at: usize, dialect: Dialect) -> Option<usize> {
+    let mut end = sql_text::skip_quoted_or_comment(sql, at, dialect)?;
+    let Some(quote @ ('\'' | '"' | '`')) = sql[at..].chars().next() else {
+        return Some(end);
+    };
+    // In all of an `E'...'` string, a backslash escapes a quote as it does in MySQL.
+    let is_escape_string =
+        quote == '\'' && sql[..at].ends_with(['e', 'E']) && !sql_text::follows_word(sql, at - 1);
+    let dialect = if is_escape_string {
+        Dialect::MySql
+    } else {
+        dialect
+    };
+    while sql[end..].starts_with(quote) {
+        end = sql_text::skip_quoted_or_comment(sql, end, dialect)?;
+    }
+    Some(end)
+}
+
 /// Returns the tokens that are outside all parentheses and brackets, with their positions.
 pub(super) fn top_level(tokens: &[Token]) -> impl Iterator<Item = (usize, &Token)> {
     let mut depth = 0;
@@ -83,4 +103,24 @@ pub(super) fn top_level(tokens: &[Token]) -> impl Iterator<Item = (usize, &Token
         depth += i32::from(opens) - i32::from(closes);
         depth == 0 && !closes
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Token::{Quoted, Text, Word};
+    use super::*;
+
+    #[test]
+    fn a_doubled_quote_is_part_of_the_token() {
+        let sql = r#"'a''b' 'c' "d""e" E'f''\'' g"#;
+        let expected = [
+            Text(Some("a'b".into())),
+            Text(Some("c".into())),
+            Quoted("d\"e".into()),
+            Word("e".into()),
+            Text(None),
+            Word("g".into()),
+        ];
+        assert_eq!(tokenize(sql, Dialect::Postgres).unwrap(), expected);
+    }
 }
