@@ -212,17 +212,7 @@ impl Binder<'_> {
                 Ok(pair) => pair,
                 Err(_) => return undefined_function(self),
             };
-            let binary = call.name == "jsonb_object_agg";
-            let (name, value) = (self.resolve_unknown(name)?, self.resolve_unknown(value)?);
-            let at = name.at;
-            let name = Expr::Call {
-                function: Function::JsonKey(name.ty),
-                args: vec![name.expr],
-            };
-            let name = Typed::new(name, Type::Text, at);
-            let json = super::json::json_type(binary);
-            let value = Typed::new(super::json::to_json_expr(value, binary)?, json, at);
-            return Ok((F::JsonObjectAgg { binary }, vec![name, value], json));
+            return self.object_aggregate(name, value, call.name == "jsonb_object_agg");
         }
         if args.len() != 1 {
             return undefined_function(self);
@@ -300,6 +290,29 @@ impl Binder<'_> {
             _ => return undefined_function(self),
         };
         Ok((function, vec![arg], result))
+    }
+
+    /// Binds `json_object_agg`, or `jsonb_object_agg` if `binary`.
+    fn object_aggregate(
+        &mut self,
+        name: Typed,
+        value: Typed,
+        binary: bool,
+    ) -> Result<(AggregateFunction, Vec<Typed>, Type), DbError> {
+        let (name, value) = (self.resolve_unknown(name)?, self.resolve_unknown(value)?);
+        let at = name.at;
+        let name = Expr::Call {
+            function: Function::JsonKey(name.ty),
+            args: vec![name.expr],
+        };
+        let name = Typed::new(name, Type::Text, at);
+        let json = super::json::json_type(binary);
+        let value = Typed::new(super::json::to_json_expr(value, binary)?, json, at);
+        Ok((
+            AggregateFunction::JsonObjectAgg { binary },
+            vec![name, value],
+            json,
+        ))
     }
 
     /// Binds an `ORDER BY` key whose expression is at position `target` of its list.

@@ -156,30 +156,7 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
         (Value::Interval { micros, .. }, Type::Time) => {
             Value::Time(micros.rem_euclid(datetime::DAY))
         }
-        (Value::Array(items), Type::Array(target)) => {
-            let source = match from {
-                Type::Array(element) => *element,
-                other => other,
-            };
-            let each = Conversion {
-                from: source,
-                to: *target,
-                ..conversion
-            };
-            let converted: Result<Vec<Value>, DbError> = items
-                .iter()
-                .map(|item| {
-                    convert(
-                        item,
-                        Conversion {
-                            modifier: None,
-                            ..each
-                        },
-                    )
-                })
-                .collect();
-            Value::Array(converted?.into())
-        }
+        (Value::Array(items), Type::Array(target)) => convert_elements(items, *target, conversion)?,
         _ => {
             return Err(DbError::unsupported(
                 format!("conversion of {} to {}", from.name(), to.name()),
@@ -187,6 +164,27 @@ fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbErr
             ));
         }
     })
+}
+
+/// Converts the elements of an array to `to`. The caller applies the modifier.
+fn convert_elements(
+    items: &[Value],
+    to: Type,
+    conversion: Conversion<'_>,
+) -> Result<Value, DbError> {
+    let from = match conversion.from {
+        Type::Array(element) => *element,
+        other => other,
+    };
+    let each = Conversion {
+        from,
+        to,
+        modifier: None,
+        ..conversion
+    };
+    let converted: Result<Vec<Value>, DbError> =
+        items.iter().map(|item| convert(item, each)).collect();
+    Ok(Value::Array(converted?.into()))
 }
 
 /// Casts a `jsonb` number or boolean to an SQL value.
