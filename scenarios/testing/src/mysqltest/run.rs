@@ -783,6 +783,7 @@ fn preserves_warnings(sql: &str) -> bool {
         .collect();
     match word.as_str() {
         "select" => !lower.contains("from"),
+        "create" => matches!(lower.split_whitespace().nth(1), Some("database" | "schema")),
         "begin" | "commit" | "do" | "release" | "rollback" | "savepoint" | "set" | "start"
         | "unlock" | "use" | "xa" => true,
         _ => false,

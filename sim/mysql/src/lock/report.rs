@@ -156,7 +156,10 @@ impl Store {
                 }
             }
             Value::Int(i) => i.to_string(),
-            Value::Text(s) => format!("'{s}'"),
+            Value::Text(s) => {
+                let escaped = s.replace('\\', r"\\").replace('\'', "''");
+                format!("'{}'", escaped.replace('\0', r"\0"))
+            }
             Value::Decimal(d) => d.to_string(),
             Value::Bytes(b) => format!("0x{}", hex::encode_upper(b)),
             Value::Timestamp(_) | Value::TimestampTz(_) | Value::Date(_) | Value::Time(_) => {

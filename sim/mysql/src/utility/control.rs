@@ -119,16 +119,19 @@ impl MySql {
                 options,
             } => {
                 self.begin_commit(session)?;
+                journal.uses_tables = self.database_change_clears_warnings();
                 let result = self.create_database(session, name, *if_not_exists, options, journal);
                 self.finish_statement(session, journal, result.map_err(Interrupt::from))
             }
             Control::AlterDatabase { name, options } => {
                 self.begin_commit(session)?;
+                journal.uses_tables = self.database_change_clears_warnings();
                 let result = self.alter_database(session, name.as_ref(), options, journal);
                 self.finish_statement(session, journal, result.map_err(Interrupt::from))
             }
             Control::DropDatabase { name, if_exists } => {
                 self.begin_commit(session)?;
+                journal.uses_tables = self.database_change_clears_warnings();
                 let result = self.drop_database(session, name, *if_exists, journal);
                 self.finish_statement(session, journal, result.map_err(Interrupt::from))
             }

@@ -14,8 +14,9 @@ use rowlock_sql_mysql_sqlite::types::DeclaredType;
 
 use crate::exec::functions::connection_id;
 use crate::flavor::Flavor;
-use crate::lock::RecordLock;
 use crate::lock::mdl::kind_and_name;
+use crate::lock::{LockKind, RecordLock};
+use crate::session::sql_mode::SqlMode;
 use crate::session::state::WaitReason;
 use crate::storage::key::Pos;
 use crate::storage::store::Store;
@@ -158,6 +159,9 @@ const INNODB_LOCKS: Columns = &[
     ("lock_data", TEXT),
 ];
 
+/// The `innodb_locks` columns that locate a record in the data files, which are not modeled.
+const PHYSICAL_POSITION: &[&str] = &["lock_space", "lock_page", "lock_rec"];
+
 const INNODB_LOCK_WAITS: Columns = &[
     ("requesting_trx_id", NUMBER),
     ("requested_lock_id", TEXT),
@@ -222,6 +226,7 @@ pub fn find(flavor: Flavor, schema: &str, name: &str) -> Option<Arc<VirtualTable
     Some(Arc::new(VirtualTable {
         name: format!("{schema}.{name}").into(),
         columns: columns.map(column).collect(),
+        untracked_columns: PHYSICAL_POSITION,
         uses_declared_names: name == "schemata" && !flavor.is_mariadb(),
         ..VirtualTable::default()
     }))
@@ -324,7 +329,7 @@ pub fn rows(
             .map(|s| vec![thread_id(s), Value::Int(connection_id(s))])
             .collect(),
         "information_schema.innodb_trx" => transactions(store, reader),
-        "information_schema.innodb_locks" => contended_locks(store),
+        "information_schema.innodb_locks" => contended_locks(store, reader),
         "information_schema.innodb_lock_waits" => lock_waits(store, false),
         "information_schema.processlist" => processes(store, reader),
         "information_schema.schemata" => schemata(store),
@@ -519,7 +524,13 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
 }
 
 /// Returns the rows of MariaDB's `innodb_locks`: waiting requests and the locks that block them.
-fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
+fn contended_locks(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
+    let sql_mode = store.session(reader.session).settings.sql_mode;
+    let quote = match sql_mode.contains(SqlMode::ANSI_QUOTES) {
+        true => "\"",
+        false => "`",
+    };
+    let quoted = |name: &str| format!("{quote}{}{quote}", name.replace(quote, &quote.repeat(2)));
     let mut rows = Vec::new();
     let mut listed: Vec<(SessionId, Pos)> = Vec::new();
     for waiter in store.sessions() {
@@ -539,26 +550,27 @@ fn contended_locks(store: &Store) -> Vec<Vec<Value>> {
                 continue;
             }
             listed.push(listing_key);
-            let mode_text = crate::lock::mode_name(lock, wait.pos.is_supremum());
-            let data = store
-                .listed_locks(owner)
-                .into_iter()
-                .find(|l| l.index.as_deref() == Some(&*index.name) && l.mode == mode_text);
+            // Of the flags of a mode, this view shows only `GAP`.
+            let mode_text = crate::lock::mode_name(lock, wait.pos.is_supremum())
+                .replace(",REC_NOT_GAP", "")
+                .replace(",INSERT_INTENTION", "");
+            let data = (lock.kind != LockKind::AutoInc)
+                .then(|| store.lock_data(&layout, index, &wait.pos).0);
             rows.push(vec![
                 text(format!("{}:{}", owner.0 as u32 + 1_000, index.name)),
                 trx_id(owner),
                 text(mode_text),
                 text("RECORD"),
                 text(format!(
-                    "`{}`.`{}`",
-                    store.split_name(&layout.table.name).0,
-                    unqualified(&layout.table.name)
+                    "{}.{}",
+                    quoted(store.split_name(&layout.table.name).0),
+                    quoted(unqualified(&layout.table.name))
                 )),
                 text(index.name.to_string()),
                 Value::Int(0),
                 Value::Int(0),
                 Value::Int(0),
-                optional(data.and_then(|l| l.data)),
+                optional(data),
             ]);
         }
     }

@@ -288,6 +288,13 @@ impl<'c> Binder<'c> {
         use ast::Statement as S;
         match tree {
             S::Query(query) => {
+                // The warning comes from the parser, so calling a stored program does not repeat it.
+                if query.has_late_into && self.dialect == Dialect::MariaDb && self.scope.is_none() {
+                    let message = "'<select expression> INTO <destination>;' is deprecated and will \
+                                   be removed in a future release. Please use 'SELECT <select list> \
+                                   INTO <destination> FROM...' instead";
+                    self.warnings.push((1287, message.to_owned()));
+                }
                 let query = self.query(query)?;
                 let columns = query.columns.clone();
                 Ok((PlanKind::Query(Box::new(query)), columns, "SELECT"))

@@ -169,6 +169,7 @@ impl Binder<'_> {
         }
         self.query(&ast::Query {
             into: Vec::new(),
+            has_late_into: false,
             calc_found_rows: false,
             with: Vec::new(),
             recursive: false,

@@ -229,6 +229,8 @@ pub struct Query {
     pub locks: Vec<LockingClause>,
     /// The targets of `INTO @a, b` (MySQL), or empty. Only set on a top-level query.
     pub into: Vec<IntoTarget>,
+    /// Whether `INTO` is anywhere but after the select list of a single query block.
+    pub has_late_into: bool,
     /// `SQL_CALC_FOUND_ROWS` (MySQL). Only set on a top-level query.
     pub calc_found_rows: bool,
     pub at: usize,

@@ -97,6 +97,7 @@ impl Parser<'_> {
             offset: None,
             locks: Vec::new(),
             into: Vec::new(),
+            has_late_into: false,
             calc_found_rows: false,
             at,
             end: at,
@@ -110,11 +111,14 @@ impl Parser<'_> {
             query.limit = Some(limit);
             query.offset = offset;
         }
+        let had_into = !self.into.is_empty();
         self.eat_into()?;
         while let Some(lock) = self.locking_clause()? {
             query.locks.push(lock);
         }
         self.eat_into()?;
+        let is_set = matches!(query.body, Body::Set { .. });
+        query.has_late_into = !self.into.is_empty() && (is_set || !had_into);
         query.end = self.last_end();
         // Unwrap a parenthesized query that has no outer clauses.
         if query.with.is_empty()
@@ -649,6 +653,9 @@ impl Parser<'_> {
         let mut of = Vec::new();
         if mysql && !is_legacy_syntax && self.eat_word("OF") {
             of = self.list(Self::ident)?;
+            if self.is_symbol(".") {
+                return self.unsupported("a qualified name in a locking clause");
+            }
         }
         let mut busy = LockWaitPolicy::Wait;
         if !(mysql && is_legacy_syntax) {

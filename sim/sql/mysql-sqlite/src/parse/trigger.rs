@@ -126,6 +126,7 @@ fn select_expr(expr: Node) -> Statement {
         offset: None,
         locks: Vec::new(),
         into: Vec::new(),
+        has_late_into: false,
         calc_found_rows: false,
         at,
         end,
