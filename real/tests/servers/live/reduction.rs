@@ -17,6 +17,8 @@ use rowlock_scenarios::{Case, Scenario, Source};
 use super::TestResult;
 use crate::needs::needs;
 
+type Test = fn() -> TestResult;
+
 const LIMITS: SearchLimits = SearchLimits {
     states: 1_000_000,
     depth: 100,
@@ -106,7 +108,7 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
             trials.push(needs(resets, dialect, found));
         }
     }
-    let on_postgres: [(&str, fn() -> TestResult); 5] = [
+    let on_postgres: [(&str, Test); 5] = [
         ("keeps_special_outcomes", keeps_special_outcomes),
         ("orders_transaction_times", orders_transaction_times),
         ("reports_its_bound", reports_its_bound),

@@ -118,20 +118,17 @@ impl MySql {
                 if_not_exists,
                 options,
             } => {
-                self.begin_commit(session)?;
-                journal.uses_tables = self.database_change_clears_warnings();
+                self.commit_before_database_change(session, journal)?;
                 let result = self.create_database(session, name, *if_not_exists, options, journal);
                 self.finish_statement(session, journal, result.map_err(Interrupt::from))
             }
             Control::AlterDatabase { name, options } => {
-                self.begin_commit(session)?;
-                journal.uses_tables = self.database_change_clears_warnings();
+                self.commit_before_database_change(session, journal)?;
                 let result = self.alter_database(session, name.as_ref(), options, journal);
                 self.finish_statement(session, journal, result.map_err(Interrupt::from))
             }
             Control::DropDatabase { name, if_exists } => {
-                self.begin_commit(session)?;
-                journal.uses_tables = self.database_change_clears_warnings();
+                self.commit_before_database_change(session, journal)?;
                 let result = self.drop_database(session, name, *if_exists, journal);
                 self.finish_statement(session, journal, result.map_err(Interrupt::from))
             }
@@ -166,6 +163,18 @@ impl MySql {
             Control::Explain(_) => Err(unsupported("EXPLAIN")),
             Control::Pragma { .. } | Control::Vacuum => Err(unsupported("a SQLite-only statement")),
         }
+    }
+
+    /// Commits before a database is created, altered or dropped. MySQL also clears the warnings of
+    /// earlier statements. MariaDB keeps them, because these statements name no table.
+    fn commit_before_database_change(
+        &mut self,
+        session: SessionId,
+        journal: &mut StatementJournal,
+    ) -> Result<(), Interrupt> {
+        self.begin_commit(session)?;
+        journal.uses_tables = !self.store.flavor.is_mariadb();
+        Ok(())
     }
 
     /// Executes `FLUSH`. `words` are the keywords that follow it.

@@ -249,12 +249,6 @@ impl MySql {
         }
     }
 
-    /// Returns whether creating, altering or dropping a database clears the warnings of earlier
-    /// statements. MariaDB keeps them, because these statements name no table.
-    pub(super) fn database_change_clears_warnings(&self) -> bool {
-        !self.store.flavor.is_mariadb()
-    }
-
     /// Executes `CREATE DATABASE`.
     pub(super) fn create_database(
         &mut self,

@@ -6,6 +6,7 @@ use rowlock_model::{DbError, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{Check, Column, ForeignKey, IndexKey, Sequence, Table};
 use rowlock_sql_postgres::plan::ddl::AlterTable;
 use rowlock_sql_postgres::plan::expr;
+use rowlock_sql_postgres::plan::types::Type;
 
 use super::column::{check_new_constraint, check_nullable};
 use super::{EMPTY_SCOPE, resolve_foreign_key};
@@ -165,16 +166,7 @@ impl Exec<'_> {
                 default,
             } => {
                 self.set_type(&mut table, *column, value, *rewrites, *is_constrained)?;
-                let keys = table.indexes.iter_mut().flat_map(|index| &mut index.keys);
-                for key in keys.filter(|key| key.column == Some(*column)) {
-                    (key.ty, key.expr) = (declared.ty, IndexKey::column_expr(*column, declared.ty));
-                }
-                // Values that were distinct can be equal in the new type.
-                for index in &table.indexes {
-                    if index.keys.iter().any(|key| key.column == Some(*column)) {
-                        self.check_unique(&table, index)?;
-                    }
-                }
+                self.retype_keys(&mut table, *column, declared.ty)?;
                 self.retype_identity(&table, *column, declared.ty);
                 table.columns[*column].declared = *declared;
                 table.columns[*column].collation.clone_from(collation);
@@ -216,6 +208,21 @@ impl Exec<'_> {
             }
         }
         self.edit(Edit::Table(Arc::new(table)));
+        Ok(())
+    }
+
+    /// Gives the index keys on a column its new type.
+    fn retype_keys(&mut self, table: &mut Table, column: usize, ty: Type) -> Result<(), Stop> {
+        let keys = table.indexes.iter_mut().flat_map(|index| &mut index.keys);
+        for key in keys.filter(|key| key.column == Some(column)) {
+            (key.ty, key.expr) = (ty, IndexKey::column_expr(column, ty));
+        }
+        // Values that were distinct can be equal in the new type.
+        for index in &table.indexes {
+            if index.keys.iter().any(|key| key.column == Some(column)) {
+                self.check_unique(table, index)?;
+            }
+        }
         Ok(())
     }
 
