@@ -94,7 +94,29 @@ fn a_long_lease_of_a_crashed_worker_is_taken_over() {
         )
     };
     assert_reports(&check("15 min"), 0, &[" holds "]);
-    assert_reports(&check("2 h"), 1, &["violated: at end"]);
+    assert_reports(&check("1 day"), 1, &["violated: at end"]);
+}
+
+/// Returns a worker that postpones a job by `wait`, and does `finish` when it sees that the job is due.
+fn retrying_worker(wait: &str, finish: &str) -> String {
+    shell_command(&format!(
+        "UPDATE counter SET due = now() + interval '{wait}' WHERE due IS NULL; \
+         SELECT n FROM counter WHERE n = 0 AND due <= now(); poll 20; {finish}; again"
+    ))
+}
+
+#[test]
+fn idle_workers_wait_for_a_retry() {
+    let check = |wait, finish| {
+        let options = ["--at-end=SELECT n FROM counter WHERE n <> 1", "--delays=0"];
+        run(directory().path(), &options, &retrying_worker(wait, finish))
+    };
+    let guarded = "UPDATE counter SET n = n + 1 WHERE n = 0";
+    assert_reports(&check("10 min", guarded), 0, &[" holds "]);
+    let racing = check("10 min", "UPDATE counter SET n = n + 1");
+    assert_reports(&racing, 1, &["1 row: (2)"]);
+    let expected = ["1 row: (0)", "is still polling", "`--idle-after`"];
+    assert_reports(&check("1 day", guarded), 1, &expected);
 }
 
 #[test]
@@ -200,8 +222,8 @@ fn check_beside_poller(poller: &str, other: &str, rest: &str) -> (i32, String) {
 fn a_paused_program_resumes_although_the_others_only_repeat_themselves() {
     let checked = check_beside_poller(
         "UPDATE counter SET n = n + 1; sleep 20; again",
-        "sleep 50; SELECT n FROM counter; SELECT n FROM counter WHERE n <> :last; exit-unless-row; \
-         report changed",
+        "sleep 50; SELECT n FROM counter WHERE n > 2; exit-unless-row; \
+         SELECT n FROM counter WHERE n <> :last; exit-unless-row; report changed",
         "never = [{ name = 'unchanged', report = 'changed' }]",
     );
     assert_reports(&checked, 1, &["violated: unchanged", "pauses for"]);
@@ -209,12 +231,14 @@ fn a_paused_program_resumes_although_the_others_only_repeat_themselves() {
 
 #[test]
 fn another_order_of_a_routine_round_is_one_delay() {
-    // Both have done everything once before they wake up together.
+    // Both have done everything once before they wake up together. They are not yet polling, because
+    // `SELECT 2` was new.
     let check = |delays: u32| {
         let round = "UPDATE counter SET n = n + 1; UPDATE counter SET n = n - 1";
+        let reads = "SELECT 1; SELECT 2; SELECT 1";
         check_beside_poller(
-            &format!("sleep 10; {round}; sleep 10; {round}"),
-            &format!("sleep 5; {round}; sleep 15; {round}"),
+            &format!("sleep 10; {round}; {reads}; sleep 10; {round}; sleep 5"),
+            &format!("sleep 5; {round}; {reads}; sleep 15; {round}; sleep 9"),
             &format!(
                 "bounds = {{ delays = {delays}, max_delay = '1s' }}\n\
                  never = [{{ name = 'overlap', sql = 'SELECT n FROM counter WHERE n > 1' }}]"

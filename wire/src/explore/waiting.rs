@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::select_all;
 use rowlock_engine::protocol::ClientReply;
-use rowlock_explorer::runtime::{SimHost, SimSession};
+use rowlock_explorer::runtime::{Activity, SimHost, SimSession};
 use rowlock_model::Host;
 use rowlock_model::program::{TIME_GRID, TIMER_STEP, WAKE_STEP};
 
@@ -66,13 +66,15 @@ pub(super) async fn timer(
     let has_work = awaits_reply || !step.behavior.arrivals.is_empty();
     let is_idle = step.repetition.slept_micros >= idle_after;
     let wait_until = async |name, due, is_optional| {
-        if is_optional {
-            let mut recording = recording.borrow_mut();
-            recording.has_idled = true;
-            recording.has_idled_busy |= step.repetition.is_busy;
-        }
+        let activity = match (is_optional, step.repetition.is_busy) {
+            (false, _) => Activity::Working,
+            (true, true) => Activity::Upkeep,
+            (true, false) => Activity::Polling,
+        };
+        recording.borrow_mut().has_idled |= is_optional;
+        recording.borrow_mut().has_idled_busy |= activity == Activity::Upkeep;
         host.name_step(name);
-        host.wake_at(due, is_optional).await;
+        host.wake_at(due, activity).await;
         host.observe_coarse_time();
         host.peek_coarse_time()
     };

@@ -16,7 +16,9 @@ use rowlock_model::{
     BatchResult, DbError, Dialect, Elapsed, Host, QueryResult, Session, Task, Value,
 };
 
-use super::mailbox::{self, EmittedEvent, HostRequest, HostResponse, Novelty, Sleep, Wake};
+use super::mailbox::{
+    self, Activity, EmittedEvent, HostRequest, HostResponse, Novelty, Sleep, Wake,
+};
 
 /// A simulated database connection. It is valid only inside the process that it was given to.
 #[derive(Debug)]
@@ -203,9 +205,9 @@ impl SimHost {
     }
 
     /// Waits until the time on the grid is at least `due` and all statements of the program are
-    /// blocked. While a wait that `is_optional` is pending, the program counts as finished.
-    pub async fn wake_at(&self, due: i64, is_optional: bool) {
-        RequestFuture::new(HostRequest::Wake(Wake { due, is_optional })).await;
+    /// blocked. Meanwhile the program counts as finished, unless it is [`Activity::Working`].
+    pub async fn wake_at(&self, due: i64, activity: Activity) {
+        RequestFuture::new(HostRequest::Wake(Wake { due, activity })).await;
     }
 
     /// Declares whether the program does something new, from now on.

@@ -61,13 +61,30 @@ pub enum Novelty {
     New,
 }
 
+/// Whether an external program has only repeated itself for long enough to count as finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Activity {
+    /// It is not idle.
+    Working,
+    /// It is idle, but its rounds have effects, as those of a heartbeat do.
+    Upkeep,
+    /// It is idle, and its rounds have no effect.
+    Polling,
+}
+
 /// The next timer of an external program.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Wake {
     /// The time on the grid at which it is due, in microseconds since 1970.
     pub(crate) due: i64,
-    /// Whether the program is idle, so that the timer fires only if others have done something new.
-    pub(crate) is_optional: bool,
+    pub(crate) activity: Activity,
+}
+
+impl Wake {
+    /// Returns whether the program is idle, so that the timer fires only while polling goes on.
+    pub(crate) fn is_optional(self) -> bool {
+        self.activity != Activity::Working
+    }
 }
 
 impl HostRequest {

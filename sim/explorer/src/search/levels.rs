@@ -285,8 +285,9 @@ impl ActiveExploration {
         let has_plans = found.plans.explored > 0 || found.plans.delayed_purge;
         match &mut found.verdict {
             Verdict::Violated(violation) => {
-                let pause = self.shorten_advances(violation);
-                found.notes.extend(pause.map(|pause| pause.note()));
+                let replayed = self.shorten_advances(violation).unwrap_or_default();
+                (found.notes).extend(replayed.longest_pause.map(|pause| pause.note()));
+                (found.notes).extend(replayed.idle_program.map(|name| idle_note(&name)));
                 found.counts.program_runs = self.program_runs();
             }
             Verdict::Holds if has_plans && level.count > 0 => {
@@ -315,8 +316,9 @@ impl ActiveExploration {
     }
 
     /// Bisects the longest advance of a counterexample if it skips far ahead, which a search does
-    /// when it does not know which deadline matters. Returns the longest pause of the result.
-    fn shorten_advances(&mut self, violation: &mut Violation) -> Option<LongestPause> {
+    /// when it does not know which deadline matters. Returns the replay of the result, or `None` if the
+    /// clock does not advance.
+    fn shorten_advances(&mut self, violation: &mut Violation) -> Option<ReplayResult> {
         let events = violation.schedule.events.iter().enumerate();
         let advances = events.filter_map(|(at, event)| match event.choice {
             Choice::Advance(by) => Some((by, at)),
@@ -352,8 +354,16 @@ impl ActiveExploration {
                 break;
             }
         }
-        best.longest_pause
+        Some(best)
     }
+}
+
+fn idle_note(program: &str) -> Note {
+    Note::assumption(format!(
+        "this run ends while `{program}` is still polling; if it would act later, as in a retry or \
+         a scheduled job, "
+    ))
+    .setting(Setting::IdleAfter, " with a longer time")
 }
 
 impl LongestPause {

@@ -28,6 +28,8 @@ pub struct ReplayResult {
     pub output: Vec<(String, String)>,
     /// Whether all processes had finished at the end.
     pub finished: bool,
+    /// The label of a program that would have gone on polling, if the violation is one of the final state.
+    pub idle_program: Option<String>,
     /// The longest pause of a process, if there are programs and one was paused.
     pub longest_pause: Option<LongestPause>,
     /// The server's state at each step, if the explorer was asked to record it.
@@ -163,7 +165,10 @@ impl GlobalState {
             if !work && !GlobalState::may_advance(&enabled) {
                 match checks.check_terminal(self) {
                     Ok(end) => replayed.finished = end == TerminalKind::Finished,
-                    Err(found) => abort = Some(found),
+                    Err(found) => {
+                        replayed.idle_program = self.polling_program().map(str::to_owned);
+                        abort = Some(found);
+                    }
                 }
             }
         }

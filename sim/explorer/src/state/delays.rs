@@ -31,11 +31,23 @@ use super::programs::START_REQUEST;
 use super::stops::MARGIN_MICROS;
 use super::trie::{Action, Pending};
 use crate::reduction::footprints::{ExplorerObject, Fault};
-use crate::runtime::Novelty;
+use crate::runtime::{Activity, Novelty};
+
+/// How often in one run idle programs wait for a deadline in the database. A periodic job always has
+/// a next one. The fingerprint has room for two bits.
+const WAITS_MAX: u8 = 3;
+
+/// How far ahead such a deadline may be, in microseconds. Later ones are mostly those of retention.
+const WAIT_HORIZON: i64 = 3_600_000_000;
 
 /// Converts microseconds to steps of the time grid, of which a [`Pause`] has room for 30 bits.
 pub(crate) fn grid_steps(micros: u64) -> u32 {
     (micros / TIME_GRID as u64).min(u64::from(u32::MAX >> 2)) as u32
+}
+
+/// Returns the shortest advance on the grid that is longer than `micros`.
+fn past_on_grid(micros: i64) -> i64 {
+    (micros / TIME_GRID + 1) * TIME_GRID
 }
 
 /// Whether a process is paused, whether it may resume, and for how much longer it may stay paused.
@@ -85,7 +97,18 @@ enum Target {
     /// A deadline in the database has passed, or a pause has its greatest length.
     Deadline,
     /// Idle programs poll again. The advance skips the polls in which they would find nothing.
-    Polling { is_recovery: bool },
+    Polling(Awaited),
+}
+
+/// The event for which idle programs poll again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Awaited {
+    /// The end of another program's sleep or pause.
+    Sleeper,
+    /// The expiry of the leases that the victim of a fault has left.
+    Recovery,
+    /// A deadline in the database, such as that of a retry.
+    Deadline,
 }
 
 /// The timers of the programs that are not paused.
@@ -95,6 +118,8 @@ struct Timers {
     first: Option<(i64, bool)>,
     /// Whether some program has a timer that does not count, because it is idle.
     has_idle: bool,
+    /// Whether such a program would miss rounds with effects if the clock skipped ahead.
+    has_upkeep: bool,
 }
 
 impl GlobalState {
@@ -319,8 +344,9 @@ impl GlobalState {
                 continue;
             };
             let wait = wake.due - self.program_time(process);
-            if wake.is_optional && wait.max(0) >= self.polling_micros() {
+            if wake.is_optional() && wait.max(0) >= self.polling_micros() {
                 timers.has_idle = true;
+                timers.has_upkeep |= wake.activity == Activity::Upkeep;
             } else if wait > 0 {
                 let timer = (wait, self.is_repeating(process));
                 timers.first = timers.first.into_iter().chain([timer]).min();
@@ -345,7 +371,8 @@ impl GlobalState {
         if limit == Some(0) {
             return None;
         }
-        let Timers { first, has_idle } = self.timers(pausing);
+        let timers = self.timers(pausing);
+        let (first, has_idle) = (timers.first, timers.has_idle);
         let timer = first.map(|(wait, _)| wait);
         let horizon = timer.into_iter().chain(limit).min();
         let is_polled = has_idle || first.is_some_and(|(_, is_repeating)| is_repeating);
@@ -360,8 +387,11 @@ impl GlobalState {
             .skip_to_polling(horizon)
             .filter(|_| has_idle && is_quiet)
         {
-            let is_recovery = timer.is_none();
-            return Some((by, Target::Polling { is_recovery }));
+            let awaited = timer.map_or(Awaited::Recovery, |_| Awaited::Sleeper);
+            return Some((by, Target::Polling(awaited)));
+        }
+        if has_idle && !timers.has_upkeep && horizon.or(timeout).is_none() {
+            return Some((self.awaited_deadline()?, Target::Polling(Awaited::Deadline)));
         }
         let deadline = stops.first().copied().filter(|_| limit.is_some());
         if let Some(by) = deadline.or(timeout) {
@@ -382,6 +412,19 @@ impl GlobalState {
         let recovery = (self.state.budget.awaits_recovery).then(|| self.max_delay_micros());
         let end = (horizon.or(recovery)).filter(|end| *end > self.polling_micros())?;
         Some((end - i64::from(self.config.polling_steps) * TIME_GRID).max(TIME_GRID))
+    }
+
+    /// Returns the advance past the next deadline for which programs wait although they are all idle.
+    fn awaited_deadline(&self) -> Option<i64> {
+        // The serial runs of `no race` end as soon as the programs are idle.
+        if self.state.budget.waits == WAITS_MAX || self.race.is_some() {
+            return None;
+        }
+        let (now, mut deadlines) = (self.db.now_micros(), Vec::new());
+        self.db.deadlines(&mut deadlines);
+        let waits = deadlines.into_iter().map(|at| at - now);
+        let first = waits.filter(|wait| (0..=WAIT_HORIZON).contains(wait)).min();
+        first.map(past_on_grid)
     }
 
     fn max_delay_micros(&self) -> i64 {
@@ -427,7 +470,7 @@ impl GlobalState {
         }
         stops.retain(|at| (now..now + horizon).contains(at));
         for stop in &mut stops {
-            *stop = ((*stop - now) / TIME_GRID + 1) * TIME_GRID;
+            *stop = past_on_grid(*stop - now);
         }
         stops.sort_unstable();
         stops.dedup();
@@ -463,9 +506,10 @@ impl GlobalState {
         let steps = grid_steps(by.unsigned_abs());
         budget.polling = budget.polling.saturating_sub(steps);
         budget.is_routine = true;
-        if let Some(Target::Polling { is_recovery }) = target {
+        if let Some(Target::Polling(awaited)) = target {
             budget.polling = self.config.polling_steps;
-            budget.awaits_recovery &= !is_recovery;
+            budget.awaits_recovery &= awaited != Awaited::Recovery;
+            budget.waits += u8::from(awaited == Awaited::Deadline);
         }
         self.set_budget(budget);
         for process in 0..self.state.processes.len() {
@@ -474,7 +518,7 @@ impl GlobalState {
                 _ if pausing.contains(&process) => self.config.max_delay_steps,
                 _ => continue,
             };
-            let may_resume = !matches!(target, Some(Target::Timer | Target::Polling { .. }));
+            let may_resume = !matches!(target, Some(Target::Timer | Target::Polling(_)));
             self.set_pause(process, Pause::new(left.saturating_sub(steps), may_resume));
         }
         // No serial run is that slow.

@@ -116,6 +116,8 @@ pub(crate) struct Budget {
     pub(crate) polling: u32,
     /// Whether they are yet to poll long after a fault, when the leases of its victim have expired.
     pub(crate) awaits_recovery: bool,
+    /// How often they have waited for a deadline in the database after they had become idle.
+    pub(crate) waits: u8,
     /// Whether no process has done anything new since the clock last advanced.
     pub(crate) is_routine: bool,
 }
@@ -877,7 +879,10 @@ impl Budget {
             self.cancels,
             self.preemptions,
             self.delays,
-            self.polling << 2 | u32::from(self.is_routine) << 1 | u32::from(self.awaits_recovery),
+            self.polling << 4
+                | u32::from(self.waits) << 2
+                | u32::from(self.is_routine) << 1
+                | u32::from(self.awaits_recovery),
         ];
         let part = |kind: usize| mix(BUDGET, kind as u64, 0).wrapping_mul(counts[kind].into());
         part(0)

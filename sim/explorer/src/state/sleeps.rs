@@ -120,7 +120,9 @@ impl GlobalState {
         let now = self.db.now_micros();
         let is_own = |t: &&Timer| usize::from(t.process) == process && t.due - now < FOREVER_MICROS;
         let sleeps = self.state.timers.iter().filter(is_own).map(|t| t.due);
-        let wake = self.wake_of(process).filter(|(_, wake)| !wake.is_optional);
+        let wake = self
+            .wake_of(process)
+            .filter(|(_, wake)| !wake.is_optional());
         let wake = wake.map(|(_, wake)| now + wake.due - self.program_time(process));
         let timer = sleeps.chain(wake.filter(|due| *due > now)).min();
         let mut deadlines = Vec::new();
