@@ -41,7 +41,7 @@ sql = 'commit'
 [[process.step]]
 name = 'finish'
 when = 'claim.rows > 0'
-sql = 'done :claim.row'
+sql = 'call done(:claim.row)'
 
 [[never]]
 name = 'no row twice'

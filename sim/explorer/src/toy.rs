@@ -8,7 +8,7 @@
 //! | `claim` | locks the first pending, unlocked row and returns its number, if there is one |
 //! | `update $1` | marks the locked row as running; visible to others after `commit` |
 //! | `commit` | publishes the mark and unlocks the row |
-//! | `done $1` | marks the running row as done, if this session still owns it |
+//! | `call done($1)` | marks the running row as done, if this session still owns it |
 //!
 //! Ending a session unlocks its row. A running row whose session is gone becomes pending again when
 //! its lease expires ([`ServerEvent::Expire`] for that session).
@@ -99,7 +99,7 @@ const ZERO: u32 = 2;
 const COMMITTED: u32 = 3;
 const FIRST_ROW: u32 = 4;
 
-const TEXTS: [&str; 4] = ["claim", "update $1", "commit", "done $1"];
+const TEXTS: [&str; 4] = ["claim", "update $1", "commit", "call done($1)"];
 const CLAIM: u32 = 0;
 const UPDATE: u32 = 1;
 const COMMIT: u32 = 2;
@@ -903,7 +903,7 @@ pub async fn work_once(session: &mut impl Session) -> Result<Option<Value>, DbEr
         .await?;
     session.execute("commit", &[]).await?;
     session
-        .execute("done $1", std::slice::from_ref(&row))
+        .execute("call done($1)", std::slice::from_ref(&row))
         .await?;
     Ok(Some(row))
 }

@@ -186,7 +186,7 @@ pub(crate) fn lease(mutant: Mutant) -> Explorer {
     let ends = |mut worker: Worker| async move {
         let mut session = worker.session();
         session
-            .execute("done $1", &[Value::Int(0)])
+            .execute("call done($1)", &[Value::Int(0)])
             .await
             .map(|_| ())
     };

@@ -220,7 +220,7 @@ pub(crate) struct ToyClient {
     pub(crate) statements: Vec<(usize, i64)>,
 }
 
-const TOY_TEXTS: [&str; 4] = ["claim", "update $1", "commit", "done $1"];
+const TOY_TEXTS: [&str; 4] = ["claim", "update $1", "commit", "call done($1)"];
 
 async fn toy_work(mut worker: Worker, client: Rc<ToyClient>) -> Control<()> {
     let mut session = worker.session();
