@@ -8,6 +8,7 @@
 use std::hash::Hash;
 
 use rowlock_engine::database::{BoxedEngine, Progress, Request, Response, ServerEvent};
+use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::world::Digest;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::comparisons::{self, Comparisons};
@@ -155,27 +156,49 @@ impl Lookahead<'_> {
                     comparisons::record(rows.map(|rows| rows.is_empty()).ok(), ());
                 }
             }
-            Subject::Statement {
-                process,
-                local,
-                request,
-                is_pending,
-            } => {
-                // Its own session has the program's settings, but a transaction fixes the time.
-                let own = self.session(*process, *local).filter(|session| {
-                    !db.is_busy(*session)
-                        && !db.is_terminated(*session)
-                        && (*is_pending || !db.has_transaction(*session))
-                });
-                let actor = &self.config.actors[*process];
-                if let Some(session) = own.or_else(|| open_session(db, actor, *local).ok()) {
-                    comparisons::record((), request);
-                    execute(db, session, request);
-                }
-            }
+            Subject::Statement { .. } => _ = self.run_statement(db, subject),
         });
         db.undo_to(mark);
         found
+    }
+
+    /// Returns whether `subject` is a statement that succeeds without using a table of the user, so
+    /// that it does the same whatever the rows are.
+    pub(super) fn is_local(&self, db: &mut BoxedEngine, subject: &Subject) -> bool {
+        // The trace of a step that is being applied must stay intact.
+        let Some(tracer) = db.tracer().filter(|t| t.level() == TraceLevel::Off) else {
+            return false;
+        };
+        tracer.begin(TraceLevel::Transactions);
+        let mark = db.mark();
+        let response = self.run_statement(db, subject);
+        let tracer = db.tracer().expect("it has begun a trace");
+        tracer.end();
+        let is_shared = tracer.has_shared_access();
+        db.undo_to(mark);
+        !is_shared && response.is_some_and(|response| response.error().is_none())
+    }
+
+    fn run_statement(&self, db: &mut BoxedEngine, subject: &Subject) -> Option<Response> {
+        let Subject::Statement {
+            process,
+            local,
+            request,
+            is_pending,
+        } = subject
+        else {
+            return None;
+        };
+        // Its own session has the program's settings, but a transaction fixes the time.
+        let own = self.session(*process, *local).filter(|session| {
+            !db.is_busy(*session)
+                && !db.is_terminated(*session)
+                && (*is_pending || !db.has_transaction(*session))
+        });
+        let actor = &self.config.actors[*process];
+        let session = own.or_else(|| open_session(db, actor, *local).ok())?;
+        comparisons::record((), request);
+        execute(db, session, request)
     }
 
     /// Returns the server's session for a session of a process, if the process can use it.

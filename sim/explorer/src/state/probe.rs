@@ -7,14 +7,14 @@
 
 use std::rc::Rc;
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{BoxedEngine, Request};
 use rowlock_engine::interrupt;
 use rowlock_model::comparisons::Comparisons;
 use rustc_hash::FxHashMap;
 
 use super::global::GlobalState;
 use super::hash::digest_of;
-use super::lookahead::Lookahead;
+use super::lookahead::{Lookahead, Subject};
 
 const SECOND_MS: i64 = 1_000;
 const DAY_MS: i64 = 86_400 * SECOND_MS;
@@ -47,6 +47,8 @@ struct Changes {
     list: Vec<Change>,
     /// Whether some were left out.
     is_partial: bool,
+    /// Whether not even the operands depend on the time.
+    is_constant: bool,
 }
 
 /// The results of earlier probes.
@@ -57,6 +59,9 @@ pub(crate) struct ProbeCache {
     /// By the comparisons now and at the horizon, which many states share. These do not determine
     /// the changes, so an entry is verified before it is used.
     by_comparisons: FxHashMap<[Comparisons; 2], Vec<Rc<Changes>>>,
+    /// Whether a statement of a program ignores the clock in every state. The catalog queries of
+    /// drivers do, and can cost more than the rest of a search.
+    is_timeless: FxHashMap<Request, bool>,
 }
 
 impl ProbeCache {
@@ -64,7 +69,10 @@ impl ProbeCache {
     fn changes(&mut self, run: &mut dyn FnMut(i64) -> Comparisons) -> Rc<Changes> {
         let ends = [run(0), run(HORIZON_MS)];
         if ends[0] == ends[1] {
-            return Rc::default();
+            return Rc::new(Changes {
+                is_constant: true,
+                ..Changes::default()
+            });
         }
         let known = self.by_comparisons.entry(ends).or_default();
         let mut applies = |c: &Change| c.sides == [run(c.after_ms - 1), run(c.after_ms)];
@@ -170,12 +178,30 @@ impl GlobalState {
         };
         let mut deadlines = Vec::new();
         for subject in lookahead.subjects() {
+            // A pending statement may be in a transaction, which fixes the time.
+            let earlier = match &subject {
+                Subject::Statement {
+                    request,
+                    is_pending: false,
+                    ..
+                } => Some(request),
+                _ => None,
+            };
+            let is_timeless = earlier.and_then(|request| cache.is_timeless.get(request).copied());
+            if is_timeless == Some(true) {
+                continue;
+            }
             let key = digest_of(&(server, lookahead.digest(&subject)));
             let mut found = cache.by_state.get(&key).cloned();
             if found.is_none() {
                 let mut probe = |db: &mut BoxedEngine| {
                     let run = &mut |ms: i64| lookahead.run(db, &subject, now + ms * 1_000);
-                    found = Some(cache.changes(run));
+                    let changes = cache.changes(run);
+                    if let Some(request) = earlier.filter(|_| is_timeless.is_none()) {
+                        let is_timeless = changes.is_constant && lookahead.is_local(db, &subject);
+                        cache.is_timeless.insert(request.clone(), is_timeless);
+                    }
+                    found = Some(changes);
                 };
                 // A memoized statement compares nothing.
                 match self.db.memoization() {
