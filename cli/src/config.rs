@@ -197,8 +197,8 @@ fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
         };
         let on = if is_url { "URL" } else { on };
         return Err(Failure::Usage(format!(
-            "--on {on}: `check` explores simulated databases; use --on {simulator}, and add \
-             --confirm to rerun the counterexamples on a real server"
+            "--on {on}: this cannot be explored; use --on {simulator}, or for a real server --on \
+             postgres, mysql, mariadb or a URL with one of these schemes"
         )));
     };
     name.parse()
@@ -375,6 +375,10 @@ mod tests {
             panic!("accepted");
         };
         assert!(message.contains("use --on sim:postgres,"), "{message}");
+        let message = parse_simulated("host=db dbname=app")
+            .unwrap_err()
+            .to_string();
+        assert!(message.contains("--on postgres") && !message.contains("check"));
     }
 
     #[test]

@@ -12,7 +12,7 @@ type TestResult = Result<(), Failed>;
 /// A named test, and the server that it needs.
 type Test = (&'static str, Dialect, fn() -> TestResult);
 
-const TESTS: [Test; 3] = [
+const TESTS: [Test; 4] = [
     (
         "accepts_choices_of_postgres",
         Dialect::Postgres,
@@ -24,6 +24,7 @@ const TESTS: [Test; 3] = [
         accepts_choices_of_mariadb,
     ),
     ("runs_for_programs", Dialect::Postgres, runs_for_programs),
+    ("follows_programs", Dialect::Postgres, follows_programs),
 ];
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
@@ -36,7 +37,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
     TESTS.map(trial).into()
 }
 
-fn psql() -> Result<PathBuf, Failed> {
+pub(crate) fn psql() -> Result<PathBuf, Failed> {
     let installed = rowlock::internals::real::server::installed().into_iter();
     let mut paths = installed.filter_map(|server| Some(server.directory?.join("psql")));
     Ok(paths
@@ -136,7 +137,7 @@ fn accepts_choices_of_mariadb() -> TestResult {
 }
 
 /// Returns the key that makes `psql` send one statement after another.
-fn command(statements: &[&str]) -> Result<String, Failed> {
+pub(crate) fn command(statements: &[&str]) -> Result<String, Failed> {
     let mut words = vec![psql()?.display().to_string(), "-Xq".to_owned()];
     words.extend(statements.iter().map(|sql| format!("--command={sql}")));
     Ok(format!("command = {}", serde_json::to_string(&words)?))
@@ -155,5 +156,33 @@ fn runs_for_programs() -> TestResult {
         &["--allow-programs", "--confirm", "--real-server=never"],
     )?;
     assert!(!found.concat().contains("cross-checked"), "{found:?}");
+    Ok(())
+}
+
+/// The reply to a query without a table may differ, unless the program then acts differently.
+fn follows_programs() -> TestResult {
+    let probe = "SELECT version() LIKE '%simulated%' AS simulated \\gset";
+    let (lock, read) = (
+        "SELECT FROM visits FOR UPDATE;",
+        "SELECT n FROM visits \\gset",
+    );
+    let (directory, mut scenarios) = (tempfile::tempdir()?, Vec::new());
+    for (name, branch, rest) in [("other-probe", "SELECT 1;", lock), ("no-lock", lock, "")] {
+        let path = directory.path().join(name);
+        let script = format!(
+            "{probe}\nBEGIN;\n\\if :simulated\n{branch}\n\\endif\n{rest}\n{read}\n\
+             UPDATE visits SET n = :n + 1;\nCOMMIT;\n"
+        );
+        std::fs::write(&path, script)?;
+        let words = [psql()?, "-Xqf".into(), path];
+        let body = format!("command = {}", serde_json::to_string(&words)?);
+        scenarios.push(scenario("postgres", "SELECT 1", &body));
+    }
+    let (cases, _) = crate::fallback::check(&scenarios, &["--allow-programs"], 1)?;
+    let scope = cases[0]["scope"].to_string();
+    assert!(scope.contains("; cross-checked on "), "{}", cases[0]);
+    assert_eq!(cases[1]["verdict"], "violated", "{}", cases[1]);
+    let notes = cases[1]["notes"].to_string();
+    assert!(notes.contains("sends other statements"), "{notes}");
     Ok(())
 }

@@ -10,7 +10,12 @@ type TestResult = Result<(), Failed>;
 /// A named test, and the server that it needs.
 type Test = (&'static str, Dialect, fn() -> TestResult);
 
-const TESTS: [Test; 6] = [
+const TESTS: [Test; 7] = [
+    (
+        "judges_as_the_simulator",
+        Dialect::Postgres,
+        judges_as_the_simulator,
+    ),
     ("continues_on_a_server", Dialect::Postgres, continues),
     ("obeys_the_option", Dialect::Postgres, obeys_the_option),
     ("imports_a_setup", Dialect::Postgres, imports_a_setup),
@@ -116,6 +121,60 @@ fn continues() -> TestResult {
     assert!(
         errors.contains(r#"relation "dog" does not exist"#),
         "{errors}"
+    );
+    Ok(())
+}
+
+fn judges_as_the_simulator() -> TestResult {
+    let (search, miss) = (TEXT_SEARCH, "UPDATE doc SET body = 'dog'");
+    let idle = scenario("postgres", TABLE, search, READ);
+    let race = |setup: &str, write: &str| {
+        let text = scenario("postgres", setup, search, write).replace("> 1", "> 9");
+        format!("guarantees = [\"no race\"]\n{text}")
+    };
+    let mut scenarios = vec![
+        idle.clone(),
+        format!("contention = \"none\"\n{idle}"),
+        scenario("postgres", TABLE, search, miss),
+        race(
+            &format!("{TABLE}; INSERT INTO doc VALUES ('')"),
+            "UPDATE doc SET body = md5(random()::text)",
+        ),
+        race(
+            &format!("{TABLE}; CREATE TABLE draw (id serial, r float8)"),
+            "INSERT INTO draw (r) SELECT random() FROM generate_series(1, 50)",
+        ),
+    ];
+    let (cases, _) = check(&scenarios, &[], 3)?;
+    assert_case(&cases[0], "vacuous", "detail", "no two processes");
+    assert_eq!(cases[1]["verdict"], "no violation");
+    assert_case(&cases[2], "vacuous", "detail", "no write ever matched");
+    assert_case(&cases[3], "no violation", "notes", "`doc.body`");
+    assert_eq!(cases[4]["verdict"], "no violation", "{}", cases[4]);
+    if crate::cross_check::psql().is_err() {
+        return Ok(());
+    }
+    // The program fails only if its last statement does.
+    scenarios.clear();
+    for statements in [
+        &["SELECT bdoy FROM doc"][..],
+        &["SELECT bdoy FROM doc", search],
+    ] {
+        scenarios.push(format!(
+            "title = \"Typo\"\ndatabases = [\"postgres\"]\nsetup = \"{TABLE}\"\n\
+             never = [{{ name = \"a row\", sql = \"{READ}\" }}]\n\
+             [[process]]\nname = \"reader\"\ncount = 2\n{}",
+            crate::cross_check::command(statements)?
+        ));
+    }
+    let (cases, errors) = check(&scenarios, &["--allow-programs"], 2)?;
+    assert!(errors.contains("or the SQL is wrong: 42703"), "{errors}");
+    let vacuous = cases.iter().find(|case| case["verdict"] == "vacuous");
+    assert_case(
+        vacuous.ok_or("none is vacuous")?,
+        "vacuous",
+        "detail",
+        "invalid SQL",
     );
     Ok(())
 }

@@ -8,7 +8,7 @@ use crate::ignore::Ignored;
 use crate::lines::{Line, Splitter};
 use crate::shift::Shifts;
 use crate::volatility::{Sample, Volatility};
-use crate::{Answer, AnswerKind, Participant, Run, SerialRun, describe};
+use crate::{Answer, AnswerKind, Participant, Run, SerialRun, describe, overwrites};
 
 /// The distance up to which two times are equal even if the runs took no time, in microseconds. The
 /// clock of a program may be ahead of the server's.
@@ -72,18 +72,19 @@ impl Oracle {
     ///
     /// `serial` holds the outcome after every prefix of every order, including the empty one. Runs
     /// of the same order by different instances reveal tokens and identities, so it should hold
-    /// several if there are any. Its first complete run is the one that `probe` repeats, with the
-    /// same instances and seeds, but with keys that are about 1,000 higher, by another amount for
-    /// each table. Without a probe, generated keys are compared exactly.
+    /// several if there are any. Its first complete run is the one that `repetitions` repeat. The
+    /// first of those is the *probe*, which has the same instances and seeds, but keys that are about
+    /// 1,000 higher, by another amount for each table. Without it, generated keys are compared
+    /// exactly. Any others show how far [fractions vary](Self::has_varying_fractions).
     ///
     /// # Errors
     /// Returns a message if an entry of `ignore` names no table and no column.
     pub fn new(
         serial: &[SerialRun],
-        probe: Option<&Run>,
+        repetitions: &[Run],
         ignore: &[String],
     ) -> Result<Oracle, String> {
-        let ignored = Ignored(ignore.to_vec());
+        let (ignored, probe) = (Ignored(ignore.to_vec()), repetitions.first());
         let runs = || serial.iter().map(|serial| &serial.run).chain(probe);
         if let Some(entry) = ignored.unknown(runs().flat_map(|run| &run.tables)) {
             return Err(format!(
@@ -116,7 +117,11 @@ impl Oracle {
         }
         let base = samples.iter().find(|sample| sample.is_complete);
         let pair = (base.zip(repeated.as_deref())).map(|(base, lines)| [&base.lines[..], lines]);
-        let volatility = Volatility::learn(initial.unwrap_or_default(), &samples, pair);
+        let mut volatility = Volatility::learn(initial.unwrap_or_default(), &samples, pair);
+        if let Some(base) = base.filter(|_| repetitions.len() > 1) {
+            let changes = repetitions.iter().map(|run| splitter(run).changes(run));
+            volatility.widen_tolerances(&base.lines, &Vec::from_iter(changes));
+        }
         let period = (
             runs().map(|run| run.start_micros).min().unwrap_or(0),
             runs().map(|run| run.end_micros).max().unwrap_or(0),
@@ -154,6 +159,26 @@ impl Oracle {
     /// no more than a difference between any two runs.
     pub fn is_stable(&self) -> bool {
         self.is_stable
+    }
+
+    /// Returns whether the probe has changed a number with a fraction. If that number is random, one
+    /// repetition does not show its range.
+    pub fn has_varying_fractions(&self) -> bool {
+        self.volatility.has_tolerances()
+    }
+
+    /// Returns a sentence that names the columns in which a lost update may not change the outcome,
+    /// if there are any.
+    pub fn blind_spot(&self) -> Option<String> {
+        let columns = overwrites::columns(&self.samples, &self.canonicalizer(self.period));
+        let names = Vec::from_iter(columns.iter().map(|name| format!("`{name}`")));
+        (!names.is_empty()).then(|| {
+            format!(
+                "`no race` may miss a lost update of {}, which the processes overwrite with values \
+                 that differ from run to run",
+                names.join(", ")
+            )
+        })
     }
 
     /// Returns the least distance, in seconds, up to which two times count as equal, unless the serial

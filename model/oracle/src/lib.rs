@@ -8,10 +8,12 @@
 
 mod answer;
 mod describe;
+mod failure;
 mod form;
 mod ignore;
 mod judge;
 mod lines;
+mod overwrites;
 mod shift;
 pub mod tokens;
 mod volatility;
@@ -22,6 +24,7 @@ use rowlock_model::program::{CALL_STEP, REPORT_STEP};
 use rowlock_model::{Row, Value};
 
 pub use answer::{Answer, AnswerKind};
+pub use failure::{SerialFailure, output_tail};
 pub use judge::{Judgment, Oracle};
 
 /// The committed rows of a table, in any order.

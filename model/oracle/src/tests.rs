@@ -68,7 +68,7 @@ impl Pair {
 
     fn judge(&self, probe: Option<&str>, text: &str, processes: &[(i32, u32)]) -> Judgment {
         let probe = probe.map(|text| self.run(text, BOTH));
-        let oracle = Oracle::new(&self.serial, probe.as_ref(), &[]).unwrap();
+        let oracle = Oracle::new(&self.serial, probe.as_slice(), &[]).unwrap();
         assert!(oracle.is_stable());
         oracle.judge(&self.run(text, processes))
     }
@@ -190,7 +190,7 @@ fn only_named_tables_and_those_of_frameworks_are_ignored() {
     let judge = |head: &str, ignore: &[&str]| {
         let pair = Pair::new(&format!("{head}: 0")).serial(&format!("{head}: 2"), BOTH);
         let ignore: Vec<String> = ignore.iter().map(ToString::to_string).collect();
-        let oracle = Oracle::new(&pair.serial, None, &ignore)?;
+        let oracle = Oracle::new(&pair.serial, &[], &ignore)?;
         Ok::<_, String>(oracle.judge(&pair.run(&format!("{head}: 1"), BOTH)) == Judgment::Serial)
     };
     assert_eq!(judge("sessions(payload)", &[]), Ok(true));
@@ -204,7 +204,7 @@ fn calls_with_an_equal_idempotency_key_count_once() {
     let call = |key: Option<&str>| Event::new(CALL_STEP, &["POST /charges".into(), key.into()]);
     let mut pair = Pair::new("t(n): 0").serial("t(n): 1", BOTH);
     pair.serial[1].run.events = vec![call(None)];
-    let oracle = Oracle::new(&pair.serial, None, &[]).unwrap();
+    let oracle = Oracle::new(&pair.serial, &[], &[]).unwrap();
     let repeated = |key| {
         oracle.repeated_call(&Run {
             events: vec![call(key), call(key)],
@@ -263,7 +263,7 @@ fn an_error_is_serial_only_if_a_serial_run_raises_the_same_exception() {
         let exit = |output: &str| vec![Answer::of_exit(Ok(1), output, &[])];
         let mut pair = Pair::new("t(n): 0").serial("t(n): 1", BOTH);
         pair.serial[1].run.processes[1].answers = exit(&serial);
-        let oracle = Oracle::new(&pair.serial, None, &[]).unwrap();
+        let oracle = Oracle::new(&pair.serial, &[], &[]).unwrap();
         assert!(oracle.fails_serially("app", &exit(&serial)), "{serial}");
         assert!(!oracle.fails_serially("app", &exit(&other)), "{other}");
         let chained = format!("{other}\n\n{serial}");
@@ -341,11 +341,48 @@ fn a_logged_error_followed_by_the_usual_refusal_is_an_answer() {
     let is_answer = |status, output| {
         let pair = Pair::new("t(n): 0").serial("t(n): 1", &[(0, 1), (status, 0)]);
         let answer = Answer::of_exit(Ok(status), output, &["duplicate key".into()]);
-        let oracle = Oracle::new(&pair.serial, None, &[]).unwrap();
+        let oracle = Oracle::new(&pair.serial, &[], &[]).unwrap();
         oracle.fails_serially("app", &[answer])
     };
     let trace = "error: duplicate key\n    at f (a.js:1:1)\n";
     assert!(is_answer(3, trace));
     assert!(is_answer(1, "duplicate key"));
     assert!(!is_answer(1, trace));
+}
+
+#[test]
+fn repetitions_show_the_range_of_random_fractions() {
+    let judge = |[serial, concurrent]: [&str; 2], repetitions: [&str; 2]| {
+        let pair = Pair::new("t(r):").serial(serial, BOTH);
+        let repetitions = repetitions.map(|text| pair.run(text, BOTH));
+        let oracle = Oracle::new(&pair.serial, &repetitions, &[]).unwrap();
+        assert!(oracle.is_stable() && oracle.has_varying_fractions());
+        oracle.judge(&pair.run(concurrent, BOTH))
+    };
+    let few = judge(["t(r): 0.91", "t(r): 0.02"], ["t(r): 0.93", "t(r): 0.4"]);
+    assert_eq!(few, Judgment::Serial);
+    let many = judge(
+        ["t(r): 0.1|0.3|0.5|0.7|0.9", "t(r): 0.1|0.11|0.12|0.7|0.9"],
+        ["t(r): 0.16|0.3|0.5|0.7|0.9", "t(r): 0.1|0.31|0.5|0.7|0.9"],
+    );
+    assert_eq!(many, Judgment::Serial);
+    let clock = judge(["t(r): 3.001", "t(r): 4.001"], ["t(r): 3.01", "t(r): 3.02"]);
+    assert_ne!(clock, Judgment::Serial);
+}
+
+#[test]
+fn a_generated_value_that_is_overwritten_is_a_blind_spot() {
+    let blind_spot = |[initial, first, both, probe]: [&str; 4]| {
+        let pair = Pair::new(initial).serial(first, ONE).serial(both, BOTH);
+        let oracle = Oracle::new(&pair.serial, &[pair.run(probe, BOTH)], &[]).unwrap();
+        oracle.blind_spot()
+    };
+    let note = blind_spot(["t(s): x0a1", "t(s): x1b2", "t(s): x2c3", "t(s): x3d4"]);
+    assert!(note.is_some_and(|note| note.contains("`t.s`")));
+    let inserted = ["t(s):", "t(s): x1b2", "t(s): x1b2|x2c3", "t(s): x3d4|x4e5"];
+    assert_eq!(blind_spot(inserted), None);
+    assert_eq!(
+        blind_spot(["t(n): 0", "t(n): 1", "t(n): 2", "t(n): 2"]),
+        None
+    );
 }

@@ -74,6 +74,18 @@ fn contents(lines: &[Line]) -> Contents<'_> {
     contents
 }
 
+/// Returns the numbers among some atoms, in ascending order.
+fn numbers(atoms: &[&Atom]) -> Vec<f64> {
+    let mut numbers: Vec<f64> = atoms.iter().filter_map(|a| a.number()).collect();
+    numbers.sort_by(f64::total_cmp);
+    numbers
+}
+
+fn largest_change(first: &[f64], second: &[f64]) -> f64 {
+    let changes = first.iter().zip(second).map(|(a, b)| (a - b).abs());
+    changes.fold(0.0, f64::max)
+}
+
 /// Returns the places at which two runs have equally many atoms, but not the same ones.
 fn disagreements<'a>(
     first: &'a Contents<'a>,
@@ -140,21 +152,42 @@ impl Volatility {
 
     fn compare_probe(&mut self, base: &Contents<'_>, repeated: &Contents<'_>) {
         for (place, [ours, theirs]) in disagreements(base, repeated) {
-            let numbers = |atoms: &[&Atom]| {
-                let mut numbers: Vec<f64> = atoms.iter().filter_map(|a| a.number()).collect();
-                numbers.sort_by(f64::total_cmp);
-                numbers
-            };
             let (a, b) = (numbers(ours), numbers(theirs));
             if a.iter().chain(&b).any(|number| number.fract() != 0.0) {
-                let changes = a.iter().zip(&b).map(|(a, b)| (a - b).abs());
-                let tolerance = changes.fold(0.0, f64::max) * TOLERANCE_FACTOR;
+                let tolerance = largest_change(&a, &b) * TOLERANCE_FACTOR;
                 self.tolerances.insert(place.clone(), tolerance);
                 continue;
             }
             self.add(place, false);
             let common = ours.iter().filter(|atom| theirs.contains(atom));
             (self.stable).extend(common.map(|atom| (place.clone(), (*atom).clone())));
+        }
+    }
+
+    pub(crate) fn has_tolerances(&self) -> bool {
+        !self.tolerances.is_empty()
+    }
+
+    /// Extends each tolerance to the variation among several repetitions of `base`.
+    pub(crate) fn widen_tolerances(&mut self, base: &[Line], repetitions: &[Vec<Line>]) {
+        let base = contents(base);
+        let others = Vec::from_iter(repetitions.iter().map(|lines| contents(lines)));
+        for (place, tolerance) in &mut self.tolerances {
+            let own = base.get(place).map_or(Vec::new(), |atoms| numbers(atoms));
+            let mut all = own.clone();
+            let others = others.iter().filter_map(|other| other.get(place));
+            for other in others.map(|atoms| numbers(atoms)) {
+                if other.len() == own.len() {
+                    *tolerance = tolerance.max(largest_change(&own, &other) * TOLERANCE_FACTOR);
+                    all.extend(other);
+                }
+            }
+            // Many random numbers change little in sorted order, but each can be anywhere in the range.
+            all.sort_by(f64::total_cmp);
+            let ranges = all.chunk_by(|a, b| b - a <= *tolerance);
+            let widest =
+                (ranges.map(|range| range[range.len() - 1] - range[0])).fold(0.0, f64::max);
+            *tolerance = tolerance.max(2.0 * widest);
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::{ErrorClass, Guarantee, Row, Value};
+use rowlock_oracle::Judgment;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
 use rowlock_scenarios::scenario::{Test, When};
@@ -45,6 +46,8 @@ pub(super) struct Checks<'a> {
     pub(super) occurred: BTreeSet<String>,
     /// A property whose query was blocked by a table lock in some state.
     pub(super) skipped: Option<String>,
+    /// The remark of `no race` on an outcome that it accepts.
+    pub(super) warning: Option<String>,
 }
 
 impl<'a> Checks<'a> {
@@ -66,6 +69,7 @@ impl<'a> Checks<'a> {
             finding: None,
             occurred: BTreeSet::new(),
             skipped: None,
+            warning: None,
         })
     }
 
@@ -153,9 +157,12 @@ impl<'a> Checks<'a> {
         let name = Guarantee::NoRace.name();
         if let Some(start) = &self.start
             && self.is_checked(name)
-            && let Some(detail) = self.baseline.find_race(run, self.case, start)?
         {
-            self.report(name, detail);
+            match self.baseline.judge(run, self.case, start)? {
+                Judgment::Serial => {}
+                Judgment::AcceptedTwice(warning) => self.warning = Some(warning),
+                Judgment::Race(detail) => self.report(name, detail),
+            }
         }
         Ok(self.finding.take())
     }

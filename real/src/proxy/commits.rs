@@ -10,7 +10,8 @@ use super::execution::Execution;
 use super::request::RequestEnd;
 
 /// The command tags whose count is a number of written rows.
-const WRITING_COMMANDS: [&str; 6] = ["COPY", "DELETE", "INSERT", "MERGE", "REPLACE", "UPDATE"];
+pub(super) const WRITING_COMMANDS: [&str; 6] =
+    ["COPY", "DELETE", "INSERT", "MERGE", "REPLACE", "UPDATE"];
 
 /// A statement with its result.
 #[derive(Clone, Debug)]

@@ -9,6 +9,7 @@ use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::script::PropertyEvent;
 
+use super::activity::Activity;
 use super::commits::CommitLog;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
@@ -127,6 +128,7 @@ pub(super) struct Execution<'a> {
     pub(super) commits: Option<CommitLog>,
     /// The accesses of the steps, if they are recorded.
     pub(super) tracker: Option<Tracker>,
+    pub(super) activity: Activity,
 }
 
 impl<'a> Execution<'a> {
@@ -157,6 +159,7 @@ impl<'a> Execution<'a> {
             has_killed: false,
             commits: None,
             tracker: None,
+            activity: Activity::default(),
         })
     }
 
@@ -522,6 +525,7 @@ impl<'a> Execution<'a> {
         for (at, running) in &completed {
             self.record_completion(*at, running);
             self.track_completion(*at, running);
+            self.note_activity(*at, running);
         }
         self.transcribe(&completed);
         self.log_requests(&completed);

@@ -6,6 +6,7 @@
 //! order of a counterexample, and [`Proxy::explore`] tries every order that matters.
 //! `docs/real-backend.md` describes both.
 
+mod activity;
 mod checks;
 mod commits;
 mod confirm;
@@ -126,6 +127,8 @@ pub enum Search {
         orders: u64,
         /// The statistics of the search.
         counts: Counts,
+        /// The remarks of the checks.
+        notes: Vec<String>,
     },
     /// The verdict is `violated`, `incomplete` or `vacuous`.
     Other(Box<Exploration>),
@@ -280,7 +283,7 @@ impl Proxy {
     /// which is what the reduction is tested against.
     ///
     /// # Errors
-    /// See [`ProxyError`]. It also fails if the verdict is not [`Search::NoViolation`].
+    /// See [`ProxyError`]. It also fails if the verdict is `violated` or `incomplete`.
     pub fn outcomes(
         &mut self,
         case: &Case,

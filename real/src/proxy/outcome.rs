@@ -6,7 +6,9 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
-use rowlock_oracle::{Answer, AnswerKind, Judgment, Oracle, Participant, Run, SerialRun, Table};
+use rowlock_oracle::{
+    Answer, AnswerKind, Judgment, Oracle, Participant, Run, SerialFailure, SerialRun, Table,
+};
 use rowlock_scenarios::Case;
 
 use super::database::Database;
@@ -14,13 +16,16 @@ use super::execution::{Execution, Policy};
 use super::process::Phase;
 use super::runner::Histories;
 use super::search::Move;
-use super::{Halt, Interrupt};
+use super::{Halt, Interrupt, ProxyError};
 
 /// The maximum number of serial orders.
 const MAX_ORDERS: usize = 120;
 
 /// Up to this number of turns, the orders that only exchange identical processes are run too.
 const MAX_EXCHANGED_TURNS: usize = 3;
+
+/// How often an order is repeated after the probe if a number with a fraction varies.
+const EXTRA_REPETITIONS: usize = 6;
 
 /// The maximum number of orders of which all are recorded for a cross-check.
 const MAX_DISTINCT_ORDERS: usize = 6;
@@ -98,6 +103,22 @@ impl Execution<'_> {
             None if member.is_program() => Vec::new(),
             _ => vec![Answer::success()],
         })
+    }
+
+    /// Explains the failure of a process in a serial run, if it has failed.
+    fn describe_failure(&mut self, process: usize, group: &str) -> Result<Option<String>, Halt> {
+        let Some(reason) = (self.members[process].exit.as_ref()).and_then(|e| e.failure()) else {
+            return Ok(None);
+        };
+        let output = self.log(process)?;
+        let failure = SerialFailure {
+            group,
+            answer: &reason,
+            error: self.activity.last_errors.get(&process),
+            has_sent: self.members[process].requests > 0,
+            output: output.trim_end(),
+        };
+        Ok(Some(failure.to_string()))
     }
 
     /// Returns the outcome of the processes that satisfy `has_run`.
@@ -301,7 +322,7 @@ struct Ordered {
     prefixes: Vec<SerialRun>,
     /// The process that waited for a later one, if any.
     waiter: Option<usize>,
-    /// The groups of the processes that failed, each with the output of one.
+    /// The groups of the processes that failed, each with an explanation.
     failures: Vec<(Arc<str>, String)>,
 }
 
@@ -312,7 +333,7 @@ pub(super) struct Baseline {
     oracle: Option<Oracle>,
     /// The label of a process that does not end, if no order does.
     pub(super) endless: Option<Arc<str>>,
-    /// The groups of which a process fails in every order, each with its output.
+    /// The groups of which a process fails in every order, each with an explanation.
     failing: Vec<(Arc<str>, String)>,
     /// The groups of which some process does not fail in some order.
     working: BTreeSet<Arc<str>>,
@@ -356,16 +377,35 @@ impl SerialRuns<'_> {
             });
         }
         for (process, spec) in case.processes.iter().enumerate() {
-            if let Some(reason) = run.members[process].exit.as_ref().and_then(|e| e.failure()) {
-                let output = format!("{reason}\n{}", run.log(process)?);
-                failures.push((Arc::clone(&spec.group), output.trim_end().to_owned()));
-            }
+            let failure = run.describe_failure(process, &spec.group)?;
+            failures.extend(failure.map(|text| (Arc::clone(&spec.group), text)));
         }
         Ok(Ordered {
             prefixes,
             waiter,
             failures,
         })
+    }
+
+    /// Repeats the order of the first complete run in `serial`, to learn which values are generated.
+    fn learn(&mut self, serial: &[SerialRun], order: &[Turn]) -> Result<Oracle, Halt> {
+        let case = self.case;
+        let mut repeat = |is_probe: bool| -> Result<Run, Halt> {
+            let last = self.run(order, is_probe)?.prefixes.pop();
+            let complete = last.filter(|last| last.is_complete);
+            Ok(complete.ok_or_else(unstable)?.run)
+        };
+        let oracle = |runs: &[Run]| Oracle::new(serial, runs, &case.ignore).map_err(Halt::invalid);
+        let mut repetitions = vec![repeat(true)?];
+        let first = oracle(&repetitions)?;
+        if !first.has_varying_fractions() {
+            return Ok(first);
+        }
+        // Unlike the simulator, a server draws new random numbers in every run.
+        for _ in 0..EXTRA_REPETITIONS {
+            repetitions.push(repeat(false)?);
+        }
+        oracle(&repetitions)
     }
 
     /// Runs every order. Without `has_oracle`, it stops at the first in which no process fails.
@@ -392,11 +432,7 @@ impl SerialRuns<'_> {
             }
         }
         if let Some(order) = first.filter(|_| has_oracle) {
-            let probe = self.run(&order, true)?.prefixes.pop();
-            let probe = probe.filter(|probe| probe.is_complete);
-            let probe = probe.ok_or_else(unstable)?;
-            let oracle = Oracle::new(&serial, Some(&probe.run), &self.case.ignore);
-            baseline.oracle = Some(oracle.map_err(Halt::invalid)?);
+            baseline.oracle = Some(self.learn(&serial, &order)?);
             baseline.endless = None;
         }
         Ok(baseline)
@@ -430,9 +466,17 @@ impl Baseline {
         }
     }
 
-    /// Returns a group whose processes always fail, with the output of one.
-    pub(super) fn setup_error(&self) -> Option<&(Arc<str>, String)> {
-        (self.failing.iter()).find(|(group, _)| !self.working.contains(group))
+    /// Fails with an explanation if the processes of some group always fail.
+    pub(super) fn check_setup(&self) -> Result<(), ProxyError> {
+        match (self.failing.iter()).find(|(group, _)| !self.working.contains(group)) {
+            Some((_, explanation)) => Err(ProxyError::Invalid(explanation.clone())),
+            None => Ok(()),
+        }
+    }
+
+    /// See [`Oracle::blind_spot`].
+    pub(super) fn blind_spot(&self) -> Option<String> {
+        self.oracle.as_ref()?.blind_spot()
     }
 
     /// Returns whether a process of this group also fails with these answers without concurrency.
@@ -443,25 +487,24 @@ impl Baseline {
         }
     }
 
-    /// Describes the race that a finished run shows, if it shows one.
-    pub(super) fn find_race(
+    /// Compares a finished run with the serial ones.
+    pub(super) fn judge(
         &self,
         run: &mut Execution<'_>,
         case: &Case,
         start: &Start,
-    ) -> Result<Option<String>, Halt> {
+    ) -> Result<Judgment, Halt> {
         let Some(oracle) = &self.oracle else {
-            return Ok(None);
+            return Ok(Judgment::Serial);
         };
         let is_fault = |choice| matches!(choice, Choice::Crash(_) | Choice::LoseConnection(..));
         let outcome = run.outcome(case, start, |_| true)?;
         if run.has_killed || run.events.iter().any(|event| is_fault(event.choice)) {
-            return Ok(oracle.repeated_call(&outcome));
+            return Ok((oracle.repeated_call(&outcome)).map_or(Judgment::Serial, Judgment::Race));
         }
         match oracle.judge(&outcome) {
             Judgment::Race(_) if !oracle.is_stable() => Err(unstable()),
-            Judgment::Race(detail) => Ok(Some(detail)),
-            Judgment::Serial | Judgment::AcceptedTwice(_) => Ok(None),
+            judgment => Ok(judgment),
         }
     }
 }

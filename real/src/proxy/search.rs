@@ -19,7 +19,7 @@ use rowlock_model::{Guarantee, Outcome};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
-use super::checks::{Checks, Finding, OBSERVABLE};
+use super::checks::{Checks, FAILURE, Finding, OBSERVABLE};
 use super::connection::Unscheduled;
 use super::database::Database;
 use super::execution::{Execution, Policy};
@@ -128,6 +128,13 @@ struct Progress {
     active: BTreeSet<usize>,
     /// The HTTP requests that have been accepted, by process and title.
     accepted: BTreeSet<(usize, Arc<str>)>,
+    may_have_contention: bool,
+    has_sent_write: bool,
+    may_have_written: bool,
+    /// Describes invalid SQL whose error a program has ignored.
+    invalid_sql: Option<String>,
+    /// The first remark of `no race`.
+    warning: Option<String>,
 }
 
 struct Explorer<'a> {
@@ -165,8 +172,10 @@ pub(super) fn outcomes(
     (explorer.reduces, explorer.outcomes) = (reduces, Some(Vec::new()));
     let interrupt = || ControlFlow::Continue(());
     match explorer.search(database, &interrupt, &mut |_| {})? {
-        Search::NoViolation { .. } => Ok(explorer.outcomes.unwrap_or_default()),
-        Search::Other(other) => Err(ProxyError::Invalid(format!("{:?}", other.verdict))),
+        Search::Other(other) if !matches!(other.verdict, Verdict::Vacuous(_)) => {
+            Err(ProxyError::Invalid(format!("{:?}", other.verdict)))
+        }
+        _ => Ok(explorer.outcomes.unwrap_or_default()),
     }
 }
 
@@ -191,12 +200,7 @@ fn search_orders(
         Some(Ok(baseline)) => (baseline, None),
         Some(Err(halt)) => (Baseline::default(), Some(halt)),
     };
-    if let Some((group, output)) = baseline.setup_error() {
-        return Err(ProxyError::Invalid(format!(
-            "`{group}` fails even when the processes run one after another, so this is not a \
-             race; check the setup and the command: {output}"
-        )));
-    }
+    baseline.check_setup()?;
     let verdict = loop {
         if let Some(label) = &baseline.endless {
             break Verdict::Vacuous(VacuousReason::NoSerialEnd(label.to_string()));
@@ -216,7 +220,13 @@ fn search_orders(
                 None => {
                     let orders = explorer.progress.unfolding.order_count();
                     let counts = explorer.progress.counts.clone();
-                    return Ok(Search::NoViolation { orders, counts });
+                    let warning = explorer.progress.warning.take();
+                    let notes = warning.into_iter().chain(baseline.blind_spot()).collect();
+                    return Ok(Search::NoViolation {
+                        orders,
+                        counts,
+                        notes,
+                    });
                 }
             },
             Err(halt) => Err(halt),
@@ -230,6 +240,17 @@ fn search_orders(
             Err(Halt::Error(error)) => return Err(error),
         }
     };
+    let has_failed = matches!(&verdict, Verdict::Violated(found) if found.property == FAILURE);
+    if has_failed && case.has_programs() && !has_oracle {
+        let mut serial = SerialRuns {
+            database,
+            case,
+            policy: explorer.policy.clone(),
+            interrupt,
+        };
+        // The failure stands if the serial runs cannot be completed.
+        serial.baseline(false).unwrap_or_default().check_setup()?;
+    }
     let scope = Proxy::scope(case, &database.version());
     let deployment = (case.deployment()).filter(|_| matches!(verdict, Verdict::Violated(_)));
     Ok(Search::Other(Box::new(Exploration {
@@ -469,15 +490,29 @@ impl<'a> Explorer<'a> {
         if let Some(reason) = http::rejected_request(self.case, &progress.accepted) {
             return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
+        self.vacuity().map(Verdict::Vacuous)
+    }
+
+    /// Returns why the runs have tested nothing, by the rules of the simulator.
+    fn vacuity(&self) -> Option<VacuousReason> {
+        let progress = &self.progress;
+        if let Some(description) = &progress.invalid_sql {
+            return Some(VacuousReason::NotExercised(description.clone()));
+        }
         if self.case.needs_contention && progress.active.len() < 2 {
-            return Some(Verdict::Vacuous(VacuousReason::TooFewActive));
+            return Some(VacuousReason::TooFewActive);
         }
         let mut properties = self.case.properties.iter();
-        let missed = properties
-            .find(|p| p.when == When::Sometimes && !progress.occurred.contains(&*p.name))?;
-        Some(Verdict::Vacuous(VacuousReason::NeverHappened(
-            missed.name.to_string(),
-        )))
+        let missed =
+            properties.find(|p| p.when == When::Sometimes && !progress.occurred.contains(&*p.name));
+        if let Some(missed) = missed {
+            return Some(VacuousReason::NeverHappened(missed.name.to_string()));
+        }
+        if self.case.needs_contention && !progress.may_have_contention {
+            return Some(VacuousReason::NoContention);
+        }
+        (progress.has_sent_write && !progress.may_have_written)
+            .then_some(VacuousReason::NoRowWritten)
     }
 
     /// Performs the next run, and returns its violation if it has one.
@@ -489,6 +524,9 @@ impl<'a> Explorer<'a> {
     ) -> Result<Option<Violation>, Halt> {
         self.progress.counts.executions += 1;
         let mut checks = Checks::new(self.case, None, baseline, run)?;
+        // A function or a trigger can write although no reply says so.
+        let is_open = !self.progress.may_have_written;
+        let initial_version = is_open.then(|| run.data_version()).flatten();
         // If the run stops early, nothing is known about what it has written.
         let saved = self.saved.take();
         run.tracker = (self.analysis.clone()).map(|analysis| Tracker::new(analysis, saved));
@@ -514,6 +552,15 @@ impl<'a> Explorer<'a> {
         if let Some(outcomes) = &mut self.outcomes {
             outcomes.push(describe_outcome(run)?);
         }
+        let activity = std::mem::take(&mut run.activity);
+        progress.invalid_sql = progress.invalid_sql.take().or(activity.invalid_sql);
+        progress.warning = progress.warning.take().or(checks.warning.take());
+        progress.has_sent_write |= activity.has_sent_write;
+        progress.may_have_written |= activity.has_matched
+            || initial_version.is_none()
+            || initial_version != run.data_version();
+        progress.may_have_contention |=
+            run.waits > 0 || (run.tracker.as_ref()).is_none_or(Tracker::may_have_contention);
         if let Some(saved) = run.tracker.take().and_then(Tracker::into_saved_rows) {
             (0..run.connections.len()).try_for_each(|at| run.close_backend(at))?;
             self.saved = Some(saved);
@@ -550,6 +597,7 @@ impl<'a> Explorer<'a> {
             steps: Vec::new(),
         };
         run.take_step(None);
+        let mut has_had_rivals = false;
         let deadline = Instant::now() + self.limits.program_timeout * RUN_TIMEOUT_FACTOR;
         let max_choices = self.limits.depth.min(MAX_CHOICES) as usize;
         loop {
@@ -592,8 +640,13 @@ impl<'a> Explorer<'a> {
             let chosen = chosen.expect("the options of a process name its own connections");
             let first_event = run.events.len();
             progress.counts.transitions += 1;
+            let waiters = run.connections.iter().filter(|c| c.is_busy());
+            let mut waiters = Vec::from_iter(waiters.map(|connection| connection.process));
             run.perform(chosen)?;
             let (footprint, involved) = run.take_step(Some(chosen));
+            waiters.retain(|process| run.tracker.is_none() || involved.contains(process));
+            // The order in which several waiters have resumed may show only in a later step.
+            has_had_rivals |= waiters.len() > 1;
             let previous = std::mem::replace(&mut current, options(self.case, run));
             let took_part = |(process, now): &(usize, Options)| {
                 *process == choice.0 || involved.contains(process) || *now != previous[*process]
@@ -605,23 +658,24 @@ impl<'a> Explorer<'a> {
                     false => Footprint::global(),
                 },
                 signature: signature(&run.events[first_event..]),
+                may_vary: has_had_rivals || !waiters.is_empty(),
                 options: Vec::from_iter(current.iter().cloned().enumerate().filter(took_part)),
             });
         }
         if let Some(tracker) = &run.tracker {
             tracker.complete(&mut trace.steps);
         }
-        progress.add(trace, run.waits > 0);
+        progress.add(trace);
         checks.at_end(run)
     }
 }
 
 impl Progress {
-    /// Records a run that has ended. If it `has_waited`, the server has made choices of its own.
-    fn add(&mut self, trace: Trace, has_waited: bool) {
+    /// Records a run that has ended.
+    fn add(&mut self, trace: Trace) {
         let size = |known: &Unfolding| (known.event_count(), known.order_count());
         let before = size(&self.unfolding);
-        if !self.unfolding.add(trace) && !has_waited {
+        if !self.unfolding.add(trace) {
             let reason = "the same order of statements had different results in two runs";
             self.gap.get_or_insert(reason.to_owned());
         }

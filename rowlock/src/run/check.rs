@@ -89,13 +89,13 @@ impl<'a> Checker<'a> {
     pub(super) fn add_simulated(
         &mut self,
         selected: &SelectedCase<'_>,
-        search: Option<(CaseOutcome, Duration)>,
+        search: Search,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
         let limits = &self.config.explore.limits;
         let elapsed = search.as_ref().map_or(Duration::ZERO, |search| search.1);
-        if let Some((outcome, _)) = search
-            && !self.add_cross_checked(selected, outcome, elapsed, report)?
+        if let Some((attempt, _)) = search
+            && !self.add_cross_checked(selected, attempt, elapsed, report)?
         {
             return self.add_all_pinned(selected, elapsed, report);
         }

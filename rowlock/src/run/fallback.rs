@@ -40,7 +40,7 @@ impl Checker<'_> {
     ) -> Result<(), Failure> {
         let Some(mut reason) = describe(&attempt).filter(|_| self.may_fall_back(selected.case))
         else {
-            return self.add_simulated(selected, Some((attempt.outcome, elapsed)), report);
+            return self.add_simulated(selected, Some((attempt, elapsed)), report);
         };
         let mut obstacle = self.temporary_proxy(selected.case).err();
         let is_required = self.config.real_server == RealServer::Always;
@@ -62,7 +62,7 @@ impl Checker<'_> {
                     match describe(&second) {
                         None => {
                             self.note_import(&imported, &server, &reason, &mut second.outcome);
-                            let search = Some((second.outcome, elapsed));
+                            let search = Some((second, elapsed));
                             return self.add_simulated(&imported, search, report);
                         }
                         Some(_) if second.rejected == Rejected::Setup => {}
@@ -91,7 +91,7 @@ impl Checker<'_> {
             CaseOutcome::Invalid(diagnostic) => add_help(diagnostic, false, &obstacle),
             CaseOutcome::Done(..) | CaseOutcome::Internal(_) => {}
         }
-        self.add_simulated(selected, Some((attempt.outcome, elapsed)), report)
+        self.add_simulated(selected, Some((attempt, elapsed)), report)
     }
 
     fn may_fall_back(&self, case: &Case) -> bool {
@@ -196,7 +196,7 @@ fn describe(attempt: &Attempt) -> Option<String> {
         CaseOutcome::Done(..) => return None,
         // The second line is the first item of a list.
         CaseOutcome::Unsupported(diagnostic) => (diagnostic, "", 2),
-        CaseOutcome::Invalid(diagnostic) => (diagnostic, "only on the simulator, ", 1),
+        CaseOutcome::Invalid(diagnostic) => (diagnostic, "on the simulator, ", 1),
         CaseOutcome::Internal(diagnostic) => (diagnostic, "a bug stopped the simulator: ", 1),
     };
     // A password could not be recognized once it is truncated.

@@ -59,8 +59,10 @@ pub(crate) mod swarm;
 pub(crate) mod tasks;
 
 use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
@@ -180,12 +182,18 @@ pub(crate) enum Rejected {
     Statement,
 }
 
+/// For each group of programs, the sets of statements that one of them can send from start to end.
+pub(crate) type Outlines = BTreeMap<String, BTreeSet<BTreeSet<Arc<str>>>>;
+
 /// The outcome of a search on the simulator, and what it failed on.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) outcome: CaseOutcome,
     #[cfg_attr(not(feature = "live"), expect(dead_code))]
     pub(crate) rejected: Rejected,
+    /// What the programs have sent, if the case holds.
+    #[cfg_attr(not(feature = "live"), expect(dead_code))]
+    pub(crate) outlines: Outlines,
 }
 
 impl Rejected {
@@ -194,7 +202,11 @@ impl Rejected {
             CaseOutcome::Done(..) => Rejected::Nothing,
             _ => self,
         };
-        Attempt { outcome, rejected }
+        Attempt {
+            outcome,
+            rejected,
+            outlines: Outlines::new(),
+        }
     }
 
     fn from_owner(owner: Option<&SqlOwner>) -> Rejected {

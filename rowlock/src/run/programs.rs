@@ -65,6 +65,9 @@ pub(super) fn check_case(
         };
         if !is_repeated {
             exploration.counts.program_runs = seeds.runs();
+            if exploration.verdict == Verdict::Holds {
+                attempt.outlines = seeds.outlines();
+            }
             return attempt;
         }
         db = simulator(case).expect("the case has had a simulator before");

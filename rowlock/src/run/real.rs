@@ -24,7 +24,7 @@ use crate::live::{LiveHarness, Sandbox, Target as LiveTarget, resolve_target};
 use crate::replay::replay_with_retries;
 use crate::report::Diagnostic;
 use crate::run::permission::refuse_programs;
-use crate::run::{Case, CaseOutcome, Failure, schedule_file};
+use crate::run::{Case, CaseOutcome, Failure, coverage, schedule_file};
 use crate::{Counts, Exploration, Note, Progress, Verdict, Violation, database, supervise};
 
 /// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
@@ -192,7 +192,14 @@ impl Checker<'_> {
             )
         });
         let exploration = match (result, left_out) {
-            (Search::NoViolation { orders, counts }, None) => {
+            (
+                Search::NoViolation {
+                    orders,
+                    counts,
+                    notes,
+                },
+                None,
+            ) => {
                 let result = NoViolationReport {
                     case: selected.named.clone(),
                     expected: case.expect.to_string(),
@@ -200,7 +207,7 @@ impl Checker<'_> {
                     server,
                     deployment: case.deployment(),
                     has_programs: case.has_programs(),
-                    notes: Vec::from_iter(search.note),
+                    notes: notes.into_iter().chain(search.note).collect(),
                     bounds: case.bounds.clone(),
                     orders,
                     counts,
@@ -210,15 +217,20 @@ impl Checker<'_> {
                 (config.html).add_finding(selected.scenario, selected.case, report);
                 return Ok(());
             }
-            (Search::NoViolation { counts, .. }, Some(left_out)) => {
+            (Search::NoViolation { counts, notes, .. }, Some(left_out)) => {
                 let reason = format!("no violation in any order of statements, but {left_out}");
                 let scope = Proxy::scope(case, &server);
                 Exploration {
                     counts,
+                    notes: notes.into_iter().map(Note::coverage).collect(),
                     ..Exploration::new(Verdict::stopped(reason), scope)
                 }
             }
             (Search::Other(mut exploration), left_out) => {
+                if let Verdict::Vacuous(reason) = &exploration.verdict {
+                    let hint = coverage::vacuous_hint(case, reason);
+                    exploration.notes.extend(hint);
+                }
                 let is_violated = matches!(exploration.verdict, Verdict::Violated(_));
                 let left_out = left_out.filter(|_| !is_violated);
                 exploration.notes.extend(left_out.map(Note::hint));

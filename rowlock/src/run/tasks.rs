@@ -10,8 +10,8 @@ use rowlock_explorer::{PlanLog, PlanShare};
 
 use super::suite::{Search, SelectedCase, jobs, mode};
 use super::{
-    Attempt, CaseOutcome, CheckOptions, ExploreOptions, Observer, Rejected, SearchMode, attempt,
-    swarm,
+    Attempt, CaseOutcome, CheckOptions, ExploreOptions, Observer, Outlines, Rejected, SearchMode,
+    attempt, swarm,
 };
 use crate::{Verdict, supervise};
 
@@ -32,6 +32,7 @@ pub(crate) struct Task {
 pub(crate) struct Finished {
     pub(crate) outcome: CaseOutcome,
     pub(crate) rejected: Rejected,
+    pub(crate) outlines: Outlines,
     /// The alternative plans that were searched, if the task had only a share of them.
     pub(crate) plans: PlanLog,
     pub(crate) elapsed: Duration,
@@ -138,7 +139,11 @@ impl<'a> Runner<'a> {
         }
         let start = Instant::now();
         let _ctrl_c = supervise::watch_ctrl_c();
-        let Attempt { outcome, rejected } = attempt(
+        let Attempt {
+            outcome,
+            rejected,
+            outlines,
+        } = attempt(
             selected.scenario,
             selected.case,
             selected.is_imported,
@@ -157,6 +162,7 @@ impl<'a> Runner<'a> {
         Finished {
             outcome,
             rejected,
+            outlines,
             plans: (options.plan_share.as_ref().map(PlanShare::log)).unwrap_or_default(),
             elapsed: start.elapsed(),
         }
@@ -181,7 +187,18 @@ pub(crate) fn join(results: Vec<Finished>, config: &CheckOptions) -> (Attempt, D
     let elapsed = results.iter().map(|result| result.elapsed).sum();
     let failure = (results.iter()).find(|result| !matches!(result.outcome, CaseOutcome::Done(..)));
     let rejected = failure.map_or(Rejected::Nothing, |result| result.rejected);
-    (rejected.with(join_outcomes(results, config)), elapsed)
+    let mut outlines = Outlines::new();
+    for (group, own) in results.iter().flat_map(|result| &result.outlines) {
+        (outlines.entry(group.clone()).or_default()).extend(own.iter().cloned());
+    }
+    let attempt = rejected.with(join_outcomes(results, config));
+    (
+        Attempt {
+            outlines,
+            ..attempt
+        },
+        elapsed,
+    )
 }
 
 fn join_outcomes(mut results: Vec<Finished>, config: &CheckOptions) -> CaseOutcome {

@@ -25,7 +25,7 @@ use crate::output::secrets;
 use crate::report::Diagnostic;
 use crate::run::suite::SelectedCase;
 use crate::run::tasks::{Finished, Task};
-use crate::run::{CaseOutcome, Failure, Rejected};
+use crate::run::{CaseOutcome, Failure, Outlines, Rejected};
 use crate::{Exploration, Note, Verdict, Violation};
 
 const SIGNATURE: &str = "rowlock shard ";
@@ -102,6 +102,7 @@ struct Record {
     #[serde(with = "StoredOutcome")]
     outcome: CaseOutcome,
     rejected: Rejected,
+    outlines: Outlines,
     /// The traces of the [`counterexamples`], which their own serialization omits.
     traces: Vec<Option<Box<Trace>>>,
     plans: PlanLog,
@@ -181,6 +182,7 @@ pub(super) fn write(
             .collect(),
         outcome: result.outcome,
         rejected: result.rejected,
+        outlines: result.outlines,
         plans: result.plans,
         elapsed: result.elapsed,
     };
@@ -229,6 +231,7 @@ pub(super) fn read(path: &Path) -> Result<(Header, Results), String> {
         let finished = Finished {
             outcome: record.outcome,
             rejected: record.rejected,
+            outlines: record.outlines,
             plans: record.plans,
             elapsed: record.elapsed,
         };

@@ -105,12 +105,3 @@ impl ExploreError {
         }
     }
 }
-
-/// Returns the last lines of the output of a failed program for an error message, each indented and
-/// preceded by a line break.
-pub fn output_tail(output: &str) -> String {
-    const LINES_SHOWN: usize = 20;
-    let skipped = output.lines().count().saturating_sub(LINES_SHOWN);
-    let tail = output.lines().skip(skipped);
-    tail.flat_map(|line| ["\n  ", line]).collect()
-}

@@ -52,7 +52,7 @@ mod state;
 pub mod toy;
 
 pub use coverage::{DeclaredStep, abbreviate};
-pub use error::{ExploreError, output_tail};
+pub use error::ExploreError;
 pub use explorer::{DetailedExploration, Explorer};
 pub use program::{
     Control, Cutoff, ExternalProgram, Failure, ProcessResult, ProcessSpec, StepResult, Worker,
@@ -62,6 +62,7 @@ pub use property::monitor::{
 };
 pub use recorder::Recorder;
 pub use reduction::reduce::Reductions;
+pub use rowlock_oracle::output_tail;
 pub use search::dfs::{OnProgress, Progress};
 pub use search::levels::LongestPause;
 pub use search::parallel::Spawner;

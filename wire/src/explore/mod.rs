@@ -13,12 +13,14 @@
 //! * `waiting`, `virtual_clock` and `supervision` add the timers, notifications and clocks of a
 //!   supervised program, and state the assumptions about them.
 //! * `seeds` selects the seeds of a program that makes random choices.
+//! * `outline` summarizes the statements of each history.
 //! * `clock` aligns the simulated clock with the programs' clock.
 
 mod calls;
 mod clock;
 mod durations;
 mod http;
+mod outline;
 mod process;
 mod recording;
 mod run;
@@ -43,6 +45,7 @@ use rowlock_oracle::{Answer, AnswerKind};
 use rowlock_program::{Denial, Exit, Program, ServerState};
 
 pub use self::clock::StartTime;
+pub use self::outline::{Outline, shape};
 use self::recording::{Recording, Sharing, Step};
 pub use self::seeds::Seeds;
 use crate::{Greeting, protocol_of};

@@ -15,7 +15,7 @@ mod repetition;
 mod survey;
 
 use std::cell::Cell;
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -31,6 +31,7 @@ use self::measurements::Measurements;
 use self::repetition::{Action, Repetition};
 pub(super) use self::survey::Survey;
 use super::calls::{Exchange, Exchanges, RecordedCall};
+use super::outline::{self, Outline};
 use super::run::{Behavior, Run, Waking};
 use super::seeds::ProgramSeeds;
 use super::supervision::Denials;
@@ -222,6 +223,13 @@ impl Recording {
     /// Returns the steps of all nodes.
     pub(super) fn steps(&self) -> impl Iterator<Item = &Step> {
         self.nodes.iter().filter_map(|node| node.step.as_deref())
+    }
+
+    /// Returns the outlines of the program's histories.
+    pub(super) fn outlines(&self) -> BTreeSet<Outline> {
+        let nodes = self.nodes.iter();
+        let nodes = nodes.map(|node| (node.parent.as_ref().map(|p| p.0), node.step.as_deref()));
+        outline::collect(&Vec::from_iter(nodes), self.greeting.dialect)
     }
 
     pub(super) fn is_server(&self) -> bool {

@@ -7,7 +7,7 @@
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
@@ -16,7 +16,7 @@ use rowlock_model::Host;
 use rowlock_program::seed;
 
 use super::recording::{Recording, Survey};
-use super::{ProgramLimits, SharedRecording};
+use super::{Outline, ProgramLimits, SharedRecording};
 
 /// The largest number of seeds among which an instance chooses. The states of a search grow with
 /// this number to the power of the number of instances.
@@ -82,6 +82,12 @@ impl Seeds {
     pub fn runs(&self) -> u64 {
         let programs = self.programs.values();
         programs.map(|p| p.recording.borrow().runs).sum()
+    }
+
+    /// Returns what each program has sent in the latest search, by its name.
+    pub fn outlines(&self) -> BTreeMap<String, BTreeSet<Outline>> {
+        let programs = self.programs.values();
+        (programs.map(|p| (p.name.clone(), p.recording.borrow().outlines()))).collect()
     }
 
     /// Adds a program to the next search.

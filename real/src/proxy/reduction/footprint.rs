@@ -106,6 +106,15 @@ impl Footprint {
             || self.accesses.iter().any(overlaps)
     }
 
+    /// Returns whether `other` uses a table, a sequence or a named lock that this writes or locks.
+    pub(super) fn contends_with(&self, other: &Footprint) -> bool {
+        self.accesses.keys().any(|object| match object {
+            Object::Rows(table) => other.has(object) || other.has(&Object::Data(Arc::clone(table))),
+            Object::Sequence(_) | Object::NamedLocks => other.has(object),
+            _ => false,
+        })
+    }
+
     fn commits(&self) -> bool {
         self.accesses.iter().any(|(object, accesses)| {
             matches!(object, Object::Data(_)) && accesses.iter().any(|access| access.is_write)

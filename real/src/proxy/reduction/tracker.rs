@@ -107,6 +107,8 @@ pub(in crate::proxy) struct Tracker {
     number: usize,
     /// The numbers of the steps that may have fixed a value of `now()` that was used later.
     timed_steps: BTreeSet<usize>,
+    /// The accesses of all statements of each process.
+    totals: BTreeMap<usize, Footprint>,
 }
 
 impl Tracker {
@@ -122,6 +124,7 @@ impl Tracker {
             committed: BTreeSet::new(),
             number: 0,
             timed_steps: BTreeSet::new(),
+            totals: BTreeMap::new(),
         }
     }
 
@@ -130,6 +133,14 @@ impl Tracker {
         let mut saved = self.saved?;
         saved.written = self.tables.into_keys().collect();
         Some(saved)
+    }
+
+    /// Returns whether two processes may have competed for a row or a lock.
+    pub(in crate::proxy) fn may_have_contention(&self) -> bool {
+        let contends = |(process, own): (&usize, &Footprint)| {
+            (self.totals.iter()).any(|(other, total)| other != process && own.contends_with(total))
+        };
+        self.is_lost || self.totals.iter().any(contends)
     }
 
     /// Adds the accesses that were not known until a later step of the run.
@@ -259,6 +270,7 @@ impl Execution<'_> {
             effects.takes_locks = true;
         }
         session.accessed.merge(&effects.footprint);
+        (tracker.totals.entry(connection.process).or_default()).merge(&effects.footprint);
         if effects.takes_locks {
             session.held.merge(&effects.footprint);
         }

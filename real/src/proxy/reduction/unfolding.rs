@@ -37,6 +37,8 @@ pub(in crate::proxy) struct Step {
     pub(in crate::proxy) footprint: Footprint,
     /// A hash of the kinds of its results.
     pub(in crate::proxy) signature: u64,
+    /// Whether a choice of the server can have changed its results.
+    pub(in crate::proxy) may_vary: bool,
     /// The processes that took part, in ascending order, with their options afterward.
     pub(in crate::proxy) options: Vec<(usize, Options)>,
 }
@@ -155,7 +157,7 @@ impl Unfolding {
         self.model.ends.len() as u64
     }
 
-    /// Adds a run. Returns whether all of its results agree with the predictions.
+    /// Adds a run. Returns whether its results agree with the predictions, apart from those that may vary.
     pub(in crate::proxy) fn add(&mut self, trace: Trace) -> bool {
         let values = trace.steps.iter().flat_map(|step| step.footprint.values());
         if self.traces.is_empty() {
@@ -204,7 +206,7 @@ impl Unfolding {
                     event
                 }
                 None => {
-                    is_predicted &= known.is_empty();
+                    is_predicted &= known.is_empty() || step.may_vary;
                     let shape = self.intern(Shape {
                         mover: choice.0,
                         processes: step.options.iter().map(|(process, _)| *process).collect(),
@@ -465,5 +467,34 @@ impl Unfolding {
         }
         choices.sort_by_key(|(choice, _)| !continues(choice));
         choices
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_choice_of_the_server_excuses_only_its_own_step() {
+        let trace = |signatures: [u64; 2]| {
+            let step = |at: usize| Step {
+                choice: (0, Move::Release(0)),
+                footprint: Footprint::default(),
+                signature: signatures[at],
+                may_vary: at == 1,
+                options: vec![(0, Options::default())],
+            };
+            Trace {
+                start: vec![Options::default()],
+                steps: vec![step(0), step(1)],
+            }
+        };
+        let mut unfolding = Unfolding {
+            twins: vec![0],
+            ..Unfolding::default()
+        };
+        assert!(unfolding.add(trace([0, 0])));
+        assert!(unfolding.add(trace([0, 1])));
+        assert!(!unfolding.add(trace([1, 0])));
     }
 }

@@ -4,6 +4,8 @@
 //! then sent to the simulator, so the values that programs generate are the same on both.
 
 #[cfg(feature = "_programs")]
+mod branches;
+#[cfg(feature = "_programs")]
 mod rows;
 #[cfg(feature = "_programs")]
 mod serial;
@@ -20,7 +22,7 @@ use rowlock_scenarios::Case;
 
 use super::check::Checker;
 use super::suite::SelectedCase;
-use super::{CaseOutcome, Failure, RealServer};
+use super::{Attempt, CaseOutcome, Failure, RealServer};
 use crate::{Scope, Verdict};
 
 impl Checker<'_> {
@@ -30,11 +32,12 @@ impl Checker<'_> {
     pub(super) fn add_cross_checked(
         &mut self,
         selected: &SelectedCase<'_>,
-        mut outcome: CaseOutcome,
+        attempt: Attempt,
         elapsed: Duration,
         report: &mut CaseReport,
     ) -> Result<bool, Failure> {
         let (case, config) = (selected.case, self.config);
+        let (mut outcome, outlines) = (attempt.outcome, attempt.outlines);
         let (mut cross_check, mut result) = (None, Ok(true));
         if let CaseOutcome::Done(exploration, _) = &mut outcome
             && exploration.verdict == Verdict::Holds
@@ -56,7 +59,9 @@ impl Checker<'_> {
                     result = Err(missing);
                 }
             }
-            match obstacle.map_or_else(|| self.cross_check(case), |o| Ok(CrossCheck::Skipped(o))) {
+            let compare = || self.cross_check(case, &outlines);
+            let compared = obstacle.map_or_else(compare, |o| Ok(CrossCheck::Skipped(o)));
+            match compared {
                 Ok(agreement) => cross_check = Some(agreement),
                 Err(difference) => match self.continue_on_server(selected, &difference, report) {
                     Ok(()) => return Ok(false),
@@ -88,7 +93,7 @@ impl Checker<'_> {
     }
 
     #[cfg(not(feature = "_programs"))]
-    fn cross_check(&mut self, _: &Case) -> Result<CrossCheck, String> {
+    fn cross_check(&mut self, _: &Case, _: &super::Outlines) -> Result<CrossCheck, String> {
         unreachable!("only SQLite is simulated")
     }
 }

@@ -8,6 +8,7 @@ use rowlock_reports::terminal::CrossCheck;
 use rowlock_scenarios::Case;
 
 use super::twins::{self, Stop, Summary};
+use crate::run::Outlines;
 use crate::run::check::Checker;
 use crate::run::real::{interruption, program_timeout};
 use crate::{Limits, supervise};
@@ -17,16 +18,20 @@ impl Checker<'_> {
     ///
     /// # Errors
     /// Returns a description of the difference, if there is one.
-    pub(super) fn cross_check(&mut self, case: &Case) -> Result<CrossCheck, String> {
+    pub(super) fn cross_check(
+        &mut self,
+        case: &Case,
+        outlines: &Outlines,
+    ) -> Result<CrossCheck, String> {
         self.progress.announce("cross-checking on a real server");
-        let mut attempt = self.compare_serial_runs(case, false);
+        let mut attempt = self.compare_serial_runs(case, outlines, false);
         // The server must give the same reply again, after a new setup and with other plans. That
         // rules out its object IDs, its timing, a rare random value and the order of a hash table.
         if let Ok((_, summary)) = &mut attempt
             && let Some(Stop::Differs(first)) =
                 summary.stop.take_if(|s| matches!(s, Stop::Differs(_)))
         {
-            attempt = self.compare_serial_runs(case, true);
+            attempt = self.compare_serial_runs(case, outlines, true);
             if let Ok((_, summary)) = &mut attempt {
                 summary.stop = summary.stop.take().map(|stop| stop.if_recurring(&first));
             }
@@ -56,6 +61,7 @@ impl Checker<'_> {
     fn compare_serial_runs(
         &mut self,
         case: &Case,
+        outlines: &Outlines,
         avoids_hashing: bool,
     ) -> Result<(String, Summary), String> {
         let explore = &self.config.explore;
@@ -76,7 +82,9 @@ impl Checker<'_> {
         let version = version.ok_or_else(|| format!("{server} is not simulated"))?;
         let runs = proxy.record_serial_runs(case, options, &interruption(Duration::ZERO));
         let runs = runs.map_err(|error| error.to_string())?;
-        let summary = supervise::run(&untimed, || twins::compare(case, version, &runs));
+        // Programs are right to treat another version differently.
+        let outlines = (version == case.version).then_some(outlines);
+        let summary = supervise::run(&untimed, || twins::compare(case, version, &runs, outlines));
         let mut summary = summary.map_err(|failure| failure.to_string())?;
         summary.stop = summary.stop.or_else(|| endless_process(&runs));
         Ok((server, summary))

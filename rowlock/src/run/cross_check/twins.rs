@@ -25,8 +25,10 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::{Comparison, describe};
 use rowlock_wire::replay::{Replayed, Replayer};
 
+use super::branches::Branches;
 use super::rows::{Results, shape};
 use crate::database;
+use crate::run::Outlines;
 
 /// The number of twins with the default plans that must agree on a difference.
 const TWINS_MAX: usize = 12;
@@ -55,10 +57,12 @@ pub(super) enum Stop {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Difference {
     /// Who gets the reply.
-    actor: String,
-    sql: String,
-    real: Outcome,
-    simulated: Outcome,
+    pub(super) actor: String,
+    pub(super) sql: String,
+    pub(super) real: Outcome,
+    pub(super) simulated: Outcome,
+    /// Whether it counts only because the program has reacted to it.
+    pub(super) is_branch: bool,
 }
 
 impl fmt::Display for Difference {
@@ -70,7 +74,11 @@ impl fmt::Display for Difference {
             one_line(&describe(&self.real, &self.simulated), 300),
             one_line(&describe(&self.simulated, &self.real), 300),
             one_line(&self.sql, 1_000)
-        )
+        )?;
+        if self.is_branch {
+            f.write_str(", and later sends other statements")?;
+        }
+        Ok(())
     }
 }
 
@@ -94,7 +102,7 @@ impl Stop {
         };
         let has_same_counts = counts(later).is_some_and(|[real, own]| real != own)
             && counts(later) == counts(earlier);
-        match recurs || has_same_counts {
+        match recurs || has_same_counts || (earlier.is_branch && later.is_branch) {
             true => self,
             false => doubt(&later.sql, "has another result in each run on the server"),
         }
@@ -116,6 +124,7 @@ struct Twins<'a> {
     writers: BTreeSet<Arc<str>>,
     /// Why the server and all twins may have different states or inputs, if they may.
     doubt: Option<&'static str>,
+    branches: Branches,
 }
 
 /// The result of comparing the runs of a case.
@@ -135,6 +144,18 @@ struct Replies<'a> {
     sql: &'a str,
     real: &'a BatchResult,
     simulated: &'a [Replayed],
+}
+
+impl Replies<'_> {
+    fn difference(&self, [real, simulated]: [Outcome; 2]) -> Difference {
+        Difference {
+            actor: self.actor.to_owned(),
+            sql: self.sql.to_owned(),
+            real,
+            simulated,
+            is_branch: false,
+        }
+    }
 }
 
 fn one_line(text: &str, length_max: usize) -> String {
@@ -194,6 +215,7 @@ impl<'a> Twins<'a> {
             compared: 0,
             writers: BTreeSet::new(),
             doubt: None,
+            branches: Branches::default(),
         };
         (twins.all.iter_mut()).for_each(|twin| twin.engine.set_loading(true));
         twins.follow(&run.setup)?;
@@ -216,6 +238,7 @@ impl<'a> Twins<'a> {
             // The rows after the setup have been compared.
             writers: BTreeSet::new(),
             doubt: None,
+            branches: Branches::default(),
             ..*self
         }
     }
@@ -254,8 +277,11 @@ impl<'a> Twins<'a> {
             self.set_clocks(period);
             match entry {
                 Entry::Open(number, bytes) => self.all.iter_mut().try_for_each(|twin| {
-                    let error = twin.open(*number).err();
-                    let error = error.or_else(|| twin.send(*number, bytes).error);
+                    let error = twin.open(*number).err().or_else(|| {
+                        let opening = twin.send(*number, bytes);
+                        self.branches.add_opening(&opening, self.case.database);
+                        opening.error
+                    });
                     error.map_or(Ok(()), |error| {
                         Err(failed("a session cannot be opened", &error))
                     })
@@ -298,6 +324,7 @@ impl<'a> Twins<'a> {
         }
         let simulated = &self.each(|twin| twin.send(exchange.connection, &exchange.bytes));
         let first = &simulated[0];
+        self.branches.add(exchange, first, self.case.database);
         let has_written = (first.trace.iter()).any(|e| matches!(e, TraceEvent::Write { .. }));
         if has_written || first.results.iter().any(|result| result.columns.is_empty()) {
             self.writers.extend(first.requests.iter().cloned());
@@ -320,6 +347,20 @@ impl<'a> Twins<'a> {
         )?;
         self.compared += u64::from(exchange.executes && first.has_shared_access);
         Ok(())
+    }
+
+    /// Follows a run, and checks that its programs have done what they can do in the search.
+    fn follow_run(&mut self, run: &Transcript, outlines: Option<&Outlines>) -> Result<(), Stop> {
+        self.follow(&run.run)?;
+        let departure = (outlines.filter(|_| run.unfinished.is_none())).and_then(|all| {
+            self.branches
+                .find_departure(self.case, all, &mut self.all[0])
+        });
+        match (departure, self.doubt) {
+            (None, _) => Ok(()),
+            (Some(difference), Some(reason)) => Err(doubt(&difference.sql, reason)),
+            (Some(difference), None) => Err(Stop::Differs(Box::new(difference))),
+        }
     }
 
     /// Compares the rows of a table, in the columns that the simulator models.
@@ -408,6 +449,8 @@ impl<'a> Twins<'a> {
             }
             // Without shared access, the reply describes the server, like those that drivers ask for.
             if is_for_process && (!first.has_shared_access || self.is_loading) {
+                let outcomes = results.differing().map(Outcome::Done);
+                self.branches.add_mismatch(replies.difference(outcomes));
                 continue;
             }
             let reason = if !results.is_unanimous() {
@@ -423,12 +466,22 @@ impl<'a> Twins<'a> {
         Ok(())
     }
 
-    fn compare_errors(&self, replies: Replies<'_>) -> Result<(), Stop> {
+    fn compare_errors(&mut self, replies: Replies<'_>) -> Result<(), Stop> {
         let (real, first) = (replies.real, &replies.simulated[0]);
         let code = |error: &Option<DbError>| error.as_ref().map(|error| error.code.clone());
-        let has_failed_twice = real.error.is_some() && first.error.is_some();
-        if code(&real.error) == code(&first.error) || (has_failed_twice && !first.has_shared_access)
-        {
+        if code(&real.error) == code(&first.error) {
+            return Ok(());
+        }
+        let outcome = |error: &Option<DbError>, results: &[QueryResult]| match error {
+            Some(error) => Outcome::Failed(error.clone()),
+            None => Outcome::Done(results.last().cloned().unwrap_or_default()),
+        };
+        let outcomes = [
+            outcome(&real.error, &real.replies),
+            outcome(&first.error, &first.results),
+        ];
+        if real.error.is_some() && first.error.is_some() && !first.has_shared_access {
+            self.branches.add_mismatch(replies.difference(outcomes));
             return Ok(());
         }
         let reason = if replies
@@ -445,14 +498,6 @@ impl<'a> Twins<'a> {
             (is_local || real.error.iter().chain(&first.error).any(is_circumstantial))
                 .then_some("fails for a reason other than its SQL")
         };
-        let outcome = |error: &Option<DbError>, results: &[QueryResult]| match error {
-            Some(error) => Outcome::Failed(error.clone()),
-            None => Outcome::Done(results.last().cloned().unwrap_or_default()),
-        };
-        let outcomes = [
-            outcome(&real.error, &real.replies),
-            outcome(&first.error, &first.results),
-        ];
         Err(self.judge(replies, reason, outcomes))
     }
 
@@ -464,7 +509,7 @@ impl<'a> Twins<'a> {
     }
 
     /// Decides whether a mismatch is a difference. `reason` is a doubt that the replies have raised.
-    fn judge(&self, replies: Replies<'_>, reason: Option<&str>, [real, own]: [Outcome; 2]) -> Stop {
+    fn judge(&self, replies: Replies<'_>, reason: Option<&str>, outcomes: [Outcome; 2]) -> Stop {
         let engine = &self.all[0].engine;
         let matters = |sql: &str| {
             self.writers.contains(sql) || replies.simulated[0].requests.iter().any(|r| **r == *sql)
@@ -484,18 +529,19 @@ impl<'a> Twins<'a> {
             .or(reads_internals.then_some(GENERATED));
         match reason {
             Some(reason) => doubt(replies.sql, reason),
-            None => Stop::Differs(Box::new(Difference {
-                actor: replies.actor.to_owned(),
-                sql: replies.sql.to_owned(),
-                real,
-                simulated: own,
-            })),
+            None => Stop::Differs(Box::new(replies.difference(outcomes))),
         }
     }
 }
 
-/// Compares serial runs on a server with the simulator of `version`.
-pub(super) fn compare(case: &Case, version: ServerVersion, runs: &[Transcript]) -> Summary {
+/// Compares serial runs on a server with the simulator of `version`, and with the `outlines` of a
+/// search on it.
+pub(super) fn compare(
+    case: &Case,
+    version: ServerVersion,
+    runs: &[Transcript],
+    outlines: Option<&Outlines>,
+) -> Summary {
     let mut summary = Summary::default();
     for group in runs.chunk_by(|_, next| next.setup.is_empty()) {
         let load = |count| match Twins::load(case, version, &group[0], count) {
@@ -511,7 +557,7 @@ pub(super) fn compare(case: &Case, version: ServerVersion, runs: &[Transcript]) 
             let attempt = |loaded: &Result<Twins<'_>, Stop>, plans: &[PlanChoice]| match loaded {
                 Ok(loaded) => {
                     let mut twins = loaded.start(plans);
-                    let stop = twins.follow(&run.run).err();
+                    let stop = twins.follow_run(run, outlines).err();
                     let mut plans = twins.all[0].engine.alternative_plans();
                     plans.retain(|plan| plan.statement_plan().is_some());
                     (twins.compared, stop, plans)

@@ -187,7 +187,7 @@ impl GlobalState {
             (_, Some(cutoff)) => race.shortfall = Some(VacuousReason::NotExercised(cutoff.reason)),
             (Ok((runs, steps)), None) => {
                 if defers_probe {
-                    let oracle = Oracle::new(&runs, None, &race.ignore);
+                    let oracle = Oracle::new(&runs, &[], &race.ignore);
                     race.oracle = Some(oracle.map_err(ExploreError::Setup)?);
                 }
                 race.unprobed = Some((runs, steps));
@@ -206,7 +206,7 @@ impl GlobalState {
         };
         let probe = serial::repeat_with_key_gaps(self, &steps)?;
         let race = self.race();
-        let oracle = Oracle::new(&runs, probe.as_ref(), &race.ignore);
+        let oracle = Oracle::new(&runs, probe.as_slice(), &race.ignore);
         race.oracle = Some(oracle.map_err(ExploreError::Setup)?);
         Ok(())
     }
@@ -312,7 +312,11 @@ impl ActiveExploration {
                 let advice = "if the difference is harmless, ";
                 vec![Note::hint(advice).setting(Setting::IgnoreColumn, "")]
             }
-            Verdict::Holds => Vec::from_iter(race.warning.clone().map(Note::coverage)),
+            Verdict::Holds => {
+                let blind_spot = race.oracle.as_ref().and_then(Oracle::blind_spot);
+                let texts = race.warning.clone().into_iter().chain(blind_spot);
+                texts.map(Note::coverage).collect()
+            }
             _ => Vec::new(),
         }
     }

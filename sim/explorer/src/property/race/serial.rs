@@ -11,10 +11,10 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass};
-use rowlock_oracle::{Answer, Run, SerialRun};
+use rowlock_oracle::{Answer, Run, SerialFailure, SerialRun};
 use rustc_hash::FxHashSet;
 
-use crate::error::{ExploreError, output_tail};
+use crate::error::ExploreError;
 use crate::program::ProcessSpec;
 use crate::state::choices::is_work;
 use crate::state::global::{GlobalState, PathAbort, Phase};
@@ -317,30 +317,14 @@ impl Turn {
     }
 
     fn setup_error(&self, spec: &ProcessSpec, answer: &str) -> ExploreError {
-        let mut message = format!(
-            "`{}` fails even without concurrency ({answer}), so there is no race to look for\n\
-             likely cause: {}",
-            spec.name,
-            self.likely_cause()
-        );
-        if !self.output.is_empty() {
-            message += &format!("\nits output:{}", output_tail(&self.output));
-        }
-        ExploreError::Setup(message)
-    }
-
-    fn likely_cause(&self) -> String {
-        match &self.error {
-            Some(error) if error.is_invalid_sql() => {
-                format!("the setup lacks part of the schema, or the SQL is wrong: {error}")
-            }
-            Some(error) => format!("the rows of the setup do not suit a statement: {error}"),
-            None if self.has_sent => {
-                "a bug in the program, or a row missing from the setup".to_owned()
-            }
-            None => "it sent no statement, so it cannot start, or does not connect to DATABASE_URL"
-                .to_owned(),
-        }
+        let failure = SerialFailure {
+            group: &spec.name,
+            answer,
+            error: self.error.as_ref(),
+            has_sent: self.has_sent,
+            output: &self.output,
+        };
+        ExploreError::Setup(failure.to_string())
     }
 }
 

@@ -1,0 +1,57 @@
+//! Records whether the statements of a run have done anything, so that a search of processes that
+//! exercise nothing does not pass.
+
+use std::collections::BTreeMap;
+
+use rowlock_model::{DbError, Dialect, ErrorClass, sql_text};
+
+use super::commits::WRITING_COMMANDS;
+use super::connection::Running;
+use super::execution::Execution;
+
+/// What the completed requests of a run have done.
+#[derive(Debug, Default)]
+pub(super) struct Activity {
+    pub(super) has_sent_write: bool,
+    /// Whether a write has matched a row.
+    pub(super) has_matched: bool,
+    /// The last error of each process, apart from those that only follow from an earlier one.
+    pub(super) last_errors: BTreeMap<usize, DbError>,
+    /// Describes the first invalid SQL that a program has sent.
+    pub(super) invalid_sql: Option<String>,
+}
+
+impl Execution<'_> {
+    /// Records a request that has completed on a connection.
+    pub(super) fn note_activity(&mut self, at: usize, running: &Running) {
+        let dialect = match self.database.mysql() {
+            Some(_) => Dialect::MySql,
+            None => Dialect::Postgres,
+        };
+        let is_write = |text: &str| {
+            let first = sql_text::words(text, dialect).next().unwrap_or_default();
+            (WRITING_COMMANDS.iter()).any(|command| command.eq_ignore_ascii_case(first))
+        };
+        let (activity, request) = (&mut self.activity, &running.request);
+        activity.has_matched |= running.has_matched;
+        for reply in (running.result.replies.iter()).filter(|reply| is_write(&reply.tag)) {
+            activity.has_sent_write = true;
+            activity.has_matched |= reply.affected > 0;
+        }
+        let error = running.result.error.as_ref();
+        let Some(error) = error.filter(|error| error.class != ErrorClass::TransactionAborted)
+        else {
+            return;
+        };
+        // A statement that fails has no tag.
+        let statement = request.statement.as_ref();
+        activity.has_sent_write |= statement.is_some_and(|statement| is_write(&statement.sql));
+        let process = self.connections[at].process;
+        activity.last_errors.insert(process, error.clone());
+        let member = &self.members[process];
+        if member.is_program() && error.is_invalid_sql() {
+            let describe = || format!("a statement of {} is invalid SQL: {error}", member.label);
+            activity.invalid_sql.get_or_insert_with(describe);
+        }
+    }
+}
