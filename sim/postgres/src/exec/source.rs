@@ -45,6 +45,53 @@ struct ScanContext<'a> {
     best_path: Option<BestPath>,
     /// Whether the planner expects all rows to be fetched.
     fetches_all: bool,
+    /// A column of the system catalog that is scanned next, with the integer that it must equal.
+    catalog_key: Option<(usize, i64)>,
+}
+
+impl ScanContext<'_> {
+    /// Returns the context for scanning `node`, all of whose rows must satisfy `conjuncts`.
+    ///
+    /// Drivers join the catalogs on OIDs, and the simulated catalogs have no indexes.
+    fn restricted<'c>(
+        self,
+        node: &From,
+        conjuncts: impl IntoIterator<Item = &'c Conjunct>,
+        bound: &[BoundRow],
+    ) -> Self {
+        let catalog = match node {
+            From::Entry(at) if matches!(self.source.range[*at].kind, RangeKind::Virtual(_)) => *at,
+            _ => return self,
+        };
+        let key = |own: &Expr, other: &Expr| match (own, self.outer.borrow_value(other, bound)?) {
+            (
+                Expr::Column {
+                    level: 0,
+                    entry,
+                    column,
+                },
+                Value::Int(value),
+            ) if *entry as usize == catalog => Some((*column as usize, *value)),
+            _ => None,
+        };
+        let catalog_key = conjuncts.into_iter().find_map(|c| match &c.expr {
+            Expr::Compare {
+                op: Compare::Eq,
+                sides,
+                ..
+            } => key(&sides.0, &sides.1).or_else(|| key(&sides.1, &sides.0)),
+            _ => None,
+        });
+        ScanContext {
+            catalog_key,
+            ..self
+        }
+    }
+
+    /// Returns whether `row` lacks the [`catalog_key`](Self::catalog_key).
+    fn excludes(self, row: &Row) -> bool {
+        (self.catalog_key).is_some_and(|(at, key)| matches!(row[at], Value::Int(n) if n != key))
+    }
 }
 
 /// The cached rows of inner-side entries, which are computed only once.
@@ -118,6 +165,7 @@ impl Exec<'_> {
             fixed,
             best_path,
             fetches_all,
+            catalog_key: None,
         };
         let bound: &mut [BoundRow] = match source.range.len() {
             1 => &mut [BoundRow::default()],
@@ -184,7 +232,7 @@ impl Exec<'_> {
         std::mem::swap(&mut swapped_rows, &mut inner);
         let (swapped_rows, inner) = (&mut swapped_rows, &mut inner);
         let result = self.scan_join_node(
-            input,
+            input.restricted(level.node, level.checks.iter().copied(), bound),
             level.node,
             have,
             swapped_rows,
@@ -298,7 +346,7 @@ impl Exec<'_> {
             bound,
             &mut |exec, bound| {
                 exec.scan_join_node(
-                    input,
+                    input.restricted(right, on, bound),
                     right,
                     have_left,
                     &mut inner,
@@ -343,7 +391,7 @@ impl Exec<'_> {
                 let mut matched = false;
                 let mut nth = 0;
                 let flow = exec.scan_join_node(
-                    input,
+                    input.restricted(right, on.iter().filter(|_| !full), bound),
                     right,
                     have_left,
                     &mut inner,
@@ -470,7 +518,7 @@ impl Exec<'_> {
                 }
             };
             let mut flow = Flow::Continue;
-            for row in rows.iter() {
+            for row in rows.iter().filter(|row| !input.excludes(row)) {
                 interrupt::check()?;
                 bound[index] = BoundRow::computed(Row::clone(row));
                 flow = sink(self, bound)?;
