@@ -10,6 +10,7 @@ mod mysql;
 mod pgbouncer;
 mod postgres;
 mod process;
+mod time_zones;
 mod tls;
 mod user;
 
@@ -105,7 +106,28 @@ pub fn is_selected_by_variable(dialect: Dialect) -> bool {
         Dialect::MariaDb => Flavor::MariaDb.directory_variable(),
         Dialect::Sqlite => return false,
     };
-    std::env::var_os(variable).is_some_and(|value| !value.is_empty())
+    selected_path(variable).is_some()
+}
+
+fn selected_path(variable: &str) -> Option<PathBuf> {
+    let value = std::env::var_os(variable).filter(|value| !value.is_empty());
+    value.map(PathBuf::from)
+}
+
+/// Fails if `variable` is set, but not to a path that `is_found`. Using another installation instead
+/// would hide the mistake.
+fn check_selection(
+    variable: &str,
+    wanted: &str,
+    is_found: impl FnOnce(&Path) -> bool,
+) -> Result<(), ServerError> {
+    match selected_path(variable) {
+        Some(path) if !is_found(&path) => Err(ServerError::NotInstalled(format!(
+            "{variable} is set to {}, which is not {wanted}",
+            path.display()
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Returns every usable server. For each database, the preferred one comes first.

@@ -12,8 +12,8 @@ use tempfile::TempDir;
 
 use super::user::User;
 use super::{
-    Installed, ServerError, SupervisedProcess, create_sandbox, from_template, run_tool,
-    template_name, version_matches,
+    Installed, ServerError, SupervisedProcess, check_selection, create_sandbox, from_template,
+    run_tool, template_name, time_zones, version_matches,
 };
 use crate::directory::private_directory;
 use crate::mysql::MySqlTarget;
@@ -125,7 +125,16 @@ impl MySqlServer {
         if let (Sandbox::On, Some(option)) = (sandbox, forbidden) {
             return Err(ServerError::ForbiddenOption(option.clone()));
         }
-        let found = programs(flavor)
+        let all = programs(flavor);
+        let wanted = format!(
+            "a directory with {}'s `{}`",
+            flavor.name(),
+            flavor.programs()[0]
+        );
+        check_selection(flavor.directory_variable(), &wanted, |path| {
+            (all.iter()).any(|(program, _)| program.parent() == Some(path))
+        })?;
+        let found = all
             .into_iter()
             .find(|(_, found)| version.is_none_or(|requested| version_matches(found, requested)));
         let (program, version) = found.ok_or_else(|| flavor.not_installed(version))?;
@@ -136,7 +145,10 @@ impl MySqlServer {
         user.chown(directory.path())
             .map_err(ServerError::system("change the owner of a directory"))?;
         let data = directory.path().join("data");
-        let name = template_name(flavor.dialect().name(), &(&program, version));
+        let name = template_name(
+            flavor.dialect().name(),
+            &(&program, version, time_zones::SECONDS),
+        );
         from_template(&name, &data, &user, || {
             initialize(flavor, &program, &data, &directory, &user)
         })?;
@@ -226,8 +238,8 @@ impl MySqlServer {
     }
 }
 
-/// Initializes a data directory whose superuser is `root` with no password. Other users cannot
-/// access its socket.
+/// Initializes a data directory that has named time zones, and whose superuser is `root` with no
+/// password. Other users cannot access its socket.
 fn initialize(
     flavor: Flavor,
     program: &Path,
@@ -235,10 +247,14 @@ fn initialize(
     directory: &TempDir,
     user: &User,
 ) -> Result<(), ServerError> {
+    let zones = directory.path().join("time-zones.sql");
+    let written = std::fs::write(&zones, time_zones::script()).and_then(|()| user.chown(&zones));
+    written.map_err(ServerError::system("write the time zones"))?;
     let mut command = match flavor {
         Flavor::MySql => {
             let mut command = Command::new(program);
             command.args(["--no-defaults", "--initialize-insecure"]);
+            command.arg(format!("--init-file={}", zones.display()));
             command
         }
         Flavor::MariaDb => {
@@ -258,8 +274,17 @@ fn initialize(
             command
         }
     };
-    command.arg(format!("--datadir={}", data.display()));
-    run_tool(&command, user, directory.path())
+    let data = format!("--datadir={}", data.display());
+    run_tool(command.arg(&data), user, directory.path())?;
+    if flavor == Flavor::MariaDb {
+        // Its initialization has no `--init-file`, and reads statements only from standard input.
+        let mut load = Command::new("sh");
+        load.args(["-c", r#"exec "$@" <"$0""#]).arg(&zones);
+        load.arg(program)
+            .args(["--no-defaults", "--bootstrap", &data]);
+        run_tool(&load, user, directory.path())?;
+    }
+    Ok(())
 }
 
 /// Finds `mariadb-install-db` near the server binary, or falls back to `PATH`.

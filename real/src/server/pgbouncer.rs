@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::user::User;
-use super::{PostgresServer, ServerError, SupervisedProcess, provisioned};
+use super::{PostgresServer, ServerError, SupervisedProcess, check_selection, provisioned};
 use crate::directory::private_directory;
 use crate::postgres::PostgresTarget;
 use crate::sandbox::Sandbox;
@@ -42,7 +42,11 @@ impl PgBouncer {
         size: u8,
         connect_query: &str,
     ) -> Result<PgBouncer, ServerError> {
-        let program = program().ok_or_else(not_installed)?;
+        let program = program();
+        check_selection(PROGRAM_VARIABLE, "PgBouncer 1.21 or newer", |path| {
+            program.as_deref() == Some(path)
+        })?;
+        let program = program.ok_or_else(not_installed)?;
         let directory = private_directory("pgb")
             .map_err(ServerError::system("create a temporary directory"))?;
         // Run as PostgreSQL's user, the only one that can access the server's socket directory.

@@ -11,8 +11,8 @@ use rowlock_model::Dialect;
 
 use super::user::User;
 use super::{
-    Installed, ServerError, SupervisedProcess, create_sandbox, from_template, run_tool,
-    template_name, version_matches,
+    Installed, ServerError, SupervisedProcess, check_selection, create_sandbox, from_template,
+    run_tool, template_name, version_matches,
 };
 use crate::client::Backend;
 use crate::directory::private_directory;
@@ -251,13 +251,18 @@ fn superuser(sandbox: Sandbox) -> &'static str {
 
 /// Returns the directory of the binaries whose version matches `requested`, or the preferred one.
 fn find(requested: Option<&str>) -> Result<PathBuf, ServerError> {
+    let found = directories();
+    let wanted = "a directory with `postgres` and `initdb`";
+    check_selection(DIRECTORY_VARIABLE, wanted, |path| {
+        found.first().is_some_and(|first| first == path)
+    })?;
     let Some(requested) = requested else {
-        return directories().into_iter().next().ok_or_else(not_installed);
+        return found.into_iter().next().ok_or_else(not_installed);
     };
     let matches = |binaries: &PathBuf| {
         version(binaries).is_some_and(|found| version_matches(&found, requested))
     };
-    directories().into_iter().find(matches).ok_or_else(|| {
+    found.into_iter().find(matches).ok_or_else(|| {
         ServerError::NotInstalled(format!(
             "PostgreSQL {requested} is not installed: no matching `postgres` found on the PATH, \
              under /usr/lib/postgresql, in ${DIRECTORY_VARIABLE} or in the download directory; \

@@ -18,6 +18,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("many_statements_with_a_password", many_statements),
     ("errors", errors),
     ("scripts", scripts),
+    ("named_time_zones", named_time_zones),
     ("builtins_are_listed", super::builtins::mysql),
     ("a_dropped_server_is_gone", dropped),
 ];
@@ -276,6 +277,28 @@ fn errors(flavor: Flavor) -> TestResult {
         run(&mut b, &format!("KILL {}", a.backend())).await;
         let error = a.execute("COMMIT", &[]).await.expect_err("killed");
         assert_eq!(error.class, ErrorClass::ConnectionLost);
+        Ok(())
+    })
+}
+
+fn named_time_zones(flavor: Flavor) -> TestResult {
+    block_on(async {
+        let mut session = session(flavor, "zones").await;
+        for (utc, zone, local) in [
+            ("1970-01-02 10:00", "Europe/Berlin", "1970-01-02 11:00"),
+            ("2024-07-01 10:00", "Europe/Berlin", "2024-07-01 12:00"),
+            ("2037-07-01 10:00", "US/Pacific", "2037-07-01 03:00"),
+            ("2024-01-01 10:00", "Australia/Sydney", "2024-01-01 21:00"),
+        ] {
+            let sql = format!(
+                "SELECT 1 FROM DUAL WHERE CONVERT_TZ('{utc}', 'UTC', '{zone}') = '{local}' \
+                 AND CONVERT_TZ('{local}', '{zone}', 'UTC') = '{utc}'"
+            );
+            assert_eq!(run(&mut session, &sql).await.rows.len(), 1, "{sql}");
+        }
+        let rejected = "SELECT name FROM mysql.time_zone_name \
+                        WHERE CONVERT_TZ('2024-01-01', 'UTC', name) IS NULL";
+        assert!(run(&mut session, rejected).await.rows.is_empty());
         Ok(())
     })
 }

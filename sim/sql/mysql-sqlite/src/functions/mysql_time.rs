@@ -9,9 +9,8 @@ use super::{Function, temporal};
 use crate::exec::storage::Stop;
 use crate::value::{as_datetime, as_decimal, as_int_truncated, mysql_text};
 
-/// Returns the offset of a time zone in microseconds, or `None` if the server does not know it. As
-/// in a default installation, the time zone tables are empty. Clients ask for `UTC` to find that
-/// out; any other name is unsupported, because its user expects the tables to be loaded.
+/// Returns the offset of a time zone in microseconds, or `None` for NULL. The time zone tables count
+/// as loaded, which clients find out by asking for `UTC`. Any other name is unsupported.
 fn zone_offset(zone: &Value) -> Result<Option<i64>, Stop> {
     let name = zone.as_str().unwrap_or_default().to_ascii_uppercase();
     let offset = || {
@@ -22,8 +21,7 @@ fn zone_offset(zone: &Value) -> Result<Option<i64>, Stop> {
             .then(|| sign * (i64::from(hours) * 60 + i64::from(minutes)) * 60_000_000)
     };
     match (name.as_str(), offset()) {
-        ("SYSTEM", _) => Ok(Some(0)),
-        ("UTC", _) => Ok(None),
+        ("SYSTEM" | "UTC", _) => Ok(Some(0)),
         _ if zone.is_null() => Ok(None),
         (_, Some(micros)) => Ok(Some(micros)),
         (_, None) => Err(DbError::unsupported(format!("the time zone {zone}"), None).into()),
