@@ -10,7 +10,7 @@ type TestResult = Result<(), Failed>;
 /// A named test, and the server that it needs.
 type Test = (&'static str, Dialect, fn() -> TestResult);
 
-const TESTS: [Test; 7] = [
+const TESTS: [Test; 9] = [
     (
         "judges_as_the_simulator",
         Dialect::Postgres,
@@ -20,6 +20,12 @@ const TESTS: [Test; 7] = [
     ("obeys_the_option", Dialect::Postgres, obeys_the_option),
     ("imports_a_setup", Dialect::Postgres, imports_a_setup),
     ("keeps_what_matters", Dialect::Postgres, keeps_what_matters),
+    ("keeps_stale_rows", Dialect::Postgres, keeps_stale_rows),
+    (
+        "rejects_a_wrong_path",
+        Dialect::Postgres,
+        rejects_a_wrong_path,
+    ),
     ("imports_from_mysql", Dialect::MySql, || {
         imports_from("mysql")
     }),
@@ -254,12 +260,53 @@ fn keeps_what_matters() -> TestResult {
     Ok(())
 }
 
+/// Neither an import nor a reset between runs may compute stored rows again.
+fn keeps_stale_rows() -> TestResult {
+    let view = "CREATE TABLE item AS SELECT 1 AS n; CREATE MATERIALIZED VIEW old AS TABLE item;
+        UPDATE item SET n = 2";
+    let column = "CREATE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 1';
+        CREATE TABLE old (id int, n int GENERATED ALWAYS AS (f()) STORED); INSERT INTO old VALUES (1);
+        CREATE OR REPLACE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2'";
+    let read = format!("{READ} UNION ALL SELECT 1 FROM old WHERE n <> 1");
+    let fresh = format!("{view}; UPDATE item SET n = 1");
+    let scenarios = [view, column, &fresh].map(|setup| {
+        let setup = format!("{TABLE}; {CLUSTER}; {setup}");
+        scenario("postgres", &setup, &read, INSERT)
+    });
+    let (cases, _) = check(&scenarios, &[], 1)?;
+    for case in &cases[..2] {
+        assert_case(case, "violated", "notes", "changes the rows of old");
+    }
+    assert_case(&cases[2], "violated", "notes", "the setup ran on");
+    Ok(())
+}
+
+fn rejects_a_wrong_path() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    for database in ["postgres", "mysql", "mariadb"] {
+        let text = scenario(database, TABLE, READ, INSERT);
+        std::fs::write(directory.path().join("case.toml"), text)?;
+        let variable = format!("ROWLOCK_{}_BIN", database.to_uppercase());
+        let output = crate::rowlock_command()
+            .args(["check", "case.toml", "--on", database])
+            .current_dir(&directory)
+            .env_remove(format!("ROWLOCK_{}_URL", database.to_uppercase()))
+            .env(&variable, directory.path())
+            .output()?;
+        crate::commands::expect_exit(&output, 4)?;
+        assert!(String::from_utf8(output.stderr)?.contains(&format!("{variable} is set to")));
+    }
+    Ok(())
+}
+
 fn imports_from(database: &str) -> TestResult {
     let setup = r"
         CREATE TABLE doc (body varchar(9));
         CREATE TABLE item (id int AUTO_INCREMENT PRIMARY KEY, name text, data blob, price double,
             day date);
         INSERT INTO item (name, data, price) VALUES ('it''s \\ é', x'00ff', 0.1);
+        CREATE TABLE place (id int, at point);
+        INSERT INTO place VALUES (1, POINT(1, 1));
         CREATE VIEW b AS SELECT id, name, data, price, day FROM item;
         CREATE VIEW a AS SELECT id, name, data, price, day FROM b;
         CREATE TRIGGER add_doc AFTER INSERT ON item FOR EACH ROW INSERT INTO doc VALUES ('cats');
@@ -273,7 +320,21 @@ fn imports_from(database: &str) -> TestResult {
         is_lost,
         "INSERT INTO item (name) VALUES ('x')",
     );
-    let (cases, _) = check(&[text], &[], 1)?;
-    assert_case(&cases[0], "violated", "notes", "the setup ran on");
+    // The column keeps the day that it had in the time zone of the setup.
+    let stale = "CREATE TABLE doc (body varchar(9)); HANDLER doc OPEN; HANDLER doc CLOSE;
+        CREATE TABLE old (at timestamp NULL, day int AS (DAYOFMONTH(at)) STORED);
+        SET time_zone = '+05:00'; INSERT INTO old (at) VALUES ('2024-01-02 01:00')";
+    let json = "CREATE TABLE doc (body varchar(9)); HANDLER doc OPEN; HANDLER doc CLOSE;
+        CREATE TABLE old (j json); INSERT INTO old VALUES (JSON_ARRAY(DATE '2024-01-02'))";
+    let mut scenarios = vec![text];
+    if database == "mysql" {
+        let insert = |setup| scenario(database, setup, READ, INSERT);
+        scenarios.extend([stale, json].map(insert));
+    }
+    let (cases, _) = check(&scenarios, &[], 1)?;
+    let notes = ["the setup ran on", "changes the rows of", "a JSON value"];
+    for (case, note) in cases.iter().zip(notes).take(scenarios.len()) {
+        assert_case(case, "violated", "notes", note);
+    }
     Ok(())
 }

@@ -6,13 +6,15 @@ use rowlock_scenarios::harness::Harness;
 use super::LiveHarness;
 
 /// Copies every table and sequence, and creates a function that copies them back without firing
-/// triggers. Fails if the database has state that the function would not restore.
+/// triggers. Fails if the database has state that the function would not restore, or would compute
+/// again.
 const POSTGRES_SAVE: &str = r"
 DO $do$
 DECLARE t record; body text := '';
 BEGIN
     IF EXISTS (SELECT FROM pg_class WHERE relkind IN ('m', 'f'))
         OR EXISTS (SELECT FROM pg_trigger WHERE tgenabled IN ('A', 'R'))
+        OR EXISTS (SELECT FROM pg_attribute WHERE attgenerated = 's')
         OR EXISTS (SELECT FROM pg_largeobject_metadata) THEN
         RAISE 'the rows cannot be restored';
     END IF;
@@ -70,9 +72,16 @@ fn quote(name: impl ToString) -> String {
 /// Runs a statement in one session, and returns its rows unless it fails.
 type Query<'a> = &'a mut dyn FnMut(&str) -> Option<Vec<Row>>;
 
+/// Returns a value that changes with the rows of a table of MySQL, including their generated columns.
+pub(crate) fn mysql_checksum(query: Query<'_>, name: &str) -> Option<Row> {
+    let row = query(&format!("CHECKSUM TABLE {name}"))?.pop()?;
+    // A table that cannot be read causes only a warning.
+    (!row[1].is_null()).then_some(row)
+}
+
 /// Returns a value that changes with the rows and the `AUTO_INCREMENT` value of a table.
 fn table_state(query: Query<'_>, name: &str) -> Option<Vec<Row>> {
-    let mut state = query(&format!("CHECKSUM TABLE {name}"))?;
+    let mut state = vec![mysql_checksum(query, name)?];
     state.extend(query(&format!("SHOW CREATE TABLE {name}"))?);
     Some(state)
 }

@@ -187,6 +187,7 @@ impl Database {
         // Dropping the database fails if a run left a prepared transaction, which the harness ends.
         let admin = self.admin.as_mut().filter(|_| self.has_template);
         if admin.is_none_or(|admin| copy_database(admin, TEMPLATE, &name).is_err()) {
+            self.forget_setup().map_err(Halt::Error)?;
             self.set_up_postgres(case, interrupt)?;
         } else if self.is_rewritten || !self.restores_tables {
             return Ok(());
@@ -205,8 +206,15 @@ impl Database {
         Ok(())
     }
 
+    /// Runs the setup of `case` in an empty database, and leaves the saved initial state as it is.
+    pub(super) fn set_up(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        match self.harness {
+            Harness::Postgres(_) => self.set_up_postgres(case, interrupt),
+            Harness::MySql(_) => self.reset(case, interrupt),
+        }
+    }
+
     fn set_up_postgres(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
-        self.forget_setup().map_err(Halt::Error)?;
         if let Harness::Postgres(harness) = &mut self.harness {
             self.runtime.block_on(harness.reset(&[]))?;
         }

@@ -187,16 +187,17 @@ impl Proxy {
         }
     }
 
-    /// Runs the setup of `case` on a temporary server, and returns a script that has the same result.
-    /// The times that the setup has read from the clock are constants in the script.
+    /// Runs the setup of `case` on a temporary server, and returns a case whose setup is a dump of the
+    /// result. The server has loaded the dump, and got the same rows. The times that the setup has read
+    /// from the clock are constants in it.
     ///
     /// # Errors
-    /// [`ProxyError::Unsupported`] means that the setup has succeeded, but that no script can be made.
-    pub fn dump_setup(
+    /// [`ProxyError::Unsupported`] means that the setup has succeeded, but that no such dump can be made.
+    pub fn import_setup(
         &mut self,
         case: &Case,
         interrupt: Interrupt<'_>,
-    ) -> Result<String, ProxyError> {
+    ) -> Result<Case, ProxyError> {
         self.database.forget_setup()?;
         (self.database.reset(case, interrupt)).map_err(|halt| match halt {
             Halt::Error(ProxyError::Unsupported(reason)) | Halt::Limit(reason) => {
@@ -205,7 +206,7 @@ impl Proxy {
             Halt::Error(error) => error,
             Halt::Restart => unreachable!("a setup reuses no reactions"),
         })?;
-        dump::dump(&self.database).map_err(ProxyError::Unsupported)
+        dump::import(&mut self.database, case, interrupt).map_err(ProxyError::Unsupported)
     }
 
     /// Declares that the next operation is for the same case as the previous one, so that a saved

@@ -3,9 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{Dialect, Row};
+use rowlock_model::{Dialect, Row, Value};
 
 use super::reduction::fold;
+use super::tables::postgres_checksum;
 use crate::client::Backend;
 use crate::harness::restore::{SavedTable, copy_mysql_rows, copy_mysql_rows_back};
 
@@ -25,8 +26,8 @@ UNION ALL SELECT FROM pg_class WHERE oid >= 16384 AND row_security_active(oid)
 UNION ALL SELECT FROM pg_class WHERE oid >= 16384 AND relkind = 'r'
     HAVING sum(pg_relation_size(oid)) > 4000000";
 
-/// Lists each table's OID, name, `FROM` item and stored columns, with the tables that must be
-/// truncated together with it.
+/// Lists each table's OID, name, `FROM` item and writable columns, the tables that must be truncated
+/// together with it, and whether it has a stored generated column.
 const POSTGRES_TABLES: &str = "
 WITH RECURSIVE edge AS (
     SELECT confrelid AS source, conrelid AS target FROM pg_constraint WHERE contype = 'f'
@@ -40,7 +41,8 @@ SELECT oid::text, relname::text, oid::regclass::text,
     (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute
         WHERE attrelid = c.oid AND relkind = 'r' AND attnum > 0 AND NOT attisdropped
             AND attgenerated = ''),
-    (SELECT string_agg(target::text, ' ') FROM reach WHERE source = c.oid)
+    (SELECT string_agg(target::text, ' ') FROM reach WHERE source = c.oid),
+    EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated = 's')
 FROM pg_class c WHERE oid >= 16384 AND relkind IN ('r', 'p') AND relpersistence <> 't'
 ORDER BY c.oid";
 
@@ -55,7 +57,7 @@ struct PostgresTable {
     /// Its folded name.
     name: String,
     item: String,
-    /// The statement that inserts its initial rows, if it has any.
+    /// The statements that insert its initial rows, if it has any, or else fail.
     insert: String,
     /// The OIDs of the tables that are truncated with it, including its own.
     dependents: Vec<String>,
@@ -85,12 +87,13 @@ impl SavedRows {
     /// Copies the current rows. Returns `None` if they could not be restored.
     pub(super) fn save(mut session: Backend, dialect: Dialect) -> Option<SavedRows> {
         let saved = match dialect {
-            Dialect::Postgres => save_postgres(&mut session)?,
-            _ => {
-                // The rows must come back as they are, even a zero key or an invalid date.
-                query(&mut session, "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'")?;
-                Saved::MySql(copy_mysql_rows(&mut |sql| query(&mut session, sql))?)
-            }
+            Dialect::Postgres => save_postgres(&mut session),
+            _ => save_mysql(&mut session),
+        };
+        let Some(saved) = saved else {
+            // The first run must not meet the copies that were made before the failure.
+            session.close(CLOSE_TIMEOUT);
+            return None;
         };
         Some(SavedRows {
             session,
@@ -120,6 +123,12 @@ impl SavedRows {
     }
 }
 
+fn save_mysql(session: &mut Backend) -> Option<Saved> {
+    // The rows must come back as they are, even a zero key or an invalid date.
+    query(session, "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'")?;
+    copy_mysql_rows(&mut |sql| query(session, sql)).map(Saved::MySql)
+}
+
 fn save_postgres(session: &mut Backend) -> Option<Saved> {
     query(session, POSTGRES_OBSTACLES).filter(Vec::is_empty)?;
     // This disables triggers and the checks of foreign keys.
@@ -134,6 +143,13 @@ fn save_postgres(session: &mut Backend) -> Option<Saved> {
             query(session, &sql)?;
             insert =
                 format!("INSERT INTO {item} ({columns}) OVERRIDING SYSTEM VALUE TABLE {copy};");
+            if row[5] != Value::Bool(false) {
+                // The column is computed again, perhaps by a function that has been replaced. A
+                // division by zero then rolls back the whole script.
+                let checksum = postgres_checksum(&item);
+                let initial = query(session, &checksum)?.first()?[0].to_string();
+                insert += &format!("SELECT 1 / (({checksum}) = '{initial}')::int;");
+            }
         }
         tables.push(PostgresTable {
             oid,
@@ -151,7 +167,7 @@ fn save_postgres(session: &mut Backend) -> Option<Saved> {
 
 /// Gives PostgreSQL's tables the pages and size estimates that restoring them would. All runs then
 /// get the same plans, and return unsorted rows in the same order, however they were reset.
-/// Returns whether the tables can be restored.
+/// Returns whether the tables can be restored. If not, they are unchanged.
 pub(super) fn rewrite_tables(mut session: Backend) -> bool {
     let is_done = matches!(save_postgres(&mut session), Some(Saved::Postgres(tables, _))
         if query(&mut session, &postgres_script(&tables, |_| true)).is_some());

@@ -21,6 +21,11 @@ SELECT CAST(table_name AS CHAR), CAST(CONCAT('`', REPLACE(table_name, '`', '``')
 FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE'
 ORDER BY 1";
 
+/// Returns a query whose one value depends on all rows of a PostgreSQL table, but not on their order.
+pub(super) fn postgres_checksum(item: &str) -> String {
+    format!("SELECT coalesce(sum(hashtextextended(ROW(t.*)::text, 0)), 0)::text FROM ONLY {item} t")
+}
+
 fn unreadable(error: DbError) -> Halt {
     match error.class {
         ErrorClass::ConnectionLost => Halt::server("cannot read the tables")(error),

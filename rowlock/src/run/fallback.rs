@@ -144,13 +144,7 @@ impl Checker<'_> {
         let stop = interruption(Duration::from_millis(self.config.explore.limits.time_ms));
         let proxy = self.temporary_proxy(case);
         let proxy = proxy.map_err(|failure| ProxyError::Server(failure.to_string()))?;
-        let dump = Source::new("the imported setup", proxy.dump_setup(case, &stop)?);
-        let imported = Case {
-            setup: Setup::from_files(&[dump], case.database),
-            setup_command: None,
-            ..case.clone()
-        };
-        Ok((imported, proxy.version()))
+        Ok((proxy.import_setup(case, &stop)?, proxy.version()))
     }
 
     /// Records in an outcome that `server` has run the setup, and saves the dump for the user.

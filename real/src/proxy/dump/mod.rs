@@ -4,17 +4,60 @@
 mod mysql;
 mod postgres;
 
+use std::collections::BTreeMap;
+
 pub(super) use mysql::global_variables;
 use rowlock_model::DbError;
+use rowlock_scenarios::setup::Setup;
+use rowlock_scenarios::{Case, Source};
 
 use super::database::Database;
+use super::{Halt, Interrupt};
 use crate::client::Backend;
 
-/// Returns a script that creates the contents of the database.
+/// A checksum of the rows of each table and materialized view, by its name.
+type Checksums = BTreeMap<String, String>;
+
+/// Returns `case` with a setup that creates the current contents of the database. These are lost.
 ///
 /// # Errors
 /// Returns the reason if no script can, as when the setup has changed something outside the database.
-pub(super) fn dump(database: &Database) -> Result<String, String> {
+pub(super) fn import(
+    database: &mut Database,
+    case: &Case,
+    interrupt: Interrupt<'_>,
+) -> Result<Case, String> {
+    let script = Source::new("the imported setup", dump(database)?);
+    let imported = Case {
+        setup: Setup::from_files(&[script], case.database),
+        setup_command: None,
+        ..case.clone()
+    };
+    // Loading a dump computes materialized views and generated columns again. The cross-check and a
+    // confirmation start from the dump too, so they could not notice a difference.
+    let original = checksums(database)?;
+    (database.set_up(&imported, interrupt)).map_err(|halt| match halt {
+        Halt::Error(error) => format!("the server cannot load its dump: {error}"),
+        Halt::Limit(reason) => reason,
+        Halt::Restart => unreachable!("a setup reuses no reactions"),
+    })?;
+    let loaded = checksums(database)?;
+    let mut names = original.keys().chain(loaded.keys());
+    match names.find(|name| original.get(*name) != loaded.get(*name)) {
+        Some(name) => Err(format!("a dump changes the rows of {name}")),
+        None => Ok(imported),
+    }
+}
+
+fn checksums(database: &Database) -> Result<Checksums, String> {
+    let mut session = database.connect_observer().map_err(unreadable)?;
+    match database.mysql() {
+        Some(_) => mysql::checksums(&mut session),
+        None => postgres::checksums(&mut session),
+    }
+}
+
+fn dump(database: &Database) -> Result<String, String> {
     let mut session = database.connect_observer().map_err(unreadable)?;
     match database.mysql() {
         Some(_) => mysql::dump(&mut session, database),

@@ -1,8 +1,9 @@
 //! Dumps a MySQL or MariaDB database with `SHOW CREATE`, because a server is often installed without
 //! `mysqldump`.
 
-use super::{reject_omissions, text_rows, unreadable};
+use super::{Checksums, reject_omissions, text_rows, unreadable};
 use crate::client::Backend;
+use crate::harness::restore::mysql_checksum;
 use crate::proxy::database::Database;
 
 /// Lists what can affect a session although this module does not dump it.
@@ -34,6 +35,10 @@ FROM information_schema.columns
 WHERE table_schema = DATABASE() AND COALESCE(generation_expression, '') = ''
 ORDER BY ordinal_position";
 
+/// The types whose values are bytes. A spatial column accepts its internal format.
+const BINARY_TYPES: &str = "binary varbinary tinyblob blob mediumblob longblob vector geometry point \
+    linestring polygon multipoint multilinestring multipolygon geomcollection geometrycollection";
+
 /// The mode in which tables are described and loaded. It keeps a key of 0, and accepts invalid dates.
 const SQL_MODE: &str = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
 
@@ -43,6 +48,18 @@ pub(in crate::proxy) fn global_variables(database: &Database) -> Result<Vec<Vec<
     let mut variables = text_rows(&mut session, "SHOW GLOBAL VARIABLES")?;
     variables.retain(|row| !row[0].starts_with("gtid_"));
     Ok(variables)
+}
+
+pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
+    let mut checksums = Checksums::new();
+    for table in text_rows(session, OBJECTS[0])? {
+        let name = quote(&table[1]);
+        let mut query = |sql: &str| Some(session.query(sql, &[]).ok()?.rows.to_vec());
+        let row = mysql_checksum(&mut query, &name);
+        let row = row.ok_or_else(|| format!("the table {name} cannot be read"))?;
+        checksums.insert(name, row[1].to_string());
+    }
+    Ok(checksums)
 }
 
 pub(super) fn dump(session: &mut Backend, database: &Database) -> Result<String, String> {
@@ -99,6 +116,14 @@ fn quote(name: &str) -> String {
 /// Returns the statements that insert the rows of a table. `columns` are its rows of [`COLUMNS`].
 fn inserts(session: &mut Backend, table: &str, columns: &[&Vec<String>]) -> Result<String, String> {
     let names = Vec::from_iter(columns.iter().map(|column| quote(&column[1])));
+    for (name, _) in (names.iter().zip(columns)).filter(|(_, column)| column[2] == "json") {
+        // MySQL's JSON can hold dates and bytes. Their text, and the checksum, is that of a string.
+        let sql = format!(
+            "SELECT 'the type of a JSON value' FROM {table} \
+             WHERE {name} <> CAST(CAST({name} AS CHAR) AS JSON) LIMIT 1"
+        );
+        reject_omissions(session, &sql)?;
+    }
     let literals = names.iter().zip(columns).map(|(name, column)| {
         let literal = match &*column[2] {
             "tinyint" | "smallint" | "mediumint" | "int" | "bigint" | "decimal" | "bit" => {
@@ -106,7 +131,7 @@ fn inserts(session: &mut Backend, table: &str, columns: &[&Vec<String>]) -> Resu
             }
             // A `FLOAT` is printed with only six digits.
             "float" | "double" => format!("{name} + 0e0"),
-            "binary" | "varbinary" | "tinyblob" | "blob" | "mediumblob" | "longblob" => {
+            other if BINARY_TYPES.split(' ').any(|binary| binary == other) => {
                 format!("CONCAT('x''', HEX({name}), '''')")
             }
             _ => format!("QUOTE({name})"),

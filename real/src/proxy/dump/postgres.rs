@@ -2,10 +2,11 @@
 
 use std::process::{Command, Stdio};
 
-use super::{reject_omissions, text_rows};
+use super::{Checksums, reject_omissions, text_rows};
 use crate::client::Backend;
 use crate::directory::private_directory;
 use crate::harness::postgres::PostgresHarness;
+use crate::proxy::tables::postgres_checksum;
 
 /// Lists what can affect a session although it is not in the dump of a database.
 const OMISSIONS: &str = "
@@ -22,6 +23,20 @@ const STATISTICS: &str = "
 SELECT format('ANALYZE %I.%I;', schemaname, tablename) FROM pg_catalog.pg_stats
 WHERE schemaname NOT IN ('pg_catalog', 'information_schema')
 GROUP BY schemaname, tablename ORDER BY 1";
+
+/// Lists the relations that store rows.
+const RELATIONS: &str = "
+SELECT oid::regclass::text FROM pg_catalog.pg_class
+WHERE oid >= 16384 AND relkind IN ('r', 'm') AND relispopulated AND relpersistence <> 't'";
+
+pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
+    let mut checksums = Checksums::new();
+    for name in text_rows(session, RELATIONS)?.concat() {
+        let checksum = text_rows(session, &postgres_checksum(&name))?.concat();
+        checksums.insert(name, checksum.concat());
+    }
+    Ok(checksums)
+}
 
 pub(super) fn dump(session: &mut Backend, harness: &PostgresHarness) -> Result<String, String> {
     let server = harness

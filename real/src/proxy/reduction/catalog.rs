@@ -153,8 +153,7 @@ impl Catalog {
             is_opaque: false,
         };
         for row in session.query(sql, &[])?.rows.iter() {
-            let text = |at: usize| row[at].as_str().unwrap_or_default();
-            catalog.add(text(0), fold(text(1)).into(), text(2));
+            catalog.add_row(row);
         }
         for entry in catalog.entries.values_mut() {
             let is_simple = entry.tables == 1 && entry.views.is_empty() && entry.on_use.is_empty();
@@ -165,6 +164,16 @@ impl Catalog {
 
     pub(super) fn is_postgres(&self) -> bool {
         self.dialect == Dialect::Postgres
+    }
+
+    fn add_row(&mut self, row: &[Value]) {
+        match [0, 1, 2].map(|at| row[at].as_str()) {
+            [Some(kind), Some(name), Some(text)] => self.add(kind, fold(name).into(), text),
+            // The user may not see the definition.
+            [Some(_), Some(name), None] => self.add("opaque", fold(name).into(), ""),
+            // Leaving out a fact would make statements look independent.
+            _ => self.is_opaque = true,
+        }
     }
 
     fn add(&mut self, kind: &str, name: Arc<str>, text: &str) {
@@ -442,6 +451,19 @@ mod tests {
             let sql = format!("SET standard_conforming_strings = {value}");
             assert_eq!(is_global(Dialect::Postgres, &sql), expected, "{sql}");
         }
+    }
+
+    #[test]
+    fn an_unreadable_fact_is_not_ignored() {
+        let mut catalog = Catalog {
+            dialect: Dialect::MySql,
+            entries: BTreeMap::new(),
+            is_opaque: false,
+        };
+        catalog.add_row(&[Value::text("cascade"), Value::text("t"), Value::Null]);
+        assert!(catalog.entries["t"].is_opaque && !catalog.is_opaque);
+        catalog.add_row(&[Value::text("table"), Value::Null, Value::text("")]);
+        assert!(catalog.is_opaque);
     }
 
     #[test]

@@ -6,6 +6,7 @@ use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Isolation, QueryResult, Value};
 use rowlock_real::LiveHarness;
 use rowlock_scenarios::harness::{Completion, Harness, HarnessError, StatementResult};
+use rowlock_scenarios::replay::free::FreeHarness;
 
 use super::{Test, TestResult, new_harness};
 
@@ -20,6 +21,7 @@ pub(crate) const TESTS: &[Test] = &[
     ("terminated_sessions_release", terminated_session),
     ("lost_clients_are_noticed_later", lost_client),
     ("a_reset_leaves_nothing", reset),
+    ("restored_rows_are_not_computed_again", generated_column),
     ("isolation_of_a_session", isolation),
     ("time_passes", time_passes),
     ("setup_errors_are_told", setup_errors),
@@ -372,5 +374,15 @@ fn setup_errors() -> TestResult {
     );
     // The harness is still usable.
     harness.reset(&[])?;
+    Ok(())
+}
+
+fn generated_column() -> TestResult {
+    let stale = "CREATE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 1';
+        ALTER TABLE account ADD cap int GENERATED ALWAYS AS (f()) STORED;
+        CREATE OR REPLACE FUNCTION f() RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT 2'";
+    let mut harness = new_harness(&format!("{ACCOUNTS}; {stale}"));
+    harness.save_rows();
+    assert!(!harness.restore_rows());
     Ok(())
 }
