@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rowlock_engine::world::Digest;
 use rowlock_model::schedule::SessionId;
-use rowlock_model::{PostgresVersion, Value};
+use rowlock_model::{DbError, PostgresVersion, Value};
 use rowlock_sql_postgres::nesting::with_room;
 use rowlock_sql_postgres::plan::catalog::{Catalog as _, Table};
 use rowlock_sql_postgres::plan::partition::Bound;
@@ -43,6 +43,8 @@ pub(crate) enum Preparation<'a> {
 pub(crate) enum CacheKey {
     /// A statement.
     Plan(Arc<str>),
+    /// The time zone in which the literals of a statement were read.
+    TimeZone(Arc<str>),
     /// The partition constraint of a table.
     PartitionConstraint(RelId),
 }
@@ -90,6 +92,35 @@ impl Store {
         }
     }
 
+    /// Records that the session has analyzed the statement `key` in the time zone of `schema`.
+    /// Returns whether its literals have the same values in every copy that the session may hold.
+    pub(crate) fn record_time_zone(
+        &mut self,
+        session: SessionId,
+        key: &str,
+        planned: &Planned,
+        schema: &Schema,
+    ) -> bool {
+        const SEVERAL_ZONES: u128 = 0;
+        if !planned.plan.has_local_literal {
+            return true;
+        }
+        let mut digest = Digest::new(0);
+        schema.time_zone.hash(&mut digest);
+        let (key, zone) = (CacheKey::TimeZone(key.into()), digest.finish128());
+        let is_same = self
+            .session(session)
+            .cache
+            .get(&key)
+            .is_none_or(|known| *known == zone);
+        self.set_cached(
+            session,
+            key,
+            Some(if is_same { zone } else { SEVERAL_ZONES }),
+        );
+        is_same
+    }
+
     fn set_cached(&mut self, session: SessionId, key: CacheKey, definitions: Option<u128>) {
         if self.session(session).cache.get(&key).copied() != definitions {
             let cache = Rc::make_mut(&mut self.session_mut(session).cache);
@@ -117,6 +148,13 @@ impl Exec<'_> {
                     .record_generic_lock((lock.table.id, lock_mode(lock.mode)));
             }
         }
+        match preparation {
+            New(key) => {
+                (self.store).record_time_zone(self.session, key, planned, &self.schema);
+            }
+            Prepared(key) => self.check_time_zone(key, planned)?,
+            Unprepared | Unknown | InFunction(_) => {}
+        }
         let Some(cached_locks) = &planned.plan.cached_locks else {
             return self.lock_tables(&planned.plan.locks);
         };
@@ -141,6 +179,16 @@ impl Exec<'_> {
             (self.store).cache_plan(self.session, key, planned, &self.schema);
         }
         Ok(())
+    }
+
+    /// Rejects a cached statement whose literals were read in another time zone. The server keeps
+    /// their values until anything invalidates the statement, which includes automatic maintenance.
+    pub(super) fn check_time_zone(&mut self, key: &str, planned: &Planned) -> Result<(), Stop> {
+        if (self.store).record_time_zone(self.session, key, planned, &self.schema) {
+            return Ok(());
+        }
+        let feature = "a local time in a cached statement after a change of the time zone";
+        Err(DbError::unsupported(feature, None).into())
     }
 
     /// Returns whether the session's cache had a valid plan when the statement started. The server

@@ -196,6 +196,8 @@ impl Postgres {
             Ok(planned) => {
                 self.lock_analyzed(session, analysis_locks(&planned.plan), attempt)?;
                 self.store.cache_plan(session, text, &planned, &schema);
+                self.store
+                    .record_time_zone(session, text, &planned, &schema);
                 Ok(planned)
             }
             Err(PlanError { error, locks }) => {

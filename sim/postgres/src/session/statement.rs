@@ -166,6 +166,7 @@ impl Planned {
             analysis_lock_count: 0,
             cached_locks: None,
             generic_locks: Vec::new(),
+            has_local_literal: false,
             cte_count: 0,
             is_deep: false,
         };

@@ -880,7 +880,8 @@ impl Postgres {
             state.prepared = Rc::default();
         }
         if matches!(target, "ALL" | "PLANS") {
-            Rc::make_mut(&mut state.cache).retain(|key, _| !matches!(key, CacheKey::Plan(_)));
+            Rc::make_mut(&mut state.cache)
+                .retain(|key, _| !matches!(key, CacheKey::Plan(_) | CacheKey::TimeZone(_)));
         }
         if matches!(target, "ALL" | "SEQUENCES") {
             state.generated = state.generated.discarded();

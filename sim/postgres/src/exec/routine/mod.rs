@@ -468,6 +468,9 @@ impl Exec<'_> {
         }
         match planned {
             Ok(planned) => {
+                if let Some(key) = &planned.cache_key {
+                    self.check_time_zone(key, &planned)?;
+                }
                 planned.record_usage(self.store, &[], ResultUse::Observed);
                 Ok(planned)
             }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, ErrorClass, Value};
 
+use super::names::ExprContext;
 use super::{Binder, Typed, error};
 use crate::plan::catalog::EnumType;
 use crate::plan::expr::{Comparison, Expr, HostFunction};
@@ -140,11 +141,16 @@ impl Binder<'_> {
             && category(target.ty) == Category::String;
         // The literals of a view are read in the zone of its creator, but casts use that of the session.
         let is_foreign_zone = zone::current() != self.catalog.time_zone();
+        let runs_in_other_zone = is_foreign_zone || self.is_in_stored_expression();
+        let reads_text = category(typed.ty) == Category::String && depends_on_zone(target.ty);
+        // Partition pruning must not mistake the result for a constant either.
+        let is_deferred = match uses_time_zone(typed.ty, target.ty) {
+            true => runs_in_other_zone || self.defers_planning_errors,
+            false => runs_in_other_zone && reads_text,
+        };
         if let Expr::Const(value) = &typed.expr
             && !is_stable
-            // Partition pruning must not mistake the result for a constant.
-            && !((self.defers_planning_errors || is_foreign_zone) && uses_time_zone(typed.ty, target.ty)
-                && !value.is_null())
+            && (!is_deferred || value.is_null())
         {
             let conversion = Conversion {
                 from: typed.ty,
@@ -154,6 +160,12 @@ impl Binder<'_> {
                 labels: labels.as_deref(),
             };
             if let Some(converted) = self.fold_cast(value, conversion, at)? {
+                if typed.ty == Type::Unknown && depends_on_zone(target.ty) {
+                    // No session uses this zone, so only a literal with an offset has the same value.
+                    let _zone = zone::Zone::fixed(1).select();
+                    self.has_local_literal |=
+                        convert(value, conversion).ok().as_ref() != Some(&converted);
+                }
                 return Ok(result(Expr::Const(converted)));
             }
         }
@@ -165,6 +177,18 @@ impl Binder<'_> {
             labels,
             expr: Box::new(typed.expr),
         }))
+    }
+
+    /// Returns whether the expression is kept in the catalog, for other sessions to evaluate.
+    fn is_in_stored_expression(&self) -> bool {
+        self.levels.last().is_some_and(|level| {
+            matches!(
+                level.context,
+                ExprContext::Clause(
+                    "DEFAULT expressions" | "check constraints" | "trigger WHEN conditions"
+                )
+            )
+        })
     }
 
     /// Converts a constant. Returns `None` if that fails and the error is deferred.

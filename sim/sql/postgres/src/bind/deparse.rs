@@ -14,6 +14,7 @@ use crate::plan::deparsed::{Deparsed, Piece, constant_text, referenced_columns};
 use crate::plan::expr::Expr;
 use crate::plan::qualified::{PUBLIC, full_name, quote_identifier};
 use crate::plan::types::coerce::{Category, Context, category, common_type};
+use crate::plan::types::output::depends_on_zone;
 use crate::plan::types::{DeclaredType, Type};
 
 /// The kind of a node, which determines where pretty printing needs parentheses (`isSimpleNode`).
@@ -94,6 +95,10 @@ impl Node {
 
 /// Formats a constant (`get_const_expr`).
 fn constant(value: &Value, declared: DeclaredType) -> Vec<Piece> {
+    if depends_on_zone(declared.ty) {
+        let value = Piece::Zoned(value.clone(), declared.ty);
+        return vec![value, text("::"), Piece::Type(declared)];
+    }
     let printed = constant_text(value, declared.ty);
     let is_typed = printed.starts_with('\'') || value.is_null() || declared.modifier.is_some();
     match is_typed {

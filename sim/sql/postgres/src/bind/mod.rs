@@ -402,6 +402,8 @@ struct Binder<'c> {
     defined_names: Option<Vec<ViewReference>>,
     /// Whether the server analyzes the statement at each execution, rather than caching it.
     is_one_shot: bool,
+    /// See [`Plan::has_local_literal`].
+    has_local_literal: bool,
 }
 
 /// Returns an `unsupported` error at byte offset `at`.
@@ -506,6 +508,7 @@ impl<'c> Binder<'c> {
             view_names: &[],
             defined_names: None,
             is_one_shot: false,
+            has_local_literal: false,
         }
     }
 }
@@ -578,6 +581,7 @@ impl Binder<'_> {
             analysis_lock_count,
             cached_locks,
             generic_locks,
+            has_local_literal: self.has_local_literal,
             cte_count: self.cte_count,
             is_deep: self.deepest > SHALLOW_DEPTH,
         })

@@ -129,10 +129,34 @@ impl Dialect for Guarded {
         Some(operand)
     }
 
-    // Every method that `PostgreSqlDialect` overrides. Compare them when upgrading `sqlparser`.
+    // `sqlparser` gives the pattern matching operators the precedence of `=`.
+    fn get_next_precedence(&self, parser: &Parser<'_>) -> Option<Result<u8, ParserError>> {
+        let is_match = matches!(
+            parser.peek_token_ref().token,
+            Token::Tilde
+                | Token::TildeAsterisk
+                | Token::ExclamationMarkTilde
+                | Token::ExclamationMarkTildeAsterisk
+                | Token::DoubleTilde
+                | Token::DoubleTildeAsterisk
+                | Token::ExclamationMarkDoubleTilde
+                | Token::ExclamationMarkDoubleTildeAsterisk
+        );
+        if !is_match {
+            return PostgreSqlDialect {}.get_next_precedence(parser);
+        }
+        // A quantified operator may stand for `LIKE`.
+        let next = &parser.peek_nth_token_ref(1).token;
+        let is_quantified = ["ANY", "SOME", "ALL"].iter().any(|w| is_keyword(next, w));
+        Some(Ok(self.prec_value(match is_quantified {
+            true => Precedence::Like,
+            false => Precedence::PgOther,
+        })))
+    }
+
+    // Every other method that `PostgreSqlDialect` overrides. Compare them when upgrading `sqlparser`.
     delegate! {
         fn dialect() -> TypeId;
-        fn get_next_precedence(parser: &Parser<'_>) -> Option<Result<u8, ParserError>>;
         fn identifier_quote_style(identifier: &str) -> Option<char>;
         fn is_custom_operator_part(c: char) -> bool;
         fn is_custom_type_typed_string(first: Keyword, is_qualified: bool) -> bool;

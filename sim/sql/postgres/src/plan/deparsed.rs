@@ -29,6 +29,8 @@ pub(crate) enum Piece {
     Column(usize),
     /// The name of a type.
     Type(DeclaredType),
+    /// A constant whose text depends on the time zone of the session that prints it.
+    Zoned(Value, Type),
 }
 
 /// The text of a stored expression. The default value has no text, and stands for an expression
@@ -67,6 +69,7 @@ impl Deparsed {
                     out.push_str(&column_name(entry, column));
                 }
                 Piece::Type(ty) => out.push_str(&oid::format_declared(*ty, catalog)?),
+                Piece::Zoned(value, ty) => out.push_str(&constant_text(value, *ty)),
             }
         }
         Some(out)
@@ -82,6 +85,7 @@ impl fmt::Debug for Deparsed {
                 Piece::Redundant(_) | Piece::Pretty(_) => {}
                 Piece::Column(at) => write!(f, "${at}")?,
                 Piece::Type(ty) => write!(f, "{ty:?}")?,
+                Piece::Zoned(value, _) => write!(f, "{value:?}")?,
             }
         }
         Ok(())

@@ -125,6 +125,8 @@ pub struct Plan {
     /// The further locks that a generic plan would take, on the partitions that only the values of
     /// parameters exclude.
     pub generic_locks: Vec<TableLock>,
+    /// Whether the value of a literal depends on the time zone in which the statement was analyzed.
+    pub has_local_literal: bool,
     /// The number of common table expressions. Every [`query::CteId`] is less than this.
     pub cte_count: u32,
     /// Whether the plan needs additional stack space ([`crate::nesting::with_room`]).

@@ -22,12 +22,31 @@ fn invalid_parameter(message: impl Into<std::sync::Arc<str>>) -> DbError {
     DbError::postgres("22023", message)
 }
 
+/// Returns whether a type contains a row whose field types are not known.
+fn has_anonymous_row(ty: Type) -> bool {
+    match ty {
+        Type::Record => true,
+        Type::Array(element) => has_anonymous_row(*element),
+        Type::Row(row) => row.fields().any(|(_, ty)| has_anonymous_row(ty)),
+        _ => false,
+    }
+}
+
 /// Evaluates a JSON function.
 ///
 /// # Errors
 /// Returns 22023 for an invalid argument and 22P02 for invalid input syntax.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
     use Function as F;
+    if let F::ToJson(ty) | F::JsonOutput(ty) = function
+        && has_anonymous_row(ty)
+        && !args[0].is_null()
+    {
+        return Err(DbError::unsupported(
+            "converting this anonymous row to JSON",
+            None,
+        ));
+    }
     let result = evaluate(function, args)?;
     match function {
         F::JsonbConcat | F::JsonbBuildObject | F::JsonbSet | F::ToJson(_) => json::checked(result),
