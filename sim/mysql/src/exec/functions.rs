@@ -406,6 +406,7 @@ impl Host for Handler<'_> {
                 && self.is_strict()
                 && settings.sql_mode.contains(SqlMode::DIVISION_ERROR),
             rejects_zero_dates: settings.sql_mode.contains(SqlMode::NO_ZERO_DATES),
+            has_wide_timestamps: self.store.flavor.clock_is_timestamp(),
         }
     }
 }

@@ -7,6 +7,7 @@ use rowlock_engine::observation::Observed;
 use rowlock_engine::setting::SettingClass;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Value};
+use rowlock_sql_mysql_sqlite::functions::zone;
 use rowlock_sql_mysql_sqlite::parse::ast::Scope;
 use rowlock_sql_mysql_sqlite::plan::query;
 use rowlock_sql_mysql_sqlite::types::Collation;
@@ -683,29 +684,21 @@ fn parse_time_zone(flavor: Flavor, value: &Value) -> Result<(i16, String), DbErr
         return Ok((0, name.to_owned()));
     }
     if text.starts_with(|c: char| c.is_ascii_alphabetic()) {
-        return Err(DbError::unsupported(
-            format!("the named time zone {text}"),
-            None,
-        ));
+        // Index searches on `TIMESTAMP` columns rely on a conversion that preserves order.
+        return match zone::constant_offset(text) {
+            Some(minutes) => Ok((minutes, text.to_owned())),
+            None => Err(DbError::unsupported(
+                format!("the named time zone {text}"),
+                None,
+            )),
+        };
     }
-    let range = match flavor.is_mariadb() {
-        true => -(12 * 60 + 59)..=13 * 60,
-        false => -(13 * 60 + 59)..=14 * 60,
-    };
-    let Some(minutes) = parse_offset(text).filter(|minutes| range.contains(minutes)) else {
+    let Some(minutes) = zone::parse_offset(text, flavor.dialect()) else {
         let message = format!("Unknown or incorrect time zone: '{text}'");
         return Err(errors::mysql(1298, "HY000", message));
     };
     let (sign, size) = (if minutes < 0 { '-' } else { '+' }, minutes.abs());
     Ok((minutes, format!("{sign}{:02}:{:02}", size / 60, size % 60)))
-}
-
-/// Parses `+HH:MM` or `-HH:MM` as minutes.
-fn parse_offset(text: &str) -> Option<i16> {
-    let (hours, minutes) = text.strip_prefix(['+', '-'])?.split_once(':')?;
-    let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
-    let size = i16::from(hours) * 60 + i16::from(minutes);
-    (minutes < 60).then_some(if text.starts_with('-') { -size } else { size })
 }
 
 /// Sets a character set or the collation of the connection. Text is never converted, so characters

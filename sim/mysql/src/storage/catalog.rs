@@ -284,7 +284,8 @@ impl Catalog for NameResolver<'_> {
     fn relation(&self, schema: Option<&str>, name: &str) -> Option<Relation> {
         let database = schema.unwrap_or(self.database);
         if is_system_database(database) {
-            let view = lock_views::find(self.flavor, database, name)?;
+            let mut view = lock_views::find(self.flavor, database, name)?;
+            information_schema::complete(self.flavor, self.schema, Arc::make_mut(&mut view));
             let view = information_schema::without_unknown_text(self.flavor, self.schema, view);
             return Some(Relation::Virtual(view));
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{Check, Table};
+use rowlock_sql_mysql_sqlite::catalog::{Check, Table, unqualified};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
@@ -67,6 +67,29 @@ fn assign_row_ids(rows: &mut [(Row, u64)], new: &Table) {
         let column_values = row.iter().take(width).cloned();
         let number = hidden.then_some(Value::Int(at as i64 + 1));
         *row = column_values.chain(number).collect();
+    }
+}
+
+/// Renames the constraints whose names look generated from `old_name`, the former name of the table.
+fn rename_constraints(table: &mut Table, old_name: &str, is_mariadb: bool) {
+    let (old, new) = (unqualified(old_name), unqualified(&table.name));
+    let rename = |name: &mut Arc<str>, marker: &str| {
+        if let Some(rest) = name
+            .strip_prefix(old)
+            .filter(|rest| rest.starts_with(marker))
+        {
+            *name = format!("{new}{rest}").into();
+        }
+    };
+    for key in &mut table.foreign_keys {
+        rename(&mut key.name, "_ibfk_");
+    }
+    for name in table
+        .checks
+        .iter_mut()
+        .filter_map(|check| check.name.as_mut())
+    {
+        rename(name, if is_mariadb { "." } else { "_chk_" });
     }
 }
 
@@ -170,6 +193,7 @@ impl MySql {
             }
         }
         new.drop_replaced_indexes();
+        rename_constraints(&mut new, &table.name, self.store.flavor.is_mariadb());
         let current_auto_increment = self.store.next_auto_increment(table.id);
         let id = new.id;
         let key = |table: &Table| {

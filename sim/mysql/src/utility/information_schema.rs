@@ -239,7 +239,77 @@ pub(crate) fn find(flavor: Flavor, name: &str) -> Option<VirtualTable> {
         untracked_columns: UNTRACKED_COLUMNS,
         database_column: Some(found.database_column),
         uses_declared_names: !flavor.is_mariadb(),
+        ..VirtualTable::default()
     })
+}
+
+/// The columns of MySQL's dictionary tables that have a binary collation.
+const BINARY_COLUMNS: &[&str] = &[
+    "ACTION_TIMING",
+    "CATALOG_NAME",
+    "CHECK_CLAUSE",
+    "CHECK_OPTION",
+    "COLUMN_COMMENT",
+    "COLUMN_DEFAULT",
+    "COLUMN_KEY",
+    "COLUMN_TYPE",
+    "CONSTRAINT_CATALOG",
+    "CONSTRAINT_SCHEMA",
+    "CONSTRAINT_TYPE",
+    "DATA_TYPE",
+    "DEFAULT_ENCRYPTION",
+    "DEFINER",
+    "DELETE_RULE",
+    "ENFORCED",
+    "EVENT_MANIPULATION",
+    "EVENT_OBJECT_CATALOG",
+    "EVENT_OBJECT_SCHEMA",
+    "EVENT_OBJECT_TABLE",
+    "INDEX_SCHEMA",
+    "INDEX_TYPE",
+    "IS_UPDATABLE",
+    "MATCH_OPTION",
+    "REFERENCED_TABLE_NAME",
+    "REFERENCED_TABLE_SCHEMA",
+    "ROUTINE_CATALOG",
+    "ROUTINE_SCHEMA",
+    "ROUTINE_TYPE",
+    "ROW_FORMAT",
+    "SCHEMA_NAME",
+    "SECURITY_TYPE",
+    "TABLE_CATALOG",
+    "TABLE_NAME",
+    "TABLE_SCHEMA",
+    "TABLE_TYPE",
+    "TRIGGER_CATALOG",
+    "TRIGGER_SCHEMA",
+    "UNIQUE_CONSTRAINT_CATALOG",
+    "UNIQUE_CONSTRAINT_SCHEMA",
+    "UPDATE_RULE",
+];
+
+/// Completes a table of `information_schema` with the rules for comparing its names, as on a server
+/// whose file names are case-sensitive, and with the views that it does not describe.
+pub(crate) fn complete(flavor: Flavor, schema: &Schema, view: &mut VirtualTable) {
+    let Some(name) = view.name.strip_prefix("information_schema.") else {
+        return;
+    };
+    if name == "columns" {
+        let names = schema.relation_names();
+        let views = names.iter().filter(|name| schema.view(name).is_some());
+        view.omitted_views = views.map(|name| unqualified(name).into()).collect();
+    }
+    if !flavor.is_mariadb() {
+        view.binary_columns = BINARY_COLUMNS;
+        return;
+    }
+    view.lookup_columns = match name {
+        "check_constraints" | "referential_constraints" => &["CONSTRAINT_SCHEMA", "TABLE_NAME"],
+        "routines" => &["ROUTINE_SCHEMA"],
+        "schemata" => &["SCHEMA_NAME"],
+        "triggers" => &["EVENT_OBJECT_SCHEMA", "EVENT_OBJECT_TABLE"],
+        _ => &["TABLE_SCHEMA", "TABLE_NAME"],
+    };
 }
 
 /// Removes a column of `columns` or `check_constraints` if the server's text for one of the schema's

@@ -81,6 +81,7 @@ pub(super) fn find(flavor: Flavor, name: &str) -> Option<VirtualTable> {
         untracked_columns: &[],
         database_column: Some(1),
         uses_declared_names: !flavor.is_mariadb(),
+        ..VirtualTable::default()
     })
 }
 

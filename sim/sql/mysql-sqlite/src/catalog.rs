@@ -263,6 +263,13 @@ pub struct VirtualTable {
     /// Whether result columns use the names declared here, regardless of their spelling in the
     /// query.
     pub uses_declared_names: bool,
+    /// The columns whose collation is `utf8mb3_bin`.
+    pub binary_columns: &'static [&'static str],
+    /// The columns for which the server answers `column = constant` by looking up a file, so that
+    /// case matters in that condition only.
+    pub lookup_columns: &'static [&'static str],
+    /// The views whose rows are missing. A query must exclude them by their `TABLE_NAME`.
+    pub omitted_views: Vec<Arc<str>>,
 }
 
 /// The object that a name in `FROM` resolves to.

@@ -187,7 +187,9 @@ impl Binder<'_> {
                     Dialect::MariaDb => 0x40_0000,
                     _ => 16_384,
                 };
-                (Arithmetic::Int, rules::text(chars, self.dialect))
+                let text = rules::text(chars, self.dialect);
+                let ty = rules::inherit_collation(text, std::slice::from_ref(arg));
+                (Arithmetic::Int, ty)
             }
             AggregateKind::Min | AggregateKind::Max | AggregateKind::First => {
                 (Arithmetic::Int, rules::min_max_type(arg, self.dialect))

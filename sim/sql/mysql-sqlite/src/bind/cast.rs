@@ -78,7 +78,11 @@ impl Binder<'_> {
             return errors::unsupported("converting a TIME value to a date or datetime", at);
         }
         let mut ty = ty;
-        ty.coercibility = 4;
+        ty.coercibility = match ty.kind {
+            Kind::Json => 2,
+            Kind::Text => self.variable_coercibility(),
+            _ => 4,
+        };
         Ok(self.typed(Expr::Cast { expr, to }, ty, at))
     }
 

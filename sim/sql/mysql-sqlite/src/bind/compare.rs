@@ -5,7 +5,7 @@ use rowlock_model::{DbError, Dialect, Value};
 use super::rules::{self, TypedExpr};
 use super::{Binder, Clause};
 use crate::errors;
-use crate::functions::{Function, temporal};
+use crate::functions::{Function, temporal, zone};
 use crate::parse::ast::{self, Node, NodeKind};
 use crate::plan::expr::{Compare, Comparison, Expr};
 use crate::plan::query::{Kind, SubPlan, SubqueryKind, Ty};
@@ -89,6 +89,8 @@ impl Binder<'_> {
         if let (Dialect::MySql, Expr::Const(Value::Text(literal))) = (self.dialect, &text.expr)
             && temporal::parse_datetime(literal).is_none()
         {
+            zone::reject_suffix(&Value::Text(literal.clone()))
+                .map_err(|error| error.at(text.at))?;
             let message = format!("Incorrect {word} value: '{literal}'");
             return Err(errors::mysql(1525, "HY000", message).at(text.at));
         }

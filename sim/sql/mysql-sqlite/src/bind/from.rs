@@ -294,9 +294,13 @@ impl Binder<'_> {
                 Ok(entry)
             }
             Relation::Virtual(table) => {
+                let collation = |name: &str| match table.binary_columns.contains(&name) {
+                    true => Collation::Utf8mb3Bin,
+                    false => Collation::default_for(self.dialect),
+                };
                 let columns = table.columns.iter().map(|(name, ty)| OutputColumn {
                     name: name.clone(),
-                    ty: rules::column_type(ty, Collation::default_for(self.dialect)),
+                    ty: rules::column_type(ty, collation(name)),
                 });
                 let columns = columns.collect();
                 Ok(entry(

@@ -161,6 +161,20 @@ const UNSUPPORTED: [&str; 125] = [
     "YEARWEEK",
 ];
 
+/// Returns whether a function that is modeled as ignoring case must not ignore it in this call.
+fn needs_binary_collation(function: Function, args: &[TypedExpr], result: &Ty) -> bool {
+    use Function as F;
+    let compares_strings = match function {
+        F::Instr | F::Locate | F::FindInSet | F::StrCmp | F::Field => true,
+        F::Greatest | F::Least => result.kind == Kind::Text,
+        _ => false,
+    };
+    compares_strings && {
+        let types: Vec<Ty> = args.iter().map(|arg| arg.ty.clone()).collect();
+        rules::is_binary(rules::inherit_collation(result.clone(), &types).collation)
+    }
+}
+
 impl Binder<'_> {
     pub(super) fn pure_call(
         &mut self,
@@ -220,6 +234,7 @@ impl Binder<'_> {
         let needs_day = matches!(
             function,
             F::Timestamp
+                | F::ConvertTz
                 | F::DateDiff
                 | F::LastDay
                 | F::ToDays
@@ -240,11 +255,14 @@ impl Binder<'_> {
         if (needs_day || united) && !self.is_sqlite() && args.iter().any(is_time) {
             return errors::unsupported("converting a TIME value to a date or datetime", at);
         }
+        if !self.is_sqlite() && needs_binary_collation(function, &args, &ty) {
+            return errors::unsupported(format!("{name} with a binary collation"), at);
+        }
         if json::takes_type_mask(function) {
             return self.json_call_with_mask(function, args, ty, call);
         }
         let mut args = args;
-        if function == F::FromUnixtime && self.now_is_timestamp() {
+        if matches!(function, F::FromUnixtime | F::ConvertTz) && self.now_is_timestamp() {
             args.push(self.with_kind(Expr::Const(Value::Int(1)), Kind::Int, at));
         }
         let scaled = function == F::UnixTimestamp && matches!(ty.kind, Kind::Decimal(_));

@@ -10,7 +10,7 @@ use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::parse::ast;
 use crate::plan::expr::Expr;
-use crate::plan::query::Kind;
+use crate::plan::query::{Kind, Ty};
 
 impl Binder<'_> {
     pub(super) fn integer(&self, text: &str, at: usize) -> Result<TypedExpr, DbError> {
@@ -58,7 +58,8 @@ impl Binder<'_> {
     }
 
     pub(super) fn temporal(&self, word: &str, text: &str, at: usize) -> Result<TypedExpr, DbError> {
-        use crate::functions::temporal;
+        use crate::functions::{temporal, zone};
+        zone::reject_suffix(&Value::text(text)).map_err(|error| error.at(at))?;
         let (value, kind) = match word {
             "DATE" => (temporal::parse_date(text).map(Value::Date), Kind::Date),
             "TIME" => (temporal::parse_time(text).map(Value::Time), Kind::Time(6)),
@@ -83,13 +84,22 @@ impl Binder<'_> {
     ) -> TypedExpr {
         let ty = match &assign {
             Some(value) => rules::assignment_type(&value.ty, self.dialect),
-            None => rules::default_type(Kind::Any, self.dialect),
+            None => Ty {
+                coercibility: self.variable_coercibility(),
+                ..rules::default_type(Kind::Any, self.dialect)
+            },
         };
         let expr = Expr::UserVariable {
             name: name.into(),
             assign: assign.map(|value| Box::new(value.expr)),
         };
         self.sent_by_client(self.typed(expr, ty, at))
+    }
+
+    /// Returns the coercibility of a user variable or a cast to `CHAR`. Its collation overrides that
+    /// of `JSON_UNQUOTE`, except on MariaDB 11.8.
+    pub(super) fn variable_coercibility(&self) -> u8 {
+        if self.now_is_timestamp() { 4 } else { 3 }
     }
 
     /// Gives a string that the client supplied the collation of the connection.

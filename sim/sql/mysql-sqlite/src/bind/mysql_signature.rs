@@ -11,7 +11,7 @@ use super::rules::{self, TypedExpr};
 use crate::functions::{Function, temporal};
 use crate::plan::expr::Expr;
 use crate::plan::query::{Kind, Ty};
-use crate::types::DeclaredType;
+use crate::types::{Collation, DeclaredType};
 
 pub(super) fn mysql_numeric_function(
     name: &str,
@@ -159,7 +159,8 @@ pub(super) fn mysql_string_function(
         "ELT" => (F::Elt, 2, VARIADIC, {
             let mut ty = elt();
             if ty.kind != Kind::Bytes {
-                ty = rules::text(ty.width.chars, dialect);
+                let text = rules::text(ty.width.chars, dialect);
+                ty = rules::inherit_collation(text, args.get(1..).unwrap_or_default());
             }
             ty
         }),
@@ -247,7 +248,11 @@ pub(super) fn mysql_time_function(
             1,
             plain(Kind::DateTime(temporal_scale(args))),
         ),
-        "CONVERT_TZ" => (F::ConvertTz, 3, 3, plain(Kind::DateTime(fsp))),
+        "CONVERT_TZ" => {
+            let literal = texts.filter(|text| temporal::parse_datetime(text).is_some());
+            let scale = literal.map_or(temporal_scale(args), temporal::fraction_digits);
+            (F::ConvertTz, 3, 3, plain(Kind::DateTime(scale)))
+        }
         "LAST_DAY" => (F::LastDay, 1, 1, plain(Kind::Date)),
         "YEAR" => (F::Year, 1, 1, year()),
         "QUARTER" => (F::Quarter, 1, 1, int(1)),
@@ -274,6 +279,7 @@ pub(super) fn mysql_time_function(
 pub(super) fn mysql_json_function(name: &str, args: &[Ty], dialect: Dialect) -> Option<Signature> {
     use Function as F;
     let maria = dialect == Dialect::MariaDb;
+    let document = args.get(..1).unwrap_or_default();
     let json = || match maria {
         false => rules::default_type(Kind::Json, dialect),
         true if args.first().is_some_and(|ty| ty.kind == Kind::Null) => {
@@ -288,7 +294,8 @@ pub(super) fn mysql_json_function(name: &str, args: &[Ty], dialect: Dialect) -> 
                 .first()
                 .map_or(0, |ty| ty.width.chars.saturating_mul(2));
             let chars = args.iter().skip(1).fold(first, longer);
-            rules::text(limit_to_packet_size(chars, dialect), dialect)
+            let text = rules::text(limit_to_packet_size(chars, dialect), dialect);
+            rules::inherit_collation(text, document)
         }
     };
     let built = || match maria {
@@ -297,24 +304,42 @@ pub(super) fn mysql_json_function(name: &str, args: &[Ty], dialect: Dialect) -> 
             let chars = args.iter().fold(2_u32, |sum, ty| {
                 sum.saturating_add(ty.width.chars).saturating_add(8)
             });
-            rules::text(chars, dialect)
+            rules::inherit_collation(rules::text(chars, dialect), args)
         }
     };
     let long = || rules::text(u32::MAX / 4 + 1, dialect);
+    let collated = |collation: Collation, ty: Ty| match ty.kind {
+        Kind::Text => Ty {
+            collation,
+            coercibility: 4,
+            ..ty
+        },
+        _ => ty,
+    };
+    let binary = |ty: Ty| collated(Collation::Utf8mb4Bin, ty);
     Some(match name {
         "JSON_EXTRACT" => (F::JsonExtract, 2, VARIADIC, json()),
         "->" if !maria => (F::JsonExtract, 2, 2, json()),
-        "->>" if !maria => (F::JsonExtractText, 2, 2, long()),
-        "JSON_VALUE" => (F::JsonValue, 2, 2, long()),
-        "JSON_UNQUOTE" => (F::JsonUnquote, 1, 1, if maria { json() } else { long() }),
+        "->>" if !maria => (F::JsonExtractText, 2, 2, binary(long())),
+        "JSON_VALUE" if maria => (
+            F::JsonValue,
+            2,
+            2,
+            rules::inherit_collation(long(), document),
+        ),
+        // `utf8mb4_0900_bin`, for which trailing spaces count.
+        "JSON_VALUE" => (F::JsonValue, 2, 2, collated(Collation::Binary, long())),
+        "JSON_UNQUOTE" if maria => (F::JsonUnquote, 1, 1, binary(json())),
+        "JSON_UNQUOTE" => (F::JsonUnquote, 1, 1, binary(long())),
         "JSON_OBJECT" => (F::JsonObject, 0, VARIADIC, built()),
         "JSON_ARRAY" => (F::JsonArray, 0, VARIADIC, built()),
         "JSON_SET" => (F::JsonSet, 3, VARIADIC, json()),
         "JSON_INSERT" => (F::JsonInsert, 3, VARIADIC, json()),
         "JSON_REPLACE" => (F::JsonReplace, 3, VARIADIC, json()),
         "JSON_REMOVE" => (F::JsonRemove, 2, VARIADIC, json()),
-        "JSON_TYPE" => (F::JsonType, 1, 1, rules::text(17, dialect)),
-        "JSON_QUOTE" => (F::JsonQuote, 1, 1, long()),
+        "JSON_TYPE" if maria => (F::JsonType, 1, 1, rules::text(17, dialect)),
+        "JSON_TYPE" => (F::JsonType, 1, 1, binary(rules::text(17, dialect))),
+        "JSON_QUOTE" => (F::JsonQuote, 1, 1, binary(long())),
         _ => return None,
     })
 }

@@ -22,16 +22,10 @@ pub(super) fn string_result_type(args: &[Ty], chars: u32, dialect: Dialect) -> T
     let bytes = args.iter().any(|ty| ty.kind == Kind::Bytes);
     let mut ty = rules::default_type(if bytes { Kind::Bytes } else { Kind::Text }, dialect);
     ty.width.chars = limit_to_packet_size(chars, dialect);
-    if let Some(strongest) = args
-        .iter()
-        .filter(|ty| ty.kind == Kind::Text)
-        .min_by_key(|ty| ty.coercibility)
-        && !bytes
-    {
-        ty.collation = strongest.collation;
-        ty.coercibility = strongest.coercibility;
+    match bytes {
+        true => ty,
+        false => rules::inherit_collation(ty, args),
     }
-    ty
 }
 
 pub(super) fn common_type(args: &[Ty], dialect: Dialect) -> Ty {

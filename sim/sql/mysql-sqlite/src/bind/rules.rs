@@ -5,7 +5,7 @@ use rowlock_model::{Dialect, Value};
 
 use crate::plan::expr::{Arithmetic, Binary, Comparison, Expr, IntervalUnit};
 use crate::plan::query::{Kind, Ty, Width};
-use crate::types::{Affinity, Collation, DeclaredType};
+use crate::types::{Affinity, Collation, CollationOrder, DeclaredType};
 
 /// A bound expression with its type and source position.
 #[derive(Clone, Debug)]
@@ -33,10 +33,12 @@ pub(crate) fn default_type(kind: Kind, dialect: Dialect) -> Ty {
         affinity: None,
         collation: match kind {
             Kind::Bytes if dialect != Dialect::Sqlite => Collation::Binary,
+            Kind::Json => Collation::Utf8mb4Bin,
             _ => Collation::default_for(dialect),
         },
         coercibility: match kind {
             Kind::Null => 6,
+            Kind::Json => 2,
             _ => 4,
         },
         declared: None,
@@ -314,7 +316,10 @@ pub(crate) fn column_type(declared: &DeclaredType, collation: Collation) -> Ty {
             DeclaredType::Sqlite { affinity, .. } => Some(*affinity),
             _ => None,
         },
-        collation,
+        collation: match kind {
+            Kind::Json => Collation::Utf8mb4Bin,
+            _ => collation,
+        },
         coercibility: 2,
         declared: Some(declared.clone()),
         width: column_width(declared, kind),
@@ -370,13 +375,51 @@ fn column_width(declared: &DeclaredType, kind: Kind) -> Width {
     width
 }
 
-/// Returns the collation for comparing two strings: the one with the lower coercibility, or the
-/// left one on a tie (SQLite, "Datatypes", section 7.1).
-pub(crate) fn collation(left: &Ty, right: &Ty) -> Collation {
-    match right.coercibility < left.coercibility {
-        true => right.collation,
-        false => left.collation,
+/// Returns whether a collation distinguishes case on MySQL.
+pub(crate) fn is_binary(collation: Collation) -> bool {
+    matches!(
+        collation.order(),
+        CollationOrder::Bytes | CollationOrder::CodePoints
+    )
+}
+
+/// Returns the operand whose collation applies: the one with the lower coercibility. On a tie,
+/// SQLite takes the left one ("Datatypes", section 7.1). MySQL prefers the larger character set, and
+/// then a binary collation ("Collation Coercibility in Expressions").
+fn dominant<'t>(left: &'t Ty, right: &'t Ty) -> &'t Ty {
+    let rank = |ty: &Ty| {
+        let is_sqlite = matches!(ty.collation, Collation::NoCase | Collation::RTrim);
+        let size = match ty.collation.charset() {
+            "utf8mb4" | "binary" => 2,
+            "utf8mb3" => 1,
+            _ => 0,
+        };
+        let is_string = matches!(ty.kind, Kind::Text | Kind::Json | Kind::Any);
+        (is_string && !is_sqlite).then_some((size, is_binary(ty.collation)))
+    };
+    let wins_tie = || rank(left).zip(rank(right)).is_some_and(|(l, r)| r > l);
+    let is_tied = right.coercibility == left.coercibility;
+    match right.coercibility < left.coercibility || (is_tied && wins_tie()) {
+        true => right,
+        false => left,
     }
+}
+
+/// Returns the collation for comparing two strings.
+pub(crate) fn collation(left: &Ty, right: &Ty) -> Collation {
+    dominant(left, right).collation
+}
+
+/// Gives a string type the collation that applies among the strings and documents in `args`.
+pub(crate) fn inherit_collation(mut ty: Ty, args: &[Ty]) -> Ty {
+    let strings = args
+        .iter()
+        .filter(|arg| matches!(arg.kind, Kind::Text | Kind::Json));
+    if let Some(strongest) = strings.reduce(dominant) {
+        ty.collation = strongest.collation;
+        ty.coercibility = strongest.coercibility;
+    }
+    ty
 }
 
 /// Returns the rule for comparing values of the two types.

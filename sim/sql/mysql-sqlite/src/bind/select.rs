@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use rowlock_model::{DbError, Dialect};
+use rowlock_model::{DbError, Dialect, Value};
 
 use super::aggregate::{aggregate_kind, sort_key};
 use super::alias::Reference;
@@ -607,6 +607,21 @@ fn check_database_filters(source: &Source) -> Result<(), DbError> {
                 table.name, table.columns[column].0
             );
             return errors::unsupported(feature, entry.position);
+        }
+        let excludes = |condition: &KeyCondition, view: &str| {
+            let is_other = |operand: &Expr| matches!(operand, Expr::Const(Value::Text(name)) if !name.trim_end().eq_ignore_ascii_case(view));
+            condition
+                .column
+                .is_some_and(|at| &*table.columns[at].0 == "TABLE_NAME")
+                && matches!(condition.op, KeyOp::Eq | KeyOp::In)
+                && condition.subquery.is_none()
+                && condition.operands.iter().all(is_other)
+        };
+        for view in &table.omitted_views {
+            if !entry.conditions.iter().any(|c| excludes(c, view)) {
+                let feature = format!("the rows of {} for the view {view}", table.name);
+                return errors::unsupported(feature, entry.position);
+            }
         }
     }
     Ok(())

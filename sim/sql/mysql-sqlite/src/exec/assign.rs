@@ -9,9 +9,10 @@ use rowlock_model::{DbError, Dialect, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
-use super::storage::Stop;
+use super::storage::{EvalSettings, Stop};
 use crate::catalog::Column;
 use crate::errors;
+use crate::functions::zone::{self, Suffixed};
 use crate::functions::{json, temporal};
 use crate::limits;
 use crate::types::DeclaredType;
@@ -27,6 +28,60 @@ struct ConversionError {
     sqlstate: &'static str,
     message: String,
     fallback: Value,
+}
+
+impl ConversionError {
+    /// Returns the error in strict mode, and the fallback value otherwise.
+    fn resolve(self, column: &Column, strict: bool, row: usize) -> Result<Value, DbError> {
+        if !strict {
+            return Ok(self.fallback);
+        }
+        let message = format!("{} for column '{}' at row {row}", self.message, column.name);
+        Err(errors::mysql(self.number, self.sqlstate, message))
+    }
+}
+
+/// Returns whether a type holds a date or a time.
+pub(super) fn is_temporal(declared: &DeclaredType) -> bool {
+    use DeclaredType::{Date, DateTime, Time, Timestamp};
+    matches!(declared, Date | DateTime(_) | Time(_) | Timestamp(_))
+}
+
+/// Like [`coerce_for_storage`], for a temporal column of a row in the session's time zone.
+pub(super) fn coerce_temporal(
+    column: &Column,
+    value: Value,
+    strict: bool,
+    row: usize,
+    dialect: Dialect,
+    settings: EvalSettings,
+) -> Result<Value, DbError> {
+    let fsp = match column.ty {
+        DeclaredType::DateTime(fsp) | DeclaredType::Timestamp(fsp) => Some(fsp),
+        _ => None,
+    };
+    let suffixed = match (&value, dialect) {
+        (Value::Null, _) => return Ok(value),
+        (Value::Text(text), Dialect::MySql) => zone::read_suffixed(text, fsp.unwrap_or(6)),
+        _ => Suffixed::No,
+    };
+    let local = match (suffixed, fsp) {
+        (Suffixed::Utc(utc), Some(_)) => Value::Timestamp(utc + settings.utc_offset_micros),
+        // Any other suffix makes the string invalid.
+        (Suffixed::No, _) if strict => value.clone(),
+        _ => zone::reject_suffix(&value).map(|()| value.clone())?,
+    };
+    let range = zone::timestamp_range(dialect, settings.has_wide_timestamps);
+    let stored =
+        to_type(&column.ty, local, dialect).and_then(|stored| match (&column.ty, &stored) {
+            (DeclaredType::Timestamp(_), Value::Timestamp(micros))
+                if !range.contains(&(micros - settings.utc_offset_micros)) =>
+            {
+                Err(invalid_temporal("datetime", &value))
+            }
+            _ => Ok(stored),
+        });
+    stored.or_else(|error| error.resolve(column, strict, row))
 }
 
 /// Converts `value` to the type of `column`. `row` is the 1-based row number for error messages.
@@ -62,15 +117,17 @@ pub fn coerce_for_storage(
         return Err(DbError::unsupported(feature, None));
     }
     check_size(&column.ty, &value)?;
-    match to_type(&column.ty, value, dialect) {
-        Ok(value) => Ok(value),
-        Err(error) if strict => {
-            let location = format!(" for column '{}' at row {row}", column.name);
-            let message = format!("{}{location}", error.message);
-            Err(errors::mysql(error.number, error.sqlstate, message))
-        }
-        Err(error) => Ok(error.fallback),
+    if is_temporal(&column.ty) {
+        zone::reject_suffix(&value)?;
     }
+    let stored = to_type(&column.ty, value, dialect);
+    if let (DeclaredType::Timestamp(_), Ok(Value::Timestamp(micros))) = (&column.ty, &stored)
+        && !zone::timestamp_range(dialect, false).contains(micros)
+    {
+        let feature = "a TIMESTAMP before 1970 or after 2037 in this context";
+        return Err(DbError::unsupported(feature, None));
+    }
+    stored.or_else(|error| error.resolve(column, strict, row))
 }
 
 /// Implements `CAST(value AS type)`. A value that cannot be converted becomes NULL or the nearest
@@ -81,6 +138,9 @@ pub(crate) fn convert(
     dialect: Dialect,
 ) -> Result<Value, Stop> {
     check_size(declared, &value)?;
+    if is_temporal(declared) {
+        zone::reject_suffix(&value)?;
+    }
     Ok(match to_type(declared, value, dialect) {
         Ok(value) => value,
         Err(error) => match declared {

@@ -7,8 +7,8 @@ use rowlock_model::{DbError, Dialect, Row, Value};
 
 use super::storage::{Host, Stop};
 use super::time_zone::convert_unix_time;
-use crate::functions::Function;
 use crate::functions::arithmetic::{binary, cast, date_add, unary};
+use crate::functions::{Function, zone};
 use crate::limits;
 use crate::plan::expr::{
     Arithmetic, Binary, Compare, Comparison, Expr, IntervalUnit, Match, Unary,
@@ -179,7 +179,7 @@ fn eval_by_kind<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<V
         Expr::Compare { op, by, sides } => {
             let left = eval(&sides.0, frame, env)?;
             let right = eval(&sides.1, frame, env)?;
-            Ok(bool_value(eval_comparison(*op, *by, &left, &right)))
+            Ok(bool_value(checked_comparison(*op, *by, &left, &right)?))
         }
         Expr::IsNull { expr, negated } => {
             let is_null = eval(expr, frame, env)?.is_null();
@@ -301,8 +301,8 @@ fn eval_compound_predicate<E: Env>(
             let value = eval(&parts.0, frame, env)?;
             let low = eval(&parts.1, frame, env)?;
             let high = eval(&parts.2, frame, env)?;
-            let above = eval_comparison(Compare::Ge, by.0, &value, &low);
-            let below = eval_comparison(Compare::Le, by.1, &value, &high);
+            let above = checked_comparison(Compare::Ge, by.0, &value, &low)?;
+            let below = checked_comparison(Compare::Le, by.1, &value, &high)?;
             Ok(negate(and(above, below), *negated))
         }
         Expr::InList {
@@ -314,7 +314,7 @@ fn eval_compound_predicate<E: Env>(
             let mut found = Some(false);
             for (item, by) in items {
                 let item = eval(item, frame, env)?;
-                found = or(found, eval_comparison(Compare::Eq, *by, &value, &item));
+                found = or(found, checked_comparison(Compare::Eq, *by, &value, &item)?);
                 if found == Some(true) {
                     break;
                 }
@@ -394,6 +394,7 @@ fn eval_date_add<E: Env>(
 ) -> Result<Value, Stop> {
     let date = eval(&sides.0, frame, env)?;
     let amount = eval(&sides.1, frame, env)?;
+    zone::reject_suffix(&date)?;
     Ok(date_add(&date, &amount, unit, subtract, env.dialect()))
 }
 
@@ -440,6 +441,21 @@ fn or(a: Option<bool>, b: Option<bool>) -> Option<bool> {
     }
 }
 
+/// Like [`eval_comparison`], but rejects operands whose conversion is not modeled.
+#[inline]
+fn checked_comparison(
+    op: Compare,
+    by: Comparison,
+    left: &Value,
+    right: &Value,
+) -> Result<Option<bool>, Stop> {
+    if matches!(by, Comparison::DateTime) {
+        zone::reject_suffix(left)?;
+        zone::reject_suffix(right)?;
+    }
+    Ok(eval_comparison(op, by, left, right))
+}
+
 /// Applies a comparison operator. Returns `None` for NULL.
 pub fn eval_comparison(op: Compare, by: Comparison, left: &Value, right: &Value) -> Option<bool> {
     if left.is_null() || right.is_null() {
@@ -477,24 +493,25 @@ fn compare_rows<E: Env>(
         pairs.push((eval(left, frame, env)?, eval(right, frame, env)?, *by));
     }
     if matches!(op, Compare::Is | Compare::IsNot) {
-        let same = pairs
-            .iter()
-            .all(|(l, r, by)| eval_comparison(Compare::Is, *by, l, r) == Some(true));
+        let mut same = true;
+        for (l, r, by) in &pairs {
+            same = same && checked_comparison(Compare::Is, *by, l, r)? == Some(true);
+        }
         return Ok(bool_value(Some(same == (op == Compare::Is))));
     }
     if matches!(op, Compare::Eq | Compare::Ne) {
         // `try_fold` would stop at an unknown field, but a later field may still be false.
         let mut equal = Some(true);
         for (l, r, by) in &pairs {
-            equal = and(equal, eval_comparison(Compare::Eq, *by, l, r));
+            equal = and(equal, checked_comparison(Compare::Eq, *by, l, r)?);
         }
         return Ok(negate(equal, op == Compare::Ne));
     }
     for (left, right, by) in &pairs {
-        match eval_comparison(Compare::Eq, *by, left, right) {
+        match checked_comparison(Compare::Eq, *by, left, right)? {
             None => return Ok(Value::Null),
             Some(true) => {}
-            Some(false) => return Ok(bool_value(eval_comparison(op, *by, left, right))),
+            Some(false) => return Ok(bool_value(checked_comparison(op, *by, left, right)?)),
         }
     }
     Ok(bool_value(Some(matches!(op, Compare::Le | Compare::Ge))))
@@ -516,7 +533,7 @@ fn in_row_list<E: Env>(
         let mut equal = Some(true);
         for (value, (field, by)) in values.iter().zip(item) {
             let field = eval(field, frame, env)?;
-            equal = and(equal, eval_comparison(Compare::Eq, *by, value, &field));
+            equal = and(equal, checked_comparison(Compare::Eq, *by, value, &field)?);
         }
         found = or(found, equal);
     }
@@ -541,7 +558,7 @@ fn eval_quantified<E: Env>(
         limits::work(0)?;
         let mut this = Some(true);
         for ((value, by), other) in values.iter().zip(row.iter()) {
-            this = and(this, eval_comparison(op, *by, value, other));
+            this = and(this, checked_comparison(op, *by, value, other)?);
         }
         result = match all {
             true => and(result, this),

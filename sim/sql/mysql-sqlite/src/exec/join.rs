@@ -12,7 +12,7 @@ use crate::exec::storage::{
 };
 use crate::limits;
 use crate::plan::expr::Expr;
-use crate::plan::query::{Cte, From, Join, RangeKind, SortKey, Source, SubqueryKind};
+use crate::plan::query::{Cte, From, Join, KeyOp, RangeKind, SortKey, Source, SubqueryKind};
 
 /// The current row of every entry.
 #[derive(Clone, Debug)]
@@ -70,7 +70,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 values.push(match condition.constant {
                     true => {
                         let operands = self.values(&condition.operands, &frame)?;
-                        Some(self.stored_bounds(entry, condition, operands))
+                        Some(self.stored_bounds(entry, condition, operands)?)
                     }
                     false => None,
                 });
@@ -239,7 +239,7 @@ impl<'e, S: Storage> Executor<'e, S> {
                 }
                 None => self.values(&condition.operands, &frame)?,
             };
-            bounds.push(self.stored_bounds(entry, condition, operands));
+            bounds.push(self.stored_bounds(entry, condition, operands)?);
         }
         let mut cursor = self.storage.open(&Scan {
             entry,
@@ -351,7 +351,22 @@ impl<'e, S: Storage> Executor<'e, S> {
         let frame = context.frame(current);
         match &context.request.source.range[number].kind {
             RangeKind::Cte(id) => self.cte(*id, &frame),
-            RangeKind::Virtual(table) => Ok(self.storage.virtual_rows(table)?.into()),
+            RangeKind::Virtual(table) => {
+                let mut rows = self.storage.virtual_rows(table)?;
+                for condition in &context.request.source.range[number].conditions {
+                    let is_lookup =
+                        |at: &usize| table.lookup_columns.contains(&&*table.columns[*at].0);
+                    if let Some(column) = condition.column.filter(is_lookup)
+                        && condition.constant
+                        && matches!(condition.op, KeyOp::Eq | KeyOp::In)
+                        && let [operand] = &condition.operands[..]
+                        && let name @ Value::Text(_) = eval(operand, &frame, self)?
+                    {
+                        rows.retain(|row| row[column] == name);
+                    }
+                }
+                Ok(rows.into())
+            }
             RangeKind::Function { function, args, .. } => {
                 let args = self.values(args, &frame)?;
                 Ok(match function.json_rows(&args) {

@@ -548,6 +548,8 @@ pub struct EvalSettings {
     pub rejects_division_by_zero: bool,
     /// Whether the SQL mode includes both `NO_ZERO_DATE` and `NO_ZERO_IN_DATE`.
     pub rejects_zero_dates: bool,
+    /// Whether the range of `TIMESTAMP` ends in 2106 rather than in 2038.
+    pub has_wide_timestamps: bool,
 }
 
 impl UpsertTarget {

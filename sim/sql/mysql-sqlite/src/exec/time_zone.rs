@@ -11,8 +11,8 @@ use super::Executor;
 use super::eval::{Env, Frame, eval};
 use super::storage::{Stop, Storage};
 use crate::catalog::{Column, Table};
-use crate::functions::{self, Function};
-use crate::plan::expr::Expr;
+use crate::functions::{self, Function, zone};
+use crate::plan::expr::{Comparison, Expr};
 use crate::plan::query::{KeyCondition, RangeEntry, RangeKind};
 use crate::types::DeclaredType;
 use crate::value::as_datetime;
@@ -65,10 +65,15 @@ impl<S: Storage> Executor<'_, S> {
         entry: &RangeEntry,
         condition: &KeyCondition,
         mut values: Vec<Value>,
-    ) -> Vec<Value> {
+    ) -> Result<Vec<Value>, Stop> {
+        let is_temporal = |by: Comparison| matches!(by, Comparison::DateTime);
+        let mut arms = condition.union.iter().flatten();
+        if is_temporal(condition.by) || arms.any(|arm| is_temporal(arm.by)) {
+            values.iter().try_for_each(zone::reject_suffix)?;
+        }
         let offset = self.storage.eval_settings().utc_offset_micros;
         let (RangeKind::Table(table), true) = (&entry.kind, offset != 0) else {
-            return values;
+            return Ok(values);
         };
         let is_converted = |column: usize| is_timestamp(&table.columns[column]);
         let comparisons = condition.union.iter().flatten();
@@ -81,7 +86,7 @@ impl<S: Storage> Executor<'_, S> {
         if condition.column.is_some_and(is_converted) {
             values.iter_mut().for_each(|value| shift(value, -offset));
         }
-        values
+        Ok(values)
     }
 
     /// Evaluates the default of a column. A constant default of a `TIMESTAMP` column is in UTC.

@@ -13,7 +13,7 @@ use super::select::compare_key;
 use super::{Executor, Outcome, filesort};
 use crate::catalog::{ConflictAction, Table, split_name, unqualified};
 use crate::errors;
-use crate::exec::assign::coerce_for_storage;
+use crate::exec::assign::{coerce_for_storage, coerce_temporal, is_temporal};
 use crate::exec::eval::{Frame, Tuple, eval};
 use crate::exec::storage::{NewRow, Purpose, Stop, Storage};
 use crate::limits;
@@ -37,7 +37,12 @@ impl<'e, S: Storage> Executor<'e, S> {
         let definition = &table.columns[column];
         let has_zero_part = |text: &str| text.starts_with("0000-") || text.contains("-00");
         let may_be_zero_date = value.as_str().is_some_and(has_zero_part);
-        let stored = coerce_for_storage(definition, value, strict, row, self.dialect);
+        let stored = if is_temporal(&definition.ty) {
+            let settings = self.storage.eval_settings();
+            coerce_temporal(definition, value, strict, row, self.dialect, settings)
+        } else {
+            coerce_for_storage(definition, value, strict, row, self.dialect)
+        };
         Ok(stored.map_err(|error| {
             if may_be_zero_date
                 && &*error.code == "1292"

@@ -10,6 +10,7 @@ pub mod size;
 pub(crate) mod sqlite_time;
 pub mod table_function;
 pub mod temporal;
+pub mod zone;
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -315,11 +316,43 @@ fn compare_extremum_args(dialect: Dialect, a: &Value, b: &Value) -> Ordering {
     compare(by, a, b)
 }
 
+/// Returns whether a function of MySQL reads a string as a date or time.
+fn reads_datetime(function: Function) -> bool {
+    use Function as F;
+    matches!(
+        function,
+        F::ConvertTz
+            | F::Date
+            | F::DateDiff
+            | F::DateFormat
+            | F::Day
+            | F::DayOfWeek
+            | F::DayOfYear
+            | F::Hour
+            | F::LastDay
+            | F::Microsecond
+            | F::Minute
+            | F::Month
+            | F::Quarter
+            | F::Second
+            | F::Time
+            | F::Timestamp
+            | F::TimestampDiff
+            | F::ToDays
+            | F::UnixTimestamp
+            | F::Weekday
+            | F::Year
+    )
+}
+
 /// Evaluates a function.
 ///
 /// # Errors
 /// Returns `unsupported` for arguments that are not modeled.
 pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Value, Stop> {
+    if reads_datetime(function) {
+        args.iter().try_for_each(zone::reject_suffix)?;
+    }
     match function {
         Function::Coalesce => {
             let first = args.iter().find(|arg| !arg.is_null());
@@ -406,6 +439,7 @@ fn call_strict(function: Function, args: &[Value], dialect: Dialect) -> Result<V
         Function::Sha1 => Value::text(hash::sha1(&as_bytes(&args[0], dialect))),
         Function::Crc32 => Value::Int(hash::crc32(&as_bytes(&args[0], dialect)).into()),
         Function::TimestampDiff => mysql_time::timestamp_diff(args),
+        Function::ConvertTz => zone::convert(args, dialect)?,
         Function::UnixTimestamp
             if as_datetime(&args[0]).is_none_or(|micros| micros < 0)
                 && !matches!(args[0], Value::Time(_)) =>
@@ -470,7 +504,6 @@ fn call_strict(function: Function, args: &[Value], dialect: Dialect) -> Result<V
         Function::Time
         | Function::Timestamp
         | Function::LastDay
-        | Function::ConvertTz
         | Function::Quarter
         | Function::DayOfYear
         | Function::DayOfWeek

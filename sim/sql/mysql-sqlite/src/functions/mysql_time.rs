@@ -9,25 +9,6 @@ use super::{Function, temporal};
 use crate::exec::storage::Stop;
 use crate::value::{as_datetime, as_decimal, as_int_truncated, mysql_text};
 
-/// Returns the offset of a time zone in microseconds, or `None` for NULL. The time zone tables count
-/// as loaded, which clients find out by asking for `UTC`. Any other name is unsupported.
-fn zone_offset(zone: &Value) -> Result<Option<i64>, Stop> {
-    let name = zone.as_str().unwrap_or_default().to_ascii_uppercase();
-    let offset = || {
-        let (hours, minutes) = name.strip_prefix(['+', '-'])?.split_once(':')?;
-        let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
-        let sign = if name.starts_with('-') { -1 } else { 1 };
-        (hours < 13 && minutes < 60)
-            .then(|| sign * (i64::from(hours) * 60 + i64::from(minutes)) * 60_000_000)
-    };
-    match (name.as_str(), offset()) {
-        ("SYSTEM" | "UTC", _) => Ok(Some(0)),
-        _ if zone.is_null() => Ok(None),
-        (_, Some(micros)) => Ok(Some(micros)),
-        (_, None) => Err(DbError::unsupported(format!("the time zone {zone}"), None).into()),
-    }
-}
-
 /// Evaluates `TIME`, `MICROSECOND`, `TIMESTAMP`, `DATE_FORMAT` or a calendar function such as
 /// `LAST_DAY`.
 ///
@@ -56,12 +37,6 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
     let weekday = (days + 3).rem_euclid(7);
     Ok(match function {
         Function::Timestamp => Value::Timestamp(micros),
-        Function::ConvertTz => match (zone_offset(&args[1])?, zone_offset(&args[2])?) {
-            // A time before the range of `TIMESTAMP` is not converted.
-            (Some(from), Some(_)) if micros - from < 1_000_000 => Value::Timestamp(micros),
-            (Some(from), Some(to)) => Value::Timestamp(micros - from + to),
-            _ => Value::Null,
-        },
         Function::LastDay => {
             let first = civil::days(year, month, 1) * civil::DAY_MICROS;
             let next = temporal::add_months(first, 1).div_euclid(civil::DAY_MICROS);
