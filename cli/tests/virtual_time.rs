@@ -72,6 +72,18 @@ fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
 }
 
 #[test]
+fn a_pause_before_an_event_is_tried_before_later_ones() {
+    let chores = String::from_iter((0..20).map(|n| format!("SELECT {n} FROM counter; ")));
+    let worker = shell_command(&format!(
+        "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR due < now() - interval \
+         '30 s') RETURNING n; poll 20; report acknowledged; UPDATE counter SET n = 1; {chores}again"
+    ));
+    let options = [&ACKNOWLEDGED_ONCE[..], &["--max-states=1500"]].concat();
+    let found = run(directory().path(), &options, &worker);
+    assert_reports(&found, 1, &["violated: acknowledged", "pauses for"]);
+}
+
+#[test]
 fn a_pause_outlasts_a_lease_that_is_longer_than_the_polling() {
     let worker = unfenced_worker("due < now() - interval '5 min'", 5);
     let found = run(directory().path(), &ACKNOWLEDGED_ONCE, &worker);

@@ -75,6 +75,9 @@ impl GlobalState {
         if self.state.budget.preemptions > 0 && !self.stays_within(uneventful, &out[start..]) {
             self.preemption_choices(out, start, has_turns);
         }
+        if self.config.has_programs {
+            self.postpone_event(&mut out[start..]);
+        }
         work
     }
 

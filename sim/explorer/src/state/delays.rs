@@ -290,6 +290,22 @@ impl GlobalState {
         }
     }
 
+    /// Moves the steps of the only program that is about to report an event to the end of `choices`,
+    /// if it is or can be paused. The loss of a lease shows when two are about to, and a depth-first
+    /// search would otherwise try every later pause and every earlier resumption first.
+    #[inline(never)]
+    pub(super) fn postpone_event(&self, choices: &mut [Choice]) {
+        let is_report = |p: &Pending| matches!(p.action, Action::Local(ClientAction::Report(_)));
+        let reports =
+            |at: &usize| self.is_running_program(*at) && self.outstanding(*at).any(is_report);
+        let mut reporters = (0..self.state.processes.len()).filter(reports);
+        if let (Some(process), None) = (reporters.next(), reporters.next())
+            && (self.state.budget.delays > 0 || self.pause(process).is_paused())
+        {
+            choices.sort_by_key(|choice| self.process_of(*choice) == Some(process));
+        }
+    }
+
     fn affordable_advance(&mut self, pausing: &[usize]) -> Option<Choice> {
         let cost = self.cost_of_pausing(pausing);
         if cost > self.state.budget.delays && self.findings.has_more_delays {
