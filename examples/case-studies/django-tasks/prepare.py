@@ -1,7 +1,6 @@
-"""Runs the library's migrations, and enqueues as many jobs as the argument says."""
+"""Runs the library's migrations, and enqueues a job."""
 
 import os
-import sys
 
 import django
 from django.core.management import call_command
@@ -12,5 +11,4 @@ call_command("migrate", verbosity=0)
 
 from jobs import handle
 
-for number in range(1, int(sys.argv[1]) + 1):
-    handle.enqueue(number)
+handle.enqueue(1)

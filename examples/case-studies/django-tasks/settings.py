@@ -5,8 +5,6 @@ DATABASES = {
         # libpq takes the address and the user from the environment.
         "ENGINE": "django.db.backends.postgresql",
         "NAME": os.environ["PGDATABASE"],
-        # By default, the worker reconnects for every poll.
-        "CONN_MAX_AGE": None,
     }
 }
 INSTALLED_APPS = ["django_tasks", "django_tasks_db"]

@@ -1,9 +1,7 @@
-// Runs the library's migrations, and sends as many jobs as the argument says.
-import { start } from './boss.js'
+// Runs the library's migrations, and sends a job.
+import { PgBoss } from 'pg-boss'
 
-const boss = await start({ migrate: true })
-await boss.createQueue('work', { expireInSeconds: 30 })
-for (let number = 1; number <= Number(process.argv[2]); number++) {
-  await boss.send('work', { number })
-}
+const boss = await new PgBoss(process.env.DATABASE_URL).start()
+await boss.createQueue('work')
+await boss.send('work', { number: 1 })
 await boss.stop()

@@ -1,7 +1,7 @@
 import { writeSync } from 'node:fs'
-import { start } from './boss.js'
+import { PgBoss } from 'pg-boss'
 
-const boss = await start()
-await boss.work('work', { pollingIntervalSeconds: 22 }, async ([job]) => {
+const boss = await new PgBoss(process.env.DATABASE_URL).start()
+await boss.work('work', async ([job]) => {
   writeSync(Number(process.env.ROWLOCK_EVENT_FD), `job ${job.data.number} handled\n`)
 })

@@ -1,10 +1,7 @@
-"""Applies the library's schema, and defers as many jobs as the argument says."""
-
-import sys
+"""Applies the library's schema, and defers a job."""
 
 from jobs import app, handle
 
 with app.open():
     app.schema_manager.apply_schema()
-    for number in range(1, int(sys.argv[1]) + 1):
-        handle.defer(number=number)
+    handle.defer(number=1)
