@@ -253,7 +253,7 @@ fn quoted_length(rest: &str, quote: u8, escapes: bool) -> usize {
 }
 
 /// Returns whether the quote at `at` starts an escape string, that is, follows a standalone `E`.
-fn is_escape_string(sql: &str, at: usize) -> bool {
+pub fn is_escape_string(sql: &str, at: usize) -> bool {
     let before = &sql[..at];
     before.ends_with(['e', 'E']) && !follows_word(sql, at - 1)
 }

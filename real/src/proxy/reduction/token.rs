@@ -81,9 +81,7 @@ fn skip_token_or_comment(sql: &str, at: usize, dialect: Dialect) -> Option<usize
         return Some(end);
     };
     // In all of an `E'...'` string, a backslash escapes a quote as it does in MySQL.
-    let is_escape_string =
-        quote == '\'' && sql[..at].ends_with(['e', 'E']) && !sql_text::follows_word(sql, at - 1);
-    let dialect = if is_escape_string {
+    let dialect = if quote == '\'' && sql_text::is_escape_string(sql, at) {
         Dialect::MySql
     } else {
         dialect
