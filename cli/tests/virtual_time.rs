@@ -106,6 +106,8 @@ fn a_long_lease_of_a_crashed_worker_is_taken_over() {
         )
     };
     assert_reports(&check("15 min"), 0, &[" holds "]);
+    // After the hour of recovery, idle workers still wait for a deadline within the next one.
+    assert_reports(&check("2 h"), 0, &[" holds "]);
     assert_reports(&check("1 day"), 1, &["violated: at end"]);
 }
 
