@@ -155,6 +155,22 @@ fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
 }
 
 #[test]
+fn a_long_request_that_only_stores_the_time_is_not_paused_unless_it_sets_a_deadline() {
+    let reads = String::from_iter((0..40).map(|n| format!("SELECT {n}; ")));
+    let check = |last: &str| {
+        let request = shell_command(&format!("{reads}{last}"));
+        run(directory().path(), &["--at-most-once=leased"], &request)
+    };
+    let stamps = check("UPDATE counter SET n = :seconds+0 WHERE n = 0 RETURNING n");
+    assert_reports(&stamps, 0, &["no delays", "they were not paused"]);
+    let leases = check(
+        "UPDATE counter SET n = :seconds+30 WHERE n < :seconds+0 RETURNING n; exit-unless-row; \
+         report leased",
+    );
+    assert_reports(&leases, 1, &["`--max-delay` below"]);
+}
+
+#[test]
 fn a_pause_ends_after_each_duration_that_a_program_sends_in_whole_seconds() {
     let worker = shell_command(
         "UPDATE counter SET n = :seconds+0 WHERE n = 0 OR n BETWEEN :seconds+-600 AND :seconds+-4 \

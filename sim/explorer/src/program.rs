@@ -163,6 +163,9 @@ pub trait ExternalProgram {
     /// Returns the distances between its clock and the times that it has sent, in microseconds.
     fn durations_sent(&self) -> Vec<i64>;
 
+    /// Returns the number of steps in all of its recorded histories.
+    fn steps(&self) -> usize;
+
     /// Lets it be started only until [`runs`](Self::runs) reaches this number, and returns the
     /// previous limit. A history that needs another run is cut off, but not remembered as such.
     fn limit_runs(&self, limit: u64) -> u64;

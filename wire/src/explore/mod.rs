@@ -277,6 +277,10 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().durations_sent()
     }
 
+    fn steps(&self) -> usize {
+        self.recording.borrow().steps().count()
+    }
+
     fn limit_runs(&self, limit: u64) -> u64 {
         std::mem::replace(&mut self.recording.borrow_mut().runs_max, limit)
     }

@@ -29,6 +29,10 @@ pub(crate) const REQUIRED_DELAYS: u32 = 1;
 const OPTIONAL_RUNS: u64 = 32;
 const OPTIONAL_STATES: u64 = 200_000;
 
+/// The number of recorded steps up to which programs are paused although nothing suggests a lease.
+/// The pauses before one step need about eight runs, and an ORM takes a second to start.
+const SPECULATIVE_STEPS: usize = 32;
+
 /// The number of runs of each program that the search for a smaller counterexample may use.
 pub(crate) const MINIMIZE_RUNS: u64 = 16;
 
@@ -179,6 +183,18 @@ impl ActiveExploration {
         });
     }
 
+    /// Returns whether pauses would be costly and are unlikely to matter: the programs are requests that
+    /// store the time, as ORMs do, but have neither waited nor sent a deadline that a pause can pass.
+    fn are_pauses_speculative(&self) -> bool {
+        let max_delay = i64::try_from(self.bounds.max_delay_ms * 1_000).unwrap_or(i64::MAX);
+        let mut durations = self.programs().flat_map(ExternalProgram::durations_sent);
+        self.bounds.delays.is_none()
+            && self.programs().any(ExternalProgram::uses_times)
+            && !self.global.learned.knows(Fact::Slept)
+            && durations.all(|micros| micros > max_delay)
+            && self.programs().map(ExternalProgram::steps).sum::<usize>() > SPECULATIVE_STEPS
+    }
+
     /// Runs `search` [in passes](Self::in_passes) once for each bound on delays, until a level finds
     /// a violation or is the last. Returns the result of the last level that has finished.
     pub(super) fn in_levels<T: AsMut<Exploration>>(
@@ -192,6 +208,7 @@ impl ActiveExploration {
         let mut runs = self.program_runs();
         let mut found =
             self.in_passes(&mut |run| run.trying_preemptions_early(progress, search))?;
+        let omits_pauses = self.are_pauses_speculative();
         for level in 0.. {
             let (last, new_runs) = (found.as_mut(), self.program_runs() - runs);
             match &mut last.verdict {
@@ -206,7 +223,21 @@ impl ActiveExploration {
                 }
                 _ => break,
             }
-            if !self.global.findings.has_more_delays {
+            if omits_pauses && level > 0 {
+                // Only the level without delays has finished completely.
+                last.scope.delays = Some(DelayLevel {
+                    count: 0,
+                    is_exhaustive: false,
+                });
+                last.notes.push(speculative_pauses_note());
+                break;
+            }
+            // The last runs may have been the first that used a time.
+            let uses_times = self.programs().any(ExternalProgram::uses_times);
+            if !self.global.findings.has_more_delays
+                && !omits_pauses
+                && uses_times == self.global.config.programs_use_times
+            {
                 (last.scope.delays.iter_mut()).for_each(|level| level.is_exhaustive = true);
                 break;
             }
@@ -221,6 +252,7 @@ impl ActiveExploration {
             }
             runs = self.program_runs();
             self.begin_level(level + 1);
+            self.global.config.programs_use_times &= !omits_pauses;
             let mut passes = |run: &mut Self, progress: &mut OnProgress<'_>| {
                 let refusals = run.refusals();
                 run.in_passes(&mut |run| {
@@ -356,6 +388,14 @@ impl ActiveExploration {
         }
         Some(best)
     }
+}
+
+fn speculative_pauses_note() -> Note {
+    Note::assumption(
+        "the programs store the time but set no deadline, so they were not paused; if one compares \
+         the age of a row with a limit in its own code, set ",
+    )
+    .setting(Setting::DelayBound, " to 1")
 }
 
 fn idle_note(program: &str) -> Note {
