@@ -14,7 +14,7 @@
 
 use std::ops::Range;
 
-use crate::sql_text::{first_statement, skip_quoted_or_comment, statements};
+use crate::sql_text::{first_statement, skip_quoted_or_comment, statements, unquote};
 use crate::{DbError, Dialect, setup_script};
 
 /// The SQL translation of a script.
@@ -272,7 +272,8 @@ fn words(statement: &str) -> Vec<Word> {
         let end = quoted.unwrap_or(at + word);
         words.push(Word {
             text: match quoted {
-                Some(_) => statement[at..end].trim_matches('"').to_owned(),
+                Some(_) if first == '"' => unquote(&statement[at..end], '"'),
+                Some(_) => statement[at..end].to_owned(),
                 None => statement[at..end].to_ascii_lowercase(),
             },
             is_quoted: quoted.is_some(),

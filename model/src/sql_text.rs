@@ -236,13 +236,12 @@ fn comment_length(rest: &str, dialect: Dialect) -> usize {
     rest.len()
 }
 
-/// Returns the length of a quoted token. A doubled quote is treated as two adjacent tokens, which
-/// cover the same bytes.
+/// Returns the length of a quoted token. A doubled quote does not end it.
 fn quoted_length(rest: &str, quote: u8, escapes: bool) -> usize {
     let bytes = rest.as_bytes();
     let mut at = 1;
     while at < bytes.len() {
-        if bytes[at] == b'\\' && escapes {
+        if (bytes[at] == b'\\' && escapes) || bytes[at..].starts_with(&[quote, quote]) {
             at += 1;
         } else if bytes[at] == quote {
             return at + 1;
@@ -252,8 +251,16 @@ fn quoted_length(rest: &str, quote: u8, escapes: bool) -> usize {
     rest.len()
 }
 
+/// Returns the contents of a token in `quote` characters, with each doubled quote reduced to one.
+/// Backslash escapes are kept.
+pub fn unquote(token: &str, quote: char) -> String {
+    let inner = token.strip_prefix(quote).unwrap_or(token);
+    let inner = inner.strip_suffix(quote).unwrap_or(inner);
+    inner.replace(&format!("{quote}{quote}"), &quote.to_string())
+}
+
 /// Returns whether the quote at `at` starts an escape string, that is, follows a standalone `E`.
-pub fn is_escape_string(sql: &str, at: usize) -> bool {
+fn is_escape_string(sql: &str, at: usize) -> bool {
     let before = &sql[..at];
     before.ends_with(['e', 'E']) && !follows_word(sql, at - 1)
 }
@@ -261,19 +268,25 @@ pub fn is_escape_string(sql: &str, at: usize) -> bool {
 /// Returns the keywords, unquoted names and numbers of a statement, without those in comments and
 /// quotes. A qualified name is one word.
 pub fn words(sql: &str, dialect: Dialect) -> impl Iterator<Item = &str> {
-    let is_word = |c: char| c.is_alphanumeric() || matches!(c, '_' | '.');
+    tokens(sql, dialect).filter(|token| token.starts_with(is_in_word))
+}
+
+fn is_in_word(c: char) -> bool {
+    c.is_alphanumeric() || matches!(c, '_' | '.')
+}
+
+/// Splits a statement into its [`words`], its comments and quoted parts with their delimiters, and
+/// the single characters between those.
+pub fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = &str> {
     let mut at = 0;
     std::iter::from_fn(move || {
-        loop {
-            let rest = &sql[at..];
-            let first = rest.chars().next()?;
-            if is_word(first) {
-                let word = &rest[..rest.find(|c| !is_word(c)).unwrap_or(rest.len())];
-                at += word.len();
-                return Some(word);
-            }
-            at = skip_quoted_or_comment(sql, at, dialect).unwrap_or(at + first.len_utf8());
-        }
+        let (start, rest) = (at, &sql[at..]);
+        let first = rest.chars().next()?;
+        at = match is_in_word(first) {
+            true => at + rest.find(|c| !is_in_word(c)).unwrap_or(rest.len()),
+            false => skip_quoted_or_comment(sql, at, dialect).unwrap_or(at + first.len_utf8()),
+        };
+        Some(&sql[start..at])
     })
 }
 
@@ -310,6 +323,21 @@ mod tests {
         let sql = "/* to */ SET app.é='a b' -- and chain\n\"x\" $$y$$ TO 1";
         let found: Vec<_> = words(sql, Dialect::Postgres).collect();
         assert_eq!(found, ["SET", "app.é", "TO", "1"]);
+    }
+
+    #[test]
+    fn a_doubled_quote_does_not_end_a_token() {
+        let pg = Dialect::Postgres;
+        assert_eq!(skip_quoted_or_comment("'a''b' 'c'", 0, pg), Some(6));
+        assert_eq!(skip_quoted_or_comment("'' ''", 0, pg), Some(2));
+        assert_eq!(skip_quoted_or_comment("'''' a", 0, pg), Some(4));
+        assert_eq!(
+            skip_quoted_or_comment("`a``b` c", 0, Dialect::MySql),
+            Some(6)
+        );
+        // The rest of an escape string has escapes too.
+        assert_eq!(split(r"E'a''\';' ; b", pg), [r"E'a''\';'", "b"]);
+        assert_eq!(unquote("'''a'''", '\''), "'a'");
     }
 
     #[test]

@@ -22,6 +22,7 @@ mod known_differences;
 mod modes;
 mod postgres_plans;
 mod protocol;
+mod random_values;
 mod reductions;
 mod scenario_postgres;
 mod scenario_toy;

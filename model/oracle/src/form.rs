@@ -82,6 +82,7 @@ impl Canonicalizer<'_> {
             )
         };
         let value = match (atom, self.volatility.treatment(placed)) {
+            (_, Treatment::Erased) => 0,
             (Atom::Time(micros), _) => {
                 snap(&self.anchors.times, *micros as f64, self.time_tolerance)
             }
@@ -91,7 +92,6 @@ impl Canonicalizer<'_> {
                 snap(anchors, atom.number().unwrap_or_default(), tolerance)
             }
             (_, Treatment::Renamed(domain)) => colors.get(&(domain, atom)).copied().unwrap_or(0),
-            (_, Treatment::Erased) => 0,
         };
         hash((place, value))
     }

@@ -150,9 +150,28 @@ impl Oracle {
             oracle.volatility.rename_nothing();
             oracle.is_stable = agrees(&oracle);
         }
-        let forms = oracle.canonicalizer(period);
-        oracle.forms = samples.iter().map(|s| forms.form(&s.lines)).collect();
+        oracle.forms = oracle.serial_forms();
         Ok(oracle)
+    }
+
+    /// Learns where the server's random values are stored. The runs in `redrawn` repeat the first
+    /// complete serial run with other such values, but with the same keys, seeds and clock.
+    #[must_use]
+    pub fn with_draws(mut self, redrawn: &[Run]) -> Oracle {
+        let base = self.samples.iter().find(|sample| sample.is_complete);
+        if let Some(base) = base.filter(|_| !redrawn.is_empty()) {
+            let others = Vec::from_iter(redrawn.iter().map(|run| self.changes(run).0));
+            let mut runs = vec![&base.lines[..]];
+            runs.extend(others.iter().map(Vec::as_slice));
+            self.volatility.compare_draws(&runs);
+            self.forms = self.serial_forms();
+        }
+        self
+    }
+
+    fn serial_forms(&self) -> Vec<Form> {
+        let forms = self.canonicalizer(self.period);
+        self.samples.iter().map(|s| forms.form(&s.lines)).collect()
     }
 
     /// Returns whether the probe has the outcome of the run that it repeats. If not, a race may be

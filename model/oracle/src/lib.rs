@@ -8,6 +8,7 @@
 
 mod answer;
 mod describe;
+mod draws;
 mod failure;
 mod form;
 mod ignore;

@@ -29,7 +29,7 @@ pub(crate) fn columns(samples: &[Sample], forms: &Canonicalizer<'_>) -> BTreeSet
         let erased: BTreeSet<u64> = later().map(|cell| forms.erased_cell(cell)).collect();
         // Times have their own rules, and a key that is still stored elsewhere is tracked by renaming.
         let is_lost = |placed: &(Place, Atom)| {
-            !matches!(placed.1, Atom::Time(_))
+            (!matches!(placed.1, Atom::Time(_)) || forms.volatility.is_drawn(placed))
                 && !matches!(forms.volatility.treatment(placed), Treatment::Exact)
                 && !kept.contains(&placed.1)
         };

@@ -386,3 +386,46 @@ fn a_generated_value_that_is_overwritten_is_a_blind_spot() {
         None
     );
 }
+
+/// Judges a run, given the initial state, the complete serial run, and its repetitions with other draws.
+fn judge_with_draws(initial: &str, serial: &str, redrawn: &[&str], text: &str) -> Judgment {
+    let pair = Pair::new(initial).serial(serial, BOTH);
+    let redrawn = Vec::from_iter(redrawn.iter().map(|text| pair.run(text, BOTH)));
+    let oracle = Oracle::new(&pair.serial, &[], &[]).unwrap();
+    oracle.with_draws(&redrawn).judge(&pair.run(text, BOTH))
+}
+
+#[test]
+fn draws_are_erased_but_other_columns_and_rows_are_not() {
+    let (initial, serial) = ("t(id,r,n): 1,0,0|2,0,0", "t(id,r,n): 1,7,2|2,50,0");
+    let judge = |text| judge_with_draws(initial, serial, &["t(id,r,n): 1,4,2|2,50,0"], text);
+    assert_eq!(judge("t(id,r,n): 1,9,2|2,50,0"), Judgment::Serial);
+    assert_eq!(judge("t(id,r,n): 1,0,2|2,50,0"), Judgment::Serial);
+    assert_ne!(judge("t(id,r,n): 1,9,1|2,50,0"), Judgment::Serial);
+    assert_ne!(judge("t(id,r,n): 1,9,2|2,25,0"), Judgment::Serial);
+}
+
+#[test]
+fn draws_among_a_few_words_do_not_excuse_another_word() {
+    let redrawn = ["t(s): done", "t(s): failed"].repeat(4);
+    let judge = |text| judge_with_draws("t(s): new", "t(s): done", &redrawn, text);
+    assert_eq!(judge("t(s): failed"), Judgment::Serial);
+    assert_ne!(judge("t(s): running"), Judgment::Serial);
+}
+
+#[test]
+fn draws_that_pick_rows_do_not_excuse_picking_one_twice() {
+    let state = |gifts| format!("voucher(code): a|b|c; gift(code): {gifts}");
+    let judge =
+        |gifts| judge_with_draws(&state(""), &state("a|b"), &[&state("a|c")], &state(gifts));
+    assert_eq!(judge("b|c"), Judgment::Serial);
+    assert_ne!(judge("b|b"), Judgment::Serial);
+}
+
+#[test]
+fn draws_that_pick_rows_do_not_erase_their_values() {
+    let (initial, serial) = ("t(id,n): 1,10|2,20", "t(id,n): 1,12|2,20");
+    let lost = "t(id,n): 1,11|2,20";
+    let judgment = judge_with_draws(initial, serial, &["t(id,n): 1,10|2,22"], lost);
+    assert_ne!(judgment, Judgment::Serial);
+}

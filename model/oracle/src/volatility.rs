@@ -14,10 +14,13 @@
 //! The key of an existing row is never erased. If runs of the same order pick different rows, a
 //! concurrent run may pick yet another one with the same seed, so those keys are renamed: picking a
 //! row twice still differs from picking two.
+//!
+//! The random values of the server are found separately, by [`draws`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::draws::{self, Drawn};
 use crate::lines::{Atom, Line, Place, looks_generated};
 
 /// The tolerance for a number that depends on the clock, as a multiple of its change in the probe.
@@ -25,6 +28,9 @@ const TOLERANCE_FACTOR: f64 = 4.0;
 
 /// The tolerance for floating-point numbers, whose sum depends on the order of its terms.
 const FLOAT_TOLERANCE: f64 = 1e-9;
+
+/// The number of digits from which two random integers do not coincide by chance.
+const UNIQUE_DIGITS: usize = 9;
 
 /// The changes of a serial run.
 #[derive(Clone, Debug)]
@@ -60,6 +66,8 @@ pub(crate) struct Volatility {
     /// The places that hold values of a row that was picked at random.
     picks: BTreeSet<Place>,
     tolerances: BTreeMap<Place, f64>,
+    /// The places that hold random values of the server.
+    drawn: BTreeMap<Place, Drawn>,
 }
 
 /// The sorted atoms at each place.
@@ -162,6 +170,29 @@ impl Volatility {
             let common = ours.iter().filter(|atom| theirs.contains(atom));
             (self.stable).extend(common.map(|atom| (place.clone(), (*atom).clone())));
         }
+    }
+
+    /// Compares the changes of runs that differ only in the random values of the server.
+    pub(crate) fn compare_draws(&mut self, runs: &[&[Line]]) {
+        for (place, drawn) in draws::find(runs) {
+            let atoms = Vec::from_iter(&drawn.varying);
+            if !atoms.is_empty() && !drawn.is_flag() && self.is_key(&atoms, &[]) {
+                self.picks.insert(place);
+            } else {
+                self.drawn.insert(place, drawn);
+            }
+        }
+    }
+
+    /// Returns whether an atom is a random value, unless it is a token whose copies are tracked.
+    pub(crate) fn is_drawn(&self, placed: &(Place, Atom)) -> bool {
+        let is_unique = || match &placed.1 {
+            Atom::Word(word) => looks_generated(word),
+            Atom::Number(digits, is_float) => !is_float && digits.len() >= UNIQUE_DIGITS,
+            _ => false,
+        };
+        (self.drawn.get(&placed.0)).is_some_and(|drawn| drawn.contains(&placed.1))
+            && !(is_unique() && self.domain(placed).is_some())
     }
 
     pub(crate) fn has_tolerances(&self) -> bool {
@@ -298,7 +329,7 @@ impl Volatility {
     pub(crate) fn is_token(&self, placed: &(Place, Atom)) -> bool {
         match self.treatment(placed) {
             Treatment::Renamed(_) => self.tokens.contains(&placed.0),
-            Treatment::Erased => true,
+            Treatment::Erased => !self.is_drawn(placed) || self.domain(placed).is_some(),
             Treatment::Exact | Treatment::Approximate(_) => false,
         }
     }
@@ -309,6 +340,9 @@ impl Volatility {
     }
 
     pub(crate) fn treatment(&self, placed: &(Place, Atom)) -> Treatment {
+        if self.is_drawn(placed) {
+            return Treatment::Erased;
+        }
         if self.existing.contains(&placed.1)
             && let Some(at) = self.picks.iter().position(|place| *place == placed.0)
         {

@@ -134,7 +134,7 @@ fn create_role(cursor: &mut Cursor<'_>) -> Option<String> {
 
 fn identifier(token: &str) -> String {
     match token.strip_prefix('"').and_then(|t| t.strip_suffix('"')) {
-        Some(quoted) => quoted.to_owned(),
+        Some(quoted) => quoted.replace("\"\"", "\""),
         None => token.to_ascii_lowercase(),
     }
 }

@@ -1,6 +1,6 @@
 //! Generates the initial rows of a scenario, and verifies them on the simulator.
 
-use rowlock_model::sql_text::skip_quoted_or_comment;
+use rowlock_model::sql_text::{skip_quoted_or_comment, unquote};
 
 use super::catalog::{self, Column, Table};
 use crate::{BoxedEngine, Dialect};
@@ -244,8 +244,10 @@ pub(super) fn tokens(sql: &str, dialect: Dialect) -> Vec<String> {
         let length = sql[at..].find(|d| !is_part(d)).unwrap_or(sql.len() - at);
         let end = skip_quoted_or_comment(sql, at, dialect);
         let end = end.unwrap_or(at + length.max(c.len_utf8()));
-        if !c.is_whitespace() {
-            tokens.push(sql[at..end].trim_matches(['"', '`']).to_owned());
+        if matches!(c, '"' | '`') {
+            tokens.push(unquote(&sql[at..end], c));
+        } else if !c.is_whitespace() {
+            tokens.push(sql[at..end].to_owned());
         }
         at = end;
     }

@@ -140,6 +140,9 @@ pub struct ExploreOptions {
     /// The alternative plans to explore, if `rowlock check --shard` has divided them.
     #[doc(hidden)]
     pub plan_share: Option<rowlock_explorer::PlanShare>,
+    /// Whether a case that holds may be cross-checked, which needs the outlines of its programs.
+    #[doc(hidden)]
+    pub may_cross_check: bool,
     /// Whether to record the server's state at each step of a counterexample. See
     /// [`Explorer::record_traces`].
     pub record_traces: bool,
@@ -185,13 +188,27 @@ pub(crate) enum Rejected {
 /// For each group of programs, the sets of statements that one of them can send from start to end.
 pub(crate) type Outlines = BTreeMap<String, BTreeSet<BTreeSet<Arc<str>>>>;
 
+/// Returns why a case that holds within `scope` cannot be cross-checked, whatever the options.
+#[cfg(any(feature = "live", feature = "_programs"))]
+fn cross_check_obstacle(case: &Case, scope: &crate::Scope) -> Option<&'static str> {
+    if case.database == rowlock_model::Dialect::Sqlite {
+        Some("not available for SQLite")
+    } else if case.pooler > 0 {
+        Some("not available with a pooler")
+    } else if scope.idle_after_ms.is_some() {
+        Some("a program never exits")
+    } else {
+        None
+    }
+}
+
 /// The outcome of a search on the simulator, and what it failed on.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     pub(crate) outcome: CaseOutcome,
     #[cfg_attr(not(feature = "live"), expect(dead_code))]
     pub(crate) rejected: Rejected,
-    /// What the programs have sent, if the case holds.
+    /// What the programs have sent, if the case holds and may be cross-checked.
     #[cfg_attr(not(feature = "live"), expect(dead_code))]
     pub(crate) outlines: Outlines,
 }

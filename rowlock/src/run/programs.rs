@@ -65,7 +65,10 @@ pub(super) fn check_case(
         };
         if !is_repeated {
             exploration.counts.program_runs = seeds.runs();
-            if exploration.verdict == Verdict::Holds {
+            if exploration.verdict == Verdict::Holds
+                && options.may_cross_check
+                && super::cross_check_obstacle(case, &exploration.scope).is_none()
+            {
                 attempt.outlines = seeds.outlines();
             }
             return attempt;

@@ -69,6 +69,7 @@ pub(crate) struct Runner<'a> {
     bar: &'a dyn Observer,
     /// For each case, the first member that is known to end its swarm.
     last_members: Vec<AtomicUsize>,
+    is_shard: bool,
 }
 
 impl<'a> Runner<'a> {
@@ -82,7 +83,14 @@ impl<'a> Runner<'a> {
             config,
             bar,
             last_members: cases.iter().map(|_| AtomicUsize::new(usize::MAX)).collect(),
+            is_shard: false,
         }
+    }
+
+    /// Keeps what a cross-check needs, because the options of the merge decide whether one follows.
+    pub(crate) fn for_shard(mut self) -> Runner<'a> {
+        self.is_shard = true;
+        self
     }
 
     /// Drops the members after `member` from the swarm of `case`. Earlier ones still run, so that
@@ -134,6 +142,7 @@ impl<'a> Runner<'a> {
                 .then(|| PlanShare::new(task.part, task.parts)),
             ..mode(self.config, selected)
         };
+        options.may_cross_check |= self.is_shard;
         if is_swarm && let SearchMode::Random(random) = &mut options.search {
             (random.seed, random.strategy) = swarm::member(self.config, task.part);
         }

@@ -96,7 +96,7 @@ impl Shard {
         refuse_real_server(config)?;
         suite.require_cases()?;
         file::reserve(job.file)?;
-        let runner = Runner::new(&cases, config, progress);
+        let runner = Runner::new(&cases, config, progress).for_shard();
         for (case, member) in job.swarm_ends {
             runner.end_swarm(case, member);
         }

@@ -20,6 +20,7 @@ use crate::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use crate::difference::AppliedDifference;
 use crate::observation::Observation;
 use crate::protocol::Protocol;
+use crate::server_ids::RandomUsage;
 use crate::trace::{Tracer, VolatileInputs};
 use crate::uncommitted;
 use crate::world::Digest;
@@ -351,6 +352,15 @@ pub trait Configure {
     /// each key. Comparing runs with and without gaps shows where such keys are stored. Not affected
     /// by undo.
     fn set_key_gaps(&mut self, has_gaps: bool);
+
+    /// Makes every session generate the random values and UUIDs that would come `count` draws later.
+    /// Comparing runs with different counts shows where such values are stored. Not affected by undo.
+    fn skip_draws(&mut self, _count: u64) {}
+
+    /// Returns which kinds of random values the clients have drawn.
+    fn random_usage(&self) -> RandomUsage {
+        RandomUsage::default()
+    }
 
     /// Returns whether statements have preemption points.
     fn is_preemptible(&self) -> bool;

@@ -32,6 +32,7 @@ use crate::difference::AppliedDifference;
 use crate::inspection::{rename_sessions, wait_edges};
 use crate::observation::Observation;
 use crate::protocol::Protocol;
+use crate::server_ids::RandomUsage;
 use crate::trace::{TraceEvent, Tracer, VolatileInputs};
 
 /// A server that can be used with a pooler.
@@ -567,6 +568,14 @@ impl<D: Poolable> Configure for Pooler<D> {
 
     fn set_key_gaps(&mut self, has_gaps: bool) {
         self.db.set_key_gaps(has_gaps);
+    }
+
+    fn skip_draws(&mut self, count: u64) {
+        self.db.skip_draws(count);
+    }
+
+    fn random_usage(&self) -> RandomUsage {
+        self.db.random_usage()
     }
 
     fn set_loading(&mut self, is_loading: bool) {

@@ -81,6 +81,8 @@ pub struct RandomUsage {
     has_clients: bool,
     is_observed: bool,
     has_uuids: bool,
+    /// See [`Configure::skip_draws`](crate::database::Configure::skip_draws).
+    pub skipped: u64,
 }
 
 impl RandomUsage {

@@ -14,6 +14,7 @@ use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::interrupt;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::{ExtendedAction, ExtendedStatement, Protocol};
+use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
@@ -841,6 +842,14 @@ impl Configure for MySql {
 
     fn set_key_gaps(&mut self, has_gaps: bool) {
         self.store.has_key_gaps = has_gaps;
+    }
+
+    fn skip_draws(&mut self, count: u64) {
+        self.store.draws.skipped = count;
+    }
+
+    fn random_usage(&self) -> RandomUsage {
+        self.store.draws
     }
 
     fn set_loading(&mut self, is_loading: bool) {

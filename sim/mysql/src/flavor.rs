@@ -89,6 +89,20 @@ impl Flavor {
         self.server == Server::MariaDb118
     }
 
+    /// Returns whether the range of `TIMESTAMP` ends in 2106 rather than in 2038.
+    pub(crate) fn has_wide_timestamps(self) -> bool {
+        self.server == Server::MariaDb118
+    }
+
+    /// Returns the coercibility of a user variable or a cast to `CHAR`. Its collation overrides that
+    /// of `JSON_UNQUOTE`, except on MariaDB 11.8.
+    pub(crate) fn variable_coercibility(self) -> u8 {
+        match self.server {
+            Server::MariaDb118 => 4,
+            _ => 3,
+        }
+    }
+
     /// Returns whether `information_schema.columns` has the columns for system-time periods.
     pub fn has_period_columns(self) -> bool {
         self.server == Server::MariaDb118

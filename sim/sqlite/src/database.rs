@@ -11,6 +11,7 @@ use rowlock_engine::dataflow::{UsageOptions, UsageSummary};
 use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::{Observation, Observed};
 use rowlock_engine::protocol::Protocol;
+use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_engine::{interrupt, stack};
 use rowlock_model::inspection::ServerState;
@@ -243,7 +244,9 @@ impl Database for Sqlite {
         session
     }
 
-    fn set_client_name(&mut self, _session: SessionId, _name: &str) {}
+    fn set_client_name(&mut self, _session: SessionId, _name: &str) {
+        self.draws.record_client();
+    }
 
     fn connect_client(&mut self, isolation: Option<Isolation>, name: &str) -> SessionId {
         let session = self.connect(isolation);
@@ -428,6 +431,14 @@ impl Configure for Sqlite {
 
     fn set_key_gaps(&mut self, has_gaps: bool) {
         self.has_key_gaps = has_gaps;
+    }
+
+    fn skip_draws(&mut self, count: u64) {
+        self.draws.skipped = count;
+    }
+
+    fn random_usage(&self) -> RandomUsage {
+        self.draws
     }
 
     fn set_loading(&mut self, is_loading: bool) {

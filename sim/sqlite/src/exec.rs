@@ -67,6 +67,8 @@ pub(super) struct Exec<'a> {
     pub(super) rows_written: i64,
     /// Whether new rowids skip values.
     pub(super) has_key_gaps: bool,
+    /// The number of random numbers that every session skips.
+    pub(super) skipped_draws: u64,
     /// The running triggers, outermost first.
     pub(super) firing: Vec<Arc<str>>,
     /// Whether a trigger ended with `RAISE(IGNORE)`.
@@ -109,6 +111,7 @@ impl<'a> Exec<'a> {
             tracing: None,
             rows_written: 0,
             has_key_gaps: false,
+            skipped_draws: 0,
             firing: Vec::new(),
             ignored: false,
         }
@@ -122,7 +125,7 @@ impl<'a> Exec<'a> {
     fn random(&mut self) -> u64 {
         let (session, drawn) = &mut self.drawn;
         *drawn += 1;
-        random(*session, *drawn)
+        random(*session, *drawn + self.skipped_draws)
     }
 
     fn random_blob(&mut self, args: &[Value]) -> Result<Value, Stop> {

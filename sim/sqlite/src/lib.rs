@@ -48,6 +48,7 @@ use self::database::{Script, StatementIds};
 use self::image::Schema;
 pub use self::object::{Counters, Key, Object};
 pub use self::pragma::pragma_class;
+use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::world::{Slot, World};
 use rowlock_sql_mysql_sqlite::parse::Parsed;
 use rowlock_sql_mysql_sqlite::plan::Plan;
@@ -79,6 +80,7 @@ pub struct Sqlite {
     has_read_clock: bool,
     /// Whether new rowids skip values. Not part of the state.
     has_key_gaps: bool,
+    draws: RandomUsage,
     observations: Observations,
 }
 
@@ -114,6 +116,7 @@ impl Sqlite {
             plans: FxHashMap::default(),
             has_read_clock: false,
             has_key_gaps: false,
+            draws: RandomUsage::default(),
             observations: Observations::default(),
         }
     }

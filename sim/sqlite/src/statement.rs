@@ -250,6 +250,7 @@ impl Sqlite {
         let now = self.now();
         let mut exec = Exec::new(image.clone(), args, now, settings, counts, drawn);
         exec.has_key_gaps = self.has_key_gaps;
+        exec.skipped_draws = self.draws.skipped;
         if self.world.trace.traces_rows() {
             exec.tracing = Some(StatementTrace {
                 snapshot: self.snapshot_number(session),
@@ -321,6 +322,7 @@ impl Sqlite {
         }
         let before = self.session(session).drawn;
         if drawn != before {
+            self.draws.record_draw();
             self.world
                 .trace
                 .push(session, TraceEvent::RandomDraw(before));

@@ -15,26 +15,21 @@ pub type Outline = BTreeSet<Arc<str>>;
 /// Returns the keywords and names of a statement. Constants are omitted, and so are names with a
 /// digit, because programs generate those of savepoints, cursors and prepared statements.
 pub fn shape(sql: &str, dialect: Dialect) -> String {
-    let is_word = |c: char| c.is_alphanumeric() || c == '_';
     let quote = if dialect == Dialect::Postgres {
         '"'
     } else {
         '`'
     };
-    let (mut words, mut at) = (Vec::new(), 0);
-    while let Some(first) = sql[at..].chars().next() {
-        let rest = &sql[at..];
-        let length = match sql_text::skip_quoted_or_comment(sql, at, dialect) {
-            Some(end) => end - at,
-            None if is_word(first) => rest.find(|c| !is_word(c)).unwrap_or(rest.len()),
-            None => first.len_utf8(),
-        };
-        let word = &rest[..length];
-        if (is_word(first) || first == quote) && !word.contains(|c: char| c.is_ascii_digit()) {
-            words.push(word);
+    let mut words = Vec::new();
+    for token in sql_text::tokens(sql, dialect) {
+        if token.starts_with(quote) {
+            words.push(token);
+        } else if token.starts_with(|c: char| c.is_alphanumeric() || matches!(c, '_' | '.')) {
+            // A generated alias must not take the name of its column with it.
+            words.extend(token.split('.'));
         }
-        at += length;
     }
+    words.retain(|word| !word.is_empty() && !word.contains(|c: char| c.is_ascii_digit()));
     words.join(" ")
 }
 
@@ -70,4 +65,16 @@ pub(super) fn collect(
     ends.iter()
         .map(|end| end.iter().map(text).collect())
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_shape_keeps_quoted_and_qualified_names() {
+        let sql = r#"SELECT t1.a, "u".b, "s_1" /* c */ FROM "u" WHERE d = 'e' AND f > 1.5"#;
+        let expected = r#"SELECT a "u" b FROM "u" WHERE d AND f"#;
+        assert_eq!(shape(sql, Dialect::Postgres), expected);
+    }
 }

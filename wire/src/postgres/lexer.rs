@@ -47,14 +47,7 @@ impl<'a> Lexer<'a> {
 
     /// Consumes a string or identifier in `quote` characters, and returns its contents.
     fn contents(&mut self, quote: char) -> String {
-        let mut parts = Vec::new();
-        // A doubled quote looks like the start of another token.
-        while self.sql[self.at..].starts_with(quote)
-            && let Some(text) = self.quoted()
-        {
-            parts.push(text[1..].strip_suffix(quote).unwrap_or(&text[1..]));
-        }
-        parts.join(&quote.to_string())
+        sql_text::unquote(self.quoted().unwrap_or_default(), quote)
     }
 }
 

@@ -52,12 +52,12 @@ pub(super) fn tokenize(sql: &str, dialect: Dialect) -> Option<Vec<Token>> {
         if is_executable || rest.starts_with("U&") || rest.starts_with("u&") {
             return None;
         }
-        if let Some(end) = skip_token_or_comment(sql, at, dialect) {
-            let inner = sql.get(at + 1..end - 1).unwrap_or_default();
-            let content = || inner.replace(&format!("{first}{first}"), &first.to_string());
+        if let Some(end) = sql_text::skip_quoted_or_comment(sql, at, dialect) {
+            let quoted = &sql[at..end];
+            let content = || sql_text::unquote(quoted, first);
             match first {
                 '"' | '`' => tokens.push(Token::Quoted(content())),
-                '\'' => tokens.push(Token::Text((!inner.contains('\\')).then(content))),
+                '\'' => tokens.push(Token::Text((!quoted.contains('\\')).then(content))),
                 '$' => tokens.push(Token::Text(None)),
                 _ => {}
             }
@@ -72,24 +72,6 @@ pub(super) fn tokenize(sql: &str, dialect: Dialect) -> Option<Vec<Token>> {
         }
     }
     (!sql.contains(char::REPLACEMENT_CHARACTER)).then_some(tokens)
-}
-
-/// Like [`sql_text::skip_quoted_or_comment`], but a doubled quote does not end the token.
-fn skip_token_or_comment(sql: &str, at: usize, dialect: Dialect) -> Option<usize> {
-    let mut end = sql_text::skip_quoted_or_comment(sql, at, dialect)?;
-    let Some(quote @ ('\'' | '"' | '`')) = sql[at..].chars().next() else {
-        return Some(end);
-    };
-    // In all of an `E'...'` string, a backslash escapes a quote as it does in MySQL.
-    let dialect = if quote == '\'' && sql_text::is_escape_string(sql, at) {
-        Dialect::MySql
-    } else {
-        dialect
-    };
-    while sql[end..].starts_with(quote) {
-        end = sql_text::skip_quoted_or_comment(sql, end, dialect)?;
-    }
-    Some(end)
 }
 
 /// Returns the tokens that are outside all parentheses and brackets, with their positions.

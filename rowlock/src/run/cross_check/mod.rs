@@ -14,7 +14,6 @@ mod twins;
 
 use std::time::Duration;
 
-use rowlock_model::Dialect;
 use rowlock_real::server;
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::terminal::CrossCheck;
@@ -22,7 +21,7 @@ use rowlock_scenarios::Case;
 
 use super::check::Checker;
 use super::suite::SelectedCase;
-use super::{Attempt, CaseOutcome, Failure, RealServer};
+use super::{Attempt, CaseOutcome, Failure, RealServer, cross_check_obstacle};
 use crate::{Scope, Verdict};
 
 impl Checker<'_> {
@@ -78,18 +77,10 @@ impl Checker<'_> {
 
     /// Returns why a case that holds within `scope` cannot be cross-checked on any server.
     fn obstacle(&self, case: &Case, scope: &Scope) -> Option<&'static str> {
-        if case.database == Dialect::Sqlite {
-            Some("not available for SQLite")
-        } else if case.pooler > 0 {
-            Some("not available with a pooler")
-        } else if scope.idle_after_ms.is_some() {
-            Some("a program never exits")
-        } else if case.has_programs() && !self.config.explore.allow_programs {
-            // A merge has the results of programs that it may not be allowed to run.
-            Some("running programs is not allowed")
-        } else {
-            None
-        }
+        // A merge has the results of programs that it may not be allowed to run.
+        let is_refused = case.has_programs() && !self.config.explore.allow_programs;
+        cross_check_obstacle(case, scope)
+            .or(is_refused.then_some("running programs is not allowed"))
     }
 
     #[cfg(not(feature = "_programs"))]

@@ -26,6 +26,7 @@ use rowlock_engine::dataflow::{AbstractState, UsageOptions, UsageSummary};
 use rowlock_engine::difference::AppliedDifference;
 use rowlock_engine::observation::Observation;
 use rowlock_engine::protocol::Protocol;
+use rowlock_engine::server_ids::RandomUsage;
 use rowlock_engine::trace::{Tracer, VolatileInputs};
 use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
@@ -221,6 +222,19 @@ impl Configure for Memoized {
 
     fn set_key_gaps(&mut self, has_gaps: bool) {
         self.0.get_mut().change(|db| db.set_key_gaps(has_gaps));
+    }
+
+    fn skip_draws(&mut self, count: u64) {
+        let server = self.0.get_mut();
+        server.catch_up().skip_draws(count);
+        // The count is not part of a fingerprint, but it changes the results of statements.
+        if server.is_memoizing() {
+            server.forget_results();
+        }
+    }
+
+    fn random_usage(&self) -> RandomUsage {
+        self.0.borrow().db.random_usage()
     }
 
     fn set_loading(&mut self, is_loading: bool) {

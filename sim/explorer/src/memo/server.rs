@@ -285,11 +285,16 @@ impl LazyServer {
     pub(super) fn check_rules(&mut self) {
         let rules = self.db.fingerprint_rules();
         if self.rules != rules || self.table.len() > ENTRIES_MAX {
-            self.catch_up();
-            self.clear();
-            for taken in &mut self.path {
-                taken.state = None;
-            }
+            self.forget_results();
+        }
+    }
+
+    /// Clears the memo table, and keeps the current path.
+    pub(super) fn forget_results(&mut self) {
+        self.catch_up();
+        self.clear();
+        for taken in &mut self.path {
+            taken.state = None;
         }
     }
 

@@ -304,9 +304,9 @@ impl Handler<'_> {
                     .world
                     .trace
                     .push(session, TraceEvent::RandomDraw(before));
-                let state = self.store.session_mut(session);
-                state.uuid_count += 1;
-                let uuid = server_ids::time_based_uuid(session, state.uuid_count);
+                self.store.session_mut(session).uuid_count += 1;
+                let nth = before + 1 + self.store.draws.skipped;
+                let uuid = server_ids::time_based_uuid(session, nth);
                 if let Some(usage) = &mut self.store.usage {
                     usage.record_uuid(&uuid);
                 }
@@ -406,7 +406,7 @@ impl Host for Handler<'_> {
                 && self.is_strict()
                 && settings.sql_mode.contains(SqlMode::DIVISION_ERROR),
             rejects_zero_dates: settings.sql_mode.contains(SqlMode::NO_ZERO_DATES),
-            has_wide_timestamps: self.store.flavor.clock_is_timestamp(),
+            has_wide_timestamps: self.store.flavor.has_wide_timestamps(),
         }
     }
 }

@@ -365,4 +365,8 @@ impl Catalog for NameResolver<'_> {
     fn now_is_timestamp(&self) -> bool {
         self.flavor.clock_is_timestamp()
     }
+
+    fn variable_coercibility(&self) -> u8 {
+        self.flavor.variable_coercibility()
+    }
 }

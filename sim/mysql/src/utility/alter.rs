@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{Check, Table, unqualified};
+use rowlock_sql_mysql_sqlite::catalog::{Check, Column, Table, unqualified};
 use rowlock_sql_mysql_sqlite::exec::Executor;
 use rowlock_sql_mysql_sqlite::exec::assign::coerce_for_storage;
 use rowlock_sql_mysql_sqlite::exec::storage::Stop;
@@ -112,6 +112,7 @@ impl MySql {
             (0..table.columns.len()).map(ColumnSource::Column).collect();
         let mut next_auto_increment = None;
         for action in actions {
+            self.check_new_default(&new, action)?;
             match action {
                 Alter::AddColumn { column, at, .. } => {
                     let at = at.unwrap_or(new.columns.len());
@@ -225,6 +226,20 @@ impl MySql {
         Ok(())
     }
 
+    /// Checks the default that `action` gives to a column of `table`, if any.
+    fn check_new_default(&self, table: &Table, action: &Alter) -> Result<(), DbError> {
+        let column = match action {
+            Alter::AddColumn { column, .. } | Alter::ChangeColumn(_, column) => (**column).clone(),
+            Alter::SetDefault(at, default) => Column {
+                default: default.clone(),
+                has_default_expression: false,
+                ..table.columns[*at].clone()
+            },
+            _ => return Ok(()),
+        };
+        self.check_defaults(&[column])
+    }
+
     /// Returns an error if `table` cannot be renamed to `name` because the name is in use.
     fn check_new_name(
         &self,
@@ -327,7 +342,7 @@ impl MySql {
     pub(crate) fn new_column_value(
         &mut self,
         session: SessionId,
-        column: &rowlock_sql_mysql_sqlite::catalog::Column,
+        column: &Column,
     ) -> Result<Value, DbError> {
         let Some(default) = &column.default else {
             // Without a default, existing rows get NULL or the zero value of the type.

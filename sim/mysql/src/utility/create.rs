@@ -36,6 +36,7 @@ impl MySql {
             self.create_table(session, table, if_not_exists, &mut journal.warnings)?;
             return Ok(QueryResult::tag("CREATE TABLE"));
         }
+        self.check_defaults(&table.columns)?;
         let info = StatementInfo {
             writes: true,
             ..StatementInfo::default()

@@ -8,8 +8,9 @@ use rowlock_engine::stamp;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, QueryResult, Row, Value};
-use rowlock_sql_mysql_sqlite::catalog::{Table, TableId, View, unqualified};
+use rowlock_sql_mysql_sqlite::catalog::{Column, Table, TableId, View, unqualified};
 use rowlock_sql_mysql_sqlite::errors::cannot_drop;
+use rowlock_sql_mysql_sqlite::exec::assign::check_timestamp_default;
 use rowlock_sql_mysql_sqlite::plan::{Alter, Ddl};
 
 use crate::database::MySql;
@@ -383,6 +384,15 @@ impl MySql {
         IndexId(counters.index)
     }
 
+    /// Checks the defaults of new or redefined columns. The binder cannot do so, because the server
+    /// commits the open transaction first, and checks nothing if the table to create exists.
+    pub(super) fn check_defaults(&self, columns: &[Column]) -> Result<(), DbError> {
+        let flavor = self.store.flavor;
+        columns.iter().try_for_each(|column| {
+            check_timestamp_default(column, flavor.dialect(), flavor.has_wide_timestamps())
+        })
+    }
+
     pub(crate) fn create_table(
         &mut self,
         session: SessionId,
@@ -397,6 +407,7 @@ impl MySql {
             warnings.push((1050, table_exists_error(&table.name).message.to_string()));
             return Ok(());
         }
+        self.check_defaults(&table.columns)?;
         let mut table = table.clone();
         table.id = self.next_table_id();
         let (id, first) = (table.id, table.first_auto_increment);

@@ -17,6 +17,7 @@ use rowlock_engine::database::{
 use rowlock_engine::dataflow::ColumnId;
 use rowlock_engine::pooler::Poolable;
 use rowlock_engine::protocol::{ExtendedStatement, Protocol};
+use rowlock_engine::server_ids::RandomUsage;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::SessionId;
@@ -633,6 +634,14 @@ impl Configure for Postgres {
 
     fn set_key_gaps(&mut self, has_gaps: bool) {
         self.store.has_key_gaps = has_gaps;
+    }
+
+    fn skip_draws(&mut self, count: u64) {
+        self.store.draws.skipped = count;
+    }
+
+    fn random_usage(&self) -> RandomUsage {
+        self.store.draws
     }
 
     fn set_loading(&mut self, is_loading: bool) {

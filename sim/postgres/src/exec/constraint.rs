@@ -10,7 +10,9 @@ use rowlock_sql_postgres::plan::types::{Type, output, zone};
 
 use super::WRITE_COST_BYTES;
 use super::bound::{BoundRow, OuterScope};
+use super::view::key_text;
 use super::{Exec, Stop, walk};
+use crate::storage::catalog::Schema;
 use crate::{IndexKeyValues, RowLock, errors};
 
 impl Exec<'_> {
@@ -213,14 +215,17 @@ pub(super) fn written_key(index: &Index, key: &[Value], row: &[Value]) -> Vec<Va
 }
 
 /// Formats the columns and values of a key for the DETAIL of 23505.
-pub(super) fn format_key(table: &Table, index: &Index, key: &[Value]) -> (String, String) {
+pub(super) fn format_key(
+    schema: &Schema,
+    table: &Table,
+    index: &Index,
+    key: &[Value],
+) -> (String, String) {
+    // The violation must be reported even if the text of an expression is not modeled.
     let columns: Vec<String> = index
         .keys
         .iter()
-        .map(|k| match k.column {
-            Some(column) => table.columns[column].name.to_string(),
-            None => "expression".to_owned(),
-        })
+        .map(|k| key_text(schema, table, k, true).unwrap_or_else(|_| "expression".to_owned()))
         .collect();
     let values: Vec<String> = index
         .keys

@@ -331,7 +331,7 @@ impl Exec<'_> {
     fn recheck_key(&mut self, table: &Table, index: &Index, key: &Rc<[Value]>) -> Result<(), Stop> {
         let check = self.store.recheck_unique(self.run, index.id, key)?;
         if let UniqueCheck::Conflict(_) = check {
-            let (columns, values) = format_key(table, index, key);
+            let (columns, values) = format_key(&self.schema, table, index, key);
             return Err(errors::unique(&index.name, &columns, &values).into());
         }
         Ok(())

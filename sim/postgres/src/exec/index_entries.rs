@@ -239,7 +239,8 @@ impl Exec<'_> {
         match self.store.index_insert(self.run, index.id, &key, version)? {
             UniqueCheck::Unique => Ok(()),
             UniqueCheck::Conflict(_) => {
-                let (columns, values) = format_key(table, index, &written_key(index, &key, row));
+                let written = written_key(index, &key, row);
+                let (columns, values) = format_key(&self.schema, table, index, &written);
                 Err(errors::unique(&index.name, &columns, &values).into())
             }
         }

@@ -388,4 +388,9 @@ pub trait Catalog: fmt::Debug {
     fn now_is_timestamp(&self) -> bool {
         false
     }
+
+    /// Returns the coercibility of a user variable or a cast to `CHAR` (MySQL).
+    fn variable_coercibility(&self) -> u8 {
+        3
+    }
 }

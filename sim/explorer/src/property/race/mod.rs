@@ -175,6 +175,8 @@ impl GlobalState {
         (race.oracle, race.shortfall, race.unprobed) = (None, None, None);
         race.plans.get_or_insert_default();
         let found = SerialRuns::collect(self)?;
+        // A random value can equal the one that it replaces, so even the number of changes varies.
+        let defers_probe = defers_probe && !self.db.random_usage().has_drawn_number();
         let race = self.race();
         if let Some(error) = found.setup_error(&race.specs) {
             return Err(error.into());
@@ -199,15 +201,16 @@ impl GlobalState {
         }
     }
 
-    /// Repeats a serial run with other generated keys, unless that has been done.
+    /// Repeats a serial run with other generated keys and random values, unless that has been done.
     pub(crate) fn run_probe(&mut self) -> Result<(), PathAbort> {
         let Some((runs, steps)) = self.race.as_mut().and_then(|race| race.unprobed.take()) else {
             return Ok(());
         };
         let probe = serial::repeat_with_key_gaps(self, &steps)?;
+        let redrawn = serial::repeat_with_other_draws(self, &steps)?;
         let race = self.race();
         let oracle = Oracle::new(&runs, probe.as_slice(), &race.ignore);
-        race.oracle = Some(oracle.map_err(ExploreError::Setup)?);
+        race.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
         Ok(())
     }
 

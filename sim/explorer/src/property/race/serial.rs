@@ -34,6 +34,13 @@ const BRANCHES_MAX: usize = 200;
 /// The time by which the probe starts later, in microseconds.
 const PROBE_DELAY_MICROS: i64 = 1_000;
 
+/// How often a run is repeated with other random values. A random boolean is the same in all of them
+/// once in 65,536 cases.
+const REDRAWS: u64 = 16;
+
+/// The number of draws by which the random values of those repetitions are apart.
+const REDRAW_DISTANCE: u64 = 4_099;
+
 /// A step of a serial run.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Step {
@@ -368,13 +375,46 @@ pub(super) fn repeat_with_key_gaps(
     global: &mut GlobalState,
     steps: &[Step],
 ) -> Result<Option<Run>, PathAbort> {
-    let (mark, counters) = (global.mark(), global.counters);
-    // An unsuccessful exit is accepted while there is no oracle.
-    global.race().oracle = None;
+    let mark = global.mark();
     global.db.set_key_gaps(true);
     let now = global.db.now_micros();
     global.db.set_now_micros(now + PROBE_DELAY_MICROS);
-    let mut repeat = || {
+    let result = repeat(global, steps);
+    global.db.set_key_gaps(false);
+    global.undo_to(mark);
+    result
+}
+
+/// Repeats the steps of a run with other random values of the server, if it has drawn any. Omits the
+/// repetitions in which the processes behave differently.
+pub(super) fn repeat_with_other_draws(
+    global: &mut GlobalState,
+    steps: &[Step],
+) -> Result<Vec<Run>, PathAbort> {
+    let usage = global.db.random_usage();
+    // A program runs again for each new reply, and a whole UUID is recognized without that.
+    let has_draws = match global.config.has_programs {
+        true => usage.has_drawn_number(),
+        false => usage.exposes_session_ids(),
+    };
+    let mut runs = Vec::new();
+    for nth in (1..=REDRAWS).filter(|_| has_draws) {
+        let mark = global.mark();
+        global.db.skip_draws(nth * REDRAW_DISTANCE);
+        let result = repeat(global, steps);
+        global.db.skip_draws(0);
+        global.undo_to(mark);
+        runs.extend(result?);
+    }
+    Ok(runs)
+}
+
+/// Takes the steps of a run again, and returns the outcome if the processes follow them to the end.
+fn repeat(global: &mut GlobalState, steps: &[Step]) -> Result<Option<Run>, PathAbort> {
+    let counters = global.counters;
+    // An unsuccessful exit is accepted while there is no oracle.
+    global.race().oracle = None;
+    let mut follow = || {
         for step in steps {
             let has_followed = match *step {
                 Step::Wait(process) => global.end_next_wait(process),
@@ -391,9 +431,7 @@ pub(super) fn repeat_with_key_gaps(
             .then(|| global.current_run())
             .transpose()
     };
-    let result = repeat();
-    global.db.set_key_gaps(false);
-    global.undo_to(mark);
+    let result = follow();
     global.counters = counters;
     match result {
         Err(PathAbort::Violation { .. } | PathAbort::Unsupported(_)) => Ok(None),

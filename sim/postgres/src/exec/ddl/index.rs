@@ -155,7 +155,8 @@ impl Exec<'_> {
         });
         if let Some(duplicate) = duplicate {
             let (key, row) = &duplicate[0];
-            let (columns, values) = format_key(table, index, &written_key(index, key, row));
+            let written = written_key(index, key, row);
+            let (columns, values) = format_key(&self.schema, table, index, &written);
             return Err(errors::unique_build(&index.name, &columns, &values).into());
         }
         Ok(())

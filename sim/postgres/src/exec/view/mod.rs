@@ -17,7 +17,7 @@ use rowlock_model::{PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::{RelationId, VirtualTable};
 use rowlock_sql_postgres::plan::types::Type;
 
-pub(super) use self::catalog::CachedCatalog;
+pub(super) use self::catalog::{CachedCatalog, key_text};
 use super::bound::OuterScope;
 use super::{Exec, Stop};
 use crate::lock::SHARED_RELATIONS;

@@ -3,6 +3,7 @@
 use rowlock_model::{DbError, Dialect};
 
 use super::Binder;
+use super::function::with_fractional_digits;
 use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::parse::ast::{self, Node, TypeName};
@@ -18,12 +19,11 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<TypedExpr, DbError> {
         let inner = self.expr(inner)?;
-        let expr = Box::new(inner.expr.clone());
         if self.is_sqlite() {
             let affinity = Affinity::from_type_name(&ty.name);
             let mut typed = self.with_kind(
                 Expr::Cast {
-                    expr,
+                    expr: Box::new(inner.expr),
                     to: CastTarget::Affinity(affinity),
                 },
                 Kind::Any,
@@ -80,9 +80,13 @@ impl Binder<'_> {
         let mut ty = ty;
         ty.coercibility = match ty.kind {
             Kind::Json => 2,
-            Kind::Text => self.variable_coercibility(),
+            Kind::Text => self.catalog.variable_coercibility(),
             _ => 4,
         };
+        let expr = Box::new(match ty.kind {
+            Kind::Text | Kind::Bytes => with_fractional_digits(inner),
+            _ => inner.expr,
+        });
         Ok(self.typed(Expr::Cast { expr, to }, ty, at))
     }
 

@@ -166,12 +166,13 @@ fn needs_binary_collation(function: Function, args: &[TypedExpr], result: &Ty) -
     use Function as F;
     let compares_strings = match function {
         F::Instr | F::Locate | F::FindInSet | F::StrCmp | F::Field => true,
-        F::Greatest | F::Least => result.kind == Kind::Text,
+        F::Greatest | F::Least => matches!(result.kind, Kind::Text | Kind::Bytes),
         _ => false,
     };
     compares_strings && {
         let types: Vec<Ty> = args.iter().map(|arg| arg.ty.clone()).collect();
-        rules::is_binary(rules::inherit_collation(result.clone(), &types).collation)
+        types.iter().any(|ty| ty.kind == Kind::Bytes)
+            || rules::is_binary(rules::inherit_collation(result.clone(), &types).collation)
     }
 }
 

@@ -85,7 +85,7 @@ impl Binder<'_> {
         let ty = match &assign {
             Some(value) => rules::assignment_type(&value.ty, self.dialect),
             None => Ty {
-                coercibility: self.variable_coercibility(),
+                coercibility: self.catalog.variable_coercibility(),
                 ..rules::default_type(Kind::Any, self.dialect)
             },
         };
@@ -94,12 +94,6 @@ impl Binder<'_> {
             assign: assign.map(|value| Box::new(value.expr)),
         };
         self.sent_by_client(self.typed(expr, ty, at))
-    }
-
-    /// Returns the coercibility of a user variable or a cast to `CHAR`. Its collation overrides that
-    /// of `JSON_UNQUOTE`, except on MariaDB 11.8.
-    pub(super) fn variable_coercibility(&self) -> u8 {
-        if self.now_is_timestamp() { 4 } else { 3 }
     }
 
     /// Gives a string that the client supplied the collation of the connection.

@@ -15,6 +15,7 @@ use crate::errors;
 use crate::functions::zone::{self, Suffixed};
 use crate::functions::{json, temporal};
 use crate::limits;
+use crate::plan::expr::Expr;
 use crate::types::DeclaredType;
 use crate::value::{
     apply_affinity, as_datetime, as_decimal, as_float, mysql_text, parse_numeric_prefix,
@@ -82,6 +83,35 @@ pub(super) fn coerce_temporal(
             _ => Ok(stored),
         });
     stored.or_else(|error| error.resolve(column, strict, row))
+}
+
+/// Checks that the constant default of a `TIMESTAMP` column, read as UTC, is within the range of the
+/// type. `is_wide` tells whether that range ends in 2106.
+///
+/// # Errors
+/// Returns error 1067 if it is not, whatever the SQL mode.
+pub fn check_timestamp_default(
+    column: &Column,
+    dialect: Dialect,
+    is_wide: bool,
+) -> Result<(), DbError> {
+    let (DeclaredType::Timestamp(_), Some(Expr::Const(value))) = (&column.ty, &column.default)
+    else {
+        return Ok(());
+    };
+    // MySQL evaluates a default in parentheses only when a row needs it.
+    let is_deferred = dialect == Dialect::MySql && column.has_default_expression;
+    if is_deferred || value.is_null() || zone::reject_suffix(value).is_err() {
+        return Ok(());
+    }
+    let range = zone::timestamp_range(dialect, is_wide);
+    match to_type(&column.ty, value.clone(), dialect) {
+        Ok(Value::Timestamp(micros)) if !range.contains(&micros) => {
+            let message = format!("Invalid default value for '{}'", column.name);
+            Err(errors::mysql(1067, "42000", message))
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Converts `value` to the type of `column`. `row` is the 1-based row number for error messages.

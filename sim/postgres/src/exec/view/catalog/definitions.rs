@@ -164,7 +164,8 @@ fn predicate(
     text.transpose()
 }
 
-fn key_text(
+/// Returns the column name or the expression of an index key.
+pub(in crate::exec) fn key_text(
     schema: &Schema,
     table: &Table,
     key: &IndexKey,

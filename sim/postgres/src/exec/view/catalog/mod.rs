@@ -64,6 +64,7 @@ use rowlock_model::{DbError, PostgresVersion, Row, Value};
 use rowlock_sql_postgres::plan::catalog::VirtualTable;
 use rowlock_sql_postgres::plan::types::{RegKind, Type};
 
+pub(in crate::exec) use self::definitions::key_text;
 use super::DATABASE;
 use crate::exec::bound::OuterScope;
 use crate::exec::{Exec, Stop};
