@@ -134,6 +134,50 @@ fn idle_workers_wait_for_a_retry() {
 }
 
 #[test]
+fn workers_with_a_heartbeat_poll_until_a_retry() {
+    let check = |wait, property| {
+        let worker = retrying_worker(wait, "UPDATE counter SET n = 1 WHERE n = 0");
+        let worker = worker.replace("SELECT n FROM", "UPDATE counter SET n = n; SELECT n FROM");
+        run(directory().path(), &[property, "--delays=0"], &worker)
+    };
+    let finished = check("3 min", "--at-end=SELECT n FROM counter WHERE n <> 1");
+    assert_reports(&finished, 0, &[" holds "]);
+    let unreached = check("30 min", "--never=SELECT n FROM counter WHERE n = 1");
+    assert_reports(&unreached, 0, &["some runs end about", "`--idle-after`"]);
+}
+
+#[test]
+fn a_deadline_that_is_too_far_away_is_named_with_the_option_that_reaches_it() {
+    let worker = retrying_worker("1 day", "UPDATE counter SET n = n + 1");
+    let check = |max_delay| {
+        let property = "--never=SELECT n FROM counter WHERE n > 1";
+        run(
+            directory().path(),
+            &[property, "--delays=0", max_delay],
+            &worker,
+        )
+    };
+    assert_reports(
+        &check("--max-delay=1h"),
+        0,
+        &["about 24 h before a deadline"],
+    );
+    assert_reports(&check("--max-delay=24h"), 1, &["1 row: (2)"]);
+}
+
+#[test]
+fn an_instance_that_never_starts_is_not_blamed() {
+    let job = "sleep 20; SELECT 1; ".repeat(6);
+    let worker = shell_command(&format!(
+        "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; exit-unless-row; {job}\
+         UPDATE counter SET n = 5"
+    ));
+    let options = ["--never=SELECT n FROM counter WHERE n = 5"];
+    let found = run(directory().path(), &options, &worker);
+    assert_reports(&found, 1, &["needs no slow instance", "`--idle-after`"]);
+}
+
+#[test]
 fn an_instance_that_starts_late_finds_a_lease_on_its_own_clock_expired() {
     let worker = shell_command(
         "UPDATE counter SET n = :epoch WHERE n + 30 < :epoch RETURNING n; exit-unless-row; \

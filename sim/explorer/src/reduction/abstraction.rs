@@ -426,7 +426,10 @@ impl GlobalState {
             .iter()
             .any(|p| p.phase == Phase::Running)
         {
-            true => self.state.budget,
+            true => Budget {
+                earlier_deadlines: 0,
+                ..self.state.budget
+            },
             false => Budget {
                 preemptions: self.state.budget.preemptions,
                 ..Budget::default()

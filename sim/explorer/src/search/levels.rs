@@ -20,7 +20,7 @@ use crate::error::ExploreError;
 use crate::explorer::ActiveExploration;
 use crate::program::ExternalProgram;
 use crate::state::global::GlobalState;
-use crate::state::learned::Fact;
+use crate::state::learned::{Fact, UnreachedDeadline};
 
 /// The number of delays that must be explored unless the bounds name one.
 pub(crate) const REQUIRED_DELAYS: u32 = 1;
@@ -61,6 +61,8 @@ pub struct LongestPause {
     pub micros: i64,
     /// Whether the process had not started.
     pub is_late_start: bool,
+    /// Whether it has still not started at the end of the run, so that the pause only let time pass.
+    pub is_absent: bool,
 }
 
 /// Measures the pauses of a run.
@@ -90,7 +92,12 @@ impl PauseLog {
                     process: Arc::clone(&global.config.actors[process].name),
                     micros: *micros,
                     is_late_start,
+                    is_absent: is_late_start,
                 });
+            }
+            let name = &global.config.actors[process].name;
+            if let Some(longest) = self.longest.as_mut().filter(|old| old.process == *name) {
+                longest.is_absent &= is_late_start;
             }
         }
     }
@@ -315,6 +322,9 @@ impl ActiveExploration {
             return;
         };
         let has_plans = found.plans.explored > 0 || found.plans.delayed_purge;
+        if matches!(found.verdict, Verdict::Holds | Verdict::Vacuous(_)) {
+            (found.notes).extend(self.global.findings.unreached_deadline.map(unreached_note));
+        }
         match &mut found.verdict {
             Verdict::Violated(violation) => {
                 let replayed = self.shorten_advances(violation).unwrap_or_default();
@@ -398,6 +408,20 @@ fn speculative_pauses_note() -> Note {
     .setting(Setting::DelayBound, " to 1")
 }
 
+fn unreached_note(deadline: UnreachedDeadline) -> Note {
+    let seconds = deadline.wait.unsigned_abs().div_ceil(1_000_000);
+    let unit = [3_600, 60, 1].into_iter().find(|unit| seconds > 2 * unit);
+    let wait = duration_text(seconds.next_multiple_of(unit.unwrap_or(1)) * 1_000);
+    let note = Note::assumption(format!(
+        "some runs end about {wait} before a deadline in the database, so what the programs do then \
+         is not checked; "
+    ));
+    match deadline.is_distant {
+        true => note.setting(Setting::MaxDelay, format!(" of {wait} reaches it")),
+        false => note.setting(Setting::IdleAfter, " with a longer time to go further"),
+    }
+}
+
 fn idle_note(program: &str) -> Note {
     Note::assumption(format!(
         "this run ends while `{program}` is still polling; if it would act later, as in a retry or \
@@ -409,6 +433,11 @@ fn idle_note(program: &str) -> Note {
 impl LongestPause {
     fn note(&self) -> Note {
         let length = duration_text(self.micros.unsigned_abs() / 1_000);
+        if self.is_absent {
+            let text = format!("this run needs no slow instance, only {length} to pass; ");
+            let advice = " with a longer time to find it without delays";
+            return Note::hint(text).setting(Setting::IdleAfter, advice);
+        }
         let (process, what) = match self.is_late_start {
             true => (&self.process, format!("starts {length} after the others")),
             false => (&self.process, format!("pauses for {length}")),

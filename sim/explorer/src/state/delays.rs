@@ -20,24 +20,28 @@
 //! begins with an advance, which every reduction takes to conflict with everything. Between two
 //! advances, the steps of other processes can only enable the choices of a process.
 
+use std::hash::BuildHasher;
+
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::TIME_GRID;
 use rowlock_model::schedule::{Choice, ProcessId, RequestId};
+use rustc_hash::FxBuildHasher;
 
 use super::choices::is_work;
 use super::global::{Budget, GlobalState, Phase, ProcessState};
-use super::learned::Fact;
+use super::learned::{Fact, UnreachedDeadline};
 use super::programs::START_REQUEST;
 use super::stops::MARGIN_MICROS;
 use super::trie::{Action, Pending};
 use crate::reduction::footprints::{ExplorerObject, Fault};
 use crate::runtime::{Activity, Novelty};
 
-/// How often in one run idle programs wait for a deadline in the database. A periodic job always has
-/// a next one. The fingerprint has room for two bits.
-const WAITS_MAX: u8 = 3;
+/// For how many more periods of polling idle programs wait for deadlines in the database in one run. A
+/// periodic job always has a next one. The fingerprint has room for three bits.
+const WAITS_MAX: u8 = 7;
 
-/// How far ahead such a deadline may be, in microseconds. Later ones are mostly those of retention.
+/// How far ahead such a deadline may be, in microseconds, unless a pause may be longer. Later ones are
+/// mostly those of retention.
 const WAIT_HORIZON: i64 = 3_600_000_000;
 
 /// Converts microseconds to steps of the time grid, of which a [`Pause`] has room for 30 bits.
@@ -107,8 +111,8 @@ enum Awaited {
     Sleeper,
     /// The expiry of the leases that the victim of a fault has left.
     Recovery,
-    /// A deadline in the database, such as that of a retry.
-    Deadline,
+    /// A deadline in the database, such as that of a retry, up to which they poll for this many steps.
+    Deadline(u32),
 }
 
 /// The timers of the programs that are not paused.
@@ -406,8 +410,8 @@ impl GlobalState {
             let awaited = timer.map_or(Awaited::Recovery, |_| Awaited::Sleeper);
             return Some((by, Target::Polling(awaited)));
         }
-        if has_idle && !timers.has_upkeep && horizon.or(timeout).is_none() {
-            return Some((self.awaited_deadline()?, Target::Polling(Awaited::Deadline)));
+        if has_idle && horizon.or(timeout).is_none() {
+            return self.await_deadline(timers.has_upkeep);
         }
         let deadline = stops.first().copied().filter(|_| limit.is_some());
         if let Some(by) = deadline.or(timeout) {
@@ -430,17 +434,49 @@ impl GlobalState {
         Some((end - i64::from(self.config.polling_steps) * TIME_GRID).max(TIME_GRID))
     }
 
-    /// Returns the advance past the next deadline for which programs wait although they are all idle.
-    fn awaited_deadline(&self) -> Option<i64> {
+    /// Returns the advance with which programs that are all idle begin to wait for the next deadline in
+    /// the database. Records the deadline instead if it is out of reach.
+    ///
+    /// The clock skips to it unless they have upkeep, such as a heartbeat. That would lapse, so they go on
+    /// polling, and only for a deadline that their upkeep does not postpone.
+    fn await_deadline(&mut self, has_upkeep: bool) -> Option<(i64, Target)> {
         // The serial runs of `no race` end as soon as the programs are idle.
-        if self.state.budget.waits == WAITS_MAX || self.race.is_some() {
+        if self.race.is_some() {
             return None;
         }
         let (now, mut deadlines) = (self.db.now_micros(), Vec::new());
         self.db.deadlines(&mut deadlines);
+        let earlier = self.deadline_sets.get(&self.state.budget.earlier_deadlines);
+        deadlines.retain(|at| !has_upkeep || earlier.is_some_and(|set| set.contains(at)));
         let waits = deadlines.into_iter().map(|at| at - now);
-        let first = waits.filter(|wait| (0..=WAIT_HORIZON).contains(wait)).min();
-        first.map(past_on_grid)
+        let wait = waits.filter(|wait| *wait >= 0).min()?;
+        let (by, steps) = match has_upkeep {
+            true => (TIME_GRID, grid_steps(wait.unsigned_abs())),
+            false => (past_on_grid(wait), 0),
+        };
+        let is_distant = !has_upkeep && wait > WAIT_HORIZON.max(self.max_delay_micros());
+        if is_distant || self.waits_after(steps) > WAITS_MAX {
+            let unreached = UnreachedDeadline { wait, is_distant };
+            let nearest = &mut self.findings.unreached_deadline;
+            *nearest = nearest.iter().copied().chain([unreached]).min();
+            return None;
+        }
+        Some((by, Target::Polling(Awaited::Deadline(steps))))
+    }
+
+    /// Returns the count of periods after polling for `steps` up to a deadline, and one period beyond it.
+    fn waits_after(&self, steps: u32) -> u8 {
+        let periods = steps / self.config.polling_steps.max(1) + 1;
+        (self.state.budget.waits).saturating_add(u8::try_from(periods).unwrap_or(u8::MAX))
+    }
+
+    /// Remembers the current deadlines, and returns their key.
+    fn remember_deadlines(&mut self) -> u32 {
+        let mut deadlines = Vec::new();
+        self.db.deadlines(&mut deadlines);
+        let key = FxBuildHasher.hash_one(&deadlines) as u32;
+        self.deadline_sets.entry(key).or_insert(deadlines);
+        key
     }
 
     fn max_delay_micros(&self) -> i64 {
@@ -520,12 +556,20 @@ impl GlobalState {
             false => pausing.clear(),
         }
         let steps = grid_steps(by.unsigned_abs());
+        // A deadline that stands still for the rest of the period is not that of a heartbeat.
+        let early = self.config.polling_steps / 4 * 3;
+        if budget.polling > early && budget.polling.saturating_sub(steps) <= early {
+            budget.earlier_deadlines = self.remember_deadlines();
+        }
         budget.polling = budget.polling.saturating_sub(steps);
         budget.is_routine = true;
         if let Some(Target::Polling(awaited)) = target {
             budget.polling = self.config.polling_steps;
             budget.awaits_recovery &= awaited != Awaited::Recovery;
-            budget.waits += u8::from(awaited == Awaited::Deadline);
+            if let Awaited::Deadline(steps) = awaited {
+                budget.polling += steps;
+                budget.waits = self.waits_after(steps);
+            }
         }
         self.set_budget(budget);
         for process in 0..self.state.processes.len() {

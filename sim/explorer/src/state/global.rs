@@ -116,8 +116,11 @@ pub(crate) struct Budget {
     pub(crate) polling: u32,
     /// Whether they are yet to poll long after a fault, when the leases of its victim have expired.
     pub(crate) awaits_recovery: bool,
-    /// How often they have waited for a deadline in the database after they had become idle.
+    /// For how many more periods they have polled to reach deadlines in the database.
     pub(crate) waits: u8,
+    /// The key in [`GlobalState::deadline_sets`] of the deadlines early in the current period. It is not
+    /// part of the fingerprint, because those that matter are still in the database.
+    pub(crate) earlier_deadlines: u32,
     /// Whether no process has done anything new since the clock last advanced.
     pub(crate) is_routine: bool,
 }
@@ -232,6 +235,8 @@ pub(crate) struct GlobalState {
     // Tables and caches. Each thread has its own, so no fingerprint may contain their ids.
     pub(crate) tries: Vec<Trie>,
     pub(crate) monitors: Vec<Box<dyn DynMonitor>>,
+    /// The sets of deadlines that the database had while programs were polling, by digest.
+    pub(crate) deadline_sets: FxHashMap<u32, Vec<i64>>,
     /// The delayed requests, by digest.
     pub(crate) late_requests: FxHashMap<u64, Request>,
     /// The number of renamings that symmetry reduction has created, over all searches.
@@ -397,6 +402,7 @@ impl GlobalState {
             race: None,
             tries,
             monitors,
+            deadline_sets: FxHashMap::default(),
             late_requests: FxHashMap::default(),
             renamings: Cell::new(0),
             probes: ProbeCache::default(),
@@ -879,7 +885,7 @@ impl Budget {
             self.cancels,
             self.preemptions,
             self.delays,
-            self.polling << 4
+            self.polling << 5
                 | u32::from(self.waits) << 2
                 | u32::from(self.is_routine) << 1
                 | u32::from(self.awaits_recovery),

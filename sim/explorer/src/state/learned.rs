@@ -46,6 +46,15 @@ impl Learned {
     }
 }
 
+/// A deadline in the database before which a run has ended, because its programs were idle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct UnreachedDeadline {
+    /// The time that was left, in microseconds.
+    pub(crate) wait: i64,
+    /// Whether that was longer than the clock may skip. Otherwise they had waited too often.
+    pub(crate) is_distant: bool,
+}
+
 /// Whether something has happened in any execution. No reduction depends on these.
 #[derive(Debug, Default)]
 pub(crate) struct Findings {
@@ -58,6 +67,8 @@ pub(crate) struct Findings {
     pub(crate) has_skipped_deadlines: bool,
     /// Whether the bound on delays has disabled a choice.
     pub(crate) has_more_delays: bool,
+    /// The nearest deadline that idle programs have not reached.
+    pub(crate) unreached_deadline: Option<UnreachedDeadline>,
     /// For each monitor, whether it has reported its required event.
     pub(crate) occurred: Vec<bool>,
 }
@@ -71,6 +82,8 @@ impl Findings {
             has_preemption,
             has_skipped_deadlines,
             has_more_delays,
+            // Programs are searched on one thread.
+            unreached_deadline: _,
             occurred,
         } = self;
         [
