@@ -206,7 +206,12 @@ fn a_long_request_that_only_stores_the_time_is_not_paused_unless_it_sets_a_deadl
         run(directory().path(), &["--at-most-once=leased"], &request)
     };
     let stamps = check("UPDATE counter SET n = :seconds+0 WHERE n = 0 RETURNING n");
-    assert_reports(&stamps, 0, &["no delays", "they were not paused"]);
+    assert_reports(&stamps, 0, &["no delays", "paused only for deadlines"]);
+    let lease_in_sql = check(
+        "UPDATE counter SET n = :seconds+0, due = now() + interval '30 s' \
+         WHERE due IS NULL OR due < now() RETURNING n; exit-unless-row; report leased",
+    );
+    assert_reports(&lease_in_sql, 1, &["`--max-delay` below"]);
     let leases = check(
         "UPDATE counter SET n = :seconds+30 WHERE n < :seconds+0 RETURNING n; exit-unless-row; \
          report leased",

@@ -216,6 +216,7 @@ impl ActiveExploration {
         let mut found =
             self.in_passes(&mut |run| run.trying_preemptions_early(progress, search))?;
         let omits_pauses = self.are_pauses_speculative();
+        self.global.config.omits_speculative_pauses = omits_pauses;
         for level in 0.. {
             let (last, new_runs) = (found.as_mut(), self.program_runs() - runs);
             match &mut last.verdict {
@@ -259,7 +260,6 @@ impl ActiveExploration {
             }
             runs = self.program_runs();
             self.begin_level(level + 1);
-            self.global.config.programs_use_times &= !omits_pauses;
             let mut passes = |run: &mut Self, progress: &mut OnProgress<'_>| {
                 let refusals = run.refusals();
                 run.in_passes(&mut |run| {
@@ -402,8 +402,8 @@ impl ActiveExploration {
 
 fn speculative_pauses_note() -> Note {
     Note::assumption(
-        "the programs store the time but set no deadline, so they were not paused; if one compares \
-         the age of a row with a limit in its own code, set ",
+        "the programs store the time but send no deadline, so they were paused only for deadlines in \
+         SQL; if one compares the age of a row with a limit in its own code, set ",
     )
     .setting(Setting::DelayBound, " to 1")
 }

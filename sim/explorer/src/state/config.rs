@@ -48,6 +48,8 @@ pub(crate) struct Config {
     pub(crate) polling_steps: u32,
     /// Whether some program exchanges times with the database. Each level of delays sets this.
     pub(crate) programs_use_times: bool,
+    /// Whether they are paused only for deadlines that lie ahead in the database, although they do.
+    pub(crate) omits_speculative_pauses: bool,
     /// The likely lengths of their leases, in microseconds. Each level sets this too.
     pub(crate) program_durations: Vec<i64>,
     /// Whether the bounds allow any clock advance other than the end of a sleep.

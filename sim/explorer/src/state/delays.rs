@@ -418,6 +418,8 @@ impl GlobalState {
             return Some((by, Target::Deadline));
         }
         match timer {
+            // Some drivers wake up ten times a second while they wait for a lock.
+            _ if self.config.omits_speculative_pauses && !pausing.is_empty() => None,
             Some(wait) if limit.is_none_or(|limit| wait < limit) => Some((wait, Target::Timer)),
             // The end of the pause would differ from earlier ones only in the program's clock. Polls
             // let no process resume, although they may change rows.
@@ -492,7 +494,8 @@ impl GlobalState {
 
     /// Returns whether a program may compare its clock with a time that this run has stored.
     fn may_hide_deadlines(&mut self) -> bool {
-        (self.config.programs_use_times || self.db.usage_summary().has_unknown_deadlines)
+        !self.config.omits_speculative_pauses
+            && (self.config.programs_use_times || self.db.usage_summary().has_unknown_deadlines)
             && self.write_count() > self.config.initial_writes
     }
 
@@ -520,7 +523,10 @@ impl GlobalState {
             let durations = self.config.program_durations.iter();
             stops.extend(durations.map(|micros| since + micros + 1_000_000 - MARGIN_MICROS));
         }
-        stops.retain(|at| (now..now + horizon).contains(at));
+        // A time that has just been stored is no sign of a lease.
+        let omits_present = has_pause && self.config.omits_speculative_pauses;
+        let first = now + if omits_present { 2 * TIME_GRID } else { 0 };
+        stops.retain(|at| (first..now + horizon).contains(at));
         for stop in &mut stops {
             *stop = past_on_grid(*stop - now);
         }

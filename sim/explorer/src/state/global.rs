@@ -362,6 +362,7 @@ impl GlobalState {
             max_delay_steps: grid_steps(bounds.max_delay_ms.saturating_mul(1_000)),
             polling_steps: polling.max().unwrap_or(0),
             programs_use_times: false,
+            omits_speculative_pauses: false,
             program_durations: Vec::new(),
             has_clock_budget: bounds.clock > 0,
             separates_sorted_times: true,
