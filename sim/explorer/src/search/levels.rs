@@ -212,6 +212,9 @@ impl ActiveExploration {
         let required = self.bounds.delays.unwrap_or(REQUIRED_DELAYS);
         let mut spare = (OPTIONAL_RUNS, OPTIONAL_STATES);
         self.begin_level(0);
+        // The lockstep run often settles this, which saves a level that would repeat the first.
+        let omitted_pauses = self.are_pauses_speculative();
+        self.global.config.omits_speculative_pauses = omitted_pauses;
         let mut runs = self.program_runs();
         let mut found =
             self.in_passes(&mut |run| run.trying_preemptions_early(progress, search))?;
@@ -231,7 +234,12 @@ impl ActiveExploration {
                 }
                 _ => break,
             }
-            if omits_pauses && level > 0 {
+            // The last runs may have been the first that used a time or sent a deadline.
+            let uses_times = self.programs().any(ExternalProgram::uses_times);
+            let has_more = self.global.findings.has_more_delays
+                || uses_times != self.global.config.programs_use_times
+                || (level == 0 && omitted_pauses && !omits_pauses);
+            if omits_pauses && (level > 0 || !has_more) {
                 // Only the level without delays has finished completely.
                 last.scope.delays = Some(DelayLevel {
                     count: 0,
@@ -240,12 +248,7 @@ impl ActiveExploration {
                 last.notes.push(speculative_pauses_note());
                 break;
             }
-            // The last runs may have been the first that used a time.
-            let uses_times = self.programs().any(ExternalProgram::uses_times);
-            if !self.global.findings.has_more_delays
-                && !omits_pauses
-                && uses_times == self.global.config.programs_use_times
-            {
+            if !has_more {
                 (last.scope.delays.iter_mut()).for_each(|level| level.is_exhaustive = true);
                 break;
             }
@@ -402,8 +405,8 @@ impl ActiveExploration {
 
 fn speculative_pauses_note() -> Note {
     Note::assumption(
-        "the programs store the time but send no deadline, so they were paused only for deadlines in \
-         SQL; if one compares the age of a row with a limit in its own code, set ",
+        "the programs store the time but send no deadline, so they were paused only for deadlines that \
+         are plain in their SQL; if one limits the age of a row in another way, set ",
     )
     .setting(Setting::DelayBound, " to 1")
 }

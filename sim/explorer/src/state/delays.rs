@@ -509,7 +509,9 @@ impl GlobalState {
         if has_pause || self.state.connections.iter().any(|c| c.in_flight.is_some()) {
             self.db.deadlines(&mut stops);
         }
-        if has_pause && !is_polled && self.has_underived_deadlines() {
+        // A probe runs every statement of a program, in every state.
+        let may_probe = has_pause && !is_polled && !self.config.omits_speculative_pauses;
+        if may_probe && self.has_underived_deadlines() {
             // A probe reports the first millisecond after a change.
             stops.extend(
                 self.probe_deadlines()
