@@ -108,6 +108,9 @@ pub struct Violation {
     /// The label of each external program that printed something in this run, with its output.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub output: Vec<(String, String)>,
+    /// The call stack of each event of the schedule that has one, by the index of the event.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stacks: BTreeMap<usize, crate::call_stack::CallStack>,
     /// The server's state at each step, if the explorer was asked to record it.
     #[serde(skip)]
     pub trace: Option<Box<crate::inspection::Trace>>,

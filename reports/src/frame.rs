@@ -2,7 +2,9 @@
 //! file or replayed on a server.
 
 use rowlock_model::Outcome;
+use rowlock_model::call_stack::CallStack;
 use rowlock_model::schedule::{Choice, Event, Loss, Statement};
+use rowlock_model::verdict::Violation;
 
 use crate::shorten::one_line;
 
@@ -19,6 +21,8 @@ pub struct Frame {
     pub statement: Option<Statement>,
     /// The outcome of the event, if any.
     pub outcome: Option<OutcomeText>,
+    /// The place in the program from which the statement was sent.
+    pub stack: CallStack,
 }
 
 /// The kind of an event. Except for `Observe`, each corresponds to a kind of choice.
@@ -183,7 +187,17 @@ impl Frame {
             step: event.step.as_deref().map(str::to_owned),
             statement: event.statement.clone(),
             outcome: event.outcome.as_ref().map(OutcomeText::from_outcome),
+            stack: CallStack::new(),
         }
+    }
+
+    /// Creates the frames for the events of a counterexample, with their call stacks.
+    pub fn from_violation(violation: &Violation) -> Vec<Frame> {
+        let mut frames = Frame::from_events(&violation.schedule.events);
+        for (at, frame) in frames.iter_mut().enumerate() {
+            frame.stack = violation.stacks.get(&at).cloned().unwrap_or_default();
+        }
+        frames
     }
 
     /// Creates the frames for a schedule's events.

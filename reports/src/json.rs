@@ -531,6 +531,7 @@ mod tests {
             },
             relevant_events: vec![0],
             output: Vec::new(),
+            stacks: Default::default(),
             trace: None,
         };
         let text = [

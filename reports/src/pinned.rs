@@ -24,6 +24,7 @@ pub fn frames(pinned: &Pinned) -> Vec<Frame> {
                 step: Some(step_at(pinned, session.process, *step).name.to_string()),
                 statement: None,
                 outcome: outcome_text(expected),
+                stack: Vec::new(),
             });
         }
     }
@@ -87,6 +88,7 @@ fn empty_frame(actor: String, kind: EventKind) -> Frame {
         step: None,
         statement: None,
         outcome: None,
+        stack: Vec::new(),
     }
 }
 

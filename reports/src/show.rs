@@ -25,6 +25,7 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
         schedule: file.schedule.clone(),
         relevant_events: file.relevant_events.clone(),
         output: Vec::new(),
+        stacks: Default::default(),
         trace: None,
     };
     let replay = format!("rowlock replay {path} --on {}", file.database);

@@ -339,6 +339,7 @@ mod tests {
             },
             relevant_events: vec![0, 1],
             output: Vec::new(),
+            stacks: Default::default(),
             trace: None,
         }
     }

@@ -298,6 +298,7 @@ fn replay(explorer: Explorer, file: &ScheduleFile, test: &TestName) -> Explorati
         schedule: replayed.schedule,
         relevant_events: replayed.relevant_events,
         output: replayed.output,
+        stacks: Default::default(),
         trace: replayed.trace,
     };
     let text = terminal::violation(

@@ -546,6 +546,7 @@ impl<'a> Explorer<'a> {
                     ..Schedule::default()
                 },
                 relevant_events: Vec::new(),
+                stacks: Default::default(),
                 trace: None,
             }));
         }

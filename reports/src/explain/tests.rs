@@ -24,6 +24,7 @@ fn step(actor: &str, kind: EventKind, sql: &str, outcome: &str) -> Step {
         actor: actor.into(),
         kind,
         step: None,
+        stack: Vec::new(),
         statement: (!sql.is_empty()).then(|| Statement::new(sql, Vec::new())),
         outcome: (!outcome.is_empty()).then(|| OutcomeText {
             text: outcome.into(),

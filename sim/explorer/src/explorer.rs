@@ -489,6 +489,7 @@ impl Explorer {
                         schedule: Schedule::default(),
                         relevant_events: Vec::new(),
                         output,
+                        stacks: Default::default(),
                         trace: None,
                     }))
                 }
@@ -927,6 +928,7 @@ impl ActiveExploration {
             schedule: replayed.schedule,
             relevant_events: replayed.relevant_events,
             output: replayed.output,
+            stacks: Default::default(),
             trace: None,
         })
     }

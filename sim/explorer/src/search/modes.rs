@@ -221,6 +221,7 @@ impl ActiveExploration {
                     detail,
                     schedule: replayed.schedule,
                     relevant_events,
+                    stacks: Default::default(),
                     trace: None,
                 })))
             }

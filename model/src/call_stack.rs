@@ -1,0 +1,26 @@
+//! The place in a program's source code from which it sent a statement.
+
+use serde::{Deserialize, Serialize};
+
+/// The calls in the user's own code that led to an event, innermost first. Frames of libraries and of
+/// the runtime are left out. Empty if the place is unknown.
+pub type CallStack = Vec<StackFrame>;
+
+/// One call in a [`CallStack`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StackFrame {
+    /// The path of the source file, relative to the working directory if it is inside it.
+    pub path: String,
+    /// The number of the line, starting at 1.
+    pub line: u32,
+    /// The name of the function, if it has one.
+    pub function: Option<String>,
+    /// The lines around it with their numbers, in ascending order. Empty if the file cannot be read.
+    pub excerpt: Vec<(u32, String)>,
+}
+
+impl std::fmt::Display for StackFrame {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}:{}", self.path, self.line)
+    }
+}
