@@ -52,12 +52,17 @@ pub(crate) enum CheckFormat {
     Junit,
     /// Human-readable text with annotations for GitHub Actions
     Github,
+    /// SARIF 2.1.0, for code scanning
+    Sarif,
 }
 
 impl CheckFormat {
     /// Returns whether a CI service reads the output, which must then exist even if no file is valid.
     pub(crate) fn is_for_ci(self) -> bool {
-        matches!(self, CheckFormat::Junit | CheckFormat::Github)
+        matches!(
+            self,
+            CheckFormat::Junit | CheckFormat::Github | CheckFormat::Sarif
+        )
     }
 }
 

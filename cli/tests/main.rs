@@ -10,6 +10,7 @@ mod formats;
 mod guarantees;
 mod hostile;
 mod html_option;
+mod locations;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod network;
 mod output_safety;

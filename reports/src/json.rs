@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use rowlock_model::call_stack::{CallStack, StackFrame};
 use rowlock_model::redact::Secrets;
 use rowlock_model::schedule::{Choice, Event, Statement};
 use rowlock_model::verdict::{Bounds, Interleavings, Verdict};
@@ -11,6 +12,7 @@ use rowlock_model::{Outcome, ServerVersion, Value};
 use serde::Serialize;
 
 use crate::frame::Frame;
+use crate::location::decisive_frame;
 use crate::plans::{CoverageKeys, PlanObject};
 use crate::terminal::{Case, CaseResult, Tally};
 
@@ -43,6 +45,9 @@ struct CaseObject<'a> {
     notes: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
     events: Option<usize>,
+    /// The place of the statement that completes the counterexample.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    location: Option<FrameObject<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     schedule_file: Option<&'a str>,
     /// The alternative plans that the violation needs.
@@ -61,6 +66,24 @@ struct CaseObject<'a> {
     /// What each external program printed in the counterexample.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     output: BTreeMap<&'a str, &'a str>,
+}
+
+#[derive(Serialize)]
+struct FrameObject<'a> {
+    file: &'a str,
+    line: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    function: Option<&'a str>,
+}
+
+impl<'a> FrameObject<'a> {
+    fn new(frame: &'a StackFrame) -> FrameObject<'a> {
+        FrameObject {
+            file: &frame.path,
+            line: frame.line,
+            function: frame.function.as_deref(),
+        }
+    }
 }
 
 /// The keys that identify a case.
@@ -139,6 +162,7 @@ pub fn case(result: &CaseResult) -> String {
         detail: reason.as_deref(),
         notes: &result.notes,
         events: violation.map(|v| v.schedule.events.len()),
+        location: violation.and_then(decisive_frame).map(FrameObject::new),
         schedule_file: result.schedule_file.as_deref(),
         plans: violation.map_or(Vec::new(), |v| PlanObject::list(&v.schedule.plans)),
         plan_coverage: exploration.and_then(|e| CoverageKeys::new(&e.plans, &result.warning_files)),
@@ -187,6 +211,8 @@ struct StepObject<'a> {
     waits_for: Option<&'a [String]>,
     #[serde(rename = "matters")]
     is_relevant: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    stack: Vec<FrameObject<'a>>,
 }
 
 /// Renders the events of a schedule (`"type": "step"`), one per newline-terminated line. `schedule`
@@ -196,6 +222,7 @@ pub fn steps(
     schedule: &str,
     events: &[Event],
     relevant_events: &[usize],
+    stacks: &BTreeMap<usize, CallStack>,
 ) -> String {
     let mut out = String::new();
     for (index, event) in events.iter().enumerate() {
@@ -205,6 +232,7 @@ pub fn steps(
             index,
             event,
             relevant_events.contains(&index),
+            stacks.get(&index).map_or(&[], Vec::as_slice),
         );
         out.push_str(&line(&object));
         out.push('\n');
@@ -218,6 +246,7 @@ fn step<'a>(
     index: usize,
     event: &'a Event,
     is_relevant: bool,
+    stack: &'a [StackFrame],
 ) -> StepObject<'a> {
     let statement: Option<&Statement> = event.statement.as_ref();
     StepObject {
@@ -254,6 +283,7 @@ fn step<'a>(
             _ => None,
         },
         is_relevant,
+        stack: stack.iter().map(FrameObject::new).collect(),
     }
 }
 
@@ -549,7 +579,7 @@ mod tests {
         let text = format!(
             "{}\n{}{}\n",
             start("0.1.0", 7),
-            steps(None, "violation", &events(), &[0]),
+            steps(None, "violation", &events(), &[0], &BTreeMap::new()),
             summary(&Tally::default(), 0)
         );
         expect![[r#"

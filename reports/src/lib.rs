@@ -5,7 +5,7 @@
 //!
 //! * [`timeline`]: a schedule as a timeline with one column per session.
 //! * [`terminal`]: counterexamples for people.
-//! * [`check`]: the results of a run as text, JUnit XML or GitHub annotations.
+//! * [`check`]: the results of a run as text, JUnit XML, SARIF or GitHub annotations.
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`html`]: the same results as a web page with a step player.
 //! * [`explain`]: why a run violates its property, in a few sentences.
@@ -21,6 +21,7 @@ pub mod frame;
 pub mod html;
 pub mod json;
 pub mod layout;
+mod location;
 pub mod pinned;
 pub mod plans;
 pub mod real;

@@ -231,7 +231,13 @@ pub fn json(report: &ReplayReport) -> String {
 /// Renders the steps of a replay as JSON (`"type": "step"`), one per newline-terminated line.
 pub fn json_steps(report: &ReplayReport) -> String {
     let events = events(&report.replay);
-    json::steps(Some(&report.case), &report.schedule, &events, &[])
+    json::steps(
+        Some(&report.case),
+        &report.schedule,
+        &events,
+        &[],
+        &Default::default(),
+    )
 }
 
 /// The result of running one schedule on both the simulator and a server.

@@ -409,7 +409,7 @@ pub mod report {
     pub use crate::output::write_markup;
     pub use rowlock_reports::check::{
         CaseReport, FileReport, Finding, Problem, ProblemKind, RunReport, detail, github, junit,
-        overview,
+        overview, sarif,
     };
     pub use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
     pub use rowlock_reports::status::Status;

@@ -4,6 +4,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use rowlock_model::call_stack::StackFrame;
+
 /// The path and contents of an input file, kept for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Source {
@@ -154,4 +156,31 @@ impl Text {
             None => self.span.clone(),
         }
     }
+}
+
+/// The lines that an excerpt has on each side of its frame's line.
+const CONTEXT_LINES: u32 = 3;
+
+/// The number of characters of a line that an excerpt keeps. Generated code has very long lines.
+const LINE_CHARS_MAX: usize = 240;
+
+/// Returns the frame for a line of `text`, which is the content of the file at `path`. Lines are
+/// numbered from 1. Returns `None` if there is no such line.
+pub fn source_frame(
+    path: String,
+    text: &str,
+    line: u32,
+    function: Option<String>,
+) -> Option<StackFrame> {
+    let excerpt: Vec<(u32, String)> = ((1..).zip(text.lines()))
+        .filter(|(number, _)| line.abs_diff(*number) <= CONTEXT_LINES)
+        .map(|(number, text)| (number, text.chars().take(LINE_CHARS_MAX).collect()))
+        .collect();
+    let exists = excerpt.iter().any(|(number, _)| *number == line);
+    exists.then_some(StackFrame {
+        path,
+        line,
+        function,
+        excerpt,
+    })
 }

@@ -69,6 +69,8 @@ def main(
             hook()
         # A hook may use a connection in order to discard it.
         inherited.forget_use()
+        if "ROWLOCK_PROBE" in request["environment"]:
+            _install_probe(request["environment"]["ROWLOCK_PROBE"])
         status = _call(function, request["url"])
         # Wait for threads that are not daemons, as the interpreter and multiprocessing do.
         threading._shutdown()  # type: ignore[attr-defined]
@@ -78,6 +80,14 @@ def main(
         traceback.print_exc()
     finally:
         os._exit(status)
+
+
+def _install_probe(directory: str) -> None:
+    """Makes the drivers report from where they are called, up to the frames of this module."""
+    path = os.path.join(directory, "sitecustomize.py")
+    with open(path, encoding="utf-8") as file:
+        code = compile(file.read(), path, "exec")
+    exec(code, {"__name__": "rowlock_probe", "OUTERMOST": globals()})
 
 
 def _call(function: Function, url: str) -> int:

@@ -114,6 +114,8 @@ pub(super) struct Execution<'a> {
     pub(super) events: Vec<Event>,
     /// Whether the events that programs report are held until the caller releases them.
     pub(super) holds_reports: bool,
+    /// The origin of each event that is a statement of a program.
+    pub(super) origins: Vec<super::stacks::Origin>,
     /// The observations that the caller has not consumed.
     pub(super) observations: Vec<Observation>,
     /// The process ID of the session that holds statements at gates, if there is one.
@@ -151,6 +153,7 @@ impl<'a> Execution<'a> {
             histories,
             interrupt,
             events: Vec::new(),
+            origins: Vec::new(),
             holds_reports: false,
             observations: Vec::new(),
             gate_keeper: None,
@@ -237,7 +240,9 @@ impl<'a> Execution<'a> {
                 return self.record(Choice::RunLate(SessionId(at as u8)), actor, None);
             }
             let (process, number) = self.next_request(self.connections[at].process);
-            self.record(Choice::Step(process, number), actor, Some(request.step()))
+            let event = self.record(Choice::Step(process, number), actor, Some(request.step()));
+            self.note_origin(event, at);
+            event
         });
         self.track_request(at, &request);
         self.connections[at].start(request, event);
@@ -252,6 +257,7 @@ impl<'a> Execution<'a> {
         let actor = self.label(at);
         let choice = Choice::LoseConnection(process, number, loss);
         let event = self.record(choice, actor, Some(request.step()));
+        self.note_origin(event, at);
         let error = DbError::connection_lost("the connection is lost");
         self.events[event].outcome = Some(Outcome::Failed(error.clone()));
         let connection = &mut self.connections[at];

@@ -27,6 +27,7 @@ mod restore;
 mod runner;
 mod search;
 mod serializable;
+mod stacks;
 mod tables;
 mod transcript;
 

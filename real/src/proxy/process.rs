@@ -79,6 +79,13 @@ impl Member {
         matches!(self.client, Client::Program { .. })
     }
 
+    pub(super) fn runner(&self) -> Option<&Runner> {
+        match &self.client {
+            Client::Program { runner, .. } => Some(runner),
+            Client::Script(_) => None,
+        }
+    }
+
     /// Returns whether it is a live program whose timers cannot be made to expire.
     pub(super) fn has_real_timers(&self) -> bool {
         self.phase != Phase::Ended

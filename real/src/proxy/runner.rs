@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::TIME_GRID;
 use rowlock_program::{
@@ -175,7 +176,7 @@ impl Histories {
 #[derive(Debug)]
 pub(super) struct Runner {
     label: Arc<str>,
-    program: Program,
+    pub(super) program: Program,
     /// The virtual environment to give the program, if any.
     pub(super) environment: Option<Environment>,
     pub(super) allows_network: bool,
@@ -190,6 +191,16 @@ pub(super) struct Runner {
     node: Option<usize>,
     /// The edges that were answered from the trie, each with its node.
     skipped: Vec<(Edge, usize)>,
+    /// Its inputs and reactions in this run.
+    pub(super) history: Vec<Exchange>,
+}
+
+/// An input of a program, and its reaction.
+#[derive(Debug)]
+pub(super) struct Exchange {
+    edge: Edge,
+    elapsed: Duration,
+    pub(super) reaction: Reaction,
 }
 
 fn program_error(error: ProgramError) -> Halt {
@@ -244,6 +255,7 @@ impl Runner {
             instance: None,
             node: group.map(|group| histories.root(group)),
             skipped: Vec::new(),
+            history: Vec::new(),
         }
     }
 
@@ -262,6 +274,49 @@ impl Runner {
         interrupt: Interrupt<'_>,
     ) -> Result<Reaction, Halt> {
         let edge = (input, patience);
+        let reaction = self.follow(edge.clone(), histories, interrupt)?;
+        self.history.push(Exchange {
+            edge,
+            elapsed: self.elapsed,
+            reaction: reaction.clone(),
+        });
+        Ok(reaction)
+    }
+
+    /// Starts the program once more with a probe, if that is possible.
+    pub(super) fn probed(&self) -> Option<Runner> {
+        let program = (self.program.supports_probe()).then(|| self.program.clone().probed())?;
+        let instance = program.start_supervised(self.environment, self.allows_network);
+        let label = Arc::clone(&self.label);
+        Some(Runner {
+            instance: Some(instance.ok()?),
+            ..Runner::new(label, program, None, &mut Histories::default())
+        })
+    }
+
+    /// Passes the input of another runner's exchange to the program, and returns its reaction.
+    pub(super) fn repeat(
+        &mut self,
+        exchange: &Exchange,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Reaction, Halt> {
+        self.elapsed = exchange.elapsed;
+        self.react(&exchange.edge, Some(&exchange.reaction), interrupt)
+    }
+
+    /// See [`Instance::stack`].
+    pub(super) fn stack(&mut self, connection: ConnectionId, sql: &str) -> CallStack {
+        let instance = self.instance.as_mut();
+        instance.map_or(CallStack::new(), |instance| instance.stack(connection, sql))
+    }
+
+    /// Returns the reaction to an edge, from the trie if possible.
+    fn follow(
+        &mut self,
+        edge: Edge,
+        histories: &mut Histories,
+        interrupt: Interrupt<'_>,
+    ) -> Result<Reaction, Halt> {
         let child = |node: usize| histories.nodes[node].children.get(&edge).copied();
         let known = self.node.and_then(child);
         if let Some(at) = known

@@ -541,12 +541,12 @@ impl<'a> Explorer<'a> {
                 property,
                 detail,
                 output: run.outputs()?,
+                stacks: run.stacks(),
                 schedule: Schedule {
                     events: std::mem::take(&mut run.events),
                     ..Schedule::default()
                 },
                 relevant_events: Vec::new(),
-                stacks: Default::default(),
                 trace: None,
             }));
         }

@@ -87,10 +87,10 @@ pub fn annotations(file: &FileReport) -> Vec<Annotation> {
 }
 
 fn case_annotations(report: &CaseReport) -> Vec<Annotation> {
-    let annotation = |level, line, title: String, message: String| Annotation {
+    let annotation = |level, title: String, message: String| Annotation {
         level,
         file: Some(report.case.file.clone()),
-        line,
+        line: None,
         title,
         message,
     };
@@ -100,15 +100,26 @@ fn case_annotations(report: &CaseReport) -> Vec<Annotation> {
         let warnings = detail::plan_warnings(report);
         if !warnings.is_empty() {
             let title = format!("plan-dependent result on {}", report.case.label());
-            all.push(annotation("warning", None, title, warnings.join("\n")));
+            all.push(annotation("warning", title, warnings.join("\n")));
         }
-        let note = |note: &String| annotation("notice", None, "note".to_owned(), note.clone());
+        let note = |note: &String| annotation("notice", "note".to_owned(), note.clone());
         all.extend(report.notes().iter().map(note));
-    } else if all.is_empty() || report.exploration().is_some() {
-        let (title, message) = (detail::failure_reason(report), detail::plain(report));
-        all.push(annotation("error", report.line, title, message));
     }
+    all.extend(failure(report));
     all
+}
+
+/// Returns the error for a case that did not succeed, unless its problems say everything.
+pub(super) fn failure(report: &CaseReport) -> Option<Annotation> {
+    let has_more = report.problems.is_empty() || report.exploration().is_some();
+    let (file, line) = report.location();
+    (has_more && !report.status().is_success()).then(|| Annotation {
+        level: "error",
+        file: Some(file.to_owned()),
+        line,
+        title: detail::failure_reason(report),
+        message: detail::plain(report),
+    })
 }
 
 fn from_diagnostic(diagnostic: &Diagnostic) -> Annotation {

@@ -32,12 +32,13 @@ fn test_suite(file: &FileReport) -> TestSuite {
     if let Some(first) = file.errors.first() {
         let errors: Vec<String> = file.errors.iter().map(plain).collect();
         let status = non_success(Status::Error, &first.title, &errors.join("\n"));
-        cases.push(TestCase::new("load", status));
+        let mut case = TestCase::new("load", status);
+        case.extra.insert("file".into(), file.path.as_str().into());
+        cases.push(case);
     }
     let mut suite = TestSuite::new(&file.path);
     for mut case in cases {
         case.set_classname(&file.path);
-        case.extra.insert("file".into(), file.path.as_str().into());
         suite.add_test_case(case);
     }
     suite
@@ -54,9 +55,11 @@ fn test_case(report: &CaseReport) -> TestCase {
         case.status = non_success(status, &detail::failure_reason(report), &text);
     }
     case.time = report.elapsed;
-    if let Some(line) = report.line {
+    let (file, line) = report.location();
+    if let Some(line) = line {
         case.extra.insert("line".into(), line.to_string().into());
     }
+    case.extra.insert("file".into(), file.into());
     case.add_property(("status", status.word()));
     if let Some(scope) = report.scope() {
         case.add_property(("scope", scope.as_str()));

@@ -4,17 +4,20 @@
 //! * [`overview`]: one line per file, and the summary of a run.
 //! * [`junit`]: a run as JUnit XML.
 //! * [`github`]: annotations for GitHub Actions.
+//! * [`sarif`]: a run as a SARIF log.
 
 pub mod detail;
 pub mod github;
 pub mod junit;
 pub mod overview;
+pub mod sarif;
 
 use std::time::Duration;
 
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use crate::diagnose::Diagnostic;
+use crate::location::decisive_frame;
 use crate::real::{ConfirmationReport, NoViolationReport};
 use crate::replay::ReplayReport;
 use crate::status::Status;
@@ -76,7 +79,7 @@ pub struct CaseReport {
     pub problems: Vec<Problem>,
     /// How to replay the counterexample, usually a command line.
     pub replay_hint: Option<String>,
-    /// The one-based line of the statement that completes the counterexample, if it is in the file.
+    /// The one-based line of the violated property, if it is in the file.
     pub line: Option<usize>,
     /// The wall-clock time of the search, if it is to be reported.
     pub elapsed: Option<Duration>,
@@ -194,6 +197,15 @@ impl CaseReport {
         match &self.exploration()?.verdict {
             Verdict::Violated(violation) => Some(violation),
             _ => None,
+        }
+    }
+
+    /// Returns the file and the one-based line at which to report the case: those of the statement
+    /// that completes its counterexample if they are known, or else its own file and [`line`](Self::line).
+    pub fn location(&self) -> (&str, Option<usize>) {
+        match self.violation().and_then(decisive_frame) {
+            Some(frame) => (&frame.path, Some(frame.line as usize)),
+            None => (&self.case.file, self.line),
         }
     }
 

@@ -8,20 +8,19 @@ use rowlock_engine::interrupt;
 use rowlock_reports::check::{CaseReport, Finding, Problem, ProblemKind};
 use rowlock_reports::replay::ReplayReport;
 use rowlock_reports::status::Status;
-use rowlock_reports::terminal::{CrossCheck, highlighted_events};
+use rowlock_reports::terminal::CrossCheck;
 use rowlock_scenarios::replay::{Conclusion, ReplaySource, replay, replay_with_any_plans};
-use rowlock_scenarios::scenario::{Expectation, StepAction, Test};
-use rowlock_scenarios::source::Text;
+use rowlock_scenarios::scenario::Expectation;
 
 use super::suite::{self, Search, SelectedCase};
 use super::{
     Case, CaseOutcome, CheckOptions, Failure, Observer, Origin, ReplayHints, Scenario,
-    ScheduleFile, origin, real, schedule_file, schedule_file_name,
+    ScheduleFile, locations, origin, real, schedule_file, schedule_file_name,
 };
 use crate::output::{file, write_schedule};
 use crate::replay::scripts::{ReplayFailure, ReplayItem, pinned_items};
 use crate::report::{CaseResult, Diagnostic};
-use crate::{Event, Exploration, Limits, PlanMode, Verdict, Violation, database, supervise};
+use crate::{Exploration, Limits, PlanMode, Verdict, Violation, database, supervise};
 
 /// The time that pinned schedules get even if the search has used up the time limit.
 const PINNED_TIME_MIN_MS: u64 = 400;
@@ -183,7 +182,7 @@ impl<'a> Checker<'a> {
                     add_problem(report, ProblemKind::Unsupported, diagnostic);
                 }
             }
-            CaseOutcome::Done(exploration, notes) => {
+            CaseOutcome::Done(mut exploration, notes) => {
                 result.found = exploration.verdict.to_string();
                 result.as_expected = meets_expectation(expect, &exploration.verdict);
                 result.notes = origin::render(&notes, self.config.origin);
@@ -200,9 +199,10 @@ impl<'a> Checker<'a> {
                     add_failure(report, failure);
                 }
                 if let (Verdict::Violated(violation), Origin::Files) =
-                    (&exploration.verdict, self.config.origin)
+                    (&mut exploration.verdict, self.config.origin)
                 {
-                    report.line = locate(selected, violation);
+                    locations::add_step_lines(selected, violation);
+                    report.line = locations::property_line(selected, violation);
                 }
                 result.exploration = Some(exploration);
             }
@@ -360,40 +360,4 @@ fn save(
     write_schedule(path, &schedule, still_replays)
         .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))?;
     Ok(path.display().to_string())
-}
-
-/// Returns the line of the SQL that is most to blame for a violation: that of the last highlighted
-/// step, or else of the last step. If no step is in the file, it is the line of the property.
-fn locate(selected: &SelectedCase<'_>, violation: &Violation) -> Option<usize> {
-    let start = |sql: &Text| {
-        let indentation = sql.text.len() - sql.text.trim_start().len();
-        sql.locate(indentation..sql.text.len()).start
-    };
-    let events = &violation.schedule.events;
-    let (highlighted, _) = highlighted_events(violation);
-    let highlighted = highlighted.iter().filter_map(|at| events.get(*at));
-    let mut candidates = highlighted.rev().chain(events.iter().rev());
-    let step = candidates.find_map(|event| sql_of(selected.case, event));
-    let offset = step.map(start).or_else(|| {
-        let mut properties = selected.case.properties.iter();
-        let property = properties.find(|property| *property.name == *violation.property)?;
-        Some(match &property.test {
-            Test::Sql(sql) => start(sql),
-            _ => property.span.start,
-        })
-    })?;
-    Some(selected.scenario.source.position(offset).line)
-}
-
-/// Returns the SQL in the scenario file that an event ran.
-fn sql_of<'a>(case: &'a Case, event: &Event) -> Option<&'a Text> {
-    // The label of a process's second session is that of the process, a slash and a number.
-    let label = event.actor.split('/').next()?;
-    let process = case.processes.iter().find(|p| *p.label == *label)?;
-    let name = event.step.as_deref()?;
-    match &process.steps().iter().find(|s| *s.name == *name)?.action {
-        StepAction::Sql(bound) => Some(&bound.text),
-        StepAction::Batch(text) => Some(text),
-        _ => None,
-    }
 }

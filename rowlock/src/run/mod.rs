@@ -42,6 +42,8 @@ mod failure;
 mod fallback;
 mod hints;
 #[cfg(feature = "live")]
+mod locations;
+#[cfg(feature = "live")]
 mod options;
 #[cfg(feature = "live")]
 mod origin;

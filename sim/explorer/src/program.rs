@@ -9,11 +9,12 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock_model::call_stack::CallStack;
 use rowlock_model::note::Note;
 use rowlock_model::{Host, Isolation};
 
 use crate::coverage::DeclaredStep;
-use crate::runtime::{Completion, Program, SimHost, SimSession, Start};
+use crate::runtime::{Completion, Program, RequestOrigin, SimHost, SimSession, Start};
 
 /// The resources given to one process.
 #[derive(Debug)]
@@ -178,6 +179,10 @@ pub trait ExternalProgram {
 
     /// Returns the largest number of seeds that an instance was run with, if it depends on them.
     fn seeds(&self) -> Option<u32>;
+
+    /// Returns the place from which it sent each of these requests, which is empty if it is unknown.
+    /// This may start the program again, which has no effect on the other methods.
+    fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack>;
 }
 
 /// The specification of one process, or of several identical ones.

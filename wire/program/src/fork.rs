@@ -16,6 +16,8 @@
 //! vDSO if time is virtual, installs the seccomp filter, writes a null byte to the second connection,
 //! and waits for a byte in return. It must not wait with `read`, which the filter may stop. It then
 //! seeds its random number generator again.
+//!
+//! If the environment has `ROWLOCK_PROBE`, the child executes `sitecustomize.py` in that directory.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -60,7 +62,7 @@ impl Control {
         function: &str,
         endpoint: Endpoint,
         http_port: Option<u16>,
-        variables: [(&str, &str); 2],
+        variables: Vec<(&str, &str)>,
         config: Config,
     ) -> Result<(Control, OwnedFd, Pid), ProgramError> {
         let connect = || {
@@ -69,6 +71,7 @@ impl Control {
         };
         let (mut stream, output) = (connect()?, connect()?);
         let mut environment: BTreeMap<_, _> = endpoint.environment().into_iter().collect();
+        let variables = variables.into_iter();
         environment.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
         environment.extend(http_port.map(|port| ("PORT".to_owned(), port.to_string())));
         let mut request = serde_json::json!({

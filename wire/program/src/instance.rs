@@ -4,19 +4,21 @@ use std::collections::VecDeque;
 use std::io;
 use std::time::{Duration, Instant};
 
+use rowlock_model::call_stack::CallStack;
 use rowlock_supervisor::{Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
 use crate::http::{Client, ServerState};
 use crate::idle::{Change, Detector, LONG_GRACE, QUIET_PERIOD, SHORT_GRACE};
+use crate::probe::Probe;
 use crate::process::Process;
 use crate::procfs::{self, ThreadId, Wait};
 use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
 use crate::task::Task;
 use crate::{
-    Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Kind, Program,
+    Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Kind, Probing, Program,
     ProgramError, network,
 };
 
@@ -59,6 +61,7 @@ pub struct Instance {
     runner: Runner,
     sockets: Sockets,
     relay: Relay,
+    probe: Option<Probe>,
     /// The client of the program, if it is an HTTP server.
     http: Option<Client>,
     detector: Detector,
@@ -76,7 +79,7 @@ pub struct Instance {
 impl Instance {
     /// Starts a program, whose use of the network is not even observed if `allows_network` is `None`.
     pub(crate) fn start(
-        Program(kind, protocol, services): &Program,
+        Program(kind, protocol, services, probing): &Program,
         environment: Option<Environment>,
         allows_network: Option<bool>,
     ) -> Result<Instance, ProgramError> {
@@ -89,6 +92,8 @@ impl Instance {
         };
         let http_port = http.as_ref().map(Client::port);
         let (mut relay, routes) = Relay::listen(services)?;
+        let probe = (*probing == Probing::On).then(Probe::create).transpose()?;
+        let variables = probe.as_ref().map_or(Vec::new(), |p| p.variables(endpoint));
         let runner = match kind {
             Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint)?),
             kind => {
@@ -100,7 +105,8 @@ impl Instance {
                     let relevant = services.iter().filter(|service| !service.is_ignored);
                     relay.unscheduled = relevant.map(|s| s.name.to_string()).collect();
                 }
-                let process = Process::start(kind, endpoint, http_port, environment, network);
+                let process =
+                    Process::start(kind, endpoint, http_port, environment, network, &variables);
                 Runner::Process(Box::new(process?))
             }
         };
@@ -108,6 +114,7 @@ impl Instance {
             runner,
             sockets,
             relay,
+            probe,
             http,
             detector: Detector::default(),
             activities: Vec::new(),
@@ -122,6 +129,15 @@ impl Instance {
     /// Returns the address that the program was given.
     pub fn endpoint(&self) -> Endpoint {
         self.sockets.endpoint()
+    }
+
+    /// Returns the place from which the idle program sent `sql` on a connection, where it still waits
+    /// for the reply. Empty unless the program is [probed](Program::probed) and the place is certain.
+    pub fn stack(&mut self, connection: ConnectionId, sql: &str) -> CallStack {
+        match &mut self.probe {
+            Some(probe) => probe.stack(self.sockets.client_port(connection), sql),
+            None => CallStack::new(),
+        }
     }
 
     /// Returns the program's supervisor, if it has one.

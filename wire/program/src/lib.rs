@@ -28,6 +28,7 @@ mod idle;
 mod instance;
 mod network;
 mod peer;
+mod probe;
 mod process;
 mod procfs;
 pub mod seed;
@@ -40,9 +41,11 @@ mod tree;
 mod watchdog;
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rowlock_model::Dialect;
+use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::{Request, Response};
 use rowlock_scenarios::scenario::{Launch, Services};
 
@@ -61,7 +64,14 @@ pub use watchdog::kill_all;
 
 /// Describes how to start a program. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Program(Kind, WireProtocol, Vec<Arc<Service>>);
+pub struct Program(Kind, WireProtocol, Vec<Arc<Service>>, Probing);
+
+/// Whether the instances of a program load a probe.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Probing {
+    Off,
+    On,
+}
 
 #[derive(Clone, Debug)]
 enum Kind {
@@ -122,7 +132,7 @@ impl Program {
     }
 
     fn new(kind: Kind) -> Program {
-        Program(kind, WireProtocol::default(), Vec::new())
+        Program(kind, WireProtocol::default(), Vec::new(), Probing::Off)
     }
 
     /// Lets the program connect to `services`, whose names are resolved now. See
@@ -162,7 +172,43 @@ impl Program {
                 Kind::Server(Box::new(self.0), requests.to_vec()),
                 self.1,
                 self.2,
+                self.3,
             ),
+        }
+    }
+
+    /// Returns whether the program is a command or a forked function, which can be
+    /// [probed](Self::probed).
+    pub fn supports_probe(&self) -> bool {
+        matches!(self.launch(), Kind::Command { .. } | Kind::Forked { .. })
+    }
+
+    /// Makes Python and Node.js report their call stacks to [`Instance::stack`]. This slows a program
+    /// down and may change its behavior, so no verdict may rest on such a run.
+    #[must_use]
+    pub fn probed(mut self) -> Program {
+        self.3 = Probing::On;
+        self
+    }
+
+    /// Returns the place in the program that a sqlcommenter comment in `sql` names, if it exists.
+    pub fn stack_in_comment(&self, sql: &str) -> CallStack {
+        let directory = match self.launch() {
+            Kind::Command { directory, .. } => directory.as_deref(),
+            _ => None,
+        };
+        let dialect = match self.1 {
+            WireProtocol::Postgres => Dialect::Postgres,
+            WireProtocol::MySql => Dialect::MySql,
+        };
+        probe::stack_in_comment(sql, dialect, directory.unwrap_or(Path::new("")))
+    }
+
+    /// Returns how the program is started, whether or not it is an HTTP server.
+    fn launch(&self) -> &Kind {
+        match &self.0 {
+            Kind::Server(kind, _) => kind,
+            kind => kind,
         }
     }
 
@@ -184,11 +230,8 @@ impl Program {
     /// Returns whether the program can be given a virtual environment. It must be a command or a
     /// forked function, and [`is_supervision_available`] must be true.
     pub fn supports_virtual_time(&self) -> bool {
-        let kind = match &self.0 {
-            Kind::Server(kind, _) => kind,
-            kind => kind,
-        };
-        matches!(kind, Kind::Command { .. } | Kind::Forked { .. }) && is_supervision_available()
+        matches!(self.launch(), Kind::Command { .. } | Kind::Forked { .. })
+            && is_supervision_available()
     }
 
     /// Like [`start`](Self::start), but with a virtual `environment` if the program supports one,

@@ -1,5 +1,6 @@
 //! A program that runs as operating system processes.
 
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
@@ -51,23 +52,30 @@ pub(crate) struct Process {
 
 impl Process {
     /// Starts a command or a forked function in a new process group, and collects its output.
+    /// `variables` are added to its environment.
     pub(crate) fn start(
         kind: &Kind,
         endpoint: Endpoint,
         http_port: Option<u16>,
         environment: Option<Environment>,
         network: Option<Network>,
+        variables: &[(&str, OsString)],
     ) -> Result<Process, ProgramError> {
         let config = Config {
             environment,
             network,
         };
         match kind {
-            Kind::Command { argv, directory } => {
-                Process::spawn(argv, directory.as_deref(), endpoint, http_port, config)
-            }
+            Kind::Command { argv, directory } => Process::spawn(
+                argv,
+                directory.as_deref(),
+                endpoint,
+                http_port,
+                config,
+                variables,
+            ),
             Kind::Forked { socket, function } => {
-                Process::fork(socket, function, endpoint, http_port, config)
+                Process::fork(socket, function, endpoint, http_port, config, variables)
             }
             Kind::Task(_) | Kind::Server(..) => unreachable!("not a command or a forked function"),
         }
@@ -79,6 +87,7 @@ impl Process {
         endpoint: Endpoint,
         http_port: Option<u16>,
         config: Config,
+        variables: &[(&str, OsString)],
     ) -> Result<Process, ProgramError> {
         let port = http_port.map(|port| port.to_string());
         let with_port = |word: &String| word.replace("{port}", port.as_deref().unwrap_or("{port}"));
@@ -106,6 +115,7 @@ impl Process {
             .args(arguments)
             .envs(port.map(|port| ("PORT", port)))
             .envs(hashes.into_iter().chain([UNBUFFERED]).filter(is_unset))
+            .envs(variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)
             .stderr(writer)
@@ -175,18 +185,17 @@ impl Process {
         endpoint: Endpoint,
         http_port: Option<u16>,
         config: Config,
+        variables: &[(&str, OsString)],
     ) -> Result<Process, ProgramError> {
         let events = Events::create()?;
         let path = events.path.to_string_lossy().into_owned();
         let ((control, pipe), tree) = watchdog::register(|name, value| {
-            let (control, pipe, pid) = Control::start(
-                socket,
-                function,
-                endpoint,
-                http_port,
-                [(name, value), (events::PATH_VARIABLE, &path)],
-                config,
-            )?;
+            let mut all = vec![(name, value), (events::PATH_VARIABLE, &path)];
+            all.extend(
+                (variables.iter()).filter_map(|(name, value)| Some((*name, value.to_str()?))),
+            );
+            let (control, pipe, pid) =
+                Control::start(socket, function, endpoint, http_port, all, config)?;
             Ok(((control, pipe), pid))
         })?;
         Process::new(Leader::Forked(control), tree, events).with_output(pipe)

@@ -150,6 +150,11 @@ impl Sockets {
         self.endpoint
     }
 
+    /// Returns the port of the program's end of a connection.
+    pub(crate) fn client_port(&self, id: ConnectionId) -> Option<u16> {
+        Some(self.connections.get(&id)?.ports.0)
+    }
+
     pub(crate) fn has_connections(&self) -> bool {
         !self.connections.is_empty()
     }

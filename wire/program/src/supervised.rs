@@ -29,7 +29,7 @@ impl Supervised {
         let routes = program.2.iter().flat_map(|s| s.routes(None)).collect();
         let network = network::restriction(endpoint.address(), &program.2, routes, allows_network);
         let network = network.filter(|_| !allows_network);
-        Process::start(&program.0, endpoint, None, None, network).map(Supervised)
+        Process::start(&program.0, endpoint, None, None, network, &[]).map(Supervised)
     }
 
     /// Starts `command` without changing its process group or its output, so that it can use the

@@ -37,7 +37,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientRequest, Protocol};
+use rowlock_explorer::runtime::RequestOrigin;
 use rowlock_explorer::{Cutoff, ExternalProgram, ProcessSpec};
+use rowlock_model::call_stack::CallStack;
 use rowlock_model::note::Note;
 use rowlock_model::program::Supervision;
 use rowlock_model::{DbError, Dialect, sql_text};
@@ -291,6 +293,10 @@ impl ExternalProgram for SharedRecording {
 
     fn branch_notes(&self) -> Vec<Note> {
         self.recording.borrow().branch_notes()
+    }
+
+    fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
+        self.recording.borrow().stacks(origins)
     }
 
     fn seeds(&self) -> Option<u32> {

@@ -12,7 +12,7 @@ use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_explorer::runtime::{Novelty, SimHost, SimSession};
+use rowlock_explorer::runtime::{Novelty, RequestOrigin, SimHost, SimSession};
 use rowlock_explorer::{ProcessResult, Worker};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
@@ -119,7 +119,11 @@ pub(super) async fn act(
         for (at, request) in &step.behavior.requests {
             let request = request.map_tokens(&mut |token| bindings.value_of(token));
             listening.extend((has_virtual_time && listens(&request)).then_some(*at));
-            in_flight.push(send(host, *at, idle.remove(at), request));
+            let origin = RequestOrigin {
+                step: node,
+                session: *at,
+            };
+            in_flight.push(send(host, origin, idle.remove(at), request));
         }
         let awaits_reply = !in_flight.is_empty() || calls.is_waiting();
         let reply = async {
@@ -186,10 +190,10 @@ async fn report(host: &SimHost, line: Arc<str>) {
     host.emit(REPORT_STEP, &[Value::Text(line)]);
 }
 
-/// Sends a request on the session with index `at`, which is opened first if necessary.
+/// Sends a request on the session of `origin`, which is opened first if necessary.
 async fn send(
     host: &SimHost,
-    at: usize,
+    origin: RequestOrigin,
     session: Option<SimSession>,
     request: ClientRequest,
 ) -> (usize, SimSession, Arc<ClientReply>) {
@@ -201,8 +205,8 @@ async fn send(
             session.expect("the simulator accepts every connection")
         }
     };
-    let reply = session.send(request).await;
-    (at, session, reply)
+    let reply = session.send(request, origin).await;
+    (origin.session, session, reply)
 }
 
 /// Reads the clock for a program that rounds to whole seconds. Such readings are usually equal, but

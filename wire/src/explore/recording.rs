@@ -12,6 +12,7 @@ mod branches;
 mod measurements;
 mod pair;
 mod repetition;
+mod stacks;
 mod survey;
 
 use std::cell::Cell;
@@ -376,19 +377,23 @@ impl Recording {
         }
     }
 
-    /// Starts one run of a pair.
-    fn start(&self, side: usize, time: i64, sharing: Sharing) -> Result<Run, Stop> {
+    /// Returns the clock and the seed for one run of a pair, if the program can be given them.
+    fn virtuality(&self, side: usize, time: i64, sharing: Sharing) -> Option<(VirtualClock, u64)> {
         let (number, lead) = match sharing {
             Sharing::All => ([1, self.companion][side], LEADS[side]),
             Sharing::Seeded(number) => (number, LEADS[side]),
             Sharing::Concrete(number) => (number, LEADS[0] + number as i64 % 16 * 2),
         };
         let clock = VirtualClock::new(time, lead);
-        let virtuality = (self.has_virtual_time()).then_some((clock, self.seeds.nth(number)));
+        (self.has_virtual_time()).then_some((clock, self.seeds.nth(number)))
+    }
+
+    /// Starts one run of a pair.
+    fn start(&self, side: usize, time: i64, sharing: Sharing) -> Result<Run, Stop> {
         Run::start(
             &self.program,
             &self.greeting,
-            virtuality,
+            self.virtuality(side, time, sharing),
             self.supervision,
             self.denials.clone(),
         )

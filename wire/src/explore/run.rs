@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use regex::{Captures, Regex};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
+use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
@@ -28,7 +29,7 @@ use super::supervision::Denials;
 use super::symbols::Bindings;
 use super::tokens::Tokens;
 use super::virtual_clock::VirtualClock;
-use super::{ProgramLimits, Stop, listens};
+use super::{ProgramLimits, Stop, listens, sql_of};
 use crate::{ClientConnection, Demand, Greeting};
 
 /// The shortest and the longest pause between two checks for idleness.
@@ -49,6 +50,8 @@ pub(super) struct Behavior {
     /// The new requests, in ascending order of session. Sessions are numbered by their first
     /// request, so a connection that a pool opens but never uses is not part of the model.
     pub(super) requests: Vec<(usize, ClientRequest)>,
+    /// The call stacks of those requests by session, if the program is probed.
+    pub(super) stacks: Vec<(usize, CallStack)>,
     /// The new calls to HTTP services.
     pub(super) calls: Vec<RecordedCall>,
     /// The sessions that were closed, other than by exiting.
@@ -405,20 +408,22 @@ impl Run {
             None => self.active.push(self.active_since..=real_time_micros()),
         }
         let exit = self.exit.clone().filter(|_| !self.awaits_reply());
-        let links = self.links.values_mut();
+        let links = self.links.iter_mut();
         let mut new: Vec<_> = links
-            .filter_map(|link| Some((link.new_request.take()?, &mut link.session)))
+            .filter_map(|(id, link)| Some((link.new_request.take()?, &mut link.session, *id)))
             .collect();
         // Threads open their connections in any order, so new sessions are ordered by content.
-        new.sort_by_cached_key(|(request, session)| match **session {
+        new.sort_by_cached_key(|(request, session, _)| match **session {
             Some(session) => (session, String::new()),
             None => (usize::MAX, format!("{:?}", request.masked())),
         });
-        let mut requests = Vec::new();
-        for (request, session) in new {
+        let (mut requests, mut stacks) = (Vec::new(), Vec::new());
+        for (request, session, id) in new {
             let session = *session.get_or_insert(self.sessions);
             self.sessions = self.sessions.max(session + 1);
             self.listens |= listens(&request);
+            let stack = self.instance.stack(id, sql_of(&request));
+            stacks.extend((!stack.is_empty()).then_some((session, stack)));
             requests.push((
                 session,
                 rename_local_object(request, self.greeting.dialect, &mut self.names),
@@ -434,6 +439,7 @@ impl Run {
         self.printed = all_output.len();
         Behavior {
             requests,
+            stacks,
             calls: self.take_calls(),
             closed,
             exit,

@@ -22,18 +22,22 @@ impl Explorer {
 }
 
 impl ActiveExploration {
-    /// Adds a trace to each counterexample, if traces were requested. No search may follow, because
-    /// the server keeps the additional state that recording needs.
+    /// Adds the call stacks of programs to each counterexample, and a trace if traces were requested.
+    /// No search may follow, because the server keeps the additional state that recording needs.
     pub(crate) fn add_traces(&mut self, exploration: &mut Exploration) {
-        if !self.records_traces {
-            return;
-        }
+        let violation = match &mut exploration.verdict {
+            Verdict::Violated(violation) => Some(&mut **violation),
+            _ => None,
+        };
+        let mut violations = Vec::from_iter(violation);
+        violations.extend(&mut exploration.plans.warnings);
         let _grace = limits::grace_period(&self.limits);
-        if let Verdict::Violated(violation) = &mut exploration.verdict {
-            violation.trace = self.record(violation);
-        }
-        for warning in &mut exploration.plans.warnings {
-            warning.trace = self.record(warning);
+        for violation in violations {
+            if self.records_traces {
+                violation.trace = self.record(violation);
+            }
+            // The time that a program takes here must not cut a trace short.
+            interrupt::suspended(|| self.add_stacks(violation));
         }
     }
 

@@ -5,6 +5,7 @@
 
 mod counterexample;
 mod cycle;
+mod stacks;
 mod tables;
 
 use std::collections::BTreeSet;

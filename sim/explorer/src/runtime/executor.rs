@@ -95,6 +95,7 @@ pub(crate) struct PollResult {
     pub(crate) observed: Observed,
     /// The number of microseconds by which the process advanced the clock during this poll.
     pub(crate) ticks: u32,
+    pub(crate) origins: mailbox::Origins,
     /// The output of an external program during this poll.
     pub(crate) output: String,
     /// The answers of an external program during this poll.
@@ -420,6 +421,7 @@ impl RunningProcess {
             emitted: std::mem::take(&mut mailbox.emitted),
             observed: mailbox.observed,
             ticks: std::mem::take(&mut mailbox.ticks),
+            origins: mailbox.origins.clone(),
             output: std::mem::take(&mut mailbox.output),
             answers: std::mem::take(&mut mailbox.answers),
             novelty: mailbox.novelty,

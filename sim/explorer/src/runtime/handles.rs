@@ -17,7 +17,7 @@ use rowlock_model::{
 };
 
 use super::mailbox::{
-    self, Activity, EmittedEvent, HostRequest, HostResponse, Novelty, Sleep, Wake,
+    self, Activity, EmittedEvent, HostRequest, HostResponse, Novelty, RequestOrigin, Sleep, Wake,
 };
 
 /// A simulated database connection. It is valid only inside the process that it was given to.
@@ -159,7 +159,15 @@ impl SimSession {
 #[doc(hidden)]
 impl SimSession {
     /// Sends a wire protocol request and waits for the reply.
-    pub async fn send(&mut self, request: ClientRequest) -> Arc<ClientReply> {
+    pub async fn send(
+        &mut self,
+        request: ClientRequest,
+        origin: RequestOrigin,
+    ) -> Arc<ClientReply> {
+        mailbox::with_current(|mailbox| {
+            mailbox.origins.0.retain(|(local, _)| *local != self.local);
+            mailbox.origins.0.push((self.local, origin));
+        });
         match RequestFuture::new(HostRequest::Client(self.local, Arc::new(request))).await {
             HostResponse::Client(reply) => reply,
             other => unreachable!("unexpected response to a protocol request: {other:?}"),

@@ -13,6 +13,29 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{ProtocolStep, Statement, StatementKind};
 use rowlock_model::{BatchResult, DbError, Dialect, QueryResult, Value};
 
+/// Identifies a request in the recording of an external program.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RequestOrigin {
+    /// The recorded step in which the program sent it.
+    pub step: usize,
+    /// The recording's number for its session.
+    pub session: usize,
+}
+
+/// The origin of the latest request on each session of an external program.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Origins(pub(crate) Vec<(u16, RequestOrigin)>);
+
+/// Origins serve only to display a run, so they take no part in the check for determinism.
+impl PartialEq for Origins {
+    fn eq(&self, _: &Origins) -> bool {
+        true
+    }
+}
+
+impl Eq for Origins {}
+
 /// The name of a step.
 pub(crate) type Label = Arc<str>;
 
@@ -263,6 +286,7 @@ pub(crate) struct Mailbox {
     pub(super) label: Option<(usize, Label)>,
     pub(super) draws: u64,
     pub(super) ticks: u32,
+    pub(super) origins: Origins,
     pub(super) output: String,
     pub(super) answers: Vec<rowlock_oracle::Answer>,
     pub(super) novelty: Novelty,
@@ -289,6 +313,7 @@ impl Mailbox {
             label: None,
             draws: 0,
             ticks: 0,
+            origins: Origins::default(),
             output: String::new(),
             answers: Vec::new(),
             novelty: Novelty::default(),

@@ -17,5 +17,5 @@ mod mailbox;
 
 pub(crate) use executor::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
 pub use handles::{SimHost, SimSession, SimTask};
-pub use mailbox::{Activity, Novelty};
+pub use mailbox::{Activity, Novelty, RequestOrigin};
 pub(crate) use mailbox::{EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, Wake};

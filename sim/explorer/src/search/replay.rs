@@ -11,6 +11,7 @@ use super::levels::{LongestPause, PauseLog};
 use crate::error::ExploreError;
 use crate::property::check::{PropertyChecker, TerminalKind};
 use crate::recorder::Recorder;
+use crate::runtime::RequestOrigin;
 use crate::state::global::{GlobalState, PathAbort};
 use crate::state::programs::START_REQUEST;
 use crate::state::trie::NodeId;
@@ -26,6 +27,10 @@ pub struct ReplayResult {
     pub relevant_events: Vec<usize>,
     /// The label of each external program that printed something, with its output.
     pub output: Vec<(String, String)>,
+    /// The index of each event that is about a request of an external program, with the index of the
+    /// process and the origin of the request.
+    #[doc(hidden)]
+    pub origins: Vec<(usize, usize, RequestOrigin)>,
     /// Whether all processes had finished at the end.
     pub finished: bool,
     /// The label of a program that would have gone on polling, if the violation is one of the final state.
@@ -138,6 +143,8 @@ impl GlobalState {
                 .schedule
                 .events
                 .push(self.last_event(choice.uninterrupted()));
+            let origin = self.last_origin();
+            (replayed.origins).extend(origin.map(|(process, origin)| (at, process, origin)));
             if let Some(recorder) = &mut recorder {
                 if matches!(choice, Choice::Step(..)) {
                     recorder.classify_step(at, &mut self.db);
@@ -255,6 +262,13 @@ impl GlobalState {
             statement,
             outcome: self.last_outcome(session),
         }
+    }
+
+    /// Returns the process and the origin of the request that the last choice was about.
+    fn last_origin(&self) -> Option<(usize, RequestOrigin)> {
+        let (process, (node, at)) = (usize::from(self.effects.process?), self.effects.request?);
+        let node = self.tries[self.config.actors[process].trie].node(node);
+        Some((process, node.request_origin(at)?))
     }
 
     fn last_outcome(&self, session: Option<usize>) -> Option<Outcome> {

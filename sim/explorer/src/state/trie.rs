@@ -31,7 +31,7 @@ use crate::error::ExploreError;
 use crate::program::ProcessSpec;
 use crate::runtime::{
     Completion, EmittedEvent, HostRequest, HostResponse, Label, Novelty, Observed, PollResult,
-    ProcessInput, Program, RunningProcess, Wake,
+    ProcessInput, Program, RequestOrigin, RunningProcess, Wake,
 };
 use crate::search::replay::response_outcome;
 
@@ -685,6 +685,15 @@ impl Node {
     /// Returns whether the code read its name or drew a random number on the way to this node.
     pub(crate) fn reads_identity(&self) -> bool {
         self.poll_result.observed.identity
+    }
+
+    /// Returns the origin of the pending request at index `at`, if an external program sent it.
+    pub(crate) fn request_origin(&self, at: usize) -> Option<RequestOrigin> {
+        let HostRequest::Client(session, _) = self.host_request(at) else {
+            return None;
+        };
+        let mut origins = self.poll_result.origins.0.iter();
+        origins.find_map(|(local, origin)| (local == session).then_some(*origin))
     }
 
     /// Returns the original host request of the pending request at index `at`.

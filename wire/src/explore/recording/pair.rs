@@ -20,7 +20,7 @@ const STACK_BYTES: usize = 8 << 20;
 /// The settings that any thread needs to advance a run.
 #[derive(Clone, Copy)]
 pub(super) struct Driver<'a> {
-    limits: &'a ProgramLimits,
+    pub(super) limits: &'a ProgramLimits,
 }
 
 impl Driver<'_> {

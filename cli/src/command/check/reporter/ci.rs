@@ -1,10 +1,10 @@
-//! The formats for CI services: `--format junit` and `--format github`.
+//! The formats for CI services: `--format junit`, `--format sarif` and `--format github`.
 
 use std::path::Path;
 use std::{env, fs};
 
 use rowlock::report::{
-    CaseReport, FileReport, Palette, RenderOptions, RunReport, github, junit, overview,
+    CaseReport, FileReport, Palette, RenderOptions, RunReport, github, junit, overview, sarif,
 };
 use rowlock::run::Failure;
 
@@ -13,12 +13,29 @@ use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::exit::Exit;
 use crate::output::Output;
 
-/// Prints one XML document at the end.
-pub(super) struct Junit<'a> {
-    pub(super) output: &'a Output,
+/// The formats that consist of one document.
+#[derive(Clone, Copy)]
+pub(super) enum Document {
+    Junit,
+    Sarif,
 }
 
-impl Reporter for Junit<'_> {
+impl Document {
+    pub(super) fn reporter(self, output: &Output) -> impl Reporter {
+        AtEnd {
+            document: self,
+            output,
+        }
+    }
+}
+
+/// Prints a document at the end.
+struct AtEnd<'a> {
+    document: Document,
+    output: &'a Output,
+}
+
+impl Reporter for AtEnd<'_> {
     fn case(
         &mut self,
         _: &SelectedFile<'_>,
@@ -36,7 +53,13 @@ impl Reporter for Junit<'_> {
 
     /// Also prints the summary to standard error, so that the log of a job explains its exit code.
     fn finish(&mut self, report: &RunReport, _: Exit) -> Result<(), Failure> {
-        self.output.xml(&junit::render(report))?;
+        let version = env!("CARGO_PKG_VERSION");
+        match self.document {
+            Document::Junit => self.output.xml(&junit::render(report))?,
+            Document::Sarif => {
+                (self.output).json(&sarif::render(report, version, &repository_path))?
+            }
+        }
         let options = RenderOptions {
             palette: Palette::plain(),
             ..self.output.render_options

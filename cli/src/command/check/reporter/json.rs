@@ -25,7 +25,13 @@ impl Json<'_> {
             .map(|(warning, number)| (format!("plan-dependent warning {number}"), warning));
         for (name, violation) in violation.into_iter().chain(warnings) {
             let (events, relevant) = (&violation.schedule.events, &violation.relevant_events);
-            let steps = json::steps(Some(&report.case), &name, events, relevant);
+            let steps = json::steps(
+                Some(&report.case),
+                &name,
+                events,
+                relevant,
+                &violation.stacks,
+            );
             self.output.json(&steps)?;
         }
         Ok(())

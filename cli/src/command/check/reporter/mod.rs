@@ -44,7 +44,8 @@ pub(super) fn for_format<'a>(
     match config.report.format {
         CheckFormat::Human => Box::new(human()),
         CheckFormat::Json => Box::new(json::Json { config, output }),
-        CheckFormat::Junit => Box::new(ci::Junit { output }),
+        CheckFormat::Junit => Box::new(ci::Document::Junit.reporter(output)),
+        CheckFormat::Sarif => Box::new(ci::Document::Sarif.reporter(output)),
         CheckFormat::Github => Box::new(ci::Github::new(human(), output)),
     }
 }

@@ -1,0 +1,147 @@
+"""Checks the source lines of the statements in a counterexample.
+
+Each statement of these programs ends with a number, and its line with a comment that repeats it.
+"""
+
+import asyncio
+import json
+import os
+import re
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import asyncpg
+import psycopg
+import pytest
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from rowlock import _explorer, find_binary
+
+SCHEMA = "CREATE TABLE counter (n int); INSERT INTO counter VALUES (0)"
+NEVER = "SELECT n FROM counter WHERE n > 0"
+NODE_MODULES = Path(__file__).parents[2] / "examples" / "node_modules"
+
+
+def blocking(url):
+    with psycopg.connect(url) as connection:
+        connection.execute("SELECT 1")  # 1
+        connection.execute("UPDATE counter SET n = 2")  # 2
+
+
+async def in_tasks(url):
+    async def read():
+        connection = await psycopg.AsyncConnection.connect(url, autocommit=True)
+        await connection.execute("SELECT 3")  # 3
+
+    async def write():
+        connection = await asyncpg.connect(url)
+        await connection.execute("UPDATE counter SET n = 4")  # 4
+
+    await asyncio.create_task(read())
+    await asyncio.create_task(write())
+
+
+async def in_greenlets(url):
+    def write(connection):
+        connection.execute(text("UPDATE counter SET n = 6"))  # 6
+
+    engine = create_async_engine(re.sub(r"^\w+", "postgresql+psycopg", url))
+    async with engine.begin() as connection:
+        await connection.execute(text("SELECT 5"))  # 5
+        await connection.run_sync(write)
+
+
+def expected_lines(path, numbers):
+    lines = enumerate(path.read_text().splitlines(), 1)
+    marks = {line.split()[-1]: at for at, line in lines if re.search(r"(#|//) \d$", line)}
+    return {number: (path.name, marks[number]) for number in numbers}
+
+
+def found_lines(output):
+    """Returns the innermost frame of each statement that ends with a number, by that number."""
+    found = {}
+    for step in map(json.loads, output.splitlines()):
+        if match := re.fullmatch(r"(?:SELECT|UPDATE counter SET n =) (\d)", step.get("sql", "")):
+            frames = [(Path(frame["file"]).name, frame["line"]) for frame in step.get("stack", ())]
+            found[match[1]] = frames[0] if frames else None
+    return found
+
+
+def run(directory, *command, **variables):
+    (directory / "schema.sql").write_text(SCHEMA)
+    options = ["--setup=schema.sql", f"--never={NEVER}", "--format=json", "--steps"]
+    finished = subprocess.run(
+        [find_binary(), "run", *options, "--", *command],
+        cwd=directory,
+        env={**os.environ, **variables},
+        capture_output=True,
+        text=True,
+    )
+    assert finished.returncode == 1, finished.stderr
+    return found_lines(finished.stdout)
+
+
+@pytest.mark.parametrize(
+    ("function", "numbers"), [(blocking, "12"), (in_tasks, "34"), (in_greenlets, "56")]
+)
+def test_forked_functions(rowlock, monkeypatch, function, numbers):
+    outputs, parse = [], _explorer.parse_objects
+    monkeypatch.setattr(
+        _explorer, "parse_objects", lambda output: outputs.append(output) or parse(output)
+    )
+    rowlock.setup(SCHEMA).process(function).never("written", NEVER).options("--steps").check()
+    assert found_lines(outputs[0]) == expected_lines(Path(__file__), numbers)
+
+
+PYTHON = """\
+import os, sys, psycopg
+connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
+connection.execute("SELECT 1")  # 1
+if sys.departs and "ROWLOCK_PROBE" in os.environ:
+    connection.execute("SELECT 9")
+connection.execute("UPDATE counter SET n = 2")  # 2
+"""
+
+
+@pytest.mark.parametrize("departs", [False, True])
+def test_a_command_with_its_own_sitecustomize(tmp_path, departs):
+    program = tmp_path / "program.py"
+    program.write_text(PYTHON)
+    (tmp_path / "sitecustomize.py").write_text(f"import sys; sys.departs = {departs}")
+    found = run(tmp_path, sys.executable, program.name, PYTHONPATH=str(tmp_path))
+    assert found == (dict.fromkeys("12") if departs else expected_lines(program, "12"))
+
+
+NODE = """\
+const pool = new (require('pg').Pool)({ connectionString: process.env.DATABASE_URL, max: size })
+async function main() {
+  await Promise.all([
+    pool.query('SELECT 1'), // 1
+    pool.query('SELECT 2'), // 2
+  ])
+  await require('lazy')(pool, 'UPDATE counter SET n = 3') // 3
+  await pool.end()
+}
+main()
+"""
+
+# Like the query of an ORM, it reaches the driver only after its caller is suspended.
+LAZY = """\
+module.exports = (pool, sql) => ({
+  then: (done) => (async () => pool.query(await sql))().then(done),
+})
+"""
+
+
+@pytest.mark.skipif(not (shutil.which("node") and NODE_MODULES.exists()), reason="needs npm ci")
+def test_node_with_its_own_options(tmp_path):
+    program = tmp_path / "program.cjs"
+    program.write_text(NODE)
+    (tmp_path / "own.cjs").write_text("globalThis.size = 1")
+    (tmp_path / "node_modules").mkdir()
+    (tmp_path / "node_modules" / "lazy.js").write_text(LAZY)
+    variables = {"NODE_OPTIONS": "--require ./own.cjs", "NODE_PATH": str(NODE_MODULES)}
+    assert run(tmp_path, "node", program.name, **variables) == expected_lines(program, "123")

@@ -1,0 +1,101 @@
+//! Finds the places from which programs sent the statements of a run.
+//!
+//! Each program is started once more with a probe, and is given the bytes that it got in the run. The
+//! server takes no part in that, so it cannot change a result.
+
+use std::collections::BTreeMap;
+
+use rowlock_model::call_stack::CallStack;
+use rowlock_model::schedule::Event;
+use rowlock_program::ConnectionId;
+
+use super::execution::Execution;
+use super::runner::Reaction;
+
+/// The state of a program when one of its statements became an event.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Origin {
+    event: usize,
+    process: usize,
+    peer: ConnectionId,
+    /// The number of inputs that the program had got.
+    inputs: usize,
+}
+
+/// Returns the text without the characters of which generated values consist.
+fn without_digits(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).replace(|c: char| c.is_ascii_hexdigit(), "")
+}
+
+/// Returns whether two reactions can differ in nothing but generated values of a fixed length.
+fn have_same_shape(a: &Reaction, b: &Reaction) -> bool {
+    let lengths = |r: &Reaction| Vec::from_iter(r.data.iter().map(|(id, data)| (*id, data.len())));
+    lengths(a) == lengths(b) && (&a.closed, &a.exit) == (&b.closed, &b.exit)
+}
+
+impl Execution<'_> {
+    /// Notes that `event` is the statement for which the connection `at` waits.
+    pub(super) fn note_origin(&mut self, event: usize, at: usize) {
+        let (process, peer) = (self.connections[at].process, self.connections[at].peer);
+        if let Some(runner) = self.members[process].runner() {
+            self.origins.push(Origin {
+                event,
+                process,
+                peer,
+                inputs: runner.history.len(),
+            });
+        }
+    }
+
+    /// Returns the call stack of each event that has one.
+    pub(super) fn stacks(&self) -> BTreeMap<usize, CallStack> {
+        let mut all = BTreeMap::new();
+        for (process, member) in self.members.iter().enumerate() {
+            let Some(runner) = member.runner() else {
+                continue;
+            };
+            let own = Vec::from_iter(self.origins.iter().filter(|o| o.process == process));
+            let mut probed = self.probe(process, &own).unwrap_or_default().into_iter();
+            for origin in own {
+                let stack = (probed.next().filter(|stack| !stack.is_empty()))
+                    .unwrap_or_else(|| runner.program.stack_in_comment(self.sql_of(origin)));
+                all.extend((!stack.is_empty()).then_some((origin.event, stack)));
+            }
+        }
+        all
+    }
+
+    fn sql_of(&self, origin: &Origin) -> &str {
+        let Event { statement, .. } = &self.events[origin.event];
+        statement.as_ref().map_or("", |statement| &statement.sql)
+    }
+
+    /// Returns the stack for each of a program's `origins`, or `None` if it departs from its run.
+    fn probe(&self, process: usize, origins: &[&Origin]) -> Option<Vec<CallStack>> {
+        let original = self.members[process].runner()?;
+        let mut runner = original.probed().filter(|_| !origins.is_empty())?;
+        let mut sent = BTreeMap::<ConnectionId, String>::new();
+        let (mut stacks, mut inputs) = (Vec::new(), 0);
+        for origin in origins {
+            for exchange in original.history.get(inputs..origin.inputs)? {
+                let reaction = runner.repeat(exchange, self.interrupt).ok()?;
+                if !have_same_shape(&reaction, &exchange.reaction) {
+                    return None;
+                }
+                for (peer, data) in &reaction.data {
+                    *sent.entry(*peer).or_default() += &without_digits(data);
+                }
+            }
+            inputs = origin.inputs;
+            let sql = self.sql_of(origin);
+            // The text of a prepared statement was sent earlier.
+            let is_sent = (sent.get(&origin.peer))
+                .is_some_and(|sent| sent.contains(&without_digits(sql.as_bytes())));
+            stacks.push(match is_sent {
+                true => runner.stack(origin.peer, sql),
+                false => CallStack::new(),
+            });
+        }
+        Some(stacks)
+    }
+}

@@ -1,0 +1,51 @@
+//! The places in a scenario file that a counterexample refers to.
+
+use rowlock_scenarios::scenario::{StepAction, Test};
+use rowlock_scenarios::source::Text;
+use rowlock_scenarios::source::source_frame;
+
+use super::Case;
+use super::suite::SelectedCase;
+use crate::{Event, Violation};
+
+/// Gives each event that ran a step of the file the line of its SQL as its stack.
+pub(super) fn add_step_lines(selected: &SelectedCase<'_>, violation: &mut Violation) {
+    let source = &selected.scenario.source;
+    for (at, event) in violation.schedule.events.iter().enumerate() {
+        let frame = sql_of(selected.case, event).and_then(|sql| {
+            let line = u32::try_from(source.position(start(sql)).line).ok()?;
+            source_frame(selected.named.file.clone(), &source.text, line, None)
+        });
+        (violation.stacks).extend(frame.map(|frame| (at, vec![frame])));
+    }
+}
+
+/// Returns the line of the violated property, if it is in the file.
+pub(super) fn property_line(selected: &SelectedCase<'_>, violation: &Violation) -> Option<usize> {
+    let mut properties = selected.case.properties.iter();
+    let property = properties.find(|property| *property.name == *violation.property)?;
+    let offset = match &property.test {
+        Test::Sql(sql) => start(sql),
+        _ => property.span.start,
+    };
+    Some(selected.scenario.source.position(offset).line)
+}
+
+/// Returns the offset in the file of the first word of `sql`.
+fn start(sql: &Text) -> usize {
+    let indentation = sql.text.len() - sql.text.trim_start().len();
+    sql.locate(indentation..sql.text.len()).start
+}
+
+/// Returns the SQL in the scenario file that an event ran.
+fn sql_of<'a>(case: &'a Case, event: &Event) -> Option<&'a Text> {
+    // The label of a process's second session is that of the process, a slash and a number.
+    let label = event.actor.split('/').next()?;
+    let process = case.processes.iter().find(|p| *p.label == *label)?;
+    let name = event.step.as_deref()?;
+    match &process.steps().iter().find(|s| *s.name == *name)?.action {
+        StepAction::Sql(bound) => Some(&bound.text),
+        StepAction::Batch(text) => Some(text),
+        _ => None,
+    }
+}

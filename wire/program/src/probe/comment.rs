@@ -1,0 +1,34 @@
+//! Reads a source location from a comment in the format of [sqlcommenter].
+//!
+//! [sqlcommenter]: https://google.github.io/sqlcommenter/spec/
+
+use std::path::Path;
+
+use percent_encoding::percent_decode_str;
+use rowlock_model::call_stack::CallStack;
+use rowlock_model::{Dialect, sql_text};
+
+/// The keys whose values begin with `PATH:LINE`. Rails uses the second.
+const KEYS: [&str; 2] = ["file", "source_location"];
+
+/// Returns the place that a comment of `sql` names, if it exists. A relative path starts at
+/// `directory`.
+pub(crate) fn stack_in_comment(sql: &str, dialect: Dialect, directory: &Path) -> CallStack {
+    let comments = sql_text::tokens(sql, dialect)
+        .filter_map(|token| token.strip_prefix("/*")?.strip_suffix("*/"));
+    let mut frames = Vec::from_iter(comments.flat_map(|c| c.split(',')).filter_map(|pair| {
+        let (key, value) = pair.trim().split_once('=')?;
+        let value = value.strip_prefix('\'')?.strip_suffix('\'');
+        let value = value.filter(|_| KEYS.contains(&key))?.replace("\\'", "'");
+        let value = percent_decode_str(&value).decode_utf8().ok()?;
+        let mut fields = value.split(':');
+        let (path, line) = (fields.next()?, fields.next()?.parse().ok()?);
+        super::frame(&directory.join(path), line, None)
+    }));
+    frames.dedup();
+    // A request of several statements can name several places.
+    if frames.len() > 1 {
+        frames.clear();
+    }
+    frames
+}

@@ -1,0 +1,156 @@
+//! Finds the place in a program's source code from which it sent a statement.
+//!
+//! A probe is a script that Python or Node.js loads before the program. It appends a line of JSON to
+//! a log whenever a call to a database driver begins or ends. While the program is idle and waits for
+//! the reply to a statement, that statement must belong to one of the calls in progress. If several
+//! of them fit it, only the frames that they have in common are certain.
+//!
+//! A line has the `id` of a call, and replaces the previous line with that `id`. It has no other key
+//! if the call has ended. See [`Call`] for the others.
+
+mod comment;
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, BufRead, BufReader};
+use std::path::Path;
+
+use rowlock_model::call_stack::{CallStack, StackFrame};
+use rowlock_scenarios::source::source_frame;
+use serde::Deserialize;
+use tempfile::TempDir;
+
+pub(crate) use self::comment::stack_in_comment;
+use crate::Endpoint;
+
+/// A call to a driver that is in progress.
+#[derive(Debug, Deserialize)]
+struct Call {
+    id: String,
+    /// The program's port of the connection, if it is known.
+    port: Option<u16>,
+    /// The text of the statement, if it is known, with a gap between two parts for each value.
+    text: Option<Vec<String>>,
+    /// The absolute path, the line and the function of each frame, innermost first.
+    stack: Option<Vec<(String, u32, Option<String>)>>,
+}
+
+impl Call {
+    fn fits(&self, port: Option<u16>, sql: &str) -> bool {
+        (self.port.is_none() || self.port == port)
+            && (self.text.as_ref()).is_none_or(|parts| consists_of(sql, parts))
+    }
+}
+
+/// Returns whether `sql` is `parts` with any text between them.
+fn consists_of(sql: &str, parts: &[String]) -> bool {
+    match parts {
+        [] => false,
+        [whole] => sql.trim() == whole.trim(),
+        [first, middle @ .., last] => {
+            let inner = (sql.trim_start().strip_prefix(first.trim_start()))
+                .and_then(|rest| rest.trim_end().strip_suffix(last.trim_end()));
+            let rest = inner.and_then(|inner| {
+                (middle.iter()).try_fold(inner, |rest, part| Some(rest.split_once(&**part)?.1))
+            });
+            rest.is_some()
+        }
+    }
+}
+
+/// The probes of one run, and what they have logged.
+#[derive(Debug)]
+pub(crate) struct Probe {
+    directory: TempDir,
+    log: BufReader<File>,
+    /// The part of the next line that has been written.
+    line: Vec<u8>,
+    calls: BTreeMap<String, Call>,
+    /// Whether a line could not be read, so that the calls in progress are unknown.
+    is_damaged: bool,
+}
+
+impl Probe {
+    pub(crate) fn create() -> io::Result<Probe> {
+        let directory = TempDir::with_prefix("rowlock-probe-")?;
+        let files = [
+            ("sitecustomize.py", include_str!("sitecustomize.py")),
+            ("probe.cjs", include_str!("probe.cjs")),
+            ("log", ""),
+        ];
+        for (name, text) in files {
+            fs::write(directory.path().join(name), text)?;
+        }
+        Ok(Probe {
+            log: BufReader::new(File::open(directory.path().join("log"))?),
+            directory,
+            line: Vec::new(),
+            calls: BTreeMap::new(),
+            is_damaged: false,
+        })
+    }
+
+    /// Returns the variables that make a program load its probe, in addition to what the user's own
+    /// values make it load.
+    pub(crate) fn variables(&self, endpoint: Endpoint) -> Vec<(&'static str, OsString)> {
+        let directory = self.directory.path();
+        let prepend = |name, mut value: OsString, separator| {
+            if let Some(own) = std::env::var_os(name).filter(|own| !own.is_empty()) {
+                value.push(separator);
+                value.push(own);
+            }
+            (name, value)
+        };
+        let script = directory.join("probe.cjs").display().to_string();
+        let script = script.replace('\\', "\\\\").replace('"', "\\\"");
+        vec![
+            ("ROWLOCK_PROBE", directory.into()),
+            ("ROWLOCK_PROBE_PORT", endpoint.port.to_string().into()),
+            prepend("PYTHONPATH", directory.into(), ":"),
+            prepend(
+                "NODE_OPTIONS",
+                format!("--require \"{script}\"").into(),
+                " ",
+            ),
+        ]
+    }
+
+    /// Returns the stack of the call that waits for the reply to `sql` on the connection from `port`.
+    pub(crate) fn stack(&mut self, port: Option<u16>, sql: &str) -> CallStack {
+        self.read_log();
+        let calls = self.calls.values().filter(|call| call.fits(port, sql));
+        let stacks = calls.filter_map(|call| call.stack.as_deref());
+        let common =
+            stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
+        let frames = common.filter(|_| !self.is_damaged).unwrap_or_default();
+        (frames.iter())
+            .map_while(|(path, line, function)| frame(Path::new(path), *line, function.clone()))
+            .collect()
+    }
+
+    fn read_log(&mut self) {
+        loop {
+            self.is_damaged |= self.log.read_until(b'\n', &mut self.line).is_err();
+            if !self.line.ends_with(b"\n") {
+                return;
+            }
+            match serde_json::from_slice::<Call>(&std::mem::take(&mut self.line)) {
+                Ok(call) if call.stack.is_none() => drop(self.calls.remove(&call.id)),
+                Ok(call) => drop(self.calls.insert(call.id.clone(), call)),
+                Err(_) => self.is_damaged = true,
+            }
+        }
+    }
+}
+
+/// Returns the frame for a line of a file, or `None` if there is no such line.
+fn frame(path: &Path, line: u32, function: Option<String>) -> Option<StackFrame> {
+    // Opening a named pipe would block.
+    let path = path.canonicalize().ok().filter(|path| path.is_file())?;
+    let bytes = fs::read(&path).ok()?;
+    let directory = std::env::current_dir().and_then(fs::canonicalize);
+    let relative = (directory.as_ref().ok()).and_then(|known| path.strip_prefix(known).ok());
+    let shown = relative.unwrap_or(&path).display().to_string();
+    source_frame(shown, &String::from_utf8_lossy(&bytes), line, function)
+}

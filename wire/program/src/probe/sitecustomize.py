@@ -1,0 +1,243 @@
+"""The probe for Python. mod.rs describes its log.
+
+The interpreter loads it through PYTHONPATH. A forked function executes it with OUTERMOST set to the
+globals of the module that calls the function. It must work on old versions of Python too.
+"""
+
+import os
+import sys
+
+DIRECTORY = os.path.abspath(os.environ["ROWLOCK_PROBE"])
+SERVER_PORT = int(os.environ["ROWLOCK_PROBE_PORT"])
+OUTERMOST = globals().get("OUTERMOST")
+FRAMES_MAX = 16
+
+# The packages that send statements on behalf of their callers, or only pass calls on.
+INTERMEDIARIES = frozenset(
+    """MySQLdb aiomysql aiopg anyio asgiref asyncmy asyncpg databases django gevent greenlet mysql
+    peewee pg8000 playhouse pony psycopg psycopg2 psycopg_pool pymysql sqlalchemy sqlmodel
+    tortoise""".split()
+)
+
+RUNTIME = os.path.dirname(os.__file__) + os.sep
+SCRIPTS = os.path.dirname(sys.executable or "")
+
+
+def callers():
+    frame = sys._getframe()
+    while frame is not None and frame.f_globals is not OUTERMOST:
+        place = (frame.f_globals.get("__name__"), frame.f_code.co_name)
+        # The callers of the event loop have nothing to do with the task that it runs.
+        if place in (("asyncio.events", "_run"), ("asyncio.runners", "run")):
+            return
+        # SQLAlchemy awaits the driver on behalf of a suspended greenlet.
+        if place[1] == "greenlet_spawn":
+            inner = getattr(frame.f_locals.get("context"), "gr_frame", None)
+            while inner is not None:
+                yield inner
+                inner = inner.f_back
+        yield frame
+        frame = frame.f_back
+
+
+def stack():
+    own, packaged = [], []
+    for frame in callers():
+        code = frame.f_code
+        if code.co_filename.startswith("<") or frame.f_globals is globals() or not frame.f_lineno:
+            continue
+        path = os.path.abspath(code.co_filename)
+        entry = (path, frame.f_lineno, None if code.co_name.startswith("<") else code.co_name)
+        if {"site-packages", "dist-packages"}.intersection(path.split(os.sep)):
+            if str(frame.f_globals.get("__name__")).split(".")[0] not in INTERMEDIARIES:
+                packaged.append(entry)
+        elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
+            own.append(entry)
+    return own[:FRAMES_MAX] or packaged[:1]
+
+
+def log(key, **call):
+    import json
+
+    line = json.dumps(dict(call, id="%d %s" % (os.getpid(), key))) + "\n"
+    descriptor = os.open(os.path.join(DIRECTORY, "log"), os.O_WRONLY | os.O_APPEND)
+    try:
+        os.write(descriptor, line.encode())
+    finally:
+        os.close(descriptor)
+
+
+def port_of(connection):
+    """Returns the port of a socket or a descriptor, if it is connected to the database."""
+    import _socket
+
+    try:
+        if isinstance(connection, int):
+            borrowed = _socket.socket(fileno=connection)
+            try:
+                return port_of(borrowed)
+            finally:
+                borrowed.detach()
+        if connection.getpeername()[1:2] == (SERVER_PORT,):
+            return connection.getsockname()[1]
+    except (OSError, ValueError):
+        pass
+    return None
+
+
+class Using:
+    """Attributes the requests on a connection to the current stack."""
+
+    def __init__(self, descriptor):
+        self.port = port_of(descriptor)
+
+    def __enter__(self):
+        if self.port:
+            log(self.port, port=self.port, stack=stack())
+
+    def __exit__(self, *_):
+        if self.port:
+            log(self.port)
+
+
+def watch_writes(cls, *names):
+    """A driver that uses Python's sockets waits for a reply after its last write."""
+
+    def watched(original):
+        def write(self, *args, **kwargs):
+            port = port_of(self)
+            if port:
+                log(port, port=port, stack=stack())
+            return original(self, *args, **kwargs)
+
+        return write
+
+    for name in names:
+        setattr(cls, name, watched(getattr(cls, name)))
+
+
+def watch_psycopg(module):
+    def using(connection):
+        # In a pipeline, a call also sends the statements of earlier calls.
+        is_own = not connection.closed and not getattr(connection, "_pipeline", None)
+        return Using(connection.fileno() if is_own else -1)
+
+    blocking, awaitable = module.Connection.wait, module.AsyncConnection.wait
+
+    def wait(self, *args, **kwargs):
+        with using(self):
+            return blocking(self, *args, **kwargs)
+
+    async def wait_async(self, *args, **kwargs):
+        with using(self):
+            return await awaitable(self, *args, **kwargs)
+
+    module.Connection.wait, module.AsyncConnection.wait = wait, wait_async
+
+
+def watch_psycopg2(module):
+    """Its classes cannot be changed, but it can leave the waiting to a callback."""
+    import select
+
+    extensions = module.extensions
+    events = {extensions.POLL_READ: select.POLLIN, extensions.POLL_WRITE: select.POLLOUT}
+
+    def wait(connection):
+        with Using(connection.fileno()):
+            for state in iter(connection.poll, extensions.POLL_OK):
+                poll = select.poll()
+                poll.register(connection.fileno(), events[state])
+                poll.poll()
+
+    if extensions.get_wait_callback() is None:
+        extensions.set_wait_callback(wait)
+
+
+def watch_mysqlclient(module):
+    def watched(name, text):
+        original = getattr(module.Connection, name)
+
+        def call(self, *args):
+            sql = text or args[0]
+            sql = sql if isinstance(sql, str) else bytes(sql).decode(errors="replace")
+            log(id(self), text=[sql], stack=stack())
+            try:
+                return original(self, *args)
+            finally:
+                log(id(self))
+
+        setattr(module.Connection, name, call)
+
+    watched("query", None)
+    watched("commit", "commit")
+    watched("rollback", "rollback")
+
+
+WATCHERS = {
+    "socket": lambda module: watch_writes(module.socket, "send", "sendall", "sendmsg"),
+    "ssl": lambda module: watch_writes(module.SSLSocket, "send", "write"),
+    "psycopg": watch_psycopg,
+    "psycopg2": watch_psycopg2,
+    "MySQLdb.connections": watch_mysqlclient,
+}
+
+
+def watch(name, module):
+    try:
+        WATCHERS[name](module)
+    except AttributeError:
+        pass  # The statements of an unknown version get no location.
+
+
+class Loader:
+    def __init__(self, spec):
+        self.spec, self.loader = spec, spec.loader
+
+    def __getattr__(self, name):
+        return getattr(self.loader, name)
+
+    def exec_module(self, module):
+        module.__loader__ = self.spec.loader = self.loader
+        self.loader.exec_module(module)
+        watch(self.spec.name, module)
+
+
+class Finder:
+    """Watches a module once the program has imported it."""
+
+    def find_spec(self, name, path=None, target=None):
+        if name not in WATCHERS:
+            return None
+        for finder in sys.meta_path:
+            find = None if finder is self else getattr(finder, "find_spec", None)
+            spec = find and find(name, path, target)
+            if spec is not None:
+                if hasattr(spec.loader, "exec_module"):
+                    spec.loader = Loader(spec)
+                return spec
+        return None
+
+
+def install():
+    for name in WATCHERS:
+        if name in sys.modules:
+            watch(name, sys.modules[name])
+    sys.meta_path.insert(0, Finder())
+
+
+def load_hidden_module():
+    """Imports the module that this one hides, if there is one."""
+    sys.path[:] = [entry for entry in sys.path if os.path.abspath(entry) != DIRECTORY]
+    this = sys.modules.pop(__name__)
+    try:
+        __import__(__name__)
+    except ImportError as error:
+        if error.name != __name__:
+            raise
+    finally:
+        sys.modules.setdefault(__name__, this)
+
+
+install()
+if __name__ == "sitecustomize":
+    load_hidden_module()
