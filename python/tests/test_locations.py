@@ -55,7 +55,8 @@ async def in_greenlets(url):
 
 
 def expected_lines(path, numbers):
-    lines = enumerate(path.read_text().splitlines(), 1)
+    # The first mark counts, because the programs at the end of this file repeat some.
+    lines = reversed(list(enumerate(path.read_text().splitlines(), 1)))
     marks = {line.split()[-1]: at for at, line in lines if re.search(r"(#|//) \d$", line)}
     return {number: (path.name, marks[number]) for number in numbers}
 

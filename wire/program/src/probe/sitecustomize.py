@@ -14,9 +14,16 @@ FRAMES_MAX = 16
 
 # The packages that send statements on behalf of their callers, or only pass calls on.
 INTERMEDIARIES = frozenset(
-    """MySQLdb aiomysql aiopg anyio asgiref asyncmy asyncpg databases django gevent greenlet mysql
-    peewee pg8000 playhouse pony psycopg psycopg2 psycopg_pool pymysql sqlalchemy sqlmodel
+    """MySQLdb aiomysql aiopg anyio asgiref asyncmy asyncpg databases django flask gevent greenlet
+    mysql peewee pg8000 playhouse pony psycopg psycopg2 psycopg_pool pymysql sqlalchemy sqlmodel
     tortoise""".split()
+)
+
+# The functions that hand a request or a command to an application. Their callers only launch it.
+DISPATCHERS = (
+    ("django.core.handlers.base", "get_response"),
+    ("django.core.management.base", "execute"),
+    ("flask.app", "wsgi_app"),
 )
 
 RUNTIME = os.path.dirname(os.__file__) + os.sep
@@ -46,10 +53,13 @@ def stack():
         code = frame.f_code
         if code.co_filename.startswith("<") or frame.f_globals is globals() or not frame.f_lineno:
             continue
+        module = str(frame.f_globals.get("__name__"))
+        if (module, code.co_name) in DISPATCHERS:
+            own = own or packaged[:1]
         path = os.path.abspath(code.co_filename)
         entry = (path, frame.f_lineno, None if code.co_name.startswith("<") else code.co_name)
         if {"site-packages", "dist-packages"}.intersection(path.split(os.sep)):
-            if str(frame.f_globals.get("__name__")).split(".")[0] not in INTERMEDIARIES:
+            if module.split(".")[0] not in INTERMEDIARIES:
                 packaged.append(entry)
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
             own.append(entry)
