@@ -56,6 +56,8 @@ def stack():
         module = str(frame.f_globals.get("__name__"))
         if (module, code.co_name) in DISPATCHERS:
             own = own or packaged[:1]
+            if not own:
+                return []
         path = os.path.abspath(code.co_filename)
         entry = (path, frame.f_lineno, None if code.co_name.startswith("<") else code.co_name)
         if {"site-packages", "dist-packages"}.intersection(path.split(os.sep)):
