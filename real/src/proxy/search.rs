@@ -541,6 +541,7 @@ impl<'a> Explorer<'a> {
                 property,
                 detail,
                 output: run.outputs()?,
+                stacks: run.stacks(),
                 schedule: Schedule {
                     events: std::mem::take(&mut run.events),
                     ..Schedule::default()
