@@ -1,18 +1,22 @@
-//! The layout of `rowlock --help`, which lists the commands in sections.
+//! The layout of the help. `--help` lists everything, and `-h` what a first check needs.
+
+mod short;
+
+use std::ffi::OsString;
 
 use clap::{Command, CommandFactory, FromArgMatches};
 use rowlock::report::text::wrap;
 use rowlock::sanitize;
 
 use crate::command::Args;
-use crate::output;
+use crate::{output, tips};
 
 /// The heading of each section and its commands. A command that is not named here is listed in the
 /// section that has no names, so that it cannot be missing from the help.
 const SECTIONS: [(&str, &[&str]); 4] = [
     (
         "Find race conditions",
-        &["init", "check", "merge", "run", "replay"],
+        &["run", "init", "check", "merge", "replay"],
     ),
     ("Inspect", &["show", "list", "locks"]),
     ("Other commands", &[]),
@@ -22,13 +26,33 @@ const SECTIONS: [(&str, &[&str]); 4] = [
     ),
 ];
 
+const EXAMPLES: &str = "\
+Examples:
+  rowlock run --setup schema.sql -- python worker.py
+  rowlock run --setup schema.sql --request 'POST /orders' -- node server.js
+  rowlock init schema.sql
+  rowlock check scenario.toml --confirm";
+
 /// Parses the command line. Prints the help or an error and exits if that is what it calls for.
 pub(crate) fn parse_args() -> Args {
-    let command = hide_passwords(Args::command());
-    let template = template(&command);
-    let matches = command.help_template(template).try_get_matches();
+    let words: Vec<OsString> = std::env::args_os().skip(1).collect();
+    // Both forms accept the same arguments, so it does not matter if the `-h` is a program's.
+    let is_short = words.is_empty() || words.iter().any(|word| word == "-h");
+    let mut command = hide_passwords(Args::command()).mut_subcommands(put_examples_first);
+    if is_short {
+        command = short::shorten(command);
+    }
+    let template = template(&command, is_short);
+    let mut command = command.help_template(template);
+    let matches = command.try_get_matches_from_mut(std::env::args_os());
     let args = matches.and_then(|matches| Args::from_arg_matches(&matches));
-    args.unwrap_or_else(|error| output::exit_with(&error))
+    args.unwrap_or_else(|error| output::exit_with(&tips::improve(error, &command, &words)))
+}
+
+/// Moves the examples of a command, which are its `after_help`, before its usage.
+fn put_examples_first(command: Command) -> Command {
+    let template = "{about}{after-help}\n\n{usage-heading} {usage}\n\n{all-args}";
+    (command.help_template(template)).mut_subcommands(put_examples_first)
 }
 
 /// Hides the values of environment variables that contain a password, which the help could wrap.
@@ -44,16 +68,21 @@ fn hide_passwords(command: Command) -> Command {
 }
 
 /// Returns clap's default template with sections in place of its single list of commands.
-fn template(root: &Command) -> String {
+fn template(root: &Command, is_short: bool) -> String {
     let styles = root.get_styles();
     let (header, literal) = (styles.get_header(), styles.get_literal());
     let names = root.get_subcommands().map(|c| c.get_name().len());
     let name_width = names.max().unwrap_or(0);
     let indent = name_width + 4;
-    let mut out = "{about-with-newline}\n{usage-heading} {usage}\n\n".to_owned();
+    let mut out = format!("{{about}}\n\n{EXAMPLES}\n\n{{usage-heading}} {{usage}}\n\n");
     for (heading, names) in SECTIONS {
+        let mut commands = members(root, names);
+        commands.retain(|command| !is_short || short::COMMANDS.contains(&command.get_name()));
+        if commands.is_empty() {
+            continue;
+        }
         out.push_str(&format!("{header}{heading}:{header:#}\n"));
-        for command in members(root, names) {
+        for command in commands {
             let about = command.get_about().map(ToString::to_string);
             let about = wrap(&about.unwrap_or_default(), output::width() - indent, 0);
             out.push_str(&format!(

@@ -17,6 +17,7 @@ mod help;
 mod interrupt;
 mod output;
 mod progress;
+mod tips;
 
 fn main() -> ExitCode {
     let args = help::parse_args();

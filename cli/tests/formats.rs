@@ -205,7 +205,8 @@ step = [{ sql = '''
 fn help_lists_every_command_once_and_the_conformance_tools_last() {
     let help = rowlock(".", "--help").stdout;
     assert_fits(&help);
-    let (sections, _) = help.split_once("Options:").expect("a list of options");
+    let (_, sections) = help.split_once("Usage:").expect("a usage");
+    let (sections, _) = sections.split_once("Options:").expect("a list of options");
     let entries = sections.lines().filter_map(|line| line.strip_prefix("  "));
     let mut listed: Vec<&str> = entries
         .filter_map(|entry| entry.split(' ').next())

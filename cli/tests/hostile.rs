@@ -109,7 +109,7 @@ fn press_ctrl_c(child: &Child) {
 /// Returns a scenario with these additional keys at its top level, in its process and in its step.
 fn scenario_with(top: &str, process: &str, step: &str, sql: &str) -> String {
     format!(
-        "title = 'hostile'\ndatabases = ['postgres']\ncontention = 'none'\n{top}\n\
+        "title = 'hostile'\ndatabases = ['postgres']\nallow_no_contention = true\n{top}\n\
          [[process]]\nname = 'p'\n{process}\n\
          [[process.step]]\nname = 's'\nsql = '''\n{sql}\n'''\n{step}\n"
     )

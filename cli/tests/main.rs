@@ -8,8 +8,10 @@
 mod cmd;
 mod formats;
 mod guarantees;
+mod help;
 mod hostile;
 mod html_option;
+mod mistakes;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod network;
 mod output_safety;

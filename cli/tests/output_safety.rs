@@ -124,7 +124,7 @@ impl Workspace {
 
 /// Returns the names and the help of the commands, at any depth, that have no subcommands.
 fn commands(workspace: &Workspace, parent: &[&str]) -> Vec<(Vec<String>, String)> {
-    let (_, help, _) = workspace.run(&[parent, &["-h"]].concat(), &[]);
+    let (_, help, _) = workspace.run(&[parent, &["--help"]].concat(), &[]);
     let usage = help
         .lines()
         .find(|line| line.starts_with("Usage:"))
@@ -135,7 +135,9 @@ fn commands(workspace: &Workspace, parent: &[&str]) -> Vec<(Vec<String>, String)
     let entries = help
         .lines()
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    let names = entries.filter(|name| name.starts_with(char::is_lowercase) && *name != "help");
+    // The examples begin with `rowlock`.
+    let names = entries
+        .filter(|name| name.starts_with(char::is_lowercase) && !["help", "rowlock"].contains(name));
     names
         .flat_map(|name| commands(workspace, &[parent, &[name]].concat()))
         .collect()

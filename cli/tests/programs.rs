@@ -253,7 +253,7 @@ fn a_failing_program_is_reported_with_its_output() {
     let expected = ["without concurrency (exit status 7)", "  no configuration"];
     assert_reports(&failed, 2, &expected);
     let missing = rowlock(directory.path(), &["run", "--", "./no-such-program"]);
-    assert_reports(&missing, 3, &["could not be run", "no-such-program"]);
+    assert_reports(&missing, 2, &["cannot run `./no-such-program`"]);
 }
 
 #[test]

@@ -66,7 +66,7 @@ impl Setting {
             Setting::DelayBound => "`bounds.delays`",
             Setting::MaxDelay => "`bounds.max_delay`",
             Setting::OneClockAdvance => "set `bounds = { clock = 1 }`",
-            Setting::NoContention => "if this is intended, set `contention = \"none\"`",
+            Setting::NoContention => "if this is intended, set `allow_no_contention = true`",
             Setting::SleepBound => "`bounds.sleeps`",
             Setting::ClockBound => "`bounds.clock`",
             Setting::AllowService => "add its address to `allow_services`",

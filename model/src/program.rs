@@ -43,7 +43,7 @@ pub fn coarse_time(micros: i64) -> i64 {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Supervision {
     /// Whether it may connect to addresses other than Rowlock's.
-    pub allows_network: bool,
+    pub allow_network: bool,
     /// The simulated time after which a worker that only repeats itself counts as finished.
     pub idle_after: Duration,
 }
@@ -51,7 +51,7 @@ pub struct Supervision {
 impl Default for Supervision {
     fn default() -> Supervision {
         Supervision {
-            allows_network: false,
+            allow_network: false,
             idle_after: Duration::from_secs(60),
         }
     }

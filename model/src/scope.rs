@@ -99,7 +99,7 @@ impl Scope {
         let kinds = [
             (bounds.crashes, crashes),
             (bounds.kills, ("terminated session", "terminated sessions")),
-            (bounds.losses, ("lost connection", "lost connections")),
+            (bounds.drops, ("lost connection", "lost connections")),
             (bounds.cancels, ("cancellation", "cancellations")),
         ];
         let mut allowed: Vec<String> = (kinds.into_iter())
@@ -126,7 +126,7 @@ impl Scope {
             clauses.push(counted(bounds.clock, "clock advance", "clock advances"));
             clauses.push("clock stops around deadlines".to_owned());
         }
-        let has_faults = bounds.crashes + bounds.kills + bounds.losses + bounds.cancels > 0;
+        let has_faults = bounds.crashes + bounds.kills + bounds.drops + bounds.cancels > 0;
         let has_pauses = self.delays.is_some_and(|level| level.count > 0);
         let uncompared = match (has_faults, bounds.clock > 0 || has_pauses) {
             (true, true) => Some("a fault or a clock advance"),

@@ -21,8 +21,10 @@ pub struct Bounds {
     pub crashes: u32,
     /// The maximum number of sessions that the server terminates.
     pub kills: u32,
-    /// The maximum number of connections lost with a statement in flight.
-    pub losses: u32,
+    /// The maximum number of connections dropped with a statement in flight.
+    // The keys of the JSON output do not change.
+    #[serde(rename = "losses")]
+    pub drops: u32,
     /// The maximum number of times that the clock advances to the next relevant time.
     pub clock: u32,
     /// The maximum number of task cancellations.
@@ -55,7 +57,7 @@ impl Default for Bounds {
         Bounds {
             crashes: 0,
             kills: 0,
-            losses: 0,
+            drops: 0,
             clock: 0,
             cancels: 0,
             rounds: 0,

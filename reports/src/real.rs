@@ -197,12 +197,12 @@ impl NoViolationReport {
 
     /// Returns what the verdict depends on besides the program.
     pub fn scope(&self) -> String {
-        let faults = match (self.bounds.crashes, self.bounds.losses) {
+        let faults = match (self.bounds.crashes, self.bounds.drops) {
             (0, 0) => "no faults".to_owned(),
-            (crashes, losses) => format!(
+            (crashes, drops) => format!(
                 "{crashes} {}, {}",
                 if crashes == 1 { "crash" } else { "crashes" },
-                pluralize(losses.into(), "lost connection")
+                pluralize(drops.into(), "lost connection")
             ),
         };
         let server = &self.server;

@@ -103,7 +103,7 @@ pub fn load_each_scenario(
         errors,
     };
     let load = |file: &PathBuf| {
-        let source = read_source(file).map_err(|problem| broken(file, vec![*problem]))?;
+        let source = read_input(file).map_err(|problem| broken(file, vec![*problem]))?;
         read(file, source).map_err(|error| broken(file, scenario_diagnostics(&error)))
     };
     let mut loaded = Vec::new();
@@ -115,6 +115,40 @@ pub fn load_each_scenario(
         }
     }
     Ok(loaded)
+}
+
+/// Reads a scenario or a schedule. Any other file gets one error instead of one per line.
+fn read_input(file: &Path) -> Result<Source, Box<Diagnostic>> {
+    let source = read_source(file);
+    let extension = file.extension().and_then(|e| e.to_str());
+    let is_input = match &source {
+        _ if matches!(extension, Some("toml" | "spec" | "schedule")) => true,
+        Ok(source) => is_schedule(source) || resembles_scenario(&source.text),
+        // A compiled program can be read, but not as text.
+        Err(_) => !file.is_file() || files::read_named(file).is_err(),
+    };
+    let message = match extension {
+        _ if is_input => return source,
+        Some("sql") => {
+            "this is not a scenario file; pass a schema to `rowlock init` or `rowlock run --setup`"
+        }
+        _ => "this is not a scenario file; to check a program, use `rowlock run`",
+    };
+    Err(Box::new(Diagnostic::file(
+        file.display().to_string(),
+        message,
+    )))
+}
+
+/// Returns whether a text, which need not be valid TOML, has the keys that every scenario has.
+fn resembles_scenario(text: &str) -> bool {
+    let has = |key: &str| {
+        let mut keys = text
+            .lines()
+            .filter_map(|line| line.split(['=', '#']).next());
+        keys.any(|found| found.trim().trim_matches(['"', '\'']) == key)
+    };
+    has("[[process]]") || has("title") && has("databases")
 }
 
 /// Like [`diagnostics`], but recognizes a schedule that was given in place of a scenario.
@@ -169,7 +203,7 @@ pub fn load_schedules(
     let mut problems = Vec::new();
     let mut loaded = Vec::new();
     for file in expand_paths(paths, &["toml", "schedule"])? {
-        match read_source(&file).map(|source| load(source, defaults)) {
+        match read_input(&file).map(|source| load(source, defaults)) {
             Ok(Ok(file)) => loaded.push(file),
             Ok(Err(error)) => problems.extend(diagnostics(&error)),
             Err(problem) => problems.push(*problem),
@@ -287,15 +321,29 @@ pub fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
     }
 }
 
-/// Reads SQL files and migrations directories as one setup. Returns `None` if `paths` is empty.
+/// Reads SQL files and migrations directories as one setup, which ends with the statements in `rows`.
+/// Returns `None` if there are neither.
 ///
 /// # Errors
 /// Fails if a file cannot be read, or if a directory does not contain SQL migrations.
-pub fn read_setup(paths: &[PathBuf], dialect: Dialect) -> Result<Option<Setup>, Failure> {
+pub fn read_setup(
+    paths: &[PathBuf],
+    rows: &[String],
+    dialect: Dialect,
+) -> Result<Option<Setup>, Failure> {
     let mut files = Vec::new();
     for path in paths {
+        let has_words = path.to_string_lossy().contains(char::is_whitespace);
+        if has_words && !path.exists() && path.extension().is_none_or(|e| e != "sql") {
+            let message = "no such file or directory";
+            return Err(Failure::Files(vec![Diagnostic {
+                help: Some("`--setup` takes a path; pass SQL statements with `--rows`".to_owned()),
+                ..Diagnostic::file(path.display().to_string(), message)
+            }]));
+        }
         files.extend(read_setup_files(path)?);
     }
+    files.extend(rows.iter().map(|sql| Source::new("--rows", sql.as_str())));
     Ok(Setup::from_files(&files, dialect))
 }
 
@@ -326,13 +374,16 @@ fn unreadable(path: &Path, error: &std::io::Error) -> Failure {
 pub fn diagnostics(error: &FileError) -> Vec<Diagnostic> {
     let problems = error.problems.iter();
     problems
-        .map(|problem| Diagnostic {
-            path: error.source.path.to_string(),
-            source: error.source.text.to_string(),
-            title: problem.message.clone(),
-            span: Some(problem.span.clone()),
-            label: String::new(),
-            help: problem.help.clone(),
+        .map(|problem| {
+            let (source, span) = error.source.excerpt(problem.span.clone());
+            Diagnostic {
+                path: source.path.to_string(),
+                source: source.text.to_string(),
+                title: problem.message.clone(),
+                span: Some(span),
+                label: String::new(),
+                help: problem.help.clone(),
+            }
         })
         .collect()
 }

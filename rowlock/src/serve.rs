@@ -25,6 +25,8 @@ pub struct ServeOptions {
     pub socket: Option<PathBuf>,
     /// The SQL files or migrations directories to execute before clients connect.
     pub setup: Vec<PathBuf>,
+    /// The statements that run after the setup.
+    pub rows: Vec<String>,
     /// The program to run against the server, followed by its arguments, or nothing.
     pub command: Vec<OsString>,
     /// Whether the command may connect to addresses other than the server's.
@@ -69,7 +71,7 @@ pub fn run(
     });
     let mut server = server.map_err(failure)?;
     server.allow_databases(|| database::direct(args.version));
-    if let Some(setup) = input::read_setup(&args.setup, dialect)? {
+    if let Some(setup) = input::read_setup(&args.setup, &args.rows, dialect)? {
         supervise::run(&limits, || set_up(&mut server, &setup, dialect))??;
     }
     server.isolate_statements(limits, |panic| {
@@ -100,6 +102,9 @@ pub fn run(
 fn failure(error: ServeError) -> Failure {
     match error {
         ServeError::Panic(panic) => supervise::internal_error(&panic),
+        ServeError::Command(error) if error.is_invalid_command() => {
+            Failure::Usage(error.to_string())
+        }
         error => Failure::Environment(error.to_string()),
     }
 }

@@ -11,6 +11,8 @@ pub struct Source {
     pub path: Arc<str>,
     /// The contents of the file.
     pub text: Arc<str>,
+    /// If the text lists the values of options instead: the name and the place of each.
+    pub(crate) options: Vec<(&'static str, Range<usize>)>,
 }
 
 /// A line and column in a file. Both start at 1, and columns count characters.
@@ -34,6 +36,20 @@ impl Source {
         Source {
             path: path.into(),
             text: text.into(),
+            options: Vec::new(),
+        }
+    }
+
+    /// Returns what a diagnostic about the bytes in `span` shows, and their place in it. That is the
+    /// whole file, or for a scenario from the command line the value of one option.
+    pub fn excerpt(&self, span: Range<usize>) -> (Source, Range<usize>) {
+        let mut options = self.options.iter();
+        match options.find(|(_, value)| (value.start..=value.end).contains(&span.start)) {
+            Some((name, value)) => (
+                Source::new(*name, &self.text[value.clone()]),
+                span.start - value.start..span.end.clamp(span.start, value.end) - value.start,
+            ),
+            None => (self.clone(), span),
         }
     }
 

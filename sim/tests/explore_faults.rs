@@ -160,7 +160,7 @@ fn lossy(explorer: Explorer) -> Explorer {
         .process("p", increments)
         .allow_no_contention()
         .bounds(Bounds {
-            losses: 1,
+            drops: 1,
             ..Bounds::default()
         })
 }

@@ -135,7 +135,7 @@ fn statements_are_planned_for_the_schema_of_their_path() {
     let found = explore(
         Flavor::MYSQL,
         "
-contention = 'none'
+allow_no_contention = true
 bounds = { crashes = 1 }
 setup = '''
 CREATE TABLE a (id INT PRIMARY KEY, v INT NOT NULL);
@@ -164,7 +164,7 @@ fn schema_definitions_distinguish_states() {
     let found = explore(
         Flavor::MYSQL,
         "
-contention = 'none'
+allow_no_contention = true
 setup = '''
 CREATE TABLE t (id INT PRIMARY KEY, v INT NOT NULL DEFAULT 0);
 '''

@@ -257,7 +257,7 @@ fn closed_or_lost_session_leaks_nothing() {
             }
         };
         let bounds = Bounds {
-            losses: 1,
+            drops: 1,
             kills: 1,
             ..Bounds::default()
         };

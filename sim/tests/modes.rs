@@ -221,7 +221,7 @@ fn counterexample_is_independent_of_irrelevant_faults() {
             .count(2)
             .bounds(Bounds {
                 kills: 1,
-                losses: 1,
+                drops: 1,
                 clock: 1,
                 ..Bounds::default()
             })

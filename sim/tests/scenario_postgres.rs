@@ -79,8 +79,8 @@ sql = \"SELECT 1 FROM pg_locks WHERE locktype = 'advisory'\"
 #[test]
 fn a_lost_connection_is_retried_on_a_new_one() {
     let toml = "
-bounds = { losses = 1 }
-contention = 'none'
+bounds = { drops = 1 }
+allow_no_contention = true
 
 [[process]]
 name = 'p'

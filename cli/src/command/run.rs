@@ -25,11 +25,11 @@ use crate::{args, config};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  rowlock run --setup schema.sql --never 'SELECT id FROM job WHERE runs > 1' -- python worker.py
-  rowlock run --setup-command 'python manage.py migrate' --setup jobs.sql --count 3 -- ./worker
-  rowlock run --setup schema.sql --confirm -- node transfer.js
+  rowlock run --setup schema.sql -- python worker.py
   rowlock run --setup schema.sql --request 'POST /orders' -- node server.js
-  rowlock run --on sim:mysql --setup schema.sql -- python worker.py")]
+  rowlock run --setup-command './manage.py migrate' --setup jobs.sql -- ./worker
+  rowlock run --setup schema.sql --never 'SELECT * FROM job WHERE runs > 1' \\
+      --confirm -- ./worker")]
 pub(crate) struct Args {
     /// SQL file or migrations directory that creates the initial state (repeatable)
     #[arg(long, value_name = "PATH")]
@@ -37,6 +37,9 @@ pub(crate) struct Args {
     /// Shell command that runs once before --setup, such as the application's migrations
     #[arg(long, value_name = "COMMAND")]
     setup_command: Option<String>,
+    /// Statement that inserts initial rows, after --setup (repeatable)
+    #[arg(long, value_name = "SQL")]
+    rows: Vec<String>,
     /// Query that must never return a row (repeatable)
     #[arg(long, value_name = "SQL", alias = "always")]
     never: Vec<String>,
@@ -110,8 +113,8 @@ pub(crate) struct Args {
     /// Send all requests to one server, instead of each to a replica of its own
     #[arg(long, requires = "request", help_heading = "Web applications")]
     single_server: bool,
-    /// The program and its arguments
-    #[arg(last = true, required = true, value_name = "COMMAND")]
+    /// The program and its arguments, after all options of Rowlock
+    #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     command: Vec<String>,
     #[command(flatten)]
     options: args::CheckOptions,
@@ -128,7 +131,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     program.isolation.clone_from(&options.filter.isolations);
     output.with_html(&options.html, config.is_human(), || {
         for database in databases {
-            let setup = input::read_setup(&args.setup, database)?;
+            let setup = input::read_setup(&args.setup, &args.rows, database)?;
             program.databases.push((database, setup));
         }
         let defaults = input::default_versions()?;
@@ -200,7 +203,7 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         parse_duration(text).map_err(|error| Failure::Usage(format!("{option}: {error}")))
     };
     let supervision = Supervision {
-        allows_network: args.allow_network,
+        allow_network: args.allow_network,
         idle_after: duration("--idle-after", &args.idle_after)?,
     };
     let shell = |command: &String| ["sh", "-c", command].map(str::to_owned);
@@ -221,7 +224,7 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         single_server: args.single_server,
         bounds: Bounds {
             crashes: args.crashes.into(),
-            losses: args.drops.into(),
+            drops: args.drops.into(),
             delays: args.delays.map(u32::from),
             max_delay_ms: duration("--max-delay", &args.max_delay)?.as_millis() as u64,
             ..Bounds::default()
@@ -239,7 +242,7 @@ fn properties(args: &Args) -> Vec<ProgramProperty> {
     };
     [
         each(&args.never, ProgramProperty::Never),
-        each(&args.never_reports, ProgramProperty::NeverReported),
+        each(&args.never_reports, ProgramProperty::NeverReports),
         each(&args.at_most_once, ProgramProperty::AtMostOnce),
         each(&args.at_end, ProgramProperty::AtEnd),
         each(&args.at_least_once, ProgramProperty::AtLeastOnce),

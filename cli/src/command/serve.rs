@@ -31,6 +31,9 @@ pub(crate) struct Args {
     /// SQL file or migrations directory to execute before clients connect (repeatable)
     #[arg(long, value_name = "PATH")]
     setup: Vec<PathBuf>,
+    /// Statement that inserts initial rows, after --setup (repeatable)
+    #[arg(long, value_name = "SQL")]
+    rows: Vec<String>,
     /// Database to simulate: sim:postgres, sim:mysql or sim:mariadb, optionally with a version
     #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
     on: String,
@@ -38,7 +41,7 @@ pub(crate) struct Args {
     #[arg(long, requires = "command")]
     allow_network: bool,
     /// Command to run, with its arguments
-    #[arg(last = true, value_name = "COMMAND")]
+    #[arg(trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<std::ffi::OsString>,
     #[command(flatten, next_help_heading = "Limits per statement")]
     resources: args::Resources,
@@ -52,6 +55,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         port: args.port,
         socket: args.socket,
         setup: args.setup,
+        rows: args.rows,
         command: args.command,
         allow_network: args.allow_network,
     };

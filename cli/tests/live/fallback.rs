@@ -140,7 +140,7 @@ fn judges_as_the_simulator() -> TestResult {
     };
     let mut scenarios = vec![
         idle.clone(),
-        format!("contention = \"none\"\n{idle}"),
+        format!("allow_no_contention = true\n{idle}"),
         scenario("postgres", TABLE, search, miss),
         race(
             &format!("{TABLE}; INSERT INTO doc VALUES ('')"),

@@ -200,8 +200,8 @@ class Explorer:
         return self
 
     def drops(self, count: int) -> Explorer:
-        """Lets up to `count` connections be lost in each run, with a statement in flight."""
-        self._bounds["losses"] = count
+        """Lets up to `count` connections be dropped in each run, with a statement in flight."""
+        self._bounds["drops"] = count
         return self
 
     def delays(self, count: int) -> Explorer:
@@ -232,7 +232,7 @@ class Explorer:
 
     def allow_no_contention(self) -> Explorer:
         """Accepts processes that never conflict, which otherwise makes the verdict ``vacuous``."""
-        self._keys["contention"] = "none"
+        self._keys["allow_no_contention"] = True
         return self
 
     def on(self, database: str) -> Explorer:

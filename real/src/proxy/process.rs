@@ -161,7 +161,7 @@ impl Execution<'_> {
                     let is_virtual = program.supports_virtual_time();
                     let mut runner =
                         Runner::new(Arc::clone(&label), program, group, self.histories);
-                    runner.allows_network = external.supervision.allows_network;
+                    runner.allows_network = external.supervision.allow_network;
                     runner.is_late = self.policy.late_starts.contains(&self.members.len());
                     // The wall clock stays real, like the server's.
                     let seed = self.policy.seeds.get(self.members.len());

@@ -374,7 +374,7 @@ impl<'a> Explorer<'a> {
         let policy = Policy {
             unscheduled: Unscheduled {
                 // A connection can be lost during any statement.
-                local_statements: case.bounds.losses == 0,
+                local_statements: case.bounds.drops == 0,
                 parses: true,
             },
             patience: limits.program_timeout,

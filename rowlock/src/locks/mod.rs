@@ -9,7 +9,7 @@ use rowlock_engine::setup;
 use rowlock_scenarios::scenario::default_isolation;
 
 use crate::report::Diagnostic;
-use crate::run::Failure;
+use crate::run::{Failure, Source};
 use crate::{Isolation, Limits, ServerVersion, database, input, supervise};
 
 pub use probe::{Findings, Lock};
@@ -22,6 +22,8 @@ pub struct LockOptions {
     pub version: ServerVersion,
     /// The SQL files or migrations directories that create the tables and rows.
     pub setup: Vec<PathBuf>,
+    /// The statements that run after the setup.
+    pub rows: Vec<String>,
     /// The isolation level, or `None` for that of the database.
     pub isolation: Option<Isolation>,
     /// The limits for the setup and the statements together.
@@ -33,25 +35,25 @@ pub struct LockOptions {
 ///
 /// # Errors
 /// Fails if the setup or a statement fails, or if a limit is reached.
-pub fn find(sql: &str, options: &LockOptions) -> Result<Findings, Failure> {
+pub fn find(sql: &Source, options: &LockOptions) -> Result<Findings, Failure> {
     let dialect = options.version.dialect();
     supervise::run(&options.limits, || {
         let mut db = database::direct(options.version);
         db.enable_system_views();
-        if let Some(script) = input::read_setup(&options.setup, dialect)?
+        if let Some(script) = input::read_setup(&options.setup, &options.rows, dialect)?
             && let Err(error) = setup::run(&mut db, &script.text, &[script.text.to_string()])
         {
             let problem = input::setup_diagnostic(&script, error.position, &error);
             return Err(Failure::from_sql(problem, &error));
         }
         let isolation = options.isolation.unwrap_or(default_isolation(dialect));
-        probe::run(&db, sql, isolation).map_err(|error| {
+        probe::run(&db, &sql.text, isolation).map_err(|error| {
             let problem = Diagnostic {
-                source: sql.to_owned(),
+                source: sql.text.to_string(),
                 span: error.position.map(|at| at..at + 1),
                 help: (error.message.contains("cannot run inside a transaction"))
                     .then(|| "pass this statement alone to run it without one".to_owned()),
-                ..Diagnostic::file("statement", error.full_message())
+                ..Diagnostic::file(&*sql.path, error.full_message())
             };
             Failure::from_sql(problem, &error)
         })

@@ -171,6 +171,8 @@ impl<'a> Checker<'a> {
         };
         match outcome {
             CaseOutcome::Invalid(diagnostic) => {
+                let diagnostic =
+                    origin::suggest_setup(diagnostic, selected.case, self.config.origin);
                 return add_problem(report, ProblemKind::Invalid, diagnostic);
             }
             CaseOutcome::Internal(diagnostic) => {

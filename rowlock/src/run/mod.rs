@@ -470,8 +470,7 @@ fn diagnose_error(scenario: &Scenario, case: &Case, error: &ExploreError) -> Att
             Rejected::from_owner(Some(owner)).with(CaseOutcome::Invalid(diagnostic))
         }
         ExploreError::Text { span, .. } => {
-            diagnostic.span = Some(span.clone());
-            diagnostic.source = scenario.source.text.to_string();
+            point_at(&mut diagnostic, &scenario.source, span.clone());
             CaseOutcome::Invalid(diagnostic).into()
         }
         ExploreError::Internal(cause) => internal_error(&scenario.source.path, cause).into(),
@@ -522,6 +521,7 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
 }
 
 fn point_at(diagnostic: &mut Diagnostic, source: &Source, span: Range<usize>) {
+    let (source, span) = source.excerpt(span);
     diagnostic.path = source.path.to_string();
     diagnostic.source = source.text.to_string();
     diagnostic.span = Some(span);

@@ -1,5 +1,7 @@
 //! Hints that depend on whether a scenario comes from a file or from the flags of `rowlock run`.
 
+use super::Case;
+use crate::report::Diagnostic;
 use crate::{Note, Setting};
 
 /// Where the scenarios come from. Hints name the keys of a file or the flags of `rowlock run`.
@@ -39,6 +41,19 @@ pub(super) fn render(notes: &[Note], origin: Origin) -> Vec<String> {
         Origin::CommandLine => flag_phrase,
     };
     notes.iter().map(|note| note.render(phrase)).collect()
+}
+
+/// Adds to the error of a case with programs that it has no setup, unless there is better advice.
+pub(super) fn suggest_setup(mut error: Diagnostic, case: &Case, origin: Origin) -> Diagnostic {
+    if case.has_programs() && case.setup.is_none() && case.setup_command.is_none() {
+        let means = match origin {
+            Origin::Files => "`setup`, `setup_file` or `setup_command`",
+            Origin::CommandLine => "`--setup FILE` or `--setup-command COMMAND` before the program",
+        };
+        let help = format!("the database starts empty; to create tables, add {means}");
+        error.help.get_or_insert(help);
+    }
+    error
 }
 
 /// Returns the error for options that select no case.

@@ -49,6 +49,13 @@ pub(super) fn check_case(
             &mut seeds,
             on_progress,
         );
+        if let Some(error) = seeds.command_error() {
+            let diagnostic = Diagnostic {
+                help: Some("the first word of a command must be an executable file, or the name of one in PATH".to_owned()),
+                ..Diagnostic::file(&*scenario.source.path, error)
+            };
+            return CaseOutcome::Invalid(diagnostic).into();
+        }
         let CaseOutcome::Done(exploration, _) = &mut attempt.outcome else {
             return attempt;
         };

@@ -320,7 +320,7 @@ fn faults_apply_to_programs() {
         ..none.clone()
     })
     .assert_violated("both or neither");
-    with(Bounds { losses: 1, ..none }).assert_violated("both or neither");
+    with(Bounds { drops: 1, ..none }).assert_violated("both or neither");
 }
 
 #[test]
@@ -334,7 +334,7 @@ fn a_lost_reply_makes_a_retry_apply_twice() {
             }
         })
         .bounds(Bounds {
-            losses: 1,
+            drops: 1,
             ..Bounds::default()
         })
         .never("a job runs once", "SELECT id FROM job WHERE runs > 1")

@@ -9,7 +9,7 @@ use rowlock::{Exploration, Verdict};
 const HEADER: &str = "
 title = 't'
 databases = ['postgres']
-contention = 'none'
+allow_no_contention = true
 setup = 'CREATE TABLE t (id int PRIMARY KEY, v int); INSERT INTO t VALUES (1, 0), (2, 0)'
 ";
 

@@ -78,7 +78,7 @@ pub enum ProgramProperty {
     /// This query returns no row once all instances have ended.
     AtEnd(String),
     /// No event with this pattern is reported.
-    NeverReported(String),
+    NeverReports(String),
     /// No event with this pattern is reported twice.
     AtMostOnce(String),
     /// An event with this pattern has been reported once all instances have ended.
@@ -87,17 +87,20 @@ pub enum ProgramProperty {
 
 /// The text that diagnostics point into, which lists the values that they can be about.
 #[derive(Default)]
-struct Listing(String);
+struct Listing {
+    text: String,
+    options: Vec<(&'static str, Range<usize>)>,
+}
 
 impl Listing {
-    fn add(&mut self, value: &str) -> Text {
-        self.0.push_str("\n-- from the command line:\n");
-        let start = self.0.len();
-        self.0.push_str(value);
+    fn add(&mut self, option: &'static str, value: &str) -> Text {
+        let span = self.text.len()..self.text.len() + value.len();
+        self.text.extend([value, "\n"]);
+        self.options.push((option, span.clone()));
         Text {
             text: value.into(),
-            span: start..self.0.len(),
-            verbatim: Some(start),
+            verbatim: Some(span.start),
+            span,
         }
     }
 }
@@ -120,13 +123,21 @@ impl ProgramScenario {
         let mut listing = Listing::default();
         let properties = self.properties.iter();
         let texts = Texts {
-            properties: properties.map(|p| listing.add(p.text())).collect(),
-            requests: (self.requests.iter())
-                .map(|request| (listing.add(&request.method), listing.add(&request.path)))
+            properties: properties
+                .map(|p| listing.add(p.option(), p.text()))
                 .collect(),
-            title: listing.add(&self.title).span,
+            requests: (self.requests.iter())
+                .map(|request| {
+                    let method = listing.add("--request", &request.method);
+                    (method, listing.add("--request", &request.path))
+                })
+                .collect(),
+            title: listing.add("the command", &self.title).span,
         };
-        let mut reader = Reader::new(Source::new(self.name.as_str(), listing.0));
+        let mut reader = Reader::new(Source {
+            options: listing.options,
+            ..Source::new(self.name.as_str(), listing.text)
+        });
         if self.command.is_empty() || !(1..=16).contains(&self.count) {
             reader.problem(
                 texts.title.clone(),
@@ -260,12 +271,23 @@ fn command_line(argv: &[String], texts: &Texts) -> CommandLine {
 }
 
 impl ProgramProperty {
+    /// Returns the option of `rowlock run` that states it.
+    fn option(&self) -> &'static str {
+        match self {
+            ProgramProperty::Never(_) => "--never",
+            ProgramProperty::AtEnd(_) => "--at-end",
+            ProgramProperty::NeverReports(_) => "--never-reports",
+            ProgramProperty::AtMostOnce(_) => "--at-most-once",
+            ProgramProperty::AtLeastOnce(_) => "--at-least-once",
+        }
+    }
+
     /// Returns the query or the pattern.
     fn text(&self) -> &str {
         match self {
             ProgramProperty::Never(text)
             | ProgramProperty::AtEnd(text)
-            | ProgramProperty::NeverReported(text)
+            | ProgramProperty::NeverReports(text)
             | ProgramProperty::AtMostOnce(text)
             | ProgramProperty::AtLeastOnce(text) => text,
         }
@@ -285,9 +307,7 @@ impl ProgramProperty {
         let (name, when) = match self {
             ProgramProperty::Never(_) => (format!("never {words}"), When::Never),
             ProgramProperty::AtEnd(_) => (format!("at end {words}"), When::AtEnd),
-            ProgramProperty::NeverReported(_) => {
-                (format!("{value} is never reported"), When::Never)
-            }
+            ProgramProperty::NeverReports(_) => (format!("{value} is never reported"), When::Never),
             ProgramProperty::AtMostOnce(_) => (format!("{value} at most once"), When::Never),
             ProgramProperty::AtLeastOnce(_) => (format!("{value} at least once"), When::AtEnd),
         };
@@ -302,7 +322,7 @@ impl ProgramProperty {
                 .map(Test::Event)
         };
         let test = match self {
-            ProgramProperty::NeverReported(_) => reports(None, Some(0), None),
+            ProgramProperty::NeverReports(_) => reports(None, Some(0), None),
             ProgramProperty::AtMostOnce(_) => reports(None, Some(1), Some("report.line")),
             ProgramProperty::AtLeastOnce(_) => reports(Some(1), None, None),
             ProgramProperty::Never(_) | ProgramProperty::AtEnd(_) => {

@@ -136,7 +136,7 @@ pub(super) fn external(
     }
     let default = Supervision::default();
     let supervision = Supervision {
-        allows_network: table.boolean(reader, "allow_network").unwrap_or(false),
+        allow_network: table.boolean(reader, "allow_network").unwrap_or(false),
         idle_after: (table.duration(reader, "idle_after")).unwrap_or(default.idle_after),
     };
     Some(External {

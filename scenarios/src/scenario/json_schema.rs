@@ -98,8 +98,8 @@ struct CaseKeys {
     pooler: Option<u32>,
     /// Whether `UPDATE` counts matched instead of changed rows on MySQL and MariaDB.
     found_rows: Option<bool>,
-    /// `"none"` accepts a scenario in which nothing waits or conflicts.
-    contention: Option<Contention>,
+    /// Whether to accept a scenario in which nothing waits or conflicts.
+    allow_no_contention: Option<bool>,
     /// Built-in checks that need no invariant.
     guarantees: Option<Vec<BuiltInCheck>>,
     /// The tables and columns that `no race` does not compare, as `TABLE` or `TABLE.COLUMN`.
@@ -110,8 +110,6 @@ struct CaseKeys {
     process: Option<Vec<Process>>,
     /// Invariants that are checked after every step.
     never: Option<Vec<Never>>,
-    /// An alias of `never`.
-    always: Option<Vec<Never>>,
     /// Conditions that must be true at least once in the exploration.
     sometimes: Option<Vec<Sometimes>>,
     /// Invariants that are checked at the end of every complete run.
@@ -133,8 +131,8 @@ struct Bounds {
     crash_only: Option<Vec<String>>,
     /// The number of sessions that the server may terminate.
     kills: Option<Bound>,
-    /// The number of connections that may be lost with a statement in flight.
-    losses: Option<Bound>,
+    /// The number of connections that may be dropped with a statement in flight.
+    drops: Option<Bound>,
     /// The number of times that the clock may advance to the next relevant time.
     clock: Option<Bound>,
     /// The number of client timeouts per process.
@@ -449,12 +447,6 @@ enum Constant {
 enum Granularity {
     Row,
     Statement,
-}
-
-#[derive(JsonSchema)]
-#[schemars(rename_all = "lowercase")]
-enum Contention {
-    None,
 }
 
 #[derive(JsonSchema)]

@@ -5,6 +5,7 @@ mod coordination;
 mod external;
 mod http;
 mod json_schema;
+mod keys;
 mod levels;
 mod parse;
 mod pinned;
@@ -132,7 +133,7 @@ pub struct Case {
     /// Whether `UPDATE` reports matched rather than changed rows on MySQL and MariaDB
     /// (`CLIENT_FOUND_ROWS`). The other databases always report matched rows.
     pub found_rows: bool,
-    /// Whether some processes must conflict. False if the file sets `contention = "none"`.
+    /// Whether some processes must conflict. False if the file sets `allow_no_contention = true`.
     pub needs_contention: bool,
     /// The built-in checks to apply to every run.
     pub guarantees: Vec<Guarantee>,
@@ -187,7 +188,7 @@ impl Case {
     /// Returns whether the setup command may use the network, which it may if one of the programs may.
     pub fn setup_allows_network(&self) -> bool {
         self.processes.iter().any(|process| {
-            matches!(&process.body, Body::External(external) if external.supervision.allows_network)
+            matches!(&process.body, Body::External(external) if external.supervision.allow_network)
         })
     }
 

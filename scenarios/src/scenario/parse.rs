@@ -23,7 +23,7 @@ use crate::SESSIONS_MAX;
 use crate::source::{FileError, Problem, Source, Text};
 
 /// The keys that a variant may override.
-const VARIANT_KEYS: [&str; 21] = [
+const VARIANT_KEYS: [&str; 22] = [
     "databases",
     "isolation",
     "setup",
@@ -33,6 +33,7 @@ const VARIANT_KEYS: [&str; 21] = [
     "granularity",
     "pooler",
     "found_rows",
+    "allow_no_contention",
     "contention",
     "guarantees",
     "ignore",
@@ -208,11 +209,7 @@ fn case(
     let pooler = table.integer(reader, "pooler", 0..=8).unwrap_or(0) as u8;
     let found_rows = table.boolean(reader, "found_rows").unwrap_or(false)
         && matches!(database, Dialect::MySql | Dialect::MariaDb);
-    let contention = table.text(reader, "contention");
-    if let Some(contention) = contention.as_ref().filter(|c| &*c.text != "none") {
-        let message = format!("expected `none`, found `{}`", contention.text);
-        reader.problem(contention.span.clone(), message);
-    }
+    let allow_no_contention = allow_no_contention(&mut table, reader);
     let guarantees = guarantees(&mut table, reader);
     let ignore = table.texts(reader, "ignore").unwrap_or_default();
     let plans = plan_mode(&mut table, reader);
@@ -273,7 +270,7 @@ fn case(
         pooler,
         found_rows,
         // The requests of a single server conflict within one process.
-        needs_contention: contention.is_none() && !processes.iter().any(Process::is_single_server),
+        needs_contention: !allow_no_contention && !processes.iter().any(Process::is_single_server),
         guarantees,
         ignore: ignore.iter().map(|name| name.text.to_string()).collect(),
         plans,
@@ -306,6 +303,18 @@ pub(super) fn granularity(table: &mut Table<'_>, reader: &mut Reader) -> Option<
     parsed
         .map_err(|message| reader.problem(text.span, message))
         .ok()
+}
+
+/// Parses the `allow_no_contention` key, or its former spelling `contention = "none"`.
+fn allow_no_contention(table: &mut Table<'_>, reader: &mut Reader) -> bool {
+    let key = table.spelling("allow_no_contention");
+    if key == "allow_no_contention" {
+        return table.boolean(reader, key).unwrap_or(false);
+    }
+    if let Some(text) = table.text(reader, key).filter(|c| &*c.text != "none") {
+        reader.problem(text.span, format!("expected `none`, found `{}`", text.text));
+    }
+    true
 }
 
 /// Parses the `plans` key.
@@ -343,7 +352,7 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, Vec<Text>) {
     let fields = [
         ("crashes", &mut bounds.crashes),
         ("kills", &mut bounds.kills),
-        ("losses", &mut bounds.losses),
+        (table.spelling("drops"), &mut bounds.drops),
         ("clock", &mut bounds.clock),
         ("cancels", &mut bounds.cancels),
         ("rounds", &mut bounds.rounds),
@@ -647,7 +656,7 @@ fn expectations(
 }
 
 /// The properties that the explorer always checks.
-const BUILT_IN: [&str; 1] = ["stuck"];
+const BUILT_IN: [&str; 2] = ["stuck", "failed"];
 
 fn expectation(
     text: &str,

@@ -8,6 +8,7 @@ use rowlock_model::Dialect;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue};
 
+use super::keys;
 use crate::source::{Problem, Source, Text};
 
 /// The file being read and the problems found so far.
@@ -109,12 +110,11 @@ impl<'a> Table<'a> {
         keys: &[&'static str],
         not_inherited: &[&'static str],
     ) -> Table<'a> {
-        // `always` is an alias of `never`, so either spelling overrides the other.
-        let canonical = |key| if key == "always" { "never" } else { key };
+        // Either name of a key overrides the other.
         let is_overridden = |key| {
             over.entries
                 .iter()
-                .any(|e| canonical(e.key) == canonical(key))
+                .any(|e| keys::current_name(e.key) == keys::current_name(key))
         };
         let mut merged = self.clone();
         merged.entries.retain(|entry| {
@@ -162,6 +162,12 @@ impl<'a> Table<'a> {
 
     pub(super) fn has(&self, key: &str) -> bool {
         self.entries.iter().any(|entry| entry.key == key)
+    }
+
+    /// Returns the name under which to read `key`: its former one if the table has only that.
+    pub(super) fn spelling(&self, key: &'static str) -> &'static str {
+        let former = keys::former_name(key).filter(|former| self.has(former) && !self.has(key));
+        former.unwrap_or(key)
     }
 
     /// Returns whether `key` is present and holds a table.
@@ -327,13 +333,11 @@ impl<'a> Table<'a> {
                 self.description, entry.key
             );
             let mut problem = Problem::new(entry.key_span.clone(), message);
-            let mut candidates: Vec<&str> = self.taken.clone();
+            let taken = self.taken.iter();
+            let mut candidates: Vec<&str> = taken.map(|key| keys::current_name(key)).collect();
             candidates.sort_unstable();
             candidates.dedup();
-            problem.help = Some(match nearest(entry.key, &candidates) {
-                Some(key) => format!("did you mean `{key}`?"),
-                None => format!("valid keys: {}", candidates.join(", ")),
-            });
+            problem.help = Some(keys::advice(entry.key, &candidates));
             reader.problems.push(problem);
         }
     }

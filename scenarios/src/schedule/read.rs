@@ -411,7 +411,8 @@ fn bounds(cursor: &mut Cursor<'_>) -> Result<Bounds, ParseMessage> {
         let field = match cursor.plain() {
             "crashes" => &mut bounds.crashes,
             "kills" => &mut bounds.kills,
-            "losses" => &mut bounds.losses,
+            // `losses` is the former name.
+            "drops" | "losses" => &mut bounds.drops,
             "clock" => &mut bounds.clock,
             "cancels" => &mut bounds.cancels,
             "rounds" => &mut bounds.rounds,

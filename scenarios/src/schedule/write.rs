@@ -271,7 +271,7 @@ fn bounds(bounds: &Bounds) -> String {
     let all = [
         ("crashes", bounds.crashes),
         ("kills", bounds.kills),
-        ("losses", bounds.losses),
+        ("drops", bounds.drops),
         ("clock", bounds.clock),
         ("cancels", bounds.cancels),
         ("rounds", bounds.rounds),

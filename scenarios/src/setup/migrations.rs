@@ -15,6 +15,10 @@ const PROGRAM_EXTENSIONS: [&str; 13] = [
 /// The comments with which dbmate, goose and sql-migrate begin the section that reverts a migration.
 const DOWN_MARKERS: [&str; 3] = ["-- migrate:down", "-- +goose down", "-- +migrate down"];
 
+/// The advice for migrations that only their own tool can run, such as those of Alembic.
+const WITHOUT_SQL: &str = "use a dump of the migrated database, or run the migrations with \
+                           `rowlock run --setup-command` or the key `setup_command`";
+
 /// Returns the files to run.
 pub(super) fn in_order(project: &Project, directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
     let all = descendants(project, directory, &mut VisitedDirectories::default())?;
@@ -27,12 +31,11 @@ pub(super) fn in_order(project: &Project, directory: &Path) -> Result<Vec<PathBu
         false => numbered_order(directory)?,
     };
     if let Some(program) = files.iter().find(|path| !is_sql(path)) {
-        let message = "this migration is not an SQL file; use a dump of the migrated database, or \
-                       run the migrations as a setup command";
+        let message = format!("this migration is not an SQL file; {WITHOUT_SQL}");
         return Err(LoadError::new(program, message));
     }
     if files.is_empty() {
-        let message = "no SQL migrations found in this directory";
+        let message = format!("no SQL migrations found in this directory; {WITHOUT_SQL}");
         return Err(LoadError::new(directory, message));
     }
     Ok(files)

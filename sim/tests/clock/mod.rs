@@ -18,7 +18,7 @@ use self::idioms::{SERVERS, Server};
 /// Returns an explorer for the processes and properties in `toml`, on the table `job`.
 fn explorer(server: &Server, setup: &str, advances: u64, toml: &str) -> Explorer {
     let text = format!(
-        "title = 'time'\ndatabases = ['{}']\ncontention = 'none'\n\
+        "title = 'time'\ndatabases = ['{}']\nallow_no_contention = true\n\
          bounds = {{ clock = {advances}, preemptions = 0 }}\nsetup = '''\n{}\n{setup}\n'''\n{toml}",
         server.name, server.setup
     );

@@ -71,7 +71,7 @@ impl Queue {
             _ => format!("isolation = ['{}']", self.isolation),
         };
         let mut text = format!(
-            "title = 'queue'\ndatabases = ['{database}']\n{isolation}\ncontention = 'none'\n\
+            "title = 'queue'\ndatabases = ['{database}']\n{isolation}\nallow_no_contention = true\n\
              setup = '''\nCREATE TABLE job (id int PRIMARY KEY, n bigint NOT NULL DEFAULT 0, \
              owner varchar(20), note varchar(20), token UUID, lease TIME, seen TIME);\n\
              INSERT INTO job (id) VALUES (1), (2);\n{}'''\nbounds = {{ {} }}\n\
@@ -300,7 +300,7 @@ pub(super) fn queues() -> impl Strategy<Value = Queue> {
         select(&["id = 1", "id > 0"][..]),
         condition(),
     );
-    let faults = select(&["crashes = 0", "crashes = 1", "crashes = 1", "losses = 1"][..]);
+    let faults = select(&["crashes = 0", "crashes = 1", "crashes = 1", "drops = 1"][..]);
     let bounds = (faults, 0..=2u8, prop::bool::weighted(0.15));
     let steps = (
         first,

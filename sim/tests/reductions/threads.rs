@@ -150,7 +150,7 @@ impl Case {
 fn with_faults(explorer: Explorer) -> Explorer {
     explorer.granularity(Granularity::Row).bounds(Bounds {
         preemptions: 1,
-        losses: 1,
+        drops: 1,
         ..Bounds::default()
     })
 }

@@ -70,11 +70,11 @@ impl Subject for FaultyProgram {
 
 fn faulty_programs() -> impl Strategy<Value = FaultyProgram> {
     (programs::sql_with_scans(), 0..4, 0..=2u8).prop_map(|(program, fault, pool)| {
-        let [crashes, kills, losses, cancels] = [0, 1, 2, 3].map(|kind| u32::from(kind == fault));
+        let [crashes, kills, drops, cancels] = [0, 1, 2, 3].map(|kind| u32::from(kind == fault));
         let bounds = Bounds {
             crashes,
             kills,
-            losses,
+            drops,
             cancels,
             ..Bounds::default()
         };

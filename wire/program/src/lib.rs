@@ -45,6 +45,7 @@ use std::sync::Arc;
 
 use rowlock_model::http::{Request, Response};
 use rowlock_scenarios::scenario::{Launch, Services};
+use rustix::io::Errno;
 
 use crate::service::Service;
 
@@ -315,6 +316,24 @@ pub enum ProgramError {
     /// A socket, pipe or thread could not be created or used.
     #[error("cannot communicate with the program: {0}")]
     Io(#[from] io::Error),
+}
+
+impl ProgramError {
+    /// Returns whether the command itself is wrong, so that it would fail on every attempt.
+    pub fn is_invalid_command(&self) -> bool {
+        match self {
+            ProgramError::EmptyCommand
+            | ProgramError::NotFound(_)
+            | ProgramError::NoDirectory(_) => true,
+            ProgramError::Spawn { error, .. } => {
+                matches!(
+                    Errno::from_io_error(error),
+                    Some(Errno::ACCESS | Errno::NOEXEC | Errno::NOTDIR | Errno::NAMETOOLONG)
+                )
+            }
+            _ => false,
+        }
+    }
 }
 
 /// Returns whether [`Instance::is_idle`] can see the state of threads, which needs Linux's `/proc`.

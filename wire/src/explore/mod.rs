@@ -121,7 +121,9 @@ enum Stop {
     Unsupported(Arc<str>, DbError),
     /// Two runs with the same history behaved differently, as described.
     Differs(String, String),
-    /// It could not be started or observed.
+    /// Its command names nothing that can be executed, as described.
+    InvalidCommand(String),
+    /// It could not be started or observed for another reason.
     Failed(String),
     /// A limit of the whole exploration was reached.
     Limit(&'static str),
@@ -180,7 +182,9 @@ impl Stop {
                 error.message
             ))
             .hint(&format!("the statement is: {}", sql.replace('\n', " "))),
-            Stop::Failed(error) => Cutoff::new(&format!("`{name}` could not be run: {error}")),
+            Stop::InvalidCommand(error) | Stop::Failed(error) => {
+                Cutoff::new(&format!("`{name}` could not be run: {error}"))
+            }
             Stop::Limit(limit) => Cutoff::new(limit),
         }
     }

@@ -162,6 +162,8 @@ pub(super) struct Recording {
     pub(super) has_timed_out: bool,
     /// The first reason why a history was not followed.
     pub(super) cutoff: Option<Cutoff>,
+    /// What is wrong with the command, if that is the cause of the cutoff.
+    pub(super) command_error: Option<String>,
     pub(super) denials: Denials,
     pub(super) supervision: Supervision,
     /// Whether some history has ended because the program was idle for `idle_after`.
@@ -203,6 +205,7 @@ impl Recording {
             refusals: 0,
             has_timed_out: false,
             cutoff: None,
+            command_error: None,
             denials: Denials::default(),
             supervision,
             has_idled: false,
@@ -356,6 +359,9 @@ impl Recording {
     pub(super) fn cut_off(&mut self, stop: &Stop) {
         if self.cutoff.is_none() {
             self.cutoff = Some(stop.describe(&self.name, &self.limits));
+            if let Stop::InvalidCommand(error) = stop {
+                self.command_error = Some(error.clone());
+            }
             let grace = match stop {
                 Stop::Hangs
                 | Stop::ServerHangs(_)
@@ -365,6 +371,7 @@ impl Recording {
                 | Stop::Denied(_)
                 | Stop::Unsupported(..) => self.limits.timeout,
                 Stop::Limit(_)
+                | Stop::InvalidCommand(_)
                 | Stop::Failed(_)
                 | Stop::FileLock
                 | Stop::Service(_)

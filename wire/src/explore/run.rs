@@ -131,7 +131,10 @@ pub(super) struct Run {
 
 impl From<ProgramError> for Stop {
     fn from(error: ProgramError) -> Stop {
-        Stop::Failed(error.to_string())
+        match error.is_invalid_command() {
+            true => Stop::InvalidCommand(error.to_string()),
+            false => Stop::Failed(error.to_string()),
+        }
     }
 }
 
@@ -151,7 +154,7 @@ impl Run {
         });
         let active_since = real_time_micros();
         Ok(Run {
-            instance: program.start_supervised(environment, supervision.allows_network)?,
+            instance: program.start_supervised(environment, supervision.allow_network)?,
             greeting: greeting.clone(),
             denials,
             known_denials: 0,

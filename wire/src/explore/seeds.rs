@@ -90,6 +90,12 @@ impl Seeds {
         (programs.map(|p| (p.name.clone(), p.recording.borrow().outlines()))).collect()
     }
 
+    /// Returns the error of a program whose command could not be executed in the latest search.
+    pub fn command_error(&self) -> Option<String> {
+        let mut programs = self.programs.values();
+        programs.find_map(|p| p.recording.borrow().command_error.clone())
+    }
+
     /// Adds a program to the next search.
     pub(super) fn register(&mut self, position: usize, count: usize, new: &Rc<SharedRecording>) {
         let mut recording = new.recording.borrow_mut();

@@ -28,8 +28,7 @@ Examples:
   rowlock check job.toml --confirm
   rowlock check scenarios --format junit > junit.xml
   rowlock check job.toml --on sim:postgres --isolation 'repeatable read'
-  rowlock check job.toml --write-schedules out      then: rowlock replay out/... --on postgres
-  rowlock check big.toml --random 100000 --seed 7")]
+  rowlock check job.toml --html report.html")]
 pub(crate) struct Args {
     /// Scenario files, PostgreSQL isolation specs (`*.spec`), or directories
     #[arg(required = true, value_name = "PATH")]

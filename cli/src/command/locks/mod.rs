@@ -2,16 +2,20 @@
 
 mod render;
 
-use std::path::PathBuf;
+use std::io::{self, Read};
+use std::path::{Path, PathBuf};
 
 use clap::ValueEnum;
-use rowlock::input::default_versions;
+use rowlock::input::{default_versions, read_setup_files};
 use rowlock::locks::{self, LockOptions};
-use rowlock::run::Failure;
+use rowlock::run::{Failure, Source};
 use rowlock::{DatabaseName, Dialect, Isolation, ServerVersion};
 
 use crate::exit::Exit;
 use crate::output::Output;
+
+/// The number of bytes that standard input may have.
+const INPUT_MAX: u64 = 64 << 20;
 
 /// Show which locks a statement takes, and what they block
 ///
@@ -22,15 +26,18 @@ use crate::output::Output;
 Examples:
   rowlock locks --setup schema.sql 'ALTER TABLE job ADD COLUMN note text'
   rowlock locks --setup schema.sql --on sim:mysql 'DELETE FROM job WHERE id > 10'
-  rowlock locks --setup migrations \"$(cat next.sql)\"")]
+  rowlock locks --setup migrations next.sql")]
 pub(crate) struct Args {
-    /// One or more statements, separated by semicolons
+    /// One or more statements, separated by semicolons; or a file with them, or - for standard input
     // A script may start with a comment.
     #[arg(value_name = "SQL", allow_hyphen_values = true)]
     sql: String,
     /// SQL file or migrations directory that creates the tables and rows (repeatable)
     #[arg(long, value_name = "PATH")]
     setup: Vec<PathBuf>,
+    /// Statement that inserts initial rows, after --setup (repeatable)
+    #[arg(long, value_name = "SQL")]
+    rows: Vec<String>,
     /// Database to simulate: sim:postgres, sim:mysql, sim:mariadb or sim:sqlite, optionally with a
     /// version, such as sim:postgres:16
     #[arg(long, value_name = "DATABASE", default_value = "sim:postgres")]
@@ -57,15 +64,18 @@ enum Format {
 /// Prints the locks.
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
     let limits = crate::config::parse_resources(&args.resources)?;
+    // Ctrl-C must still end a wait for standard input.
+    let sql = read_statements(&args.sql)?;
     crate::interrupt::install_handler();
     let version = parse_target(&args.on)?;
     let options = LockOptions {
         version,
         setup: args.setup.clone(),
+        rows: args.rows.clone(),
         isolation: parse_isolation(args.isolation.as_deref(), version.dialect())?,
         limits,
     };
-    let found = locks::find(&args.sql, &options)?;
+    let found = locks::find(&sql, &options)?;
     let isolation = found.isolation;
     match args.format {
         Format::Human => output.write(&render::human(
@@ -77,6 +87,30 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         Format::Json => output.json(&render::json(&found, version, isolation))?,
     }
     Ok(Exit::Passed)
+}
+
+/// Returns the SQL that the argument is or names.
+fn read_statements(argument: &str) -> Result<Source, Failure> {
+    if argument == "-" {
+        let invalid = |cause: &str| Failure::Usage(format!("standard input: {cause}"));
+        return match io::read_to_string(io::stdin().take(INPUT_MAX + 1)) {
+            Ok(text) if text.len() as u64 > INPUT_MAX => Err(invalid("too large")),
+            Ok(text) => Ok(Source::new("standard input", text)),
+            Err(error) => Err(invalid(&error.to_string())),
+        };
+    }
+    let path = Path::new(argument);
+    // A statement of one word, such as VACUUM, has neither character.
+    let is_path = !argument.contains(char::is_whitespace) && argument.contains(['.', '/']);
+    if !is_path && !path.exists() {
+        return Ok(Source::new("statement", argument));
+    }
+    match <[Source; 1]>::try_from(read_setup_files(path)?) {
+        Ok([file]) => Ok(file),
+        Err(_) => Err(Failure::Usage(format!(
+            "{argument} has several migrations; name one, and pass the earlier ones to --setup"
+        ))),
+    }
 }
 
 fn parse_target(on: &str) -> Result<ServerVersion, Failure> {

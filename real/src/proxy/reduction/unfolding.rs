@@ -120,7 +120,7 @@ pub(in crate::proxy) struct Unfolding {
     /// For each process, the first one that is identical to it.
     twins: Vec<usize>,
     max_crashes: u32,
-    max_losses: u32,
+    max_drops: u32,
     traces: Vec<Trace>,
     model: Model,
     /// The values in the footprints of the first trace, and those that a later one had too.
@@ -143,7 +143,7 @@ impl Unfolding {
         Unfolding {
             twins: Vec::from_iter((0..case.processes.len()).map(|at| twin(at).unwrap_or(at))),
             max_crashes: case.bounds.crashes,
-            max_losses: case.bounds.losses,
+            max_drops: case.bounds.drops,
             ..Unfolding::default()
         }
     }
@@ -330,7 +330,7 @@ impl Unfolding {
                     .map(|m| (process, *m)),
             );
         }
-        if moves.is_empty() || self.max_crashes + self.max_losses == 0 {
+        if moves.is_empty() || self.max_crashes + self.max_drops == 0 {
             return moves;
         }
         let faults = Vec::from_iter(state.path.iter().filter(|(_, m)| m.is_fault()));
@@ -338,7 +338,7 @@ impl Unfolding {
         let crashes = faults.iter().filter(|(_, fault)| is_crash(fault)).count() as u32;
         let is_allowed = |fault: &&Move| match is_crash(fault) {
             true => crashes < self.max_crashes,
-            false => faults.len() as u32 - crashes < self.max_losses,
+            false => faults.len() as u32 - crashes < self.max_drops,
         };
         for process in processes {
             let allowed = self

@@ -269,7 +269,7 @@ fn keeps_special_outcomes() -> TestResult {
     let (read, write) = ("SELECT n FROM item WHERE id = 1", "UPDATE item SET n = 5");
     let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
     let mut texts = Vec::new();
-    for fault in ["crashes", "losses"] {
+    for fault in ["crashes", "drops"] {
         let text = pair("", [&format!("BEGIN; {write}|COMMIT"), read]);
         texts.push(format!("bounds = {{ {fault} = 1 }}\n{text}"));
     }

@@ -44,7 +44,7 @@ impl ActiveExploration {
         let is_postgres = db.dialect() == Dialect::Postgres;
         let is_direct = db.dialect() != Dialect::Sqlite && db.pool_size() == 0;
         let has_copies = is_direct && self.specs.iter().any(|spec| spec.count > 1);
-        let has_disconnects = is_direct && self.bounds.crashes + self.bounds.losses > 0;
+        let has_disconnects = is_direct && self.bounds.crashes + self.bounds.drops > 0;
 
         let activity = has(Observed::Activity);
         let sessions = has(Observed::Sessions) || (activity && !is_postgres);

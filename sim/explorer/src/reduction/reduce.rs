@@ -493,7 +493,7 @@ impl Reducer {
         let advances = ExplorerObject::Advances.id();
         let may_advance = budget.clock > 0 || self.written.contains(&advances);
         let may_fail =
-            budget.kills + budget.losses + budget.cancels > 0 || (may_advance && has_timeouts());
+            budget.kills + budget.drops + budget.cancels > 0 || (may_advance && has_timeouts());
         if (may_fail && self.injected_bug != InjectedBug::FaultsFirst)
             || global.effects.waits
             || global.effects.pauses

@@ -109,7 +109,7 @@ impl ActiveExploration {
         let narrow_budget = Budget {
             crashes: used(|c| matches!(c, Choice::Crash(_))),
             kills: used(|c| matches!(c, Choice::Kill(_))),
-            losses: used(|c| matches!(c, Choice::LoseConnection(..))),
+            drops: used(|c| matches!(c, Choice::LoseConnection(..))),
             clock: used(|c| matches!(c, Choice::Advance(_))).min(self.global.state.budget.clock),
             cancels: used(|c| matches!(c, Choice::Cancel(..))),
             preemptions: used(|c| matches!(c, Choice::Preempt(..))),
@@ -129,7 +129,7 @@ impl ActiveExploration {
             _ => Budget {
                 crashes: all.crashes.min(faults),
                 kills: all.kills.min(faults),
-                losses: all.losses.min(faults),
+                drops: all.drops.min(faults),
                 cancels: all.cancels.min(faults),
                 preemptions: narrow_budget.preemptions,
                 ..all

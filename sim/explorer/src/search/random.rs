@@ -353,7 +353,7 @@ impl<'a> Sampler<'a> {
         let all = [
             budget.crashes,
             budget.kills,
-            budget.losses,
+            budget.drops,
             budget.clock,
             budget.cancels,
             budget.preemptions,

@@ -713,7 +713,7 @@ impl GlobalState {
         request: u32,
         loss: Loss,
     ) -> Result<(), PathAbort> {
-        self.spend_budget(Some(Fault::Loss), |budget| &mut budget.losses);
+        self.spend_budget(Some(Fault::Loss), |budget| &mut budget.drops);
         self.record_request(process, request);
         let Some((at, pending)) = self.node(process).find(request) else {
             unreachable!("a choice should refer to a pending request");

@@ -84,7 +84,7 @@ impl GlobalState {
     /// Appends the enabled choices other than clock advances and preemptions.
     #[inline(always)]
     pub(crate) fn work_choices(&mut self, out: &mut Vec<Choice>) {
-        let is_plain = self.state.budget.losses == 0
+        let is_plain = self.state.budget.drops == 0
             && self.state.budget.cancels == 0
             && self.has_one_session_each();
         let crashes = self.state.budget.crashes > 0;
@@ -136,7 +136,7 @@ impl GlobalState {
                         // The request is already in flight.
                     } else {
                         out.push(Choice::Step(id, request));
-                        let lossy = self.state.budget.losses > 0
+                        let lossy = self.state.budget.drops > 0
                             && !pending.orphan
                             && conn.client == ClientState::Open
                             && !self.db.is_terminated(self.server_id(at));
@@ -152,7 +152,7 @@ impl GlobalState {
                     if conn.in_flight.is_none() {
                         out.push(Choice::Step(id, request));
                         // Nothing is sent, so the three kinds of loss are the same.
-                        if self.state.budget.losses > 0 && conn.client == ClientState::Open {
+                        if self.state.budget.drops > 0 && conn.client == ClientState::Open {
                             out.push(Choice::LoseConnection(id, request, Loss::NotArrived));
                         }
                     }

@@ -107,7 +107,7 @@ pub(crate) struct Timer {
 pub(crate) struct Budget {
     pub(crate) crashes: u32,
     pub(crate) kills: u32,
-    pub(crate) losses: u32,
+    pub(crate) drops: u32,
     pub(crate) clock: u32,
     pub(crate) cancels: u32,
     pub(crate) preemptions: u32,
@@ -374,7 +374,7 @@ impl GlobalState {
             budget: Budget {
                 crashes: bounds.crashes,
                 kills: bounds.kills,
-                losses: bounds.losses,
+                drops: bounds.drops,
                 clock: bounds.clock,
                 cancels: bounds.cancels,
                 polling: config.polling_steps,
@@ -874,7 +874,7 @@ impl Budget {
         let counts = [
             self.crashes,
             self.kills,
-            self.losses,
+            self.drops,
             self.clock,
             self.cancels,
             self.preemptions,

@@ -210,10 +210,10 @@ pub(crate) fn bounds() -> impl Strategy<Value = Bounds> {
         1 => Just((0, 0, 1, 0)),
         1 => Just((0, 0, 0, 1)),
     ];
-    bounds.prop_map(|(crashes, kills, losses, clock)| Bounds {
+    bounds.prop_map(|(crashes, kills, drops, clock)| Bounds {
         crashes,
         kills,
-        losses,
+        drops,
         clock,
         ..Bounds::default()
     })

@@ -68,7 +68,7 @@ impl Recording {
     /// Returns whether the runs of a pair may advance at the same time. Readings of a real clock
     /// must be apart, and the runs must not meet in a service.
     fn is_parallel(&self) -> bool {
-        self.has_virtual_time() && !self.supervision.allows_network && !self.program.has_services()
+        self.has_virtual_time() && !self.supervision.allow_network && !self.program.has_services()
     }
 
     /// Makes the readings of the real clock before and after the call differ.

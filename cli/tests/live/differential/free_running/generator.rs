@@ -84,7 +84,7 @@ impl Program {
     pub(super) fn scenario(&self, database: &str, keys: &str, faults: &str) -> String {
         format!(
             "title = \"an outcome that the server showed\"\ndatabases = [\"{database}\"]\n\
-             isolation = [\"{}\"]\ncontention = \"none\"\n{keys}\n\
+             isolation = [\"{}\"]\nallow_no_contention = true\n{keys}\n\
              bounds = {{ rounds = 2{faults} }}\nsetup = '''\n{}\n'''\n{}",
             self.isolation,
             setup(),

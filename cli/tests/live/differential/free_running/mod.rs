@@ -74,9 +74,9 @@ impl Faults {
         match self {
             Faults::None => "",
             Faults::Crash => ", crashes = 1",
-            Faults::Loss => ", losses = 1",
+            Faults::Loss => ", drops = 1",
             Faults::Kill => ", kills = 1",
-            Faults::KillInFlight => ", kills = 1, losses = 1",
+            Faults::KillInFlight => ", kills = 1, drops = 1",
         }
     }
 }

@@ -1,0 +1,64 @@
+//! The contents of `-h`, which fits on one screen. What is not listed here is only in `--help`.
+
+use clap::{Arg, Command};
+
+/// The commands that `rowlock -h` lists.
+pub(super) const COMMANDS: [&str; 7] = ["run", "init", "check", "replay", "show", "list", "locks"];
+
+/// The ID of an argument, and its summary.
+type Entry = (&'static str, &'static str);
+
+const RUN: &[Entry] = &[
+    ("command", "The program and its arguments"),
+    ("setup", "SQL file or directory of migrations"),
+    ("setup_command", "Shell command that creates the tables"),
+    ("rows", "Statement that inserts initial rows"),
+    ("request", "HTTP request to send, as 'METHOD PATH [BODY]'"),
+    ("header", "Header of every request, as 'NAME: VALUE'"),
+    ("count", "Concurrent instances, or copies of a request"),
+    ("never", "Query that must never return a row"),
+    ("at_end", "Query that must return no row at the end"),
+    ("ignore", "Data that may differ from a serial run"),
+    ("crashes", "Instances that may crash"),
+];
+
+const CHECK: &[Entry] = &[
+    ("paths", "Scenario files, or directories of them"),
+    ("allow_programs", "Run the programs that the files name"),
+    ("variant", "Check only this variant"),
+    ("guarantee", "Built-in checks to add, such as no-deadlock"),
+];
+
+/// The options that follow those of `run` and `check`.
+const SHARED: &[Entry] = &[
+    ("on", "Database, such as sim:mysql, or postgres (real)"),
+    ("isolation", "Isolation level, such as 'repeatable read'"),
+    ("confirm", "Rerun a counterexample on a real server"),
+    ("max_time", "Time limit, such as 30s or 5min"),
+    ("html", "Also write an HTML report"),
+    ("format", "Output format"),
+];
+
+/// Hides all but the common options of `rowlock`, `rowlock run` and `rowlock check`.
+pub(super) fn shorten(root: Command) -> Command {
+    root.mut_args(|arg| match arg.get_id() == "verbose" {
+        true => (arg.help("Show all details").help_heading(None)).display_order(100),
+        false => arg.hide_short_help(true),
+    })
+    .after_help("`rowlock COMMAND -h` describes a command. `rowlock --help` lists all commands.")
+    .mut_subcommands(|command| match command.get_name() {
+        "run" => command.mut_args(|arg| summarize(arg, RUN)),
+        "check" => command.mut_args(|arg| summarize(arg, CHECK)),
+        _ => command,
+    })
+}
+
+fn summarize(arg: Arg, own: &[Entry]) -> Arg {
+    let mut entries = own.iter().chain(SHARED).enumerate();
+    match entries.find(|(_, (id, _))| arg.get_id() == id) {
+        Some((position, (_, summary))) => (arg.help(*summary).help_heading(None))
+            .display_order(position)
+            .hide_env(true),
+        None => arg.hide_short_help(true),
+    }
+}

@@ -1,0 +1,45 @@
+//! Tests that `-h` fits on one screen, and that `--help` has the rest.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use crate::programs::rowlock;
+
+fn help(command: &[&str], flag: &str) -> String {
+    let (code, text) = rowlock(Path::new("."), &[command, &[flag]].concat());
+    assert_eq!(code, 0, "{text}");
+    text
+}
+
+/// Returns the long options that `--help` lists for a command.
+pub(crate) fn options(command: &str) -> BTreeSet<String> {
+    let text = help(&[command], "--help");
+    let (_, list) = text.split_once("Usage:").unwrap();
+    let entries = list
+        .lines()
+        .filter_map(|line| line.strip_prefix("      --"));
+    (entries.map(|entry| format!("--{}", entry.split(' ').next().unwrap()))).collect()
+}
+
+#[test]
+fn the_short_help_is_one_screen_with_the_examples_first() {
+    for command in [&[][..], &["run"], &["check"]] {
+        let text = help(command, "-h");
+        assert!(text.lines().count() <= 36, "{text}");
+        assert_eq!(text.lines().nth(2), Some("Examples:"), "{text}");
+        assert!(text.contains("--help"), "{text}");
+    }
+}
+
+#[test]
+fn expert_options_and_tools_are_only_in_the_long_help() {
+    for (command, common, expert) in [
+        (&[][..], "  replay ", "  mirror "),
+        (&["run"], "--setup-command <", "--swarm <"),
+        (&["check"], "--variant <", "--shard <"),
+    ] {
+        let (short, long) = (help(command, "-h"), help(command, "--help"));
+        assert!(short.contains(common) && !short.contains(expert), "{short}");
+        assert!(long.contains(common) && long.contains(expert), "{long}");
+    }
+}
