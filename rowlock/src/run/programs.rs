@@ -49,12 +49,8 @@ pub(super) fn check_case(
             &mut seeds,
             on_progress,
         );
-        if let Some(error) = seeds.command_error() {
-            let diagnostic = Diagnostic {
-                help: Some("the first word of a command must be an executable file, or the name of one in PATH".to_owned()),
-                ..Diagnostic::file(&*scenario.source.path, error)
-            };
-            return CaseOutcome::Invalid(diagnostic).into();
+        if let Some((name, error)) = seeds.command_error() {
+            return CaseOutcome::Invalid(invalid_command(scenario, case, &name, error)).into();
         }
         let CaseOutcome::Done(exploration, _) = &mut attempt.outcome else {
             return attempt;
@@ -82,6 +78,20 @@ pub(super) fn check_case(
         }
         db = simulator(case).expect("the case has had a simulator before");
     }
+}
+
+/// Returns the error for the process `name`, whose command cannot be executed.
+fn invalid_command(scenario: &Scenario, case: &Case, name: &str, error: String) -> Diagnostic {
+    let help = "the first word of a command must be an executable file, or the name of one in PATH";
+    let mut diagnostic = Diagnostic::file(&*scenario.source.path, error);
+    diagnostic.help = Some(help.to_owned());
+    if let Some(process) = case.processes.iter().find(|p| &*p.group == name)
+        && let Body::External(external) = &process.body
+        && let Launch::Command(line) = &external.launch
+    {
+        super::point_at(&mut diagnostic, &scenario.source, line.span.clone());
+    }
+    diagnostic
 }
 
 /// Runs the setup command and one search.

@@ -90,10 +90,10 @@ impl Seeds {
         (programs.map(|p| (p.name.clone(), p.recording.borrow().outlines()))).collect()
     }
 
-    /// Returns the error of a program whose command could not be executed in the latest search.
-    pub fn command_error(&self) -> Option<String> {
+    /// Returns the name and the error of a program whose command could not be executed.
+    pub fn command_error(&self) -> Option<(String, String)> {
         let mut programs = self.programs.values();
-        programs.find_map(|p| p.recording.borrow().command_error.clone())
+        programs.find_map(|p| Some((p.name.clone(), p.recording.borrow().command_error.clone()?)))
     }
 
     /// Adds a program to the next search.
