@@ -70,6 +70,15 @@ pub(crate) enum RealServer {
     Never,
 }
 
+/// The values of `--fixes`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub(crate) enum TryFixes {
+    #[default]
+    Auto,
+    Always,
+    Never,
+}
+
 // The shards of a check must agree in the serialized fields. Skip those that no search depends on.
 /// The options of `check` and `run`.
 #[derive(Debug, clap::Args, serde::Serialize, serde::Deserialize)]
@@ -101,6 +110,17 @@ pub(crate) struct CheckOptions {
     #[arg(long, help_heading = "Counterexamples")]
     #[serde(skip)]
     pub(crate) confirm: bool,
+    /// Whether to try the usual fixes for a violation, with one more search each: `auto` does so
+    /// unless the file expects the violation
+    #[arg(
+        long,
+        value_name = "WHEN",
+        default_value = "auto",
+        env = "ROWLOCK_FIXES",
+        help_heading = "Counterexamples"
+    )]
+    #[serde(skip)]
+    pub(crate) fixes: TryFixes,
     #[command(flatten)]
     #[serde(skip)]
     pub(crate) sandbox: SandboxOption,

@@ -87,6 +87,11 @@ impl Check {
                 args::RealServer::Always => RealServer::Always,
                 args::RealServer::Never => RealServer::Never,
             },
+            fixes: match args.fixes {
+                args::TryFixes::Auto => rowlock::run::TryFixes::Auto,
+                args::TryFixes::Always => rowlock::run::TryFixes::Always,
+                args::TryFixes::Never => rowlock::run::TryFixes::Never,
+            },
             sandbox: args.sandbox.into(),
             seeds: args.seeds,
             swarm: args.swarm,

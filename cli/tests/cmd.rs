@@ -11,6 +11,7 @@ fn commands() {
     trycmd::TestCases::new()
         .env("NO_COLOR", "1")
         .env("ROWLOCK_REAL_SERVER", "never")
+        .env("ROWLOCK_FIXES", "never")
         .case("tests/cmd/*.md");
 }
 

@@ -6,6 +6,7 @@
 )]
 
 mod cmd;
+mod fixes;
 mod formats;
 mod guarantees;
 mod hostile;
@@ -31,5 +32,6 @@ mod web;
 fn rowlock_command() -> std::process::Command {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rowlock"));
     command.env("ROWLOCK_REAL_SERVER", "never");
+    command.env("ROWLOCK_FIXES", "never");
     command
 }

@@ -11,6 +11,7 @@ from rowlock import find_binary
 
 # The results must not depend on which servers are installed. A test that wants one says so.
 os.environ["ROWLOCK_REAL_SERVER"] = "never"
+os.environ["ROWLOCK_FIXES"] = "never"
 
 
 @pytest.fixture(scope="session")

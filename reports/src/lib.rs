@@ -9,6 +9,7 @@
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`html`]: the same results as a web page with a step player.
 //! * [`explain`]: why a run violates its property, in a few sentences.
+//! * [`fixes`]: the changes that remove a violation.
 //! * [`plans`]: the findings under alternative query plans.
 //! * [`show`]: scenarios and schedule files, without running them.
 //! * [`diagnose`]: rustc-style errors that point into a file.
@@ -17,6 +18,7 @@
 pub mod check;
 pub mod diagnose;
 pub mod explain;
+pub mod fixes;
 pub mod frame;
 pub mod html;
 pub mod json;

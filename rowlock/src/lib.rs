@@ -414,7 +414,7 @@ pub mod report {
     pub use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
     pub use rowlock_reports::status::Status;
     pub use rowlock_reports::terminal::CrossCheck;
-    pub use rowlock_reports::{replay, show, unforced};
+    pub use rowlock_reports::{fixes, replay, show, unforced};
     pub use rowlock_scenarios::replay::Confirmation;
     pub use rowlock_scenarios::replay::free::Evidence;
 

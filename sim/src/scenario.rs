@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::{BoxedEngine, Response};
-use rowlock_explorer::runtime::SimHost;
+use rowlock_explorer::runtime::{Rewriter, SimHost, SimSession, TransactionState};
 use rowlock_explorer::{
     CommittedState, Control, DeclaredStep, Explorer, Failure, Monitor, MonitorResult, Observation,
     ObservationKind, ProcessSpec, StepResult, Worker,
 };
 use rowlock_model::schedule::Choice;
-use rowlock_model::{ErrorClass, Host as _, Row, Value, http};
+use rowlock_model::{Dialect, ErrorClass, Host as _, Row, Value, http};
 use rowlock_scenarios::actor::{EVENT_NOTE, Progress, step};
 use rowlock_scenarios::expr::EvalError;
 use rowlock_scenarios::monitor::{self, EventMonitor, EventState};
 use rowlock_scenarios::report::{Report, events_of_report};
 use rowlock_scenarios::scenario::{Body, Case, Event, Process, Step, StepAction, Test, When};
-use rowlock_scenarios::script::{self, PropertyEvent, Script, ScriptState};
+use rowlock_scenarios::script::{self, Action, PropertyEvent, Script, ScriptState};
 
 #[cfg(feature = "actors")]
 use crate::actor;
@@ -39,10 +39,19 @@ pub struct CaseError {
 ///
 /// # Errors
 /// Fails if an actor does not exist, rejects its parameters or needs the feature `actors`.
-pub fn explorer(
+pub fn explorer(case: &Case, db: BoxedEngine, actors: &Actors<'_>) -> Result<Explorer, CaseError> {
+    rewriting_explorer(case, db, actors, None)
+}
+
+/// Like [`explorer`], with the statements of the scripts passed through `rewriter`.
+///
+/// # Errors
+/// See [`explorer`].
+pub fn rewriting_explorer(
     case: &Case,
     mut db: BoxedEngine,
     actors: &Actors<'_>,
+    rewriter: Option<&Arc<dyn Rewriter>>,
 ) -> Result<Explorer, CaseError> {
     if let Err(error) = db.set_pool_size(case.pooler) {
         return Err(CaseError {
@@ -70,7 +79,7 @@ pub fn explorer(
     while let Some(first) = processes.first() {
         let count = identical_count(processes);
         let exempt = (1..=count).filter(|copy| !case.may_crash(&processes[copy - 1]));
-        let spec = process_spec(case, first, count, actors)?;
+        let spec = process_spec(case, first, count, actors, rewriter)?;
         explorer = explorer.add(spec.exempt_from_crashes(exempt));
         processes = &processes[count..];
     }
@@ -109,6 +118,7 @@ fn process_spec(
     process: &Process,
     count: usize,
     actors: &Actors<'_>,
+    rewriter: Option<&Arc<dyn Rewriter>>,
 ) -> Result<ProcessSpec, CaseError> {
     let failed = |message| CaseError {
         process: process.label.clone(),
@@ -122,6 +132,7 @@ fn process_spec(
                     .ok_or_else(|| failed("it has no steps".to_owned()))?
                     .shared(|| SimHost::default().process_name()),
                 process,
+                rewriter.map(|rewriter| (Arc::clone(rewriter), case.database)),
             )
         }
         #[cfg(feature = "actors")]
@@ -156,34 +167,34 @@ fn process_spec(
 }
 
 /// Builds the process for a script. Each round runs one step, so the process's only state is its
-/// [`ScriptState`].
-fn script_process(script: Script, process: &Process) -> ProcessSpec {
+/// [`ScriptState`], and with a rewriter the state of its transactions.
+fn script_process(
+    script: Script,
+    process: &Process,
+    rewriting: Option<(Arc<dyn Rewriter>, Dialect)>,
+) -> ProcessSpec {
     let (start, is_opaque) = (script.start(), script.has_opaque_identifiers());
-    let script = Arc::new(script);
-    let round = move |worker: Worker, mut state: ScriptState| {
-        let script = Arc::clone(&script);
-        async move {
-            let host = worker.host;
-            let mut sessions: Vec<_> = worker.sessions.into_iter().map(Some).collect();
-            let progress = match step(&script, &host, &mut sessions, &mut state).await {
-                Ok(progress) => progress,
-                Err(error) => return RoundResult::Invalid(error),
-            };
-            for (slot, session) in sessions.into_iter().enumerate() {
-                // A session that the step reopened must be available in the next step too.
-                if let Some(session) = session
-                    && !session.is_harness_owned()
-                {
-                    host.keep(slot, session);
-                }
+    let (script, label) = (Arc::new(script), process.label.to_string());
+    let mut spec = match rewriting {
+        None => ProcessSpec::steps(label, start, move |worker: Worker, mut state| {
+            let script = Arc::clone(&script);
+            async move {
+                let mut sessions: Vec<_> = worker.sessions.into_iter().map(Some).collect();
+                let progress = step(&script, &worker.host, &mut sessions, &mut state).await;
+                end_round(&worker.host, sessions, progress, state)
             }
-            RoundResult::Done(match progress {
-                Progress::Again => Control::Again(state),
-                Progress::Ended | Progress::Stopped => Control::Done,
+        }),
+        Some((rewriter, dialect)) => {
+            let mut connected = TransactionState::default();
+            (process.connect.iter()).for_each(|sql| connected.advance(&sql.text, dialect));
+            let start = (start, vec![connected; usize::from(process.sessions)]);
+            let group = Arc::clone(&process.group);
+            ProcessSpec::steps(label, start, move |worker, state| {
+                let rewriting = (Arc::clone(&rewriter), Arc::clone(&group));
+                rewritten_round(Arc::clone(&script), rewriting, worker, state)
             })
         }
     };
-    let mut spec = ProcessSpec::steps(process.label.to_string(), start, round);
     // The script tracks its own lost sessions.
     spec.reconnects = false;
     if is_opaque {
@@ -192,6 +203,68 @@ fn script_process(script: Script, process: &Process) -> ProcessSpec {
     // Whether a script may send invalid SQL depends on the step, and is checked by the caller.
     spec.allow_invalid_sql()
         .declare_steps(process.steps().iter().map(declared_step))
+}
+
+fn end_round<L>(
+    host: &SimHost,
+    sessions: Vec<Option<SimSession>>,
+    progress: Result<Progress, EvalError>,
+    state: L,
+) -> RoundResult<L> {
+    let progress = match progress {
+        Ok(progress) => progress,
+        Err(error) => return RoundResult::Invalid(error),
+    };
+    for (slot, session) in sessions.into_iter().enumerate() {
+        // A session that the step reopened must be available in the next step too.
+        if let Some(session) = session
+            && !session.is_harness_owned()
+        {
+            host.keep(slot, session);
+        }
+    }
+    RoundResult::Done(match progress {
+        Progress::Again => Control::Again(state),
+        Progress::Ended | Progress::Stopped => Control::Done,
+    })
+}
+
+/// Runs one step through a rewriter. An added transaction ends with the last step, or when the
+/// script starts over.
+async fn rewritten_round(
+    script: Arc<Script>,
+    (rewriter, group): (Arc<dyn Rewriter>, Arc<str>),
+    Worker { host, sessions }: Worker,
+    (mut state, transactions): (ScriptState, Vec<TransactionState>),
+) -> RoundResult<(ScriptState, Vec<TransactionState>)> {
+    let upcoming = |state: &ScriptState| {
+        let mut state = state.clone();
+        let next = script.next(&mut state, &|| host.now_micros()).ok()?;
+        (!matches!(next.action, Action::End | Action::Stop)).then(|| (state.next_step(), next.step))
+    };
+    let current = upcoming(&state);
+    let name = current.as_ref().map_or("".into(), |(_, name)| name.clone());
+    let mut sessions: Vec<_> = sessions.into_iter().map(Some).collect();
+    for (session, transaction) in sessions.iter_mut().flatten().zip(transactions) {
+        session.rewrite_with(&rewriter, Some((group.clone(), name.clone())), transaction);
+    }
+    let progress = step(&script, &host, &mut sessions, &mut state).await;
+    let loop_of = |at: usize| script.program().steps.get(at)?.for_each.as_ref();
+    let continues = current
+        .zip(upcoming(&state))
+        .is_some_and(|((at, _), (next, _))| {
+            next >= at || loop_of(at).is_some_and(|each| each.body.contains(&next))
+        });
+    let mut transactions = vec![TransactionState::default(); sessions.len()];
+    for (session, transaction) in sessions.iter_mut().zip(&mut transactions) {
+        if let Some(session) = session {
+            if !continues {
+                session.end_added_transaction().await;
+            }
+            *transaction = session.transaction_state();
+        }
+    }
+    end_round(&host, sessions, progress, (state, transactions))
 }
 
 fn declared_step(step: &Step) -> DeclaredStep {
@@ -216,14 +289,14 @@ fn declared_step(step: &Step) -> DeclaredStep {
 }
 
 /// The result of one step of a script.
-enum RoundResult {
-    Done(Control<ScriptState>),
+enum RoundResult<L> {
+    Done(Control<L>),
     /// The scenario file has an error. The program that it describes did not fail.
     Invalid(EvalError),
 }
 
-impl StepResult<ScriptState> for RoundResult {
-    fn control(self) -> Result<Control<ScriptState>, Failure> {
+impl<L> StepResult<L> for RoundResult<L> {
+    fn control(self) -> Result<Control<L>, Failure> {
         match self {
             RoundResult::Done(control) => Ok(control),
             RoundResult::Invalid(EvalError { message, span }) => {

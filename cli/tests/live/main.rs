@@ -31,6 +31,7 @@ fn is_live_required() -> bool {
 fn rowlock_command() -> std::process::Command {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rowlock"));
     command.env("ROWLOCK_REAL_SERVER", "never");
+    command.env("ROWLOCK_FIXES", "never");
     command
 }
 

@@ -70,6 +70,7 @@ def make_result(objects: Mapping[str, Any], diagnostics: str, html_report: Path 
         diagnostics.strip(),
         "\n".join(lines).strip(),
         confirmation.get("message"),
+        objects.get("fixes", {}).get("text", "").strip(),
         f"HTML report: {html_report}" if html_report else None,
     )
     return Result(

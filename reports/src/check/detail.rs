@@ -228,6 +228,7 @@ fn follow_up(report: &CaseReport, options: &RenderOptions) -> String {
         out.push_str(&paragraph(&confirmation.text(), style, options));
         out.push('\n');
     }
+    out.extend(report.fixes.iter().map(|fixes| fixes.text(options)));
     if let Some(hint) = &report.replay_hint {
         // A command is never wrapped, so that it can be copied.
         let hint = paint(options.palette.strong, hint);
@@ -251,6 +252,10 @@ fn undrawn_counterexample(
     if let Some(confirmation) = &report.confirmation {
         let style = confirmation.status().style(palette);
         out.push_str(&continuation(&confirmation.message(), style, options));
+    }
+    for advice in report.fixes.iter().flat_map(|fixes| fixes.advice()) {
+        let text = format!("{}: {}", advice.label(), advice.sentence);
+        out.push_str(&continuation(&text, Style::new(), options));
     }
     if let Some(file) = report.result().and_then(|r| r.schedule_file.as_ref()) {
         let text = format!("schedule: {file}");

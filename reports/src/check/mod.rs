@@ -68,6 +68,8 @@ pub struct CaseReport {
     pub finding: Option<Finding>,
     /// The result of rerunning the counterexample on a real server.
     pub confirmation: Option<ConfirmationReport>,
+    /// The changes that remove the violation, if any were tried.
+    pub fixes: Option<crate::fixes::Fixes>,
     /// The replays of the pinned schedules on the simulator.
     pub pinned: Vec<ReplayReport>,
     /// The number of pinned schedules, including those that could not be run.
@@ -152,6 +154,7 @@ impl CaseReport {
             is_explored: false,
             finding: None,
             confirmation: None,
+            fixes: None,
             pinned: Vec::new(),
             pinned_count: 0,
             problems: Vec::new(),

@@ -41,6 +41,8 @@ pub struct Case {
     pub counts: Option<Counts>,
     /// The message, without color codes, of an error that prevented loading or checking the case.
     pub error: Option<String>,
+    /// The changes that remove the violation, if any were tried.
+    pub fixes: Option<crate::fixes::Fixes>,
     /// The schedules to step through.
     pub runs: Vec<Run>,
 }

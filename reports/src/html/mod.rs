@@ -4,6 +4,7 @@
 //! only lists them in its `data-at` attribute, and `player.js` does little more than show and hide
 //! these elements. Without JavaScript, the page shows the last step of each run.
 
+mod fixes;
 mod graph;
 mod index;
 mod input;

@@ -55,6 +55,7 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                 }
             }
             (summary(&view))
+            (super::fixes::render(case, run))
             (player::render(&view))
             @for (process, output) in &run.output {
                 section.card.output {

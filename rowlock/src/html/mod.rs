@@ -148,6 +148,7 @@ impl HtmlReport {
             for problem in &report.problems {
                 add_diagnostic(entry, &problem.diagnostic);
             }
+            entry.fixes.clone_from(&report.fixes);
             entry.status = report.status();
         });
     }

@@ -110,6 +110,9 @@ impl<'a> Checker<'a> {
                 Err(failure) => add_failure(report, failure),
             }
         }
+        if let Err(failure) = self.add_fixes(selected, elapsed, report) {
+            add_failure(report, failure);
+        }
         report.replay_hint = self.replay_hint(selected, report);
         self.add_all_pinned(selected, elapsed, report)
     }

@@ -40,6 +40,8 @@ mod cross_check;
 mod failure;
 #[cfg(feature = "live")]
 mod fallback;
+#[cfg(feature = "live")]
+mod fixes;
 mod hints;
 #[cfg(feature = "live")]
 mod options;
@@ -78,7 +80,7 @@ use crate::{Threads, database};
 pub use check::check;
 pub use failure::Failure;
 #[cfg(feature = "live")]
-pub use options::{CheckOptions, Observer, RealServer, ReplayHints};
+pub use options::{CheckOptions, Observer, RealServer, ReplayHints, TryFixes};
 #[cfg(feature = "live")]
 pub use origin::Origin;
 use rowlock_engine::database::{BoxedEngine, Response};

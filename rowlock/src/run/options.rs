@@ -22,6 +22,8 @@ pub struct CheckOptions {
     /// Whether to rerun the simulator's counterexamples on a real server: the built-in SQLite, a
     /// temporary server of the case's database, or `ROWLOCK_POSTGRES_URL` if that is set.
     pub confirm: bool,
+    /// The findings for which fixes are tried.
+    pub fixes: TryFixes,
     /// Whether the SQL runs without the rights of a superuser on a temporary server.
     pub sandbox: Sandbox,
     /// The number of random searches, with different seeds and strategies, that make up the swarm of
@@ -73,6 +75,19 @@ pub enum RealServer {
     Always,
     /// No server is used, so the result does not depend on what is installed.
     Never,
+}
+
+/// The findings of a simulator for which [`fixes`](super::CaseReport::fixes) are tried. Each change
+/// takes another search.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum TryFixes {
+    /// None of them.
+    #[default]
+    Never,
+    /// Those that the file does not expect.
+    Auto,
+    /// All of them.
+    Always,
 }
 
 /// The counterexamples that get a [`replay_hint`](super::CaseReport::replay_hint). Without

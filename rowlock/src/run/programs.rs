@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::{interrupt, limits};
-use rowlock_explorer::{OnProgress, output_tail};
+use rowlock_explorer::{OnProgress, ProcessSpec, output_tail};
 use rowlock_model::Guarantee;
 use rowlock_model::note::Note;
 use rowlock_model::scope::Scope;
@@ -97,22 +97,10 @@ fn search(
                        a property with a query, or check separate replicas";
         return CaseOutcome::Unsupported(Diagnostic::file(path, message)).into();
     }
-    let mut start = StartTime::now();
-    if let Some(command) = &case.setup_command {
-        match run_setup_command(path, command, case, &options.programs, &mut db) {
-            Ok(readings) => start = start.after_setup(readings),
-            Err(outcome) => return Rejected::Setup.with(*outcome),
-        }
-    } else if is_imported {
-        start = start.after_setup(Vec::new());
-    }
-    let Some(server) = db.protocol() else {
-        let message = "external programs need PostgreSQL without a pooler, or MySQL".to_owned();
-        return CaseOutcome::Unsupported(Diagnostic::file(path, message)).into();
+    let (start, specs) = match load(path, case, is_imported, options, &mut db, seeds) {
+        Ok(loaded) => loaded,
+        Err(failed) => return *failed,
     };
-    server.start_clock(start.micros());
-    let specs: Vec<_> =
-        (clients(case, options).map(|client| client.into_process(server, seeds))).collect();
     let actors = |process: &Process| {
         let spec = specs.iter().find(|spec| *spec.name == *process.group);
         spec.cloned().map(Ok)
@@ -135,6 +123,34 @@ fn search(
         }
     }
     attempt
+}
+
+/// Runs the setup command on `db` and starts its clock. Returns that time, and the programs.
+pub(super) fn load(
+    path: &str,
+    case: &Case,
+    is_imported: bool,
+    options: &ExploreOptions,
+    db: &mut BoxedEngine,
+    seeds: &mut Seeds,
+) -> Result<(StartTime, Vec<ProcessSpec>), Box<Attempt>> {
+    let mut start = StartTime::now();
+    if let Some(command) = &case.setup_command {
+        match run_setup_command(path, command, case, &options.programs, db) {
+            Ok(readings) => start = start.after_setup(readings),
+            Err(outcome) => return Err(Box::new(Rejected::Setup.with(*outcome))),
+        }
+    } else if is_imported {
+        start = start.after_setup(Vec::new());
+    }
+    let Some(server) = db.protocol() else {
+        let message = "external programs need PostgreSQL without a pooler, or MySQL".to_owned();
+        let outcome = CaseOutcome::Unsupported(Diagnostic::file(path, message));
+        return Err(Box::new(outcome.into()));
+    };
+    server.start_clock(start.micros());
+    let specs = clients(case, options).map(|client| client.into_process(server, seeds));
+    Ok((start, specs.collect()))
 }
 
 /// Returns one client for each group of identical programs.

@@ -3,6 +3,7 @@
 
 mod clients;
 mod effects;
+mod fixes;
 mod fuzz;
 mod language;
 mod limits;

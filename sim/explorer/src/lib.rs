@@ -60,6 +60,7 @@ pub use program::{
 pub use property::monitor::{
     CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,
 };
+pub use property::race::SerialOutcomes;
 pub use recorder::Recorder;
 pub use reduction::reduce::Reductions;
 pub use rowlock_oracle::output_tail;

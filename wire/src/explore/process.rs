@@ -12,7 +12,7 @@ use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_explorer::runtime::{Novelty, SimHost, SimSession};
+use rowlock_explorer::runtime::{Novelty, Rewriter, SimHost, SimSession, TransactionState};
 use rowlock_explorer::{ProcessResult, Worker};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
@@ -55,7 +55,8 @@ pub(super) async fn act(
     mut worker: Worker,
     mut may_fail: bool,
 ) -> Ended {
-    let mut idle = BTreeMap::from([(0, worker.session())]);
+    let rewriter = recording.borrow().rewriter.clone();
+    let mut idle = BTreeMap::from([(0, rewritten(worker.session(), rewriter.as_ref()))]);
     let host = &worker.host;
     let mut in_flight = FuturesUnordered::new();
     let mut bindings = Bindings::default();
@@ -96,6 +97,11 @@ pub(super) async fn act(
             recording.borrow_mut().has_timed_out = true;
             return waiting::cut_off(host).await;
         }
+        if step.behavior.exit.is_some() || !step.behavior.responses.is_empty() {
+            for session in idle.values_mut() {
+                session.end_added_transaction().await;
+            }
+        }
         http::report(host, &step.behavior.responses, &bindings);
         let output = Arc::<str>::from(step.behavior.output.as_str());
         host.print(&output.map_tokens(&mut |token| bindings.value_of(token)));
@@ -119,7 +125,7 @@ pub(super) async fn act(
         for (at, request) in &step.behavior.requests {
             let request = request.map_tokens(&mut |token| bindings.value_of(token));
             listening.extend((has_virtual_time && listens(&request)).then_some(*at));
-            in_flight.push(send(host, *at, idle.remove(at), request));
+            in_flight.push(send(host, *at, idle.remove(at), request, rewriter.as_ref()));
         }
         let awaits_reply = !in_flight.is_empty() || calls.is_waiting();
         let reply = async {
@@ -157,6 +163,7 @@ pub(super) async fn act(
                 // Exiting because of an injected fault is like a crash.
                 may_fail |= error.is_some_and(|e| e.class == ErrorClass::ConnectionLost);
                 if let Some(error) = error {
+                    may_fail |= rewriter.as_ref().is_some_and(|r| r.excuses(error));
                     has_timed_out =
                         matches!(error.class, ErrorClass::Contention | ErrorClass::Cancelled) && {
                             host.observe_coarse_time();
@@ -192,17 +199,27 @@ async fn send(
     at: usize,
     session: Option<SimSession>,
     request: ClientRequest,
+    rewriter: Option<&Arc<dyn Rewriter>>,
 ) -> (usize, SimSession, Arc<ClientReply>) {
     let mut session = match session {
         Some(session) => session,
         None => {
             host.name_step("connects");
             let session = host.connect().await;
-            session.expect("the simulator accepts every connection")
+            let session = session.expect("the simulator accepts every connection");
+            rewritten(session, rewriter)
         }
     };
     let reply = session.send(request).await;
     (at, session, reply)
+}
+
+/// Passes the statements of a new session through the fix that is being tried, if any.
+fn rewritten(mut session: SimSession, rewriter: Option<&Arc<dyn Rewriter>>) -> SimSession {
+    if let Some(rewriter) = rewriter {
+        session.rewrite_with(rewriter, None, TransactionState::default());
+    }
+    session
 }
 
 /// Reads the clock for a program that rounds to whole seconds. Such readings are usually equal, but

@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
 use rowlock_explorer::Cutoff;
+use rowlock_explorer::runtime::Rewriter;
 use rowlock_model::Value;
 use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program};
@@ -150,6 +151,8 @@ pub(super) struct Recording {
     greeting: Greeting,
     pub(super) limits: ProgramLimits,
     pub(super) exchanges: Exchanges,
+    /// The fix that the current search tries. The histories do not depend on it.
+    pub(super) rewriter: Option<Arc<dyn Rewriter>>,
     nodes: Vec<Node>,
     /// The pairs that wait for a reply, oldest first.
     suspended: VecDeque<(NodeId, [Run; 2])>,
@@ -196,6 +199,7 @@ impl Recording {
             greeting,
             limits,
             exchanges: Exchanges::default(),
+            rewriter: None,
             nodes: vec![root],
             suspended: VecDeque::new(),
             runs: 0,

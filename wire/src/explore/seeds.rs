@@ -10,8 +10,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use rowlock_explorer::runtime::SimHost;
+use rowlock_explorer::runtime::{Rewriter, SimHost};
 use rowlock_model::Host;
 use rowlock_program::seed;
 
@@ -88,6 +89,27 @@ impl Seeds {
     pub fn outlines(&self) -> BTreeMap<String, BTreeSet<Outline>> {
         let programs = self.programs.values();
         (programs.map(|p| (p.name.clone(), p.recording.borrow().outlines()))).collect()
+    }
+
+    /// Passes the statements of the programs through `rewriter` in the following searches.
+    pub fn rewrite_with(&self, rewriter: &Arc<dyn Rewriter>) {
+        for program in self.programs.values() {
+            program.recording.borrow_mut().rewriter = Some(Arc::clone(rewriter));
+        }
+    }
+
+    /// Lets each program be started this many more times. A search that reaches the limit leaves out
+    /// histories without saying so.
+    pub fn allow_runs(&self, more: u64) {
+        for program in self.programs.values() {
+            let mut recording = program.recording.borrow_mut();
+            recording.runs_max = recording.runs + more;
+        }
+    }
+
+    /// Returns whether some history of a program could not be followed to its end.
+    pub fn is_cut_off(&self) -> bool {
+        (self.programs.values()).any(|program| program.recording.borrow().cutoff.is_some())
     }
 
     /// Adds a program to the next search.

@@ -248,6 +248,7 @@ impl RunningProcess {
                 dialect,
                 local,
                 harness_owned: true,
+                link: None,
             })
             .collect();
         let start = Rc::clone(&self.program.start);

@@ -19,6 +19,7 @@ use rowlock_model::{
 use super::mailbox::{
     self, Activity, EmittedEvent, HostRequest, HostResponse, Novelty, Sleep, Wake,
 };
+use super::rewriting::Link;
 
 /// A simulated database connection. It is valid only inside the process that it was given to.
 #[derive(Debug)]
@@ -27,6 +28,8 @@ pub struct SimSession {
     pub(super) local: u16,
     /// Whether the harness owns the session, in which case dropping the handle does not close it.
     pub(super) harness_owned: bool,
+    /// Set while a fix is tried.
+    pub(super) link: Option<Box<Link>>,
 }
 
 /// The runtime environment of a simulated process. It is valid only inside that process.
@@ -93,22 +96,49 @@ impl Drop for RequestFuture {
     }
 }
 
-impl Session for SimSession {
-    fn dialect(&self) -> Dialect {
-        self.dialect
-    }
-
-    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+impl SimSession {
+    pub(super) async fn send_statement(
+        &self,
+        sql: &str,
+        args: &[Value],
+    ) -> Result<QueryResult, DbError> {
         match RequestFuture::new(HostRequest::Exec(self.local, sql.into(), args.into())).await {
             HostResponse::Exec(result) => result,
             other => unreachable!("unexpected response to a statement: {other:?}"),
         }
     }
 
-    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+    pub(super) async fn send_batch(&self, sql: &str) -> Result<BatchResult, DbError> {
         match RequestFuture::new(HostRequest::Batch(self.local, sql.into())).await {
             HostResponse::Batch(result) => result,
             other => unreachable!("unexpected response to a script: {other:?}"),
+        }
+    }
+
+    pub(super) async fn send_request(&self, request: ClientRequest) -> Arc<ClientReply> {
+        match RequestFuture::new(HostRequest::Client(self.local, Arc::new(request))).await {
+            HostResponse::Client(reply) => reply,
+            other => unreachable!("unexpected response to a protocol request: {other:?}"),
+        }
+    }
+}
+
+impl Session for SimSession {
+    fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
+        match self.link {
+            None => self.send_statement(sql, args).await,
+            Some(_) => Box::pin(self.rewritten_statement(sql, args)).await,
+        }
+    }
+
+    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        match self.link {
+            None => self.send_batch(sql).await,
+            Some(_) => Box::pin(self.rewritten_batch(sql)).await,
         }
     }
 
@@ -120,7 +150,10 @@ impl Session for SimSession {
         }
     }
 
-    async fn close(self) -> Result<(), DbError> {
+    async fn close(mut self) -> Result<(), DbError> {
+        if self.link.is_some() {
+            Box::pin(self.end_added_transaction()).await;
+        }
         let local = self.local;
         poll_fn(|cx| {
             mailbox::with_current(|mailbox| {
@@ -160,9 +193,9 @@ impl SimSession {
 impl SimSession {
     /// Sends a wire protocol request and waits for the reply.
     pub async fn send(&mut self, request: ClientRequest) -> Arc<ClientReply> {
-        match RequestFuture::new(HostRequest::Client(self.local, Arc::new(request))).await {
-            HostResponse::Client(reply) => reply,
-            other => unreachable!("unexpected response to a protocol request: {other:?}"),
+        match self.link {
+            None => self.send_request(request).await,
+            Some(_) => Box::pin(self.rewritten_request(request)).await,
         }
     }
 
@@ -249,6 +282,7 @@ impl Host for SimHost {
                 dialect: mailbox.dialect,
                 local: (mailbox.queues.len() - 1) as u16,
                 harness_owned: false,
+                link: None,
             })),
             HostResponse::Connected(Err(error)) => Err(error),
             other => unreachable!("unexpected response to a connect request: {other:?}"),

@@ -14,8 +14,10 @@
 mod executor;
 mod handles;
 mod mailbox;
+mod rewriting;
 
 pub(crate) use executor::{Completion, PollResult, ProcessInput, Program, RunningProcess, Start};
 pub use handles::{SimHost, SimSession, SimTask};
 pub use mailbox::{Activity, Novelty};
 pub(crate) use mailbox::{EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, Wake};
+pub use rewriting::{Rewrite, Rewriter, TransactionState};

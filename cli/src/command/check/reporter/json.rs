@@ -67,6 +67,9 @@ impl Reporter for Json<'_> {
         if let Some(confirmation) = &report.confirmation {
             self.output.json(&confirmation.json())?;
         }
+        if let Some(fixes) = &report.fixes {
+            (self.output).json(&fixes.json(&report.case, &self.output.render_options))?;
+        }
         (report.pinned.iter()).try_for_each(|pinned| self.output.json(&replay::json(pinned)))
     }
 

@@ -2,6 +2,7 @@
 //! after another. `rowlock_oracle` compares the outcomes, `serial` produces the serial runs, and
 //! `tally` keeps the part of an outcome that is not in the database.
 
+mod outcomes;
 mod serial;
 mod tally;
 
@@ -16,6 +17,7 @@ use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_oracle::{Answer, AnswerKind, Judgment, Oracle, Participant, Run, SerialRun, Table};
 use rustc_hash::FxHashMap;
 
+pub use self::outcomes::SerialOutcomes;
 use self::serial::{SerialRuns, Step};
 use self::tally::Tally;
 use crate::error::ExploreError;
@@ -41,6 +43,8 @@ pub(crate) struct RaceCheck {
     /// The serial runs and the steps of the first complete one, until the probe has repeated it.
     unprobed: Option<(Vec<SerialRun>, Vec<Step>)>,
     oracle: Option<Oracle>,
+    /// The serial runs in which all processes have run, once the probe has.
+    complete_runs: Vec<Run>,
     /// Why there is no oracle, unless the serial runs are still in progress.
     pub(crate) shortfall: Option<VacuousReason>,
     warning: Option<String>,
@@ -211,6 +215,8 @@ impl GlobalState {
         let race = self.race();
         let oracle = Oracle::new(&runs, probe.as_slice(), &race.ignore);
         race.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
+        let complete = runs.into_iter().filter(|serial| serial.is_complete);
+        race.complete_runs = complete.map(|serial| serial.run).collect();
         Ok(())
     }
 

@@ -1,0 +1,197 @@
+//! Tries the usual remedies on a finding, and keeps those with which the case holds.
+//!
+//! `candidates` derives the changes from the counterexample, with the help of `statement`, and
+//! `trial` searches the case with each. The work is bounded by counts, so the result is reproducible.
+
+mod candidates;
+mod statement;
+mod trial;
+
+use std::mem::discriminant;
+use std::path::Path;
+use std::time::Duration;
+
+use rowlock_engine::{interrupt, limits};
+use rowlock_explorer::SerialOutcomes;
+use rowlock_model::{ErrorClass, Guarantee, Outcome};
+use rowlock_reports::check::CaseReport;
+use rowlock_reports::fixes::{Fix, Fixes, Language};
+use rowlock_scenarios::scenario::{Body, Launch};
+
+use self::candidates::{Candidate, candidates};
+use self::trial::{Errors, Trials};
+use super::check::Checker;
+use super::suite::SelectedCase;
+use super::{Case, Failure, TryFixes};
+use crate::{Exploration, Verdict, Violation, supervise};
+
+/// The number of states that the search of one change may have: a constant, and a multiple of the
+/// states of the finding. All searches together may have `SEARCHES` times as many.
+const STATES: (u64, u64) = (50_000, 4);
+const SEARCHES: u64 = 3;
+
+/// The same for the runs of programs, in all searches together.
+const RUNS: (u64, u64) = (64, 3);
+
+/// The number of changes that are reported.
+const FOUND_MAX: usize = 2;
+
+impl Checker<'_> {
+    /// Adds the fixes for the violation of a case, if they are wanted. Its search took `elapsed`.
+    pub(super) fn add_fixes(
+        &self,
+        selected: &SelectedCase<'_>,
+        elapsed: Duration,
+        report: &mut CaseReport,
+    ) -> Result<(), Failure> {
+        let (Some(result), Some(exploration), Some(violation)) =
+            (report.result(), report.exploration(), report.violation())
+        else {
+            return Ok(());
+        };
+        let is_wanted = match self.config.fixes {
+            TryFixes::Never => false,
+            TryFixes::Auto => !result.as_expected,
+            TryFixes::Always => true,
+        };
+        let mut options = self.config.explore.clone();
+        // A merge has the results of programs that it may not be allowed to run.
+        if !is_wanted || (selected.case.has_programs() && !options.allow_programs) {
+            return Ok(());
+        }
+        self.progress.announce("trying fixes");
+        let counts = &exploration.counts;
+        let limits = &mut options.limits;
+        limits.states = limits.states.min(STATES.0 + STATES.1 * counts.states);
+        if limits.time_ms > 0 {
+            limits.time_ms = (limits.time_ms.saturating_sub(elapsed.as_millis() as u64)).max(1);
+            #[cfg(feature = "_programs")]
+            {
+                let left = Duration::from_millis(limits.time_ms);
+                options.programs.deadline = Some(std::time::Instant::now() + left);
+            }
+        }
+        let _ctrl_c = supervise::watch_ctrl_c();
+        let _limits = limits::enforce(&options.limits);
+        let trials = Trials::new(selected, options, RUNS.0 + RUNS.1 * counts.program_runs);
+        let fixes = supervise::catch(|| find(selected.case, (exploration, violation), trials))?;
+        report.fixes = Some(fixes);
+        Ok(())
+    }
+}
+
+fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_>) -> Fixes {
+    let violation = finding.1;
+    let mut fixes = Fixes {
+        language: language(case),
+        ..Fixes::default()
+    };
+    let is_stopped = |trials: &Trials<'_>| trials.is_exhausted() || interrupt::is_pending();
+    let serial = trials.serial_outcomes(None);
+    fixes.is_cut_short = is_stopped(&trials);
+    let Some((serial, errors)) = serial.filter(|_| !fixes.is_cut_short) else {
+        return fixes;
+    };
+    trials.known = errors;
+    for event in &violation.schedule.events {
+        if let Some(Outcome::Failed(error)) = &event.outcome {
+            trials.known.insert(error.code.clone(), error.class);
+        }
+    }
+    trials.excuses_deadlocks = violation.property != Guarantee::NoDeadlock.name()
+        && !trials.known.values().any(|c| *c == ErrorClass::Deadlock);
+    let mut states_left = trials.options.limits.states * SEARCHES;
+    for candidate in candidates(case, finding, &serial) {
+        let complete = || fixes.found.iter().filter(|fix| fix.new_errors.is_empty());
+        // Each further search of a program takes seconds.
+        if complete().count() >= if case.has_programs() { 1 } else { FOUND_MAX } {
+            break;
+        }
+        let is_alike = |fix: &Fix| discriminant(&fix.change) == discriminant(&candidate.change);
+        if complete().any(is_alike) {
+            continue;
+        }
+        let searched = trials.search(&candidate);
+        let verdict = searched.as_ref().map(|(found, _)| &found.verdict);
+        fixes.is_cut_short |= matches!(verdict, Some(Verdict::Incomplete(_)));
+        let states = searched.as_ref().map_or(0, |found| found.0.counts.states);
+        states_left = states_left.saturating_sub(states);
+        let fix =
+            searched.and_then(|found| judge(&candidate, found, finding.0, &serial, &mut trials));
+        fixes.tried += 1;
+        if is_stopped(&trials) {
+            fixes.is_cut_short = true;
+            break;
+        }
+        if let Some(mut fix) = fix
+            && (fix.new_errors.is_empty() || !fixes.found.iter().any(is_alike))
+        {
+            fix.statements = candidate.statements(case.database);
+            fixes.found.push(fix);
+        }
+        if states_left == 0 {
+            fixes.is_cut_short = true;
+            break;
+        }
+    }
+    fixes.found.sort_by_key(|fix| !fix.new_errors.is_empty());
+    fixes.found.truncate(FOUND_MAX);
+    fixes
+}
+
+/// Returns the fix, without its statements, if the search of a change shows that it is one.
+fn judge(
+    candidate: &Candidate,
+    (found, mut errors): (Exploration, Errors),
+    finding: &Exploration,
+    serial: &SerialOutcomes,
+    trials: &mut Trials<'_>,
+) -> Option<Fix> {
+    // The levels of delays beyond the first are searched only while that is cheap.
+    let needed = finding.scope.delays.as_ref().map_or(0, |level| level.count);
+    let delays = found.scope.delays.as_ref();
+    if found.verdict != Verdict::Holds
+        || delays.is_some_and(|level| level.count < needed && !level.is_exhaustive)
+    {
+        return None;
+    }
+    let (outcomes, serial_errors) = trials.serial_outcomes(Some(candidate))?;
+    let raises_errors = !errors.is_empty();
+    // That error only follows another one.
+    errors.retain(|_, class| *class != ErrorClass::TransactionAborted);
+    let is_explained = !raises_errors || !errors.is_empty();
+    let new_errors = errors
+        .iter()
+        .map(|(code, class)| (code.to_string(), *class));
+    (is_explained && serial_errors.is_empty() && serial.equal(&outcomes)).then(|| Fix {
+        change: candidate.change.clone(),
+        statements: Vec::new(),
+        new_errors: new_errors.collect(),
+        states: found.counts.states,
+    })
+}
+
+/// Returns the language of the programs of a case, if they all have the same one.
+fn language(case: &Case) -> Option<Language> {
+    let of_word = |word: &String| {
+        let path = Path::new(word);
+        let stem = path.file_stem()?.to_str()?;
+        match (stem, path.extension().and_then(|text| text.to_str())) {
+            (_, Some("py")) | ("python" | "python3", _) => Some(Language::Python),
+            (_, Some("js" | "mjs" | "cjs" | "ts")) | ("node" | "npm" | "npx", _) => {
+                Some(Language::Node)
+            }
+            _ => None,
+        }
+    };
+    let mut languages = case.processes.iter().filter_map(|p| match &p.body {
+        Body::External(external) => Some(match &external.launch {
+            Launch::Command(line) => line.argv.iter().find_map(of_word),
+            Launch::Fork { .. } => Some(Language::Python),
+            Launch::Function(_) => None,
+        }),
+        Body::Steps(_) | Body::Actor { .. } => None,
+    });
+    let first = languages.next()??;
+    languages.all(|other| other == Some(first)).then_some(first)
+}

@@ -1,0 +1,244 @@
+//! Runs a case with one change after another. The setup command runs once, and the histories of the
+//! programs are recorded once, because no change shows in the replies.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use rowlock_engine::database::BoxedEngine;
+use rowlock_explorer::runtime::{Rewrite, Rewriter};
+use rowlock_explorer::{
+    CommittedState, Explorer, Monitor, MonitorResult, Observation, ObservationKind, ProcessSpec,
+    SerialOutcomes,
+};
+use rowlock_model::verdict::{Exploration, Verdict};
+use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Value};
+use rowlock_reports::fixes::Change;
+use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::Process;
+#[cfg(feature = "_programs")]
+use rowlock_wire::explore::Seeds;
+
+use super::candidates::Candidate;
+#[cfg(feature = "_programs")]
+use crate::run::programs;
+use crate::run::suite::SelectedCase;
+use crate::run::{ExploreOptions, simulator};
+
+/// The class of each error, by its code.
+pub(super) type Errors = BTreeMap<Arc<str>, ErrorClass>;
+
+/// Returns whether an error is one that correct code can meet, and must then retry or handle.
+fn is_transient(class: ErrorClass) -> bool {
+    use ErrorClass::{Contention, Deadlock, Serialization, Unique};
+    matches!(class, Serialization | Deadlock | Contention | Unique)
+}
+
+#[derive(Debug)]
+struct Rules {
+    candidate: Option<Candidate>,
+    dialect: Dialect,
+    known: Errors,
+}
+
+impl Rewriter for Rules {
+    fn rewrite(&self, step: Option<(&str, &str)>, sql: &str, args: &[Value]) -> Option<Rewrite> {
+        (self.candidate.as_ref()?).rewrite(step, sql, args, self.dialect)
+    }
+
+    fn excuses(&self, error: &DbError) -> bool {
+        self.candidate.is_some()
+            && is_transient(error.class)
+            && !self.known.contains_key(&error.code)
+    }
+}
+
+/// Collects the new errors, and ends the search at one that no retry or handler is meant for.
+struct NewErrors {
+    rules: Arc<Rules>,
+    found: Rc<RefCell<Errors>>,
+}
+
+impl NewErrors {
+    fn error<'a>(&self, observation: &Observation<'a>) -> Option<&'a DbError> {
+        let ObservationKind::Statement { response, .. } = observation.kind else {
+            return None;
+        };
+        let error = response?.error()?;
+        let is_injected = error.class == ErrorClass::ConnectionLost;
+        (!is_injected && !self.rules.known.contains_key(&error.code)).then_some(error)
+    }
+}
+
+impl Monitor for NewErrors {
+    type State = ();
+
+    fn name(&self) -> &str {
+        "no new error"
+    }
+
+    fn initial_state(&self) {}
+
+    fn observe(
+        &self,
+        (): &mut (),
+        observation: &Observation<'_>,
+        _: &mut CommittedState<'_>,
+    ) -> MonitorResult {
+        let Some(error) = self.error(observation) else {
+            return MonitorResult::Ok;
+        };
+        (self.found.borrow_mut()).insert(Arc::clone(&error.code), error.class);
+        let is_acceptable = is_transient(error.class)
+            || error.class == ErrorClass::TransactionAborted
+            || self.rules.candidate.is_none();
+        match is_acceptable {
+            true => MonitorResult::Ok,
+            false => MonitorResult::Violated(error.to_string()),
+        }
+    }
+
+    fn ignores(&self, observation: &Observation<'_>) -> bool {
+        self.error(observation).is_none()
+    }
+
+    fn is_symmetric(&self) -> bool {
+        true
+    }
+}
+
+/// The searches of one case.
+pub(super) struct Trials<'a> {
+    selected: &'a SelectedCase<'a>,
+    pub(super) options: ExploreOptions,
+    /// The errors that occur without any change.
+    pub(super) known: Errors,
+    /// Whether a deadlock counts as a new error, and not as a violation.
+    pub(super) excuses_deadlocks: bool,
+    /// The server after the setup command, and the programs.
+    loaded: Option<(BoxedEngine, Vec<ProcessSpec>)>,
+    #[cfg(feature = "_programs")]
+    seeds: Seeds,
+    /// How often the programs may be started in all.
+    runs_max: u64,
+}
+
+impl<'a> Trials<'a> {
+    pub(super) fn new(
+        selected: &'a SelectedCase<'a>,
+        options: ExploreOptions,
+        runs_max: u64,
+    ) -> Trials<'a> {
+        Trials {
+            selected,
+            #[cfg(feature = "_programs")]
+            seeds: Seeds::new(options.program_seed),
+            options,
+            known: Errors::new(),
+            excuses_deadlocks: false,
+            loaded: None,
+            runs_max,
+        }
+    }
+
+    /// Returns whether the programs may not run anymore. The last result is then meaningless.
+    pub(super) fn is_exhausted(&self) -> bool {
+        #[cfg(feature = "_programs")]
+        let runs = self.seeds.runs();
+        #[cfg(not(feature = "_programs"))]
+        let runs = 0;
+        runs >= self.runs_max
+    }
+
+    fn load(&mut self) -> Option<(BoxedEngine, Vec<ProcessSpec>)> {
+        let SelectedCase { case, .. } = *self.selected;
+        #[cfg(feature = "_programs")]
+        if case.has_programs() || self.selected.is_imported {
+            // A history that was cut off would make every later search incomplete.
+            if self.loaded.is_none() || self.seeds.is_cut_off() {
+                let (path, mut db) = (&self.selected.scenario.source.path, simulator(case)?);
+                let (is_imported, seeds) = (self.selected.is_imported, &mut self.seeds);
+                let loaded = programs::load(path, case, is_imported, &self.options, &mut db, seeds);
+                self.loaded = Some((db, loaded.ok()?.1));
+            }
+            let left = self.runs_max.saturating_sub(self.seeds.runs());
+            self.seeds.allow_runs(left);
+            return self.loaded.clone();
+        }
+        Some((simulator(case)?, Vec::new()))
+    }
+
+    /// Returns the explorer of the case with a change, which adds the new errors to `found`.
+    fn explorer(
+        &mut self,
+        candidate: Option<&Candidate>,
+        found: &Rc<RefCell<Errors>>,
+    ) -> Option<Explorer> {
+        let (db, specs) = self.load()?;
+        let mut case: Case = self.selected.case.clone();
+        case.guarantees.extend(&self.options.guarantees);
+        (case.guarantees).retain(|g| *g != Guarantee::NoDeadlock || !self.excuses_deadlocks);
+        case.granularity = self.options.granularity.unwrap_or(case.granularity);
+        let change = candidate.map(|candidate| &candidate.change);
+        if let Some(Change::Isolation { level }) = change {
+            (case.processes.iter_mut()).for_each(|process| process.isolation = *level);
+        }
+        let rules = Arc::new(Rules {
+            candidate: candidate.cloned(),
+            dialect: case.database,
+            known: self.known.clone(),
+        });
+        let rewriter: Arc<dyn Rewriter> = rules.clone();
+        #[cfg(feature = "_programs")]
+        self.seeds.rewrite_with(&rewriter);
+        let actors = |process: &Process| {
+            let spec = specs.iter().find(|spec| *spec.name == *process.group);
+            spec.cloned().map(Ok)
+        };
+        let mut explorer =
+            rowlock_sim::scenario::rewriting_explorer(&case, db, &actors, Some(&rewriter)).ok()?;
+        if let Some(Change::UniqueIndex { sql }) = change {
+            explorer = explorer.setup(sql);
+        }
+        let explorer = match self.options.plans {
+            Some(mode) => explorer.plans(mode),
+            None => crate::plans::with_default_mode(explorer).ok()?,
+        };
+        let found = Rc::clone(found);
+        let explorer = explorer.monitor(NewErrors { rules, found });
+        Some((explorer.limits(self.options.limits.clone())).reductions(self.options.reductions))
+    }
+
+    /// Returns the serial outcomes with a change or without one, and the new errors in those runs.
+    pub(super) fn serial_outcomes(
+        &mut self,
+        candidate: Option<&Candidate>,
+    ) -> Option<(SerialOutcomes, Errors)> {
+        let errors = Rc::default();
+        let outcomes = self.explorer(candidate, &errors)?.serial_outcomes()?;
+        Some((outcomes, errors.take()))
+    }
+
+    /// Searches the case with a change. Returns the result and the new errors, unless it cannot run.
+    pub(super) fn search(&mut self, candidate: &Candidate) -> Option<(Exploration, Errors)> {
+        loop {
+            let errors = Rc::default();
+            let explorer = self.explorer(Some(candidate), &errors)?;
+            let found = explorer.run_with(&mut |_| ControlFlow::Continue(())).ok()?;
+            if found.verdict != Verdict::Holds || !self.needs_other_seeds() {
+                return Some((found, errors.take()));
+            }
+            self.loaded = None;
+        }
+    }
+
+    fn needs_other_seeds(&mut self) -> bool {
+        #[cfg(feature = "_programs")]
+        return !self.is_exhausted()
+            && (self.seeds.separate() || self.seeds.widen(&self.options.programs));
+        #[cfg(not(feature = "_programs"))]
+        false
+    }
+}

@@ -1,0 +1,303 @@
+//! Tests the checked fixes. Each one is made by hand, in the text of its scenario, and checked again.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use rowlock::Verdict;
+use rowlock::internals::scenarios::scenario::{Expectation, StepAction};
+use rowlock::report::fixes::{Change, ChangedStatement, Fix, Fixes};
+use rowlock::run::{Case, CheckOptions, RealServer, Scenario, Source, TryFixes, check};
+use toml::{Table, Value};
+
+fn options(fixes: TryFixes) -> CheckOptions {
+    CheckOptions {
+        fixes,
+        real_server: RealServer::Never,
+        ..CheckOptions::default()
+    }
+}
+
+fn step(keys: &[(&str, &str)]) -> Table {
+    let entry = |(key, value): &(&str, &str)| ((*key).to_owned(), Value::from(*value));
+    keys.iter().map(entry).collect()
+}
+
+/// Returns the `[[variant.step]]` tables that change one statement.
+fn edits(case: &Case, change: &Change, statement: &ChangedStatement) -> Vec<Table> {
+    let (group, name) = (&*statement.process, statement.step.as_deref().unwrap());
+    let process = case.processes.iter().find(|p| *p.group == *group).unwrap();
+    let at = process
+        .steps()
+        .iter()
+        .position(|s| *s.name == *name)
+        .unwrap();
+    let (own, later) = (&process.steps()[at], &process.steps()[at + 1..]);
+    let insert = |place: (&str, &str), sql: &str| {
+        let mut new = step(&[("process", group), place, ("sql", sql)]);
+        new.insert("session".into(), (i64::from(own.session) + 1).into());
+        if let Some(when) = own.when_text.as_deref().filter(|_| place.0 == "before") {
+            new.insert("when".into(), when.into());
+        }
+        new
+    };
+    let mut edits = Vec::new();
+    if statement.adds_transaction {
+        let begin = match change {
+            Change::BeginImmediate => "BEGIN IMMEDIATE",
+            _ => "BEGIN",
+        };
+        let mut commit = insert(("after", &later.last().unwrap_or(own).name), "COMMIT");
+        // The transaction may have been skipped.
+        commit.insert("on_error".into(), "continue".into());
+        edits.extend([commit, insert(("before", name), begin)]);
+        let begins = later.iter().find(|step| {
+            let is_begin = |sql: &str| matches!(sql.trim(), "BEGIN" | "START TRANSACTION");
+            matches!(&step.action, StepAction::Sql(bound) if is_begin(&bound.sql))
+        });
+        if let Some(begins) = begins.filter(|step| step.session == own.session) {
+            edits.push(step(&[
+                ("process", group),
+                ("name", &begins.name),
+                ("app", "continues"),
+            ]));
+        }
+    }
+    edits.extend((statement.before.iter()).map(|sql| insert(("before", name), sql)));
+    let new_sql = statement.new_sql.iter();
+    edits.extend(new_sql.map(|sql| step(&[("process", group), ("name", name), ("sql", sql)])));
+    edits
+}
+
+/// Returns the text of a scenario whose only variant is `case` with a fix.
+fn with_fix(scenario: &Scenario, case: &Case, fix: &Fix) -> String {
+    let mut file: Table = scenario.source.text.parse().unwrap();
+    let variants = file.remove("variant");
+    let mut variants = variants.iter().flat_map(|all| all.as_array().unwrap());
+    let variant = variants.find(|variant| variant["name"].as_str() == Some(&case.variant));
+    let mut variant = variant.map_or_else(Table::new, |v| v.as_table().unwrap().clone());
+    let mut steps = Vec::new();
+    if let Some(Value::Array(own)) = variant.remove("step") {
+        steps = own;
+    } else {
+        file.extend(std::mem::take(&mut variant));
+    }
+    for key in ["name", "pinned", "expect"] {
+        file.remove(key);
+        variant.remove(key);
+    }
+    variant.insert("name".into(), "with the fix".into());
+    match &fix.change {
+        Change::UniqueIndex { sql } => {
+            let setup = case
+                .setup
+                .as_ref()
+                .unwrap()
+                .text
+                .trim_end()
+                .trim_end_matches(';');
+            variant.insert("setup".into(), format!("{setup}\n;{sql}").into());
+            variant.remove("setup_file");
+            file.remove("setup_file");
+        }
+        Change::Isolation { level } => {
+            variant.insert("isolation".into(), vec![level.name()].into());
+            for process in file["process"].as_array_mut().unwrap() {
+                process.as_table_mut().unwrap().remove("isolation");
+            }
+        }
+        change => {
+            let each = fix.statements.iter().flat_map(|s| edits(case, change, s));
+            steps.extend(each.map(Value::Table));
+        }
+    }
+    variant.extend((!steps.is_empty()).then(|| ("step".to_owned(), steps.into())));
+    file.insert("variant".into(), vec![variant].into());
+    file.to_string()
+}
+
+/// Returns the fixes of a case, and the failures of those that do not hold when they are made.
+fn checked_fixes(scenario: &Scenario, case: &Case) -> (Fixes, Vec<String>) {
+    let report = check(scenario, case, &options(TryFixes::Always));
+    assert!(report.problems.is_empty(), "{:?}", report.problems);
+    let (fixes, mut failures) = (report.fixes.unwrap_or_default(), Vec::new());
+    for fix in fixes.found.iter().filter(|fix| fix.new_errors.is_empty()) {
+        let (path, text) = (&*scenario.source.path, with_fix(scenario, case, fix));
+        let verdict = Scenario::parse(Source::new(path, text)).map(|fixed| {
+            let level = match fix.change {
+                Change::Isolation { level } => level,
+                _ => case.isolation,
+            };
+            let is_same = |other: &&Case| {
+                !other.variant.is_empty()
+                    && (other.version, other.isolation) == (case.version, level)
+            };
+            let case = fixed.cases.iter().find(is_same).unwrap();
+            let report = check(&fixed, case, &options(TryFixes::Never));
+            report.exploration().map(|found| found.verdict.to_string())
+        });
+        if !matches!(&verdict, Ok(Some(text)) if *text == Verdict::Holds.to_string()) {
+            let verdict = verdict.map_err(|error| error.to_string());
+            let (variant, key) = (&case.variant, case.key());
+            failures.push(format!("{path} ({variant}, {key}): {fix:?}: {verdict:?}"));
+        }
+    }
+    (fixes, failures)
+}
+
+/// Returns the advice for two workers that run `steps`, without the numbers of states.
+fn advice(database: &str, check: &str, steps: &str) -> Vec<String> {
+    let text = format!(
+        r#"title = "t"
+        databases = ["{database}"]
+        setup = """CREATE TABLE team (id int PRIMARY KEY, size int);
+        CREATE TABLE member (team_id int, name varchar(9));
+        INSERT INTO team VALUES (1, 0), (2, 0)"""
+        {check}
+        process = [{{ name = "w", count = 2, step = [{steps}] }}]"#
+    );
+    let scenario = Scenario::parse(Source::new("t.toml", text)).unwrap();
+    let (fixes, failures) = checked_fixes(&scenario, &scenario.cases[0]);
+    assert_eq!(failures, [""; 0]);
+    let line = |fix: &Fix| {
+        let advice = fix.advice(None);
+        let sentence = (advice.sentence).replace(&format!(" ({} states)", fix.states), "");
+        format!("{}: {sentence} {:?}", advice.label(), advice.details)
+    };
+    fixes.found.iter().map(line).collect()
+}
+
+const NO_RACE: &str = "guarantees = ['no race', 'no deadlock']";
+const INCREMENT: &str = "{ name = 'read', sql = 'SELECT size FROM team WHERE id = 1' },
+    { name = 'write', sql = 'UPDATE team SET size = :read.size + 1 WHERE id = 1' }";
+
+#[test]
+fn a_lost_update_gets_a_lock_and_a_transaction_if_it_has_none() {
+    let steps = format!("{{ sql = 'BEGIN' }}, {INCREMENT}, {{ sql = 'COMMIT' }}");
+    assert_eq!(
+        advice("postgres", NO_RACE, &steps),
+        [
+            "fix: with FOR UPDATE on step `read` of `w`, the check holds []",
+            "remedy: with every transaction at REPEATABLE READ, the data is safe, but the code \
+             must retry after error 40001 (serialization failure) []"
+        ]
+    );
+    assert_eq!(
+        advice("mysql", NO_RACE, INCREMENT),
+        [
+            "fix: with FOR UPDATE on step `read` of `w`, in one transaction with the statements \
+          after it, the check holds []"
+        ]
+    );
+}
+
+#[test]
+fn a_later_transaction_is_extended_to_the_read() {
+    let steps = INCREMENT.replace("},", "}, { sql = 'BEGIN' },") + ", { sql = 'COMMIT' }";
+    let found = advice("mysql", NO_RACE, &steps);
+    assert!(
+        found[0].starts_with("fix: with FOR UPDATE on step `read`"),
+        "{found:?}"
+    );
+}
+
+const JOIN: &str = "{ name = 'count', sql = 'SELECT count(*) AS n FROM member WHERE team_id = 1' },
+    { name = 'add', when = 'count.n < LIMIT', sql = 'INSERT INTO member VALUES (1, NULL)' }";
+
+#[test]
+fn check_then_insert_gets_a_lock_on_the_parent_and_an_index() {
+    assert_eq!(
+        advice("postgres", NO_RACE, &JOIN.replace("LIMIT", "1")),
+        [
+            "fix: with a lock on the row of `team` before step `count` of `w`, in one transaction \
+             with the statements after it, the check holds \
+             [\"SELECT 1 FROM team WHERE id = 1 FOR UPDATE\"]",
+            "remedy: with a unique index, the data is safe, but the code must handle error 23505 \
+             (duplicate key) [\"CREATE UNIQUE INDEX member_team_id_unique ON member (team_id)\"]"
+        ]
+    );
+}
+
+#[test]
+fn an_index_that_changes_a_serial_outcome_is_not_offered() {
+    // One after the other, both workers insert a row. The index would hide the wrong sum.
+    let steps = JOIN.replace("LIMIT", "2").replace("NULL", ":count.n");
+    let never =
+        "never = [{ name = 'n', sql = 'SELECT 1 FROM member GROUP BY name HAVING count(*) > 1' }]";
+    let found = advice("postgres", never, &steps);
+    assert!(
+        found.len() == 1 && found[0].starts_with("fix: with a lock on the row"),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn a_deadlock_within_one_statement_gets_an_order() {
+    let steps = "{ name = 'up', when = \"process == 'w-1'\", sql = 'SELECT id FROM team FOR UPDATE' },
+        { name = 'down', when = \"process == 'w-2'\", sql = 'SELECT id FROM team ORDER BY id DESC FOR UPDATE' }";
+    let found = advice("postgres", NO_RACE, steps);
+    assert!(
+        found[0].starts_with("fix: with ORDER BY id in step `down`"),
+        "{found:?}"
+    );
+}
+
+fn scenario_files(directory: &Path, files: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(directory).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            scenario_files(&path, files);
+        } else if path.extension().is_some_and(|e| e == "toml") && !path.ends_with("Cargo.toml") {
+            files.push(path);
+        }
+    }
+}
+
+/// Prints the shares of the violated cases and files that get a fix, and that get only a remedy.
+#[test]
+#[ignore = "searches every violated case of the corpus several times"]
+fn every_fix_in_the_corpus_holds() {
+    let (mut files, root) = (
+        Vec::new(),
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios"),
+    );
+    for directory in [
+        "bugs",
+        "claims",
+        "guards",
+        "locks",
+        "pooler",
+        "regressions",
+        "skew",
+    ] {
+        scenario_files(&root.join(directory), &mut files);
+    }
+    files.sort();
+    let stride = std::env::var("ROWLOCK_FIXES_STRIDE").map_or(1, |text| text.parse().unwrap());
+    // By rank: nothing, only a remedy, a fix.
+    let (mut cases, mut scenarios, mut failures) = ([0; 3], [0; 3], Vec::new());
+    for path in files.iter().step_by(stride) {
+        let source = Source::new(
+            path.display().to_string(),
+            fs::read_to_string(path).unwrap(),
+        );
+        let scenario = Scenario::parse(source).unwrap();
+        let mut best = None;
+        for case in
+            (scenario.cases.iter()).filter(|case| matches!(case.expect, Expectation::Violated(_)))
+        {
+            let (fixes, failed) = checked_fixes(&scenario, case);
+            failures.extend(failed);
+            let rank =
+                (fixes.found.first()).map_or(0, |fix| 1 + usize::from(fix.new_errors.is_empty()));
+            cases[rank] += 1;
+            best = best.max(Some(rank));
+        }
+        best.iter().for_each(|rank| scenarios[*rank] += 1);
+    }
+    for (name, [nothing, remedy, fix]) in [("cases", cases), ("files", scenarios)] {
+        let all = nothing + remedy + fix;
+        println!("of {all} violated {name}, {fix} get a fix and {remedy} only a remedy");
+    }
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert!(cases[2] > 0);
+}

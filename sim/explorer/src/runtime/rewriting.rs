@@ -1,0 +1,316 @@
+//! Changes the statements of a session on their way to the server, in order to try a fix.
+//!
+//! The client notices neither the added statements nor an added transaction, so the recorded
+//! histories of a program remain valid.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use rowlock_engine::database::Response;
+use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
+use rowlock_model::{
+    BatchResult, DbError, Dialect, ErrorClass, Host, QueryResult, TransactionStatus, Value,
+    sql_text,
+};
+
+use super::{SimHost, SimSession};
+
+/// The step name of the statements that the client has not sent.
+const ADDED_STEP: &str = "added by the fix";
+
+/// Decides how statements are changed.
+pub trait Rewriter: Debug + Send + Sync {
+    /// Returns the change to a statement, if any. A script also gives the name of its process and
+    /// that of the step.
+    fn rewrite(&self, step: Option<(&str, &str)>, sql: &str, args: &[Value]) -> Option<Rewrite>;
+
+    /// Returns whether a program may exit unsuccessfully after this error.
+    fn excuses(&self, error: &DbError) -> bool;
+}
+
+/// The change to one statement.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rewrite {
+    /// The statement that starts a transaction first, unless the client has one. The transaction
+    /// lasts until the client ends it, sends the statement again, or has finished its work.
+    pub begin: Option<&'static str>,
+    /// A statement to run before it.
+    pub before: Option<String>,
+    /// The text to send in its place.
+    pub sql: Option<String>,
+}
+
+/// The transaction state of a session, as far as its statements show it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TransactionState {
+    /// Whether the client has started a transaction.
+    is_explicit: bool,
+    /// Whether MySQL's `autocommit` is off.
+    is_manual: bool,
+    /// Whether a [`Rewrite`] has started a transaction.
+    is_added: bool,
+    /// Whether the last statement of that transaction has failed.
+    has_failed: bool,
+}
+
+fn upper_words(sql: &str, dialect: Dialect) -> Vec<String> {
+    let words = sql_text::words(sql, dialect).take(4);
+    words.map(str::to_ascii_uppercase).collect()
+}
+
+impl TransactionState {
+    /// Returns whether the client's next statement runs in a transaction of its own making.
+    pub fn is_open(self) -> bool {
+        self.is_explicit || self.is_manual
+    }
+
+    /// Follows the statements in `sql`.
+    pub fn advance(&mut self, sql: &str, dialect: Dialect) {
+        for range in sql_text::statements(sql, dialect) {
+            let words = upper_words(&sql[range], dialect);
+            match Vec::from_iter(words.iter().map(String::as_str))[..] {
+                ["BEGIN", ..] | ["START", "TRANSACTION", ..] => self.is_explicit = true,
+                ["ROLLBACK", "TO", ..] | ["ROLLBACK", _, "TO", ..] => {}
+                ["COMMIT" | "ROLLBACK" | "END" | "ABORT", ..] => {
+                    (self.is_explicit, self.is_added) = (false, false);
+                }
+                ["SET", "AUTOCOMMIT", value] | ["SET", "SESSION", "AUTOCOMMIT", value] => {
+                    self.is_manual = matches!(value, "0" | "OFF" | "FALSE");
+                }
+                _ => {}
+            }
+        }
+    }
+}
+
+/// What a session needs to rewrite its statements.
+#[derive(Debug)]
+pub(super) struct Link {
+    rewriter: Arc<dyn Rewriter>,
+    /// The process and the step, if the client is a script.
+    step: Option<(Arc<str>, Arc<str>)>,
+    transaction: TransactionState,
+}
+
+/// A statement of the client that is ready to be sent.
+struct Outgoing {
+    sql: Arc<str>,
+    /// The command tag that the client expects, if the server will return another one.
+    tag: Option<&'static str>,
+}
+
+impl SimSession {
+    /// Passes the following statements through `rewriter`. A script names its process and its next
+    /// step, and a program names nothing.
+    #[doc(hidden)]
+    pub fn rewrite_with(
+        &mut self,
+        rewriter: &Arc<dyn Rewriter>,
+        step: Option<(Arc<str>, Arc<str>)>,
+        transaction: TransactionState,
+    ) {
+        self.link = Some(Box::new(Link {
+            rewriter: Arc::clone(rewriter),
+            step,
+            transaction,
+        }));
+    }
+
+    /// Returns the state to pass to [`rewrite_with`](Self::rewrite_with) in order to continue.
+    #[doc(hidden)]
+    pub fn transaction_state(&self) -> TransactionState {
+        (self.link.as_ref()).map_or_else(Default::default, |link| link.transaction)
+    }
+
+    /// Ends the transaction that a [`Rewrite`] has started, if there is one. It is rolled back if its
+    /// last statement has failed, as when an exception leaves a block.
+    #[doc(hidden)]
+    pub async fn end_added_transaction(&mut self) {
+        let Some(link) = self.link.as_mut().filter(|link| link.transaction.is_added) else {
+            return;
+        };
+        link.transaction.is_added = false;
+        let has_failed = std::mem::take(&mut link.transaction.has_failed);
+        // The monitors see a failure.
+        let _ = (self.run_added(if has_failed { "ROLLBACK" } else { "COMMIT" })).await;
+    }
+
+    fn link(&mut self) -> &mut Link {
+        self.link.as_mut().expect("the session is rewritten")
+    }
+
+    /// Runs a statement that the client has not sent.
+    async fn run_added(&mut self, sql: &str) -> Result<(), DbError> {
+        SimHost.name_step(ADDED_STEP);
+        if self.link().step.is_some() {
+            return self.send_statement(sql, &[]).await.map(drop);
+        }
+        let reply = self.send_request(ClientRequest::Query(sql.into())).await;
+        reply.response.error().cloned().map_or(Ok(()), Err)
+    }
+
+    fn rewrite_of(&mut self, sql: &str, args: &[Value]) -> Option<Rewrite> {
+        let link = self.link();
+        let step = (link.step.as_ref()).map(|(process, step)| (&**process, &**step));
+        link.rewriter.rewrite(step, sql, args)
+    }
+
+    /// Runs whatever must precede a statement. Its failure counts as that of the statement.
+    async fn prepare(&mut self, sql: &str, args: &[Value]) -> Result<Outgoing, DbError> {
+        let (rewrite, dialect) = (self.rewrite_of(sql, args).unwrap_or_default(), self.dialect);
+        let mut outgoing = Outgoing {
+            sql: rewrite.sql.as_deref().unwrap_or(sql).into(),
+            tag: None,
+        };
+        let mut next = self.link().transaction;
+        next.advance(sql, dialect);
+        if next.is_added && next.is_open() {
+            let words = upper_words(sql, dialect);
+            outgoing.tag = match Vec::from_iter(words.iter().map(String::as_str))[..] {
+                ["BEGIN"] => Some("BEGIN"),
+                ["START", "TRANSACTION"] => Some("START TRANSACTION"),
+                _ => None,
+            };
+            if outgoing.tag.is_some() {
+                // The client takes the transaction over, as if it had begun it earlier.
+                outgoing.sql = "SAVEPOINT rowlock_fix".into();
+                self.link().transaction.is_added = false;
+            }
+        }
+        if rewrite.begin.is_some() || next.is_open() {
+            self.end_added_transaction().await;
+        }
+        if let Some(begin) = rewrite.begin.filter(|_| !next.is_open()) {
+            self.run_added(begin).await?;
+            self.link().transaction.is_added = true;
+        }
+        if let Some(before) = &rewrite.before {
+            self.run_added(before).await?;
+        }
+        let link = self.link();
+        link.transaction.advance(sql, dialect);
+        if let Some((_, step)) = &link.step {
+            SimHost.name_step(step);
+        }
+        Ok(outgoing)
+    }
+
+    /// Records how a statement has ended, and returns whether an added transaction is open.
+    fn complete(&mut self, error: Option<&DbError>) -> bool {
+        let transaction = &mut self.link().transaction;
+        if error.is_some_and(|error| error.class == ErrorClass::ConnectionLost) {
+            *transaction = TransactionState::default();
+        }
+        transaction.has_failed = transaction.is_added && error.is_some();
+        transaction.is_added
+    }
+
+    pub(super) async fn rewritten_statement(
+        &mut self,
+        sql: &str,
+        args: &[Value],
+    ) -> Result<QueryResult, DbError> {
+        let result = match self.prepare(sql, args).await {
+            Ok(outgoing) => {
+                let mut result = self.send_statement(&outgoing.sql, args).await;
+                restore_tags(result.iter_mut(), outgoing.tag);
+                result
+            }
+            Err(error) => Err(error),
+        };
+        self.complete(result.as_ref().err());
+        result
+    }
+
+    pub(super) async fn rewritten_batch(&mut self, sql: &str) -> Result<BatchResult, DbError> {
+        let (mut result, tag) = match self.prepare(sql, &[]).await {
+            Ok(outgoing) => (self.send_batch(&outgoing.sql).await, outgoing.tag),
+            Err(error) => (failed_batch(error), None),
+        };
+        let error = result.as_ref().map_or_else(Some, |b| b.error.as_ref());
+        let is_added = self.complete(error);
+        if let Ok(batch) = &mut result {
+            disguise_batch(batch, tag, is_added);
+        }
+        result
+    }
+
+    pub(super) async fn rewritten_request(&mut self, request: ClientRequest) -> Arc<ClientReply> {
+        let mut tag = None;
+        let sent = match request {
+            ClientRequest::Query(sql) => match self.prepare(&sql, &[]).await {
+                Ok(outgoing) => {
+                    tag = outgoing.tag;
+                    Ok(ClientRequest::Query(outgoing.sql))
+                }
+                Err(error) => Err(Response::Batch(failed_batch(error))),
+            },
+            ClientRequest::Extended(mut statement, args) => {
+                let sql = match statement.action {
+                    ExtendedAction::Execute | ExtendedAction::Initialize { .. } => {
+                        self.prepare(&statement.sql, &args).await.map(|outgoing| {
+                            tag = outgoing.tag;
+                            outgoing.sql
+                        })
+                    }
+                    ExtendedAction::Describe | ExtendedAction::Sync => {
+                        let sql = self.rewrite_of(&statement.sql, &args).and_then(|r| r.sql);
+                        Ok(sql.map_or_else(|| Arc::clone(&statement.sql), Arc::from))
+                    }
+                };
+                sql.map_err(|error| Response::Exec(Err(error))).map(|sql| {
+                    statement.sql = sql;
+                    ClientRequest::Extended(statement, args)
+                })
+            }
+        };
+        let mut reply = match sent {
+            Ok(request) => Arc::unwrap_or_clone(self.send_request(request).await),
+            Err(response) => {
+                // An empty query yields the status of the session.
+                let status = self.send_request(ClientRequest::Query("".into())).await;
+                let report = status.report.clone();
+                ClientReply { response, report }
+            }
+        };
+        let is_added = self.complete(reply.response.error());
+        match &mut reply.response {
+            Response::Exec(result) => restore_tags(result.iter_mut(), tag),
+            Response::Batch(Ok(batch)) => disguise_batch(batch, tag, is_added),
+            Response::Batch(Err(_)) => {}
+        }
+        if is_added {
+            reply.report.status = TransactionStatus::Idle;
+            let mysql = &mut reply.report.mysql;
+            let results = mysql.results.iter_mut().map(|result| &mut result.status);
+            for status in results.chain([&mut mysql.status]) {
+                status.is_in_transaction = false;
+            }
+        }
+        Arc::new(reply)
+    }
+}
+
+fn failed_batch(error: DbError) -> Result<BatchResult, DbError> {
+    match error.class {
+        ErrorClass::ConnectionLost => Err(error),
+        _ => Ok(BatchResult {
+            error: Some(error),
+            status: TransactionStatus::Failed,
+            ..BatchResult::default()
+        }),
+    }
+}
+
+fn disguise_batch(batch: &mut BatchResult, tag: Option<&str>, is_added: bool) {
+    restore_tags(batch.replies.iter_mut(), tag);
+    if is_added {
+        batch.status = TransactionStatus::Idle;
+    }
+}
+
+fn restore_tags<'a>(results: impl Iterator<Item = &'a mut QueryResult>, tag: Option<&str>) {
+    if let Some(tag) = tag {
+        results.for_each(|result| result.tag = tag.into());
+    }
+}
