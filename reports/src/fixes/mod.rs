@@ -63,7 +63,10 @@ pub enum Change {
         clause: String,
     },
     /// A transaction takes SQLite's write lock when it begins.
-    BeginImmediate,
+    BeginImmediate {
+        /// A statement for every new connection that makes it wait for that lock, if one is added.
+        connect: Option<String>,
+    },
     /// The row that the rows of a query belong to is locked before the query.
     ParentLock {
         /// The table of that row.
@@ -148,12 +151,12 @@ impl Fix {
     fn condition(&self) -> String {
         let names = Vec::from_iter(self.statements.iter().map(ChangedStatement::name));
         let place = names.join(" and ");
-        let change = match &self.change {
+        let mut change = match &self.change {
             Change::Lock { clause } => format!("with {clause} on {place}"),
-            Change::BeginImmediate if self.adds_transaction() => {
+            Change::BeginImmediate { .. } if self.adds_transaction() => {
                 format!("with BEGIN IMMEDIATE before {place}")
             }
-            Change::BeginImmediate => format!("with BEGIN IMMEDIATE in place of {place}"),
+            Change::BeginImmediate { .. } => format!("with BEGIN IMMEDIATE in place of {place}"),
             Change::ParentLock { table } => {
                 format!("with a lock on the row of `{table}` before {place}")
             }
@@ -164,10 +167,13 @@ impl Fix {
                 format!("with every transaction at {level}")
             }
         };
-        match self.adds_transaction() {
-            true => format!("{change}, in one transaction with the statements after it"),
-            false => change,
+        if self.adds_transaction() {
+            change += ", in one transaction with the statements after it";
         }
+        if let Change::BeginImmediate { connect: Some(sql) } = &self.change {
+            change += &format!(", and `{sql}` on every connection");
+        }
+        change
     }
 
     /// Describes the change for a program in `language`.

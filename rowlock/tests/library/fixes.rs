@@ -43,7 +43,7 @@ fn edits(case: &Case, change: &Change, statement: &ChangedStatement) -> Vec<Tabl
     let mut edits = Vec::new();
     if statement.adds_transaction {
         let begin = match change {
-            Change::BeginImmediate => "BEGIN IMMEDIATE",
+            Change::BeginImmediate { .. } => "BEGIN IMMEDIATE",
             _ => "BEGIN",
         };
         let mut commit = insert(("after", &later.last().unwrap_or(own).name), "COMMIT");
@@ -106,6 +106,12 @@ fn with_fix(scenario: &Scenario, case: &Case, fix: &Fix) -> String {
             }
         }
         change => {
+            if let Change::BeginImmediate { connect: Some(sql) } = change {
+                for process in file["process"].as_array_mut().unwrap() {
+                    let process = process.as_table_mut().unwrap();
+                    process.insert("connect".into(), sql.as_str().into());
+                }
+            }
             let each = fix.statements.iter().flat_map(|s| edits(case, change, s));
             steps.extend(each.map(Value::Table));
         }
@@ -186,6 +192,17 @@ fn a_lost_update_gets_a_lock_and_a_transaction_if_it_has_none() {
         [
             "fix: with FOR UPDATE on step `read` of `w`, in one transaction with the statements \
           after it, the check holds []"
+        ]
+    );
+}
+
+#[test]
+fn sqlite_gets_an_immediate_transaction_and_a_timeout() {
+    assert_eq!(
+        advice("sqlite", NO_RACE, INCREMENT),
+        [
+            "fix: with BEGIN IMMEDIATE before step `read` of `w`, in one transaction with the \
+          statements after it, and `PRAGMA busy_timeout = 5000` on every connection, the check holds []"
         ]
     );
 }

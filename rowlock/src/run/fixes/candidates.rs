@@ -155,6 +155,7 @@ pub(super) fn candidates(
 ) -> Vec<Candidate> {
     let finder = Finder {
         dialect: case.database,
+        has_connect_script: case.processes.iter().any(|p| p.connect.is_some()),
         serial,
         sites: sites(case, (exploration, violation), serial),
     };
@@ -292,6 +293,7 @@ fn sites(
 
 struct Finder<'a> {
     dialect: Dialect,
+    has_connect_script: bool,
     serial: &'a SerialOutcomes,
     sites: Vec<Site>,
 }
@@ -349,7 +351,9 @@ impl<'a> Finder<'a> {
                     && !site.is_in_transaction
             }
         };
-        applies.then_some((Change::BeginImmediate, Action::BeginImmediate))
+        // Without a timeout, the second transaction fails at once. A script may have set its own.
+        let connect = (!self.has_connect_script).then(|| "PRAGMA busy_timeout = 5000".to_owned());
+        applies.then_some((Change::BeginImmediate { connect }, Action::BeginImmediate))
     }
 
     /// Takes a column such as `team_id` to refer to a table such as `app_teams`, because many schemas

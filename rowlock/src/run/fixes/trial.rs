@@ -18,6 +18,7 @@ use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Value};
 use rowlock_reports::fixes::Change;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Process;
+use rowlock_scenarios::source::Text;
 #[cfg(feature = "_programs")]
 use rowlock_wire::explore::Seeds;
 
@@ -182,8 +183,18 @@ impl<'a> Trials<'a> {
         (case.guarantees).retain(|g| *g != Guarantee::NoDeadlock || !self.excuses_deadlocks);
         case.granularity = self.options.granularity.unwrap_or(case.granularity);
         let change = candidate.map(|candidate| &candidate.change);
-        if let Some(Change::Isolation { level }) = change {
-            (case.processes.iter_mut()).for_each(|process| process.isolation = *level);
+        for process in &mut case.processes {
+            match change {
+                Some(Change::Isolation { level }) => process.isolation = *level,
+                Some(Change::BeginImmediate { connect: Some(sql) }) => {
+                    process.connect = Some(Text {
+                        text: sql.as_str().into(),
+                        span: 0..0,
+                        verbatim: None,
+                    });
+                }
+                _ => {}
+            }
         }
         let rules = Arc::new(Rules {
             candidate: candidate.cloned(),
