@@ -258,6 +258,17 @@ fn a_deadlock_within_one_statement_gets_an_order() {
     );
 }
 
+#[test]
+fn two_updates_in_the_corpus_get_ordered_subqueries() {
+    let text = include_str!("../../../scenarios/locks/two-single-updates-deadlock.toml");
+    let scenario = Scenario::parse(Source::new("t.toml", text)).unwrap();
+    let (fixes, failures) = checked_fixes(&scenario, &scenario.cases[0]);
+    assert_eq!(failures, [""; 0]);
+    let column = "id".to_owned();
+    assert_eq!(fixes.found[0].change, Change::Order { column });
+    assert_eq!(fixes.found[0].new_errors, []);
+}
+
 fn scenario_files(directory: &Path, files: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(directory).unwrap() {
         let path = entry.unwrap().path();

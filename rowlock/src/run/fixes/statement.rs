@@ -169,7 +169,7 @@ impl<'a> Statement<'a> {
     fn alias(&self) -> Option<&'a str> {
         let at = self.table_position()?;
         let followers = [
-            "LEFT", "RIGHT", "FULL", "INNER", "CROSS", "JOIN", "WHERE", "SET", ",", "",
+            "LEFT", "RIGHT", "FULL", "INNER", "CROSS", "JOIN", "WHERE", "SET", "USING", ",", "",
         ];
         Some(match at + 1 {
             next if self.is(next, &["AS"]) => self.text(next + 1),
@@ -288,21 +288,37 @@ impl<'a> Statement<'a> {
         if self.dialect != Dialect::Postgres {
             return Some(self.splice(order.unwrap_or(end), end, &format!("ORDER BY {key}")));
         }
-        // PostgreSQL has no ORDER BY in these statements, so a subquery takes the locks.
-        let table = self.table_position()?;
-        let after_table = self.find(table + 1, &["SET", "WHERE", "RETURNING"]);
-        let target = self.span(table, after_table.unwrap_or(end).max(table + 1).min(end));
-        if self.find(table, &["FROM", "USING"]).is_some() {
-            return None;
-        }
-        let (from, to, filter) = match self.condition() {
-            Some((start, end)) => (start - 1, end, format!(" WHERE {}", self.span(start, end))),
+        self.with_ordered_subquery(key)
+    }
+
+    /// PostgreSQL has no `ORDER BY` in `UPDATE` and `DELETE`, so a subquery takes the locks. As an
+    /// array, it runs to its end before the first row is changed, whatever the plan.
+    fn with_ordered_subquery(&self, key: &str) -> Option<String> {
+        let (table, end) = (self.table_position()?, self.tokens.len());
+        let until = |from: usize, keywords: &[&str]| self.find(from, keywords).unwrap_or(end);
+        let target_end = until(table + 1, &["SET", "USING", "WHERE", "RETURNING"]);
+        let (from, to) = (until(0, &["WHERE", "RETURNING"]), until(0, &["RETURNING"]));
+        let condition = self.condition().map(|(start, end)| self.span(start, end));
+        let filter = condition.map_or(String::new(), |text| format!(" WHERE {text}"));
+        let target = (table < target_end && table < from).then(|| self.span(table, target_end))?;
+        let joined = self.find(target_end, &["FROM", "USING"]);
+        let new = match joined.filter(|at| at + 1 < from) {
             None => {
-                let at = self.find(0, &["RETURNING"]).unwrap_or(end);
-                (at, at, String::new())
+                let rows = format!("SELECT {key} FROM {target}{filter} ORDER BY {key} FOR UPDATE");
+                format!("WHERE {key} = ANY (ARRAY({rows}))")
+            }
+            Some(at) => {
+                let (alias, others) = (self.alias()?, self.span(at + 1, from));
+                let rows = format!(
+                    "SELECT {alias}.{key} FROM {target}, {others}{filter} ORDER BY {alias}.{key} \
+                     FOR UPDATE OF {alias}"
+                );
+                format!(
+                    "WHERE ({}) AND {alias}.{key} = ANY (ARRAY({rows}))",
+                    condition?
+                )
             }
         };
-        let rows = format!("SELECT {key} FROM {target}{filter} ORDER BY {key} FOR UPDATE");
-        Some(self.splice(from, to, &format!("WHERE {key} IN ({rows})")))
+        Some(self.splice(from, to, &new))
     }
 }
