@@ -198,8 +198,9 @@ fn a_lost_update_gets_a_lock_and_a_transaction_if_it_has_none() {
 
 #[test]
 fn sqlite_gets_an_immediate_transaction_and_a_timeout() {
+    let sum = "at_end = [{ name = 'sum', sql = 'SELECT 1 FROM team WHERE size = 1' }]";
     assert_eq!(
-        advice("sqlite", NO_RACE, INCREMENT),
+        advice("sqlite", sum, INCREMENT),
         [
             "fix: with BEGIN IMMEDIATE before step `read` of `w`, in one transaction with the \
           statements after it, and `PRAGMA busy_timeout = 5000` on every connection, the check holds []"
