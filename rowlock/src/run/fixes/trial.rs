@@ -119,6 +119,7 @@ pub(super) struct Trials<'a> {
     /// Whether a deadlock counts as a new error, and not as a violation.
     pub(super) excuses_deadlocks: bool,
     /// The server after the setup command, and the programs.
+    #[cfg_attr(not(feature = "_programs"), expect(dead_code))]
     loaded: Option<(BoxedEngine, Vec<ProcessSpec>)>,
     #[cfg(feature = "_programs")]
     seeds: Seeds,
