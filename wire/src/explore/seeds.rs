@@ -10,8 +10,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
+use std::sync::Arc;
 
-use rowlock_explorer::runtime::SimHost;
+use rowlock_explorer::runtime::{Rewriter, SimHost};
 use rowlock_model::Host;
 use rowlock_program::seed;
 
@@ -94,6 +95,27 @@ impl Seeds {
     pub fn command_error(&self) -> Option<(String, String)> {
         let mut programs = self.programs.values();
         programs.find_map(|p| Some((p.name.clone(), p.recording.borrow().command_error.clone()?)))
+    }
+
+    /// Passes the statements of the programs through `rewriter` in the following searches.
+    pub fn rewrite_with(&self, rewriter: &Arc<dyn Rewriter>) {
+        for program in self.programs.values() {
+            program.recording.borrow_mut().rewriter = Some(Arc::clone(rewriter));
+        }
+    }
+
+    /// Lets each program be started this many more times. A search that reaches the limit leaves out
+    /// histories without saying so.
+    pub fn allow_runs(&self, more: u64) {
+        for program in self.programs.values() {
+            let mut recording = program.recording.borrow_mut();
+            recording.runs_max = recording.runs + more;
+        }
+    }
+
+    /// Returns whether some history of a program could not be followed to its end.
+    pub fn is_cut_off(&self) -> bool {
+        (self.programs.values()).any(|program| program.recording.borrow().cutoff.is_some())
     }
 
     /// Adds a program to the next search.
