@@ -86,7 +86,8 @@ pub enum RunKind {
 pub struct Step {
     /// One event, followed by those of the sessions that it unblocked if no state separates them.
     pub actions: Vec<Action>,
-    /// Whether the step is part of the violation.
+    /// Whether the step is part of the violation. If any step of a counterexample is, the others
+    /// are folded.
     pub is_relevant: bool,
 }
 
@@ -144,10 +145,10 @@ impl Step {
 impl Run {
     /// Creates the run of a counterexample, with one step per event.
     pub fn from_violation(violation: &Violation) -> Run {
-        let events = violation.schedule.events.chunks(1).enumerate();
-        let steps = events.map(|(index, event)| Step {
+        let frames = Frame::from_violation(violation).into_iter().enumerate();
+        let steps = frames.map(|(index, frame)| Step {
+            actions: vec![Action { frame, real: None }],
             is_relevant: violation.relevant_events.contains(&index),
-            ..Step::from_events(event)
         });
         Run {
             description: crate::plans::describe(&violation.schedule.plans),

@@ -2,8 +2,9 @@
 //!
 //! The page contains the markup of every step of every run. An element that belongs to some steps
 //! only lists them in its `data-at` attribute, and `player.js` does little more than show and hide
-//! these elements. Without JavaScript, the page shows the last step of each run.
+//! these elements. Without JavaScript, the page shows the last step of each run, and folds nothing.
 
+mod focus;
 mod graph;
 mod index;
 mod input;
@@ -12,6 +13,7 @@ mod locks;
 mod overview;
 mod player;
 mod run;
+mod source;
 mod tables;
 mod text;
 mod timeline;

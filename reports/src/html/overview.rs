@@ -37,6 +37,7 @@ pub(super) fn render(report: &Report) -> Markup {
                     li class={ "badge " (tone) } { (same.len()) " " (words) }
                 }
             }
+            @if cases.len() > 1 { (filter(&statuses)) }
             @for cases in files {
                 @let (first, _) = cases[0];
                 article.card.file {
@@ -51,9 +52,26 @@ pub(super) fn render(report: &Report) -> Markup {
     }
 }
 
+/// Renders the controls that narrow the list. `statuses` has that of each case, in ascending order.
+fn filter(statuses: &[Status]) -> Markup {
+    html! {
+        div #filter role="search" {
+            input type="search" autocomplete="off" aria-label="Filter by text"
+                placeholder="Filter by file, title, database or verdict";
+            select autocomplete="off" aria-label="Filter by status" {
+                option value="" { "Any status" }
+                @for same in statuses.chunk_by(Status::eq).rev() {
+                    option value=(same[0].word()) { (same[0].word()) " (" (same.len()) ")" }
+                }
+            }
+            span.muted role="status" {}
+        }
+    }
+}
+
 fn entry(case: &Case, first_run: usize) -> Markup {
     html! {
-        div.case {
+        div.case data-status=(case.status.word()) {
             span class={ "badge " (badge(case.status).0) } { (case.status.word()) }
             div {
                 @if let Some(variant) = &case.variant { b { (variant) } br; }

@@ -21,9 +21,10 @@ function contains(ranges, step) {
 function reveal(timeline, rows) {
   const view = timeline.getBoundingClientRect();
   const header = timeline.querySelector("thead").offsetHeight;
+  const footer = timeline.querySelector(".unfold")?.offsetHeight ?? 0;
   const { top, bottom } = rows.getBoundingClientRect();
-  if (top < view.top + header || bottom > view.bottom) {
-    timeline.scrollTop += (top + bottom - view.top - header - view.bottom) / 2;
+  if (top < view.top + header || bottom > view.bottom - footer) {
+    timeline.scrollTop += (top + bottom - view.top - header - view.bottom + footer) / 2;
   }
   const { left, right } = rows.querySelector(".event")?.getBoundingClientRect() ?? view;
   if (left < view.left || right > view.right) {
@@ -31,6 +32,25 @@ function reveal(timeline, rows) {
   }
 }
 
+const foldsOf = (run) => [...run.querySelectorAll(".fold")];
+const isOpen = (fold) => fold.querySelector("button").ariaExpanded === "true";
+
+/** Returns the fold that hides a step, if there is one. */
+const foldOver = (run, step) => foldsOf(run).find((fold) => !isOpen(fold) && contains(fold.dataset.steps, step));
+
+function setOpen(run, folds, open) {
+  for (const fold of folds) {
+    fold.querySelector("button").ariaExpanded = open;
+    const [first, last] = fold.dataset.steps.split("-").map(Number);
+    for (let step = first, rows = fold; step <= last; step++) {
+      rows = rows.nextElementSibling;
+      rows.classList.toggle("folded", !open);
+    }
+  }
+  run.querySelector(".unfold input").checked = foldsOf(run).every(isOpen);
+}
+
+/** Shows a step, and returns its number. A fold that hides the step stays closed. */
 function showStep(run, wanted) {
   const slider = sliderOf(run);
   slider.value = wanted; // The slider clamps the value to the steps that exist.
@@ -43,20 +63,41 @@ function showStep(run, wanted) {
     const number = Number(rows.dataset.step);
     rows.classList.toggle("future", number > step);
     rows.ariaCurrent = number === step ? "step" : null;
-    if (number === Math.max(step, 1)) reveal(run.querySelector(".timeline"), rows);
   }
+  for (const fold of foldsOf(run)) fold.classList.toggle("current", contains(fold.dataset.steps, step));
+  const number = Math.max(step, 1);
+  const rows = foldOver(run, number) ?? run.querySelector(`[data-step="${number}"]`);
+  if (rows) reveal(run.querySelector(".timeline"), rows);
+  return step;
+}
+
+/** Shows a step, and opens the fold that hides it. */
+function openStep(run, wanted) {
+  const step = showStep(run, wanted);
+  const fold = foldOver(run, step);
+  if (!fold) return;
+  setOpen(run, [fold], true);
+  showStep(run, step);
+}
+
+/** Returns the nearest step in a direction (1 or -1) that is not folded, or `step` if there is none. */
+function neighbor(run, step, direction) {
+  let next = step + direction;
+  while (foldOver(run, next)) next += direction;
+  return next < 0 || next > sliderOf(run).max ? step : next;
 }
 
 /** Shows a step and puts it in the URL, without adding to the browser's history. */
 function goTo(run, step) {
-  showStep(run, step);
+  openStep(run, step);
   location.replace(`#run=${run.dataset.run}&step=${sliderOf(run).value}`);
 }
 
 /** Moves the player as the key does, and returns whether the key has a meaning. */
 function press(run, key) {
   const { valueAsNumber: step, max } = sliderOf(run);
-  const target = { ArrowLeft: step - 1, k: step - 1, ArrowRight: step + 1, j: step + 1, Home: 0, End: max }[key];
+  const direction = { ArrowLeft: -1, k: -1, ArrowRight: 1, j: 1 }[key];
+  const target = direction ? neighbor(run, step, direction) : { Home: 0, End: max }[key];
   if (target !== undefined) goTo(run, target);
   return target !== undefined;
 }
@@ -74,7 +115,7 @@ function route() {
     scrollTo(0, 0);
     page = next;
   }
-  if (page !== overview) showStep(page, parameters.get("step") ?? page.dataset.start);
+  if (page !== overview) openStep(page, parameters.get("step") ?? page.dataset.start);
 }
 
 for (const run of runs) {
@@ -84,10 +125,35 @@ for (const run of runs) {
   run.addEventListener("click", ({ target }) => {
     const button = target.closest("[data-key]");
     const rows = target.closest("[data-step]");
+    const fold = target.closest(".fold");
     if (button) press(run, button.dataset.key);
+    else if (fold) setOpen(run, [fold], !isOpen(fold));
     else if (rows && !target.closest("a")) goTo(run, rows.dataset.step);
   });
+  run.querySelector(".unfold input")?.addEventListener("change", ({ target }) => {
+    setOpen(run, foldsOf(run), target.checked);
+    showStep(run, slider.value);
+  });
 }
+
+/** Shows the cases that have the chosen status and contain every word of the search text. */
+function filterCases({ currentTarget: filter }) {
+  const words = filter.querySelector("input").value.toLowerCase().split(/\s+/);
+  const status = filter.querySelector("select").value;
+  for (const file of overview.querySelectorAll(".file")) {
+    const heading = file.querySelector("header").textContent;
+    const cases = [...file.querySelectorAll(".case")];
+    for (const entry of cases) {
+      const text = `${heading} ${entry.textContent}`.toLowerCase();
+      entry.hidden = (status !== "" && entry.dataset.status !== status) || !words.every((word) => text.includes(word));
+    }
+    file.hidden = cases.every((entry) => entry.hidden);
+  }
+  const [shown, all] = [".case:not([hidden])", ".case"].map((selector) => overview.querySelectorAll(selector).length);
+  filter.querySelector("[role=status]").textContent = shown < all ? `${shown} of ${all} cases` : "";
+}
+
+document.getElementById("filter")?.addEventListener("input", filterCases);
 
 addEventListener("keydown", (event) => {
   if (page === overview || event.altKey || event.ctrlKey || event.metaKey || event.shiftKey) return;

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use super::layers::Layers;
 use super::text::{self, View};
-use super::{Action, graph, index, locks, tables, timeline};
+use super::{Action, graph, index, locks, source, tables, timeline};
 use crate::explain::describe_locks;
 use crate::layout::truncate;
 
@@ -42,6 +42,7 @@ pub(super) fn render(view: &View<'_>) -> Markup {
                         }
                     }
                 }
+                (source::render(view))
                 @if view.states().is_empty() {
                     p.muted { "The state of the server was not recorded for this run." }
                 } @else {
@@ -98,15 +99,7 @@ fn step(view: &View<'_>, number: usize) -> Vec<Markup> {
 
 fn action_details(view: &View<'_>, number: usize, action: &Action) -> [Markup; 3] {
     let frame = &action.frame;
-    // A step that resumes a statement does not repeat its text.
-    let earlier = view.run.steps[..number].iter().flat_map(|s| &s.actions);
-    let mut earlier = earlier.filter(|other| other.frame.actor == frame.actor);
-    let statement = match &frame.statement {
-        None if timeline::continues_statement(frame) => (earlier
-            .rfind(|other| other.frame.statement.is_some()))
-        .and_then(|other| other.frame.statement.as_ref()),
-        statement => statement.as_ref(),
-    };
+    let statement = view.sender(number, frame).statement.as_ref();
     let heading = html! {
         p {
             @if !frame.actor.is_empty() { (view.session(&frame.actor)) " " }

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 
 use super::text::{self, View};
-use super::{Case, Run, RunKind, graph, overview, player};
+use super::{Case, Run, RunKind, focus, graph, overview, player};
 use crate::explain::explain;
 use crate::layout::truncate;
 
@@ -25,13 +25,13 @@ pub(super) fn title(run: &Run) -> &str {
 
 pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     let view = View::new(run, number);
-    let (tone, first_step) = match run.kind {
-        RunKind::Counterexample => ("bad", view.last_step()),
-        RunKind::PlanWarning => ("warn", view.last_step()),
-        RunKind::Pinned => ("info", 0),
+    let tone = match run.kind {
+        RunKind::Counterexample => "bad",
+        RunKind::PlanWarning => "warn",
+        RunKind::Pinned => "info",
     };
     html! {
-        section.run data-run=(number) data-start=(first_step) {
+        section.run data-run=(number) data-start=(focus::opening_step(run)) {
             header {
                 div.headline {
                     span class={ "badge " (tone) } { (kind(run)) }

@@ -47,7 +47,12 @@ pub(super) fn render(view: &View<'_>, limit: usize) -> Markup {
     let empty: Vec<&str> = empty.iter().map(|h| h.table.name.as_str()).collect();
     html! {
         section.card.tables {
-            h2 { "Tables" }
+            header {
+                h2 { "Tables" }
+                @if main.iter().chain(&other).any(|history| history.system_columns() > 1) {
+                    label.option { input type="checkbox"; "Show tuple headers" }
+                }
+            }
             @if main.is_empty() { p.muted { "No row changes in this run." } }
             @for history in &main { (history.render(limit)) }
             @if !other.is_empty() || !empty.is_empty() {
@@ -109,12 +114,12 @@ impl<'a> History<'a> {
                         tr {
                             @for column in &self.table.columns { th scope="col" { (column) } }
                             th.system scope="col" { "version" }
-                            @if self.has_location { th.system scope="col" { "ctid" } }
+                            @if self.has_location { th.system.tuple scope="col" { "ctid" } }
                             @if self.has_xmin {
-                                th.system scope="col" { @if self.has_location { "xmin" } @else { "written by" } }
+                                th.system.tuple scope="col" { @if self.has_location { "xmin" } @else { "written by" } }
                             }
                             @if self.has_xmax {
-                                th.system scope="col" { @if self.has_location { "xmax" } @else { "replaced by" } }
+                                th.system.tuple scope="col" { @if self.has_location { "xmax" } @else { "replaced by" } }
                             }
                         }
                     }
@@ -258,12 +263,12 @@ impl<'a> History<'a> {
                     }
                 }
                 td.system.changed[has_new_status] { (status) }
-                @if self.has_location { td.system { (version.location.as_deref().unwrap_or("")) } }
+                @if self.has_location { td.system.tuple { (version.location.as_deref().unwrap_or("")) } }
                 @if self.has_xmin {
-                    td.system { @if let Some(xmin) = &version.xmin { (self.transaction(xmin)) } }
+                    td.system.tuple { @if let Some(xmin) = &version.xmin { (self.transaction(xmin)) } }
                 }
                 @if self.has_xmax {
-                    td.system.changed[has_new_xmax] {
+                    td.system.tuple.changed[has_new_xmax] {
                         @if version.xmax.len() > 1 { i { "multixact" } }
                         @for member in &version.xmax {
                             div { (self.transaction(&member.transaction)) " " (member.mode) }

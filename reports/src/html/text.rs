@@ -4,9 +4,9 @@ use maud::{Markup, html};
 use rowlock_model::inspection::ServerState;
 use rowlock_model::schedule::SessionId;
 
-use super::Run;
+use super::{Run, timeline};
 use crate::explain::{self, Phrase, Piece};
-use crate::frame::{EventKind, OutcomeText, Tone};
+use crate::frame::{EventKind, Frame, OutcomeText, Tone};
 use crate::layout::truncate;
 
 /// The number of session colors in the style sheet.
@@ -56,6 +56,17 @@ impl<'a> View<'a> {
     pub(super) fn transition(&self, step: usize) -> Option<(&'a ServerState, &'a ServerState)> {
         let states = self.states();
         states.get(step.saturating_sub(1)).zip(states.get(step))
+    }
+
+    /// Returns the event that sent the statement to which an event of step `number` belongs.
+    pub(super) fn sender(&self, number: usize, frame: &'a Frame) -> &'a Frame {
+        if frame.statement.is_some() || !timeline::continues_statement(frame) {
+            return frame;
+        }
+        let actions = self.run.steps[..number].iter().flat_map(|s| &s.actions);
+        let mut earlier = actions.map(|action| &action.frame);
+        (earlier.rfind(|other| other.actor == frame.actor && other.statement.is_some()))
+            .unwrap_or(frame)
     }
 
     pub(super) fn label(&self, id: SessionId) -> &'a str {

@@ -1,13 +1,15 @@
 //! The timeline, with one column per session and one row per event.
 
+use std::ops::RangeInclusive;
+
 use maud::{Markup, html};
 use rowlock_model::inspection::ServerState;
 use rowlock_model::schedule::Loss;
 
-use super::Action;
 use super::text::{self, View};
+use super::{Action, focus, source};
 use crate::frame::{EventKind, Frame, OutcomeDetail, Tone};
-use crate::layout::duration;
+use crate::layout::{duration, pluralize};
 use crate::shorten::shorten_statement;
 
 /// What a session is doing between two of its events.
@@ -20,6 +22,7 @@ enum Activity {
 
 pub(super) fn render(view: &View<'_>) -> Markup {
     let mut activities = vec![Activity::Idle; view.columns.len()];
+    let folds = focus::folds(view.run);
     html! {
         div.timeline.card role="region" aria-label="Timeline" tabindex="0" {
             table {
@@ -30,10 +33,36 @@ pub(super) fn render(view: &View<'_>) -> Markup {
                     }
                 }
                 @for (number, step) in (1_usize..).zip(&view.run.steps) {
-                    tbody.relevant[step.is_relevant] data-step=(number) {
+                    @let fold = folds.iter().find(|fold| fold.contains(&number));
+                    @if let Some(fold) = fold.filter(|fold| *fold.start() == number) {
+                        (fold_row(view, fold))
+                    }
+                    tbody.relevant[step.is_relevant].folded[fold.is_some()] data-step=(number) {
                         @for at in 0..step.actions.len() {
                             (row(view, number, at, &mut activities))
                         }
+                    }
+                }
+            }
+            @if !folds.is_empty() {
+                label.option.unfold {
+                    input type="checkbox" autocomplete="off";
+                    "Show all " (view.last_step()) " steps"
+                }
+            }
+        }
+    }
+}
+
+/// Renders the row that stands for folded steps, and shows or hides them.
+fn fold_row(view: &View<'_>, steps: &RangeInclusive<usize>) -> Markup {
+    let (first, last) = (steps.start(), steps.end());
+    html! {
+        tbody.fold data-steps={ (first) "-" (last) } {
+            tr {
+                td colspan=(view.columns.len() + 1) {
+                    button type="button" aria-expanded="false" {
+                        span { (pluralize((last - first + 1) as u64, "other step")) }
                     }
                 }
             }
@@ -130,6 +159,7 @@ fn event(action: &Action) -> Markup {
     let caption = caption(frame);
     html! {
         div.event.fault[is_fault] {
+            (source::location(frame))
             @if !caption.is_empty() { span.name { (caption) } " " }
             @if let Some(statement) = frame.statement.as_ref().filter(|_| !continues_statement(frame)) {
                 code.sql { (text::sql(&shorten_statement(statement, 110))) " " }

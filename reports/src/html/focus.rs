@@ -1,0 +1,50 @@
+//! Chooses the step on which a run opens, and the steps that its timeline folds.
+
+use std::ops::RangeInclusive;
+
+use super::{Run, RunKind, Step};
+use crate::explain::wait_cycle;
+
+/// Returns the number of the step on which a run opens: the one that closes the cycle of a deadlock,
+/// or else the last one that is part of the violation. A pinned schedule is read from its start.
+pub(super) fn opening_step(run: &Run) -> usize {
+    if run.kind == RunKind::Pinned {
+        return 0;
+    }
+    let last_relevant = run.steps.iter().rposition(|step| step.is_relevant);
+    (deadlock_step(run).or(last_relevant.map(|at| at + 1))).unwrap_or(run.steps.len())
+}
+
+/// Returns the step that closes the last wait-for cycle that is part of the violation or ends the
+/// run. A deadlock from which the program recovers can be unrelated to the violation.
+fn deadlock_step(run: &Run) -> Option<usize> {
+    let states = &run.trace.as_ref()?.states;
+    let has_cycle = |number| (states.get(number)).is_some_and(|s| !wait_cycle(&s.waits).is_empty());
+    let is_decisive = |&number: &usize| {
+        number >= run.steps.len() || run.steps.get(number - 1).is_some_and(|s| s.is_relevant)
+    };
+    let cycles = spans(run, |number, _| has_cycle(number));
+    // The step after the last state with the cycle aborts the victim.
+    let cycle = (cycles.iter()).rfind(|c| (*c.start()..=c.end() + 1).any(|n| is_decisive(&n)))?;
+    Some(*cycle.start())
+}
+
+/// Returns the numbers of the steps in each fold. Without marked steps, any step may matter.
+pub(super) fn folds(run: &Run) -> Vec<RangeInclusive<usize>> {
+    if run.kind == RunKind::Pinned || !run.steps.iter().any(|step| step.is_relevant) {
+        return Vec::new();
+    }
+    let opening = opening_step(run);
+    spans(run, |number, step| {
+        let mut real = step.actions.iter().flat_map(|action| &action.real);
+        !step.is_relevant && number != opening && real.all(|real| real.matches)
+    })
+}
+
+/// Returns the longest ranges of step numbers in which every step satisfies `includes`.
+fn spans(run: &Run, includes: impl Fn(usize, &Step) -> bool) -> Vec<RangeInclusive<usize>> {
+    let steps = (1..).zip(&run.steps).filter(|(n, step)| includes(*n, step));
+    let numbers: Vec<usize> = steps.map(|(number, _)| number).collect();
+    let chunks = numbers.chunk_by(|a, b| a + 1 == *b);
+    chunks.map(|c| c[0]..=c[c.len() - 1]).collect()
+}
