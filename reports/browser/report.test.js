@@ -24,12 +24,15 @@ before(async () => {
 afterEach(() => assert.deepEqual(problems.splice(0), []));
 after(() => browser.close());
 
-/** Opens a step by its link, with all collapsed lists expanded. */
+/** Opens a step by its link, with all lists, folds and tuple headers shown. */
 async function open(url, run, step) {
   await page.goto("about:blank");
   await page.goto(`${url}#run=${run}&step=${step}`);
   await page.$$eval("details", (all) => all.forEach((details) => (details.open = true)));
+  await checkOptions();
 }
+
+const checkOptions = () => page.$$eval(".option input:not(:checked)", (all) => all.forEach((box) => box.click()));
 
 /** Returns the text of the visible elements that match a selector. */
 function texts(selector) {
@@ -115,12 +118,17 @@ test("a lost update", async () => {
   assert.match((await texts(".tables .outgoing"))[0], /^1 Ada 100 outgoing \(0,1\) \d+ \d+ B No Key Update$/);
   assert.match((await texts(".explanation"))[0], /^In step 2, A got 1 row \(100\) from a query that mentions account, but in step 5, B set balance = 120/);
   assert.deepEqual((await texts(".cycle abbr")).sort(), ["rw", "ww"]);
+  await page.getByRole("checkbox", { name: "Show tuple headers" }).uncheck();
+  assert.deepEqual(await texts(".tables th"), ["id", "owner", "balance", "version"]);
+  assert.deepEqual(await texts(".tables .outgoing"), ["1 Ada 100 outgoing"]);
   await assertFitsPhone();
 });
 
 test("a three-way deadlock", async () => {
   const url = await stepThrough("three-way-deadlock.toml");
-  await open(url, 1, 9);
+  await page.goto(`${url}#run=1`);
+  await page.reload();
+  assert.match((await texts("output"))[0], /^Step 9 of/);
   const graph = page.locator(".wait-for svg:visible");
   const edges = (await graph.getAttribute("aria-label")).split("; ").sort();
   assert.deepEqual(edges, ["A waits for B", "B waits for C", "C waits for A"]);
@@ -157,6 +165,7 @@ test("the overview, the controls and the themes", async () => {
   await assertFitsPhone();
   await page.click("a.open");
   await page.waitForSelector(".run:visible");
+  await checkOptions();
   assert.match((await texts(".results dt")).join(), /^Simulator,SQLite [\d.]+ ✓ agrees$/);
   const assertStep = async (step) => assert.deepEqual(await texts("output"), [`Step ${step} of 4`]);
   await assertStep(4);
@@ -173,6 +182,98 @@ test("the overview, the controls and the themes", async () => {
   const light = await background();
   await page.click("#theme");
   assert.notEqual(await background(), light);
+});
+
+test("an InnoDB deadlock opens on its cycle", async () => {
+  await page.goto(`${report("check", path.join(__dirname, "gap-lock-deadlock.toml")).url}#run=1`);
+  assert.equal(await page.locator(".wait-for .edge.failed:visible").count(), 2);
+});
+
+test("steps that are not part of the violation are folded", async () => {
+  const file = path.join(__dirname, "greeting.toml");
+  const lines = rowlock("check", file, "--format", "json", "--steps").trim().split("\n");
+  const events = lines.map(JSON.parse).filter(({ event }) => event);
+  const all = events.map((_, at) => at + 1);
+  const relevant = all.filter((number) => events[number - 1].matters);
+  assert.ok(relevant.length >= 3 && relevant[0] > 2, `${relevant}`);
+  const shown = async (tab = page) => (await tab.locator(".timeline th a:visible").allInnerTexts()).map(Number);
+  const assertStep = async (step) => assert.deepEqual(await texts("output"), [`Step ${step} of ${all.length}`]);
+
+  const { url } = report("check", file);
+  await page.goto(url);
+  assert.deepEqual(await shown(), relevant);
+  const counts = (await texts(".fold")).map((text) => parseInt(text));
+  assert.equal(counts.reduce((a, b) => a + b), all.length - relevant.length);
+  assert.deepEqual(await texts(".tuple"), []);
+  await assertFitsPhone();
+  for (const step of relevant.toReversed()) {
+    await assertStep(step);
+    await page.keyboard.press("ArrowLeft");
+  }
+  await assertStep(0);
+  await page.waitForURL(/step=0$/);
+
+  const greeting = all.slice(0, relevant[0] - 1);
+  const fold = page.locator(".fold button").first();
+  await fold.press("Enter");
+  assert.deepEqual(await shown(), [...greeting, ...relevant]);
+  await fold.press("Space");
+  assert.deepEqual(await shown(), relevant);
+  await page.getByLabel(`Show all ${all.length} steps`).check();
+  assert.deepEqual(await shown(), all);
+  await page.getByLabel(`Show all ${all.length} steps`).uncheck();
+  assert.deepEqual(await shown(), relevant);
+
+  // A link to a folded step opens its fold.
+  await page.goto("about:blank");
+  await page.goto(`${url}#run=1&step=2`);
+  await assertStep(2);
+  assert.deepEqual(await shown(), [...greeting, ...relevant]);
+
+  const plain = await browser.newPage({ javaScriptEnabled: false });
+  await plain.goto(url);
+  assert.deepEqual(await shown(plain), all);
+  assert.equal(await plain.locator(":is(.fold, .unfold, .tuple):visible").count(), 0);
+  await plain.getByLabel("Show tuple headers").check();
+  assert.deepEqual(await plain.locator("th.tuple:visible").allInnerTexts(), ["ctid", "xmin", "xmax"]);
+  await plain.close();
+});
+
+test("the source of a program's statements", async () => {
+  const { url } = report("check", path.join(__dirname, "withdraw.toml"), "--allow-programs");
+  await page.goto(url);
+  const lines = (await texts(".location")).map((text) => text.match(/withdraw\.js:(\d+)$/)[1]);
+  assert.deepEqual(lines, ["7", "7", "8", "8"]);
+  await page.locator(".event", { hasText: "SELECT balance" }).first().click();
+  assert.match((await texts(".source [aria-current]")).join(), /^const .*"SELECT balance FROM wallet WHERE id = 1"\);$/);
+  await page.locator(".event", { hasText: "UPDATE wallet" }).first().click();
+  assert.match((await texts(".source [aria-current]")).join(), /^await client.query\("UPDATE wallet .*amount\]\);$/);
+  assert.ok((await texts(".source li")).includes("async function withdraw(client, amount) {"));
+
+  const [innermost, caller] = await texts(".call");
+  assert.match(innermost, /withdraw\.js:8 in withdraw$/);
+  assert.match(caller, /^called from \S*withdraw\.js:14 in main$/);
+  await page.locator(".call:visible").nth(1).press("Enter");
+  assert.equal((await texts(".source [aria-current]"))[1], "await withdraw(client, 30);");
+  await assertFitsPhone();
+  await page.keyboard.press("Home");
+  assert.deepEqual(await texts(".source"), []);
+});
+
+test("the filter of the overview", async () => {
+  const files = ["examples/double-claim.toml", "reports/browser/lost-update.toml", "reports/browser/gap-lock-deadlock.toml"];
+  await page.goto(report("check", ...files).url);
+  const filter = async (text, status) => {
+    await page.getByLabel("Filter by text").fill(text);
+    await page.getByLabel("Filter by status").selectOption(status);
+    return [await texts(".file h2"), await texts(".case > .badge"), await texts("#filter [role=status]")];
+  };
+  assert.deepEqual(await filter("", "PASS"), [[files[0]], ["PASS"], ["1 of 4 cases"]]);
+  // The words are in the title of the file and in the database of the case.
+  assert.deepEqual(await filter("MySQL insert", ""), [[files[2]], ["XFAIL"], ["1 of 4 cases"]]);
+  assert.deepEqual(await filter("mysql", "PASS"), [[], [], ["0 of 4 cases"]]);
+  await assertFitsPhone();
+  assert.equal((await filter("", ""))[1].length, 4);
 });
 
 /** Writes a scenario in which one process runs the statements and violates a property at the end. */
