@@ -190,8 +190,8 @@ test("an InnoDB deadlock opens on its cycle", async () => {
 });
 
 test("steps that are not part of the violation are folded", async () => {
-  const file = path.join(__dirname, "greeting.toml");
-  const lines = rowlock("check", file, "--format", "json", "--steps").trim().split("\n");
+  const { url, output } = report("check", path.join(__dirname, "greeting.toml"), "--format", "json", "--steps");
+  const lines = output.trim().split("\n");
   const events = lines.map(JSON.parse).filter(({ event }) => event);
   const all = events.map((_, at) => at + 1);
   const relevant = all.filter((number) => events[number - 1].matters);
@@ -199,7 +199,6 @@ test("steps that are not part of the violation are folded", async () => {
   const shown = async (tab = page) => (await tab.locator(".timeline th a:visible").allInnerTexts()).map(Number);
   const assertStep = async (step) => assert.deepEqual(await texts("output"), [`Step ${step} of ${all.length}`]);
 
-  const { url } = report("check", file);
   await page.goto(url);
   assert.deepEqual(await shown(), relevant);
   const counts = (await texts(".fold")).map((text) => parseInt(text));

@@ -19,11 +19,11 @@ function rowlock(...args) {
   return stdout;
 }
 
-/** Runs the command with `--html`, and returns the report's path and URL. */
+/** Runs the command with `--html`, and returns the report's path and URL, and the output. */
 function report(...args) {
   const file = path.join(directory, `${++reports}.html`);
-  rowlock(...args, "--html", file);
-  return { file, url: pathToFileURL(file).href };
+  const output = rowlock(...args, "--html", file);
+  return { file, url: pathToFileURL(file).href, output };
 }
 
 const launch = () => chromium.launch({ executablePath: process.env.CHROMIUM, args: ["--disable-gpu"] });

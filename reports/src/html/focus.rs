@@ -19,7 +19,8 @@ pub(super) fn opening_step(run: &Run) -> usize {
 /// run. A deadlock from which the program recovers can be unrelated to the violation.
 fn deadlock_step(run: &Run) -> Option<usize> {
     let states = &run.trace.as_ref()?.states;
-    let has_cycle = |number| (states.get(number)).is_some_and(|s| !wait_cycle(&s.waits).is_empty());
+    let has_cycle =
+        |number: usize| (states.get(number)).is_some_and(|s| !wait_cycle(&s.waits).is_empty());
     let is_decisive = |&number: &usize| {
         number >= run.steps.len() || run.steps.get(number - 1).is_some_and(|s| s.is_relevant)
     };

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use rowlock_model::inspection::{IndexRange, LockEntry, ServerState};
 
 use super::layers::Layers;
-use super::text::View;
+use super::text::{View, lock_mode};
 use crate::layout::truncate;
 
 /// The number of records up to which an index is drawn in full.
@@ -119,7 +119,7 @@ fn diagram(
                         (false, _) => "waits",
                     };
                     tr class=(view.color(owner)) {
-                        th scope="row" { (view.session(owner)) " " (lane.lock.mode) }
+                        th scope="row" { (view.session(owner)) " " (lock_mode(&lane.lock.mode)) }
                         @for column in &columns {
                             @for &is_covered in &lane.covers[2 * column[0]..][..2] {
                                 @if is_covered { td class=(word) { (word) } } @else { td {} }

@@ -4,7 +4,7 @@ use maud::{Markup, html};
 use rowlock_model::inspection::{LockEntry, ServerState};
 
 use super::layers::Layers;
-use super::text::View;
+use super::text::{View, lock_mode};
 use crate::explain::is_routine;
 
 pub(super) fn render(view: &View<'_>, limit: usize) -> Markup {
@@ -91,6 +91,6 @@ fn chip(view: &View<'_>, entry: &LockEntry, before: &ServerState) -> Markup {
             && (&old.object, &old.kind, &old.mode) == (&entry.object, &entry.kind, &entry.mode)
     });
     html! {
-        li class=[(!is_old).then_some("changed")] { (view.session(view.owner(entry.session))) " " span { (entry.mode) } }
+        li class=[(!is_old).then_some("changed")] { (view.session(view.owner(entry.session))) " " span { (lock_mode(&entry.mode)) } }
     }
 }

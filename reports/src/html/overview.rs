@@ -57,7 +57,7 @@ fn filter(statuses: &[Status]) -> Markup {
     html! {
         div #filter role="search" {
             input type="search" autocomplete="off" aria-label="Filter by text"
-                placeholder="Filter by file, title, database or verdict";
+                placeholder="File, title or verdict";
             select autocomplete="off" aria-label="Filter by status" {
                 option value="" { "Any status" }
                 @for same in statuses.chunk_by(Status::eq).rev() {

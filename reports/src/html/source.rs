@@ -6,7 +6,7 @@ use rowlock_model::call_stack::StackFrame;
 use super::layers::{Layers, Steps};
 use super::text::View;
 use crate::frame::Frame;
-use crate::layout::{pluralize, truncate, truncate_start};
+use crate::layout::{pluralize, truncate};
 
 /// The number of calls to show per stack.
 const MAX_CALLS: usize = 20;
@@ -15,7 +15,7 @@ const MAX_CALLS: usize = 20;
 pub(super) fn location(frame: &Frame) -> Markup {
     html! {
         @if let Some(call) = frame.stack.first() {
-            span.location title=(call) { (truncate_start(&call.to_string(), 48)) }
+            span.location title=(call) { bdi { (call) } }
         }
     }
 }

@@ -41,8 +41,11 @@ pub(super) fn render(view: &View<'_>, limit: usize) -> Markup {
         }
     }
     let is_few = tables.len() <= FEW_TABLES;
-    let histories = tables.into_iter().map(|table| History::new(view, table));
-    let (main, other): (Vec<_>, Vec<_>) = histories.partition(|h| is_few || !h.active.is_empty());
+    let mut histories: Vec<_> = tables.into_iter().map(|t| History::new(view, t)).collect();
+    histories.sort_by_key(|history| history.active.is_empty());
+    let (main, other): (Vec<_>, Vec<_>) = histories
+        .into_iter()
+        .partition(|h| is_few || !h.active.is_empty());
     let (empty, other): (Vec<_>, Vec<_>) = other.into_iter().partition(History::is_empty);
     let empty: Vec<&str> = empty.iter().map(|h| h.table.name.as_str()).collect();
     html! {

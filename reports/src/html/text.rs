@@ -128,6 +128,11 @@ pub(super) fn sql(text: &str) -> Markup {
     }
 }
 
+/// Renders a lock mode such as `X,GAP`, which may be wrapped after each comma.
+pub(super) fn lock_mode(mode: &str) -> Markup {
+    html! { @for (at, part) in mode.split_inclusive(',').enumerate() { @if at > 0 { wbr; } (part) } }
+}
+
 /// Renders text in which backticks enclose code.
 pub(super) fn prose(text: &str) -> Markup {
     html! {
