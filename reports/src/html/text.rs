@@ -4,9 +4,9 @@ use maud::{Markup, html};
 use rowlock_model::inspection::ServerState;
 use rowlock_model::schedule::SessionId;
 
-use super::Run;
+use super::{Run, timeline};
 use crate::explain::{self, Phrase, Piece};
-use crate::frame::{EventKind, OutcomeText, Tone};
+use crate::frame::{EventKind, Frame, OutcomeText, Tone};
 use crate::layout::truncate;
 
 /// The number of session colors in the style sheet.
@@ -56,6 +56,17 @@ impl<'a> View<'a> {
     pub(super) fn transition(&self, step: usize) -> Option<(&'a ServerState, &'a ServerState)> {
         let states = self.states();
         states.get(step.saturating_sub(1)).zip(states.get(step))
+    }
+
+    /// Returns the event that sent the statement to which an event of step `number` belongs.
+    pub(super) fn sender(&self, number: usize, frame: &'a Frame) -> &'a Frame {
+        if frame.statement.is_some() || !timeline::continues_statement(frame) {
+            return frame;
+        }
+        let actions = self.run.steps[..number].iter().flat_map(|s| &s.actions);
+        let mut earlier = actions.map(|action| &action.frame);
+        (earlier.rfind(|other| other.actor == frame.actor && other.statement.is_some()))
+            .unwrap_or(frame)
     }
 
     pub(super) fn label(&self, id: SessionId) -> &'a str {
@@ -115,6 +126,11 @@ pub(super) fn sql(text: &str) -> Markup {
             }
         }
     }
+}
+
+/// Renders a lock mode such as `X,GAP`, which may be wrapped after each comma.
+pub(super) fn lock_mode(mode: &str) -> Markup {
+    html! { @for (at, part) in mode.split_inclusive(',').enumerate() { @if at > 0 { wbr; } (part) } }
 }
 
 /// Renders text in which backticks enclose code.
