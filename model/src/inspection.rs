@@ -3,8 +3,11 @@
 //! Nothing here influences the verdict of a search. Values and names are already formatted as the
 //! server would print them, so a report needs no knowledge of a particular engine.
 
+use std::collections::VecDeque;
+
 use serde::{Deserialize, Serialize};
 
+use crate::cause::Cause;
 use crate::schedule::SessionId;
 
 /// The states that a server passes through during one schedule.
@@ -12,7 +15,9 @@ use crate::schedule::SessionId;
 pub struct Trace {
     /// The label of each session, such as `worker-1`, in ascending order of session.
     pub sessions: Vec<(SessionId, String)>,
-    /// The state after the setup, followed by the state after each step of the schedule.
+    /// The state after the setup, followed by the state after each step of the schedule. MySQL
+    /// and MariaDB break a deadlock in the step that closes it. The state of that step is the one
+    /// just before the victim is rolled back, which has the whole cycle of waits.
     pub states: Vec<ServerState>,
     /// The cycle of dependencies that makes the run an anomaly, or empty if there is none. Each
     /// edge ends at the transaction where the next one starts.
@@ -21,6 +26,8 @@ pub struct Trace {
     /// table, sequence or lock. Such a statement reads only settings, catalogs and the like. Empty
     /// for the replay of a schedule on a harness.
     pub local_steps: Vec<usize>,
+    /// Why the run violates its property. Empty for the replay of a schedule on a harness.
+    pub cause: Cause,
 }
 
 /// An edge of the direct serialization graph (Adya, "Weak Consistency", 1999, section 3.1).
@@ -69,6 +76,8 @@ pub struct TableState {
     pub name: String,
     /// The names of its columns.
     pub columns: Vec<String>,
+    /// The names of the columns of its primary key, if it has one.
+    pub key: Vec<String>,
     /// The stored row versions. The versions of one row are adjacent, oldest first.
     pub versions: Vec<RowVersion>,
     /// The indexes whose records and gaps can be locked. Only InnoDB has any.
@@ -188,4 +197,24 @@ pub struct WaitEdge {
     pub blocker: SessionId,
     /// The object of the requested lock.
     pub object: String,
+}
+
+/// Returns the edges of a shortest cycle of waits that starts at `session`, or none if it is in no
+/// cycle.
+pub fn wait_cycle_through(waits: &[WaitEdge], session: SessionId) -> Vec<&WaitEdge> {
+    let mut paths = VecDeque::from([(session, Vec::new())]);
+    let mut reached = Vec::new();
+    while let Some((end, path)) = paths.pop_front() {
+        for edge in waits.iter().filter(|edge| edge.waiter == end) {
+            let longer = [path.as_slice(), &[edge]].concat();
+            if edge.blocker == session {
+                return longer;
+            }
+            if !reached.contains(&edge.blocker) {
+                reached.push(edge.blocker);
+                paths.push_back((edge.blocker, longer));
+            }
+        }
+    }
+    Vec::new()
 }

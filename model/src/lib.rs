@@ -19,6 +19,7 @@
 //! * [`preemption`] names the points inside a statement at which other sessions can run.
 //! * [`comparisons`] records the outcomes of comparisons, from which the explorer learns deadlines.
 //! * [`call_stack`] is the place in a program from which it sent a statement.
+//! * [`cause`] says why a run violates its property.
 //! * [`inspection`] describes the rows and locks of a server for display.
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
@@ -33,6 +34,7 @@
 //! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.
 
 pub mod call_stack;
+pub mod cause;
 pub mod client_action;
 pub mod comparisons;
 pub mod dialect;

@@ -101,8 +101,8 @@ pub struct Violation {
     pub detail: String,
     /// The counterexample, minimized as far as the explorer could.
     pub schedule: Schedule,
-    /// The ascending indexes of the events that constitute the violation: those that a monitor
-    /// counted, or those that wrote an offending row. Reports highlight them. Empty if unknown.
+    /// The ascending indexes of the events on which the violation is known to depend. Without a
+    /// trace, these are only the events of a cycle, or those that a monitor counted.
     #[serde(default, rename = "matters")]
     pub relevant_events: Vec<usize>,
     /// The label of each external program that printed something in this run, with its output.

@@ -80,6 +80,8 @@ pub enum OutcomeDetail {
     BlockedBy(Vec<String>),
     /// The step is paused.
     Paused,
+    /// The step is a query that returned no row.
+    NoRows,
 }
 
 impl OutcomeDetail {
@@ -127,6 +129,9 @@ impl OutcomeText {
                 OutcomeDetail::BlockedBy(blockers.clone())
             }
             Outcome::Pauses(_) => OutcomeDetail::Paused,
+            Outcome::Done(result) if result.rows.is_empty() && !result.columns.is_empty() => {
+                OutcomeDetail::NoRows
+            }
             Outcome::Done(_) | Outcome::Waits(_) => OutcomeDetail::None,
         };
         OutcomeText { text, tone, detail }

@@ -39,6 +39,8 @@ struct CaseObject<'a> {
     property: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     detail: Option<&'a str>,
+    #[serde(flatten)]
+    explanation: Option<ExplanationKeys<'a>>,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     notes: &'a [String],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -61,6 +63,32 @@ struct CaseObject<'a> {
     /// What each external program printed in the counterexample.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     output: BTreeMap<&'a str, &'a str>,
+}
+
+/// The keys that say why a property is violated.
+#[derive(Serialize)]
+struct ExplanationKeys<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pattern: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    anomaly: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    headline: Option<String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    explanation: Vec<String>,
+}
+
+impl<'a> ExplanationKeys<'a> {
+    fn new(violation: &'a rowlock_model::verdict::Violation) -> Option<ExplanationKeys<'a>> {
+        let cause = &violation.trace.as_ref()?.cause;
+        let words = crate::explain::Explanation::from_violation(violation);
+        Some(ExplanationKeys {
+            pattern: cause.pattern.map(|pattern| pattern.name()),
+            anomaly: cause.anomaly.as_deref(),
+            headline: words.headline.map(|headline| headline.to_string()),
+            explanation: words.sentences.iter().map(ToString::to_string).collect(),
+        })
+    }
 }
 
 /// The keys that identify a case.
@@ -137,6 +165,7 @@ pub fn case(result: &CaseResult) -> String {
         met: result.as_expected,
         property: violation.map(|v| v.property.as_str()),
         detail: reason.as_deref(),
+        explanation: violation.and_then(ExplanationKeys::new),
         notes: &result.notes,
         events: violation.map(|v| v.schedule.events.len()),
         schedule_file: result.schedule_file.as_deref(),
@@ -440,11 +469,12 @@ pub fn counterexample(
     violation: &rowlock_model::verdict::Violation,
     options: &crate::RenderOptions,
 ) -> String {
+    let body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, options);
     line(&CounterexampleObject {
         schema: SCHEMA,
         r#type: "counterexample",
         case: CaseKeys::from_case(case),
-        text: crate::terminal::violation(&case.title, &case.target(), violation, "", options),
+        text: crate::terminal::framed(&case.title, &case.target(), violation, &body, "", options),
     })
 }
 

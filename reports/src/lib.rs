@@ -14,6 +14,7 @@
 //! * [`diagnose`]: rustc-style errors that point into a file.
 //! * [`sanitize`]: any of these without passwords and control characters.
 
+mod brief;
 pub mod check;
 pub mod diagnose;
 pub mod explain;

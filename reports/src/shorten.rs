@@ -38,6 +38,31 @@ pub fn shorten(sql: &str, limit: usize) -> String {
     truncate(&text, limit)
 }
 
+/// Removes what an ORM adds to the names in a statement that is on one line: their quotes, and the
+/// tables before the columns unless it has a `JOIN`.
+pub(crate) fn without_qualifiers(sql: &str) -> String {
+    let sql = &mask(sql);
+    let tokens = tokens(sql);
+    let has_join = tokens.iter().any(|t| is_keyword(sql, *t, &["JOIN"]));
+    let (mut out, mut from) = (String::new(), 0);
+    for token in tokens {
+        let text = &sql[token.start..token.end];
+        let name = ['"', '`']
+            .iter()
+            .find_map(|q| text.strip_prefix(*q)?.strip_suffix(*q));
+        let Some(name) = name.filter(|name| !name.is_empty() && name.bytes().all(is_word)) else {
+            continue;
+        };
+        out.push_str(&sql[from..token.start]);
+        from = token.end;
+        match !has_join && sql[from..].starts_with('.') {
+            true => from += 1,
+            false => out.push_str(name),
+        }
+    }
+    out + &sql[from..]
+}
+
 /// Formats `sql` on one line. Collapses whitespace outside quotes, and removes `--` comments and a
 /// trailing semicolon.
 pub fn one_line(sql: &str) -> String {

@@ -7,6 +7,7 @@ use rowlock_model::schedule::{Event, Schedule};
 use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
+use crate::brief;
 use crate::frame::Frame;
 use crate::layout::{padding, width};
 use crate::plans;
@@ -194,12 +195,25 @@ pub struct RenderOptions {
     pub verbose: bool,
 }
 
-/// Renders a violation in full: the case, the property, its details, the counterexample's timeline
-/// and the command that replays it.
+/// Renders a violation in full: the case, the property, its details, its explanation, the
+/// counterexample's timeline and the command that replays it.
 pub fn violation(
     title: &str,
     target: &str,
     violation: &Violation,
+    replay: &str,
+    options: &RenderOptions,
+) -> String {
+    let body = counterexample(violation, options);
+    framed(title, target, violation, &body, replay, options)
+}
+
+/// Like [`violation`], with `body` in place of the explanation and the timeline.
+pub(crate) fn framed(
+    title: &str,
+    target: &str,
+    violation: &Violation,
+    body: &str,
     replay: &str,
     options: &RenderOptions,
 ) -> String {
@@ -219,21 +233,29 @@ pub fn violation(
         out.push_str(&format!("{:9}{line}\n", ""));
     }
     out.push('\n');
-    out.push_str(&counterexample(violation, options));
+    out.push_str(body);
     if !replay.is_empty() {
         out.push_str(&format!("\nreplay it: {}\n", paint(palette.strong, replay)));
     }
     sanitize::text(&out, &Secrets::none(), *palette != Palette::plain())
 }
 
-/// Renders the timeline of a counterexample with its legend, and the output of its programs.
+/// Renders the explanation of a counterexample, its timeline with its legend, and
+/// the output of its programs.
 pub(crate) fn counterexample(violation: &Violation, options: &RenderOptions) -> String {
     let palette = &options.palette;
     let (marked, legend) = highlighted_events(violation);
-    let mut out = timeline(&violation.schedule, &marked, options);
+    let mut out = brief::explanation(violation, usize::MAX, options);
+    out.push_str(&timeline(&violation.schedule, &marked, options));
     if !marked.is_empty() {
         out.push_str(&format!("\n{} {legend}\n", paint(palette.bad, "●")));
     }
+    out + &program_output(violation, options)
+}
+
+/// Renders what each program printed, after an empty line.
+pub(crate) fn program_output(violation: &Violation, options: &RenderOptions) -> String {
+    let (palette, mut out) = (&options.palette, String::new());
     for (process, text) in &violation.output {
         let heading = format!("output of {process}:");
         out.push_str(&format!("\n{}\n", paint(palette.strong, &heading)));

@@ -1,6 +1,7 @@
 //! Describes how the outcome of a concurrent run differs from the closest serial one.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use crate::form::{Canonicalizer, count};
 use crate::lines::{Cell, Line};
@@ -82,17 +83,56 @@ fn columns(forms: &Canonicalizer<'_>, line: &Line, others: &[&Line]) -> Vec<(u8,
         .unwrap_or_default()
 }
 
+/// Returns the changes of the serial run that differs least from `concurrent`.
+fn closest<'a>(
+    forms: &Canonicalizer<'_>,
+    concurrent: &[Line],
+    serial: impl Iterator<Item = &'a [Line]>,
+) -> &'a [Line] {
+    let size = |lines: &&[Line]| {
+        let tables = differences(forms, concurrent, lines).into_values();
+        tables.flatten().map(|lines| lines.len()).sum::<usize>()
+    };
+    serial.min_by_key(size).unwrap_or_default()
+}
+
+/// The parts of an outcome that differ from the closest serial one.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Differences {
+    /// The names of the tables whose rows differ.
+    pub tables: Vec<Arc<str>>,
+    /// The texts of the events that happen more often.
+    pub events: Vec<Arc<str>>,
+}
+
+/// Lists what [`race`] describes.
+pub(crate) fn parts<'a>(
+    forms: &Canonicalizer<'_>,
+    concurrent: &[Line],
+    serial: impl Iterator<Item = &'a [Line]>,
+) -> Differences {
+    let mut parts = Differences::default();
+    let closest = closest(forms, concurrent, serial);
+    for (table, [ours, _]) in differences(forms, concurrent, closest) {
+        if !table.is_empty() {
+            parts.tables.push(table.into());
+            continue;
+        }
+        let excess = Vec::from_iter(ours.iter().map(|line| forms.erased_line(line)));
+        let events = (concurrent.iter()).filter(|line| excess.contains(&forms.erased_line(line)));
+        let texts = events.filter_map(|line| line.cells.first()?.value.as_str());
+        parts.events.extend(texts.map(Arc::from));
+    }
+    parts
+}
+
 /// Describes the race that `concurrent` shows, given the changes of the complete serial runs.
 pub(crate) fn race<'a>(
     forms: &Canonicalizer<'_>,
     concurrent: &[Line],
     serial: impl Iterator<Item = &'a [Line]>,
 ) -> String {
-    let size = |lines: &&[Line]| {
-        let tables = differences(forms, concurrent, lines).into_values();
-        tables.flatten().map(|lines| lines.len()).sum::<usize>()
-    };
-    let closest = serial.min_by_key(size).unwrap_or_default();
+    let closest = closest(forms, concurrent, serial);
     let mut found = Vec::new();
     for (table, [ours, theirs]) in differences(forms, concurrent, closest) {
         if table.is_empty() {

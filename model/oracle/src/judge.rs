@@ -8,7 +8,7 @@ use crate::ignore::Ignored;
 use crate::lines::{Line, Splitter};
 use crate::shift::Shifts;
 use crate::volatility::{Sample, Volatility};
-use crate::{Answer, AnswerKind, Participant, Run, SerialRun, describe, overwrites};
+use crate::{Answer, AnswerKind, Differences, Participant, Run, SerialRun, describe, overwrites};
 
 /// The distance up to which two times are equal even if the runs took no time, in microseconds. The
 /// clock of a program may be ahead of the server's.
@@ -246,6 +246,12 @@ impl Oracle {
             true => Judgment::Serial,
             false => Judgment::Race(describe::race(&forms, &lines, self.complete())),
         }
+    }
+
+    /// Returns the tables and the events in which a run differs from the closest serial one.
+    pub fn differences(&self, run: &Run) -> Differences {
+        let (lines, forms) = self.changes(run);
+        describe::parts(&forms, &lines, self.complete())
     }
 
     /// Returns whether every table of a run has as many rows as after some serial run, and likewise

@@ -25,6 +25,7 @@ use rowlock_model::program::{CALL_STEP, REPORT_STEP};
 use rowlock_model::{Row, Value};
 
 pub use answer::{Answer, AnswerKind};
+pub use describe::Differences;
 pub use failure::{SerialFailure, output_tail};
 pub use judge::{Judgment, Oracle};
 

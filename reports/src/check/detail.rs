@@ -4,6 +4,7 @@ use anstyle::Style;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use super::{CaseReport, Finding};
+use crate::brief;
 use crate::frame::EventKind;
 use crate::layout::{pluralize, wrap};
 use crate::plans;
@@ -12,6 +13,10 @@ use crate::status::{StatusLine, continuation};
 use crate::style::{Palette, paint};
 use crate::terminal::{self, Case, RenderOptions};
 
+/// The lines for a verdict, its notes and its counterexample. With what precedes and follows them, a
+/// report of one finding has at most 40 lines.
+const FINDING_LINES: usize = 30;
+
 /// Which schedules of a case are drawn. A pinned schedule that does not match always is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drawing<'a> {
@@ -19,9 +24,9 @@ pub enum Drawing<'a> {
     Nothing,
     /// None, because the counterexample has the same steps as the one drawn for this case.
     SameAs(&'a Case),
-    /// The counterexample.
+    /// The counterexample, in its short form unless the mode is verbose.
     Counterexample,
-    /// The counterexample and those of the plan-dependent warnings. In verbose mode, also the
+    /// The whole counterexample and those of the plan-dependent warnings. In verbose mode, also the
     /// pinned schedules.
     Everything,
 }
@@ -56,7 +61,11 @@ pub fn case(
     let mut blocks = Vec::new();
     match report.violation() {
         Some(violation) if is_drawn => {
-            blocks.push(terminal::counterexample(violation, options));
+            let room = FINDING_LINES.saturating_sub(head.lines().count());
+            blocks.push(match drawing {
+                Drawing::Everything => terminal::counterexample(violation, options),
+                _ => brief::counterexample(violation, room, options),
+            });
             blocks.push(follow_up(report, options));
         }
         Some(_) => head.push_str(&undrawn_counterexample(report, drawing, options)),

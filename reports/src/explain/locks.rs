@@ -2,9 +2,9 @@
 //!
 //! The rules of PostgreSQL's row lock queue are from `src/backend/access/heap/README.tuplock`.
 
-use std::collections::VecDeque;
-
-use rowlock_model::inspection::{IndexRange, LockEntry, ServerState, Trace, WaitEdge};
+use rowlock_model::inspection::{
+    IndexRange, LockEntry, ServerState, Trace, WaitEdge, wait_cycle_through,
+};
 use rowlock_model::schedule::SessionId;
 
 use super::label;
@@ -24,23 +24,8 @@ pub(crate) fn is_routine(lock: &LockEntry) -> bool {
 
 /// Returns the edges of a cycle in the wait-for graph in order, or none if it has no cycle.
 pub(crate) fn wait_cycle(waits: &[WaitEdge]) -> Vec<&WaitEdge> {
-    for first in waits {
-        let mut paths = VecDeque::from([vec![first]]);
-        let mut reached = vec![first.blocker];
-        while let Some(path) = paths.pop_front() {
-            let end = path[path.len() - 1].blocker;
-            if end == first.waiter {
-                return path;
-            }
-            for edge in waits.iter().filter(|edge| edge.waiter == end) {
-                if !reached.contains(&edge.blocker) {
-                    reached.push(edge.blocker);
-                    paths.push_back([path.as_slice(), &[edge]].concat());
-                }
-            }
-        }
-    }
-    Vec::new()
+    let mut cycles = (waits.iter()).map(|edge| wait_cycle_through(waits, edge.waiter));
+    cycles.find(|cycle| !cycle.is_empty()).unwrap_or_default()
 }
 
 /// Describes the locks that step `number` acquired and released, and every wait after it.
@@ -80,7 +65,7 @@ pub fn describe_locks(trace: &Trace, number: usize) -> Vec<Phrase> {
     sentences
 }
 
-fn who(trace: &Trace, id: SessionId) -> Piece {
+pub(super) fn who(trace: &Trace, id: SessionId) -> Piece {
     session(label(trace, id).unwrap_or("another session"))
 }
 
@@ -214,7 +199,7 @@ fn describe_wait(trace: &Trace, state: &ServerState, id: SessionId) -> Option<Ph
     };
     let reasons = list(blockers.iter().map(reason));
     let (mode, object) = (code(&wanted.mode), target(state, wanted));
-    let is_insert = wanted.range.as_ref().is_some_and(|r| r.is_insert_intention);
+    let is_insert = is_inserting(state, id);
     Some(match (wanted.kind.as_str(), tuple_lock(state, id)) {
         _ if blockers.is_empty() => phrase![waiter, " waits for ", mode, " on ", object, "."],
         ("transactionid", Some(tuple)) => {
@@ -251,14 +236,31 @@ fn describe_wait(trace: &Trace, state: &ServerState, id: SessionId) -> Option<Ph
     })
 }
 
-/// Describes one wait as a clause in the past tense.
-pub(super) fn past_wait(trace: &Trace, state: &ServerState, edge: &WaitEdge) -> Phrase {
-    let (waiter, blocker) = (who(trace, edge.waiter), who(trace, edge.blocker));
-    let object = match (request(state, edge.waiter), tuple_lock(state, edge.waiter)) {
-        (_, Some(tuple)) => phrase![" on the row ", code(&tuple.object)],
-        (Some(lock), _) if lock.kind == "transactionid" => " to end its transaction".into(),
-        (Some(lock), _) => phrase![" on ", target(state, lock)],
-        (None, None) => phrase![" on ", code(&edge.object)],
-    };
-    phrase![waiter, " was waiting for ", blocker, object]
+/// Returns whether a session waits to insert into a gap.
+pub(super) fn is_inserting(state: &ServerState, id: SessionId) -> bool {
+    let range = request(state, id).and_then(|lock| lock.range.as_ref());
+    range.is_some_and(|range| range.is_insert_intention)
+}
+
+/// Like [`target`], but names a row by its key, and only the gap of a lock if `only_gap` is set.
+pub(super) fn named_target(state: &ServerState, lock: &LockEntry, only_gap: bool) -> Phrase {
+    if let Some(range) = &lock.range {
+        let part = IndexRange {
+            covers_record: !only_gap,
+            covers_gap: only_gap,
+            ..range.clone()
+        };
+        return index_range(state, &part).unwrap_or_else(|| target(state, lock));
+    }
+    let mut tables = state.tables.iter().filter(|_| lock.kind == "row");
+    let named = tables.find_map(|table| {
+        let location = lock.object.strip_prefix(&table.name)?.strip_prefix(' ')?;
+        let mut versions = table.versions.iter();
+        let version = versions.find(|v| v.location.as_deref() == Some(location))?;
+        let cells = table.columns.iter().zip(&version.values);
+        let key = cells.filter(|(column, _)| table.key.contains(column));
+        let key = key.filter_map(|(column, value)| Some((column.clone(), value.clone()?)));
+        Some(super::row(&table.name, &key.collect::<Vec<_>>()))
+    });
+    named.unwrap_or_else(|| target(state, lock))
 }

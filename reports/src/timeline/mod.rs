@@ -364,7 +364,7 @@ const OBSERVED_WIDTH: usize = 60;
 
 /// Returns the text of an event that spans all columns, or `None` if the event belongs in one
 /// column.
-fn full_width_text(frame: &Frame) -> Option<String> {
+pub(crate) fn full_width_text(frame: &Frame) -> Option<String> {
     let actor = &frame.actor;
     let text = match frame.kind {
         EventKind::Crash => format!("{actor} crashes"),
@@ -467,7 +467,7 @@ fn joined_style(frame: &Frame, outcome: Style) -> Style {
 }
 
 /// Returns the text that precedes the statement: the step name, a verb, or both.
-fn action_text(frame: &Frame) -> String {
+pub(crate) fn action_text(frame: &Frame) -> String {
     let step = frame.step.as_deref().unwrap_or_default();
     let with = |verb: &str| format!("{step} {verb}").trim_start().to_owned();
     match frame.kind {
@@ -484,7 +484,7 @@ fn action_text(frame: &Frame) -> String {
     }
 }
 
-fn tone_style(tone: Tone, palette: Palette) -> Style {
+pub(crate) fn tone_style(tone: Tone, palette: Palette) -> Style {
     match tone {
         Tone::Done => palette.good,
         Tone::Failed => palette.bad,

@@ -256,7 +256,8 @@ pub(super) fn jobs(cases: &[&SelectedCase<'_>], config: &CheckOptions) -> usize 
 /// Returns the exploration options for a case.
 pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> ExploreOptions {
     let mut options = config.explore.clone();
-    options.record_traces |= config.html.is_requested() || config.confirm;
+    // Every report explains its counterexample from the trace.
+    options.record_traces = true;
     options.may_cross_check |= config.real_server != super::RealServer::Never;
     if let (SearchMode::Random(random), Some(seed)) = (&mut options.search, selected.named.seed) {
         random.seed = seed;

@@ -3,6 +3,7 @@
 
 mod clients;
 mod effects;
+mod explanations;
 mod fuzz;
 mod language;
 mod limits;

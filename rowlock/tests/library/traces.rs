@@ -223,10 +223,16 @@ fn every_search_mode_records_without_changing_its_result() {
     for mode in modes {
         let mut options = ExploreOptions::default();
         mode(&mut options);
-        let plain = explore(&scenario, 0, &options);
+        let mut plain = explore(&scenario, 0, &options);
         options.record_traces = true;
         let mut recorded = explore(&scenario, 0, &options);
         let trace = take_trace(counterexample(&mut recorded));
+        // Only a recorded run tells on which events its violation depends.
+        let relevant = &counterexample(&mut recorded).relevant_events;
+        assert!(relevant.len() >= 4, "{relevant:?}");
+        counterexample(&mut plain)
+            .relevant_events
+            .clone_from(relevant);
         assert_eq!(recorded, plain);
         let expected = [
             "teller-1 rw teller-2: account (id = 1)",
@@ -268,10 +274,10 @@ fn deadlocks_show_their_waits_under_another_plan_and_with_preemption() {
         assert_eq!(before_victim.waits.len(), 2);
         assert!(trace.cycle.is_empty());
     }
-    assert_eq!(
-        warned,
-        explore(&parse(SWEEP), 0, &ExploreOptions::default())
-    );
+    let mut plain = explore(&parse(SWEEP), 0, &ExploreOptions::default());
+    let relevant = &warned.plans.warnings[0].relevant_events;
+    plain.plans.warnings[0].relevant_events.clone_from(relevant);
+    assert_eq!(warned, plain);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::fmt;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use rowlock_model::inspection::LockEntry;
+use rowlock_model::inspection::{LockEntry, ServerState};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{Row, Value};
 
@@ -152,6 +152,8 @@ pub enum TraceEvent {
     Routed(u8),
     /// The session drew random values. Holds the number of earlier draws.
     RandomDraw(u64),
+    /// The server found a cycle of waits in this state, and breaks it within the same step.
+    Deadlock(Rc<ServerState>),
     /// Rows were changed by an operation that is not traced.
     Untraced(&'static str),
 }

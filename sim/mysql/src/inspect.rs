@@ -1,9 +1,11 @@
 //! Describes the row versions, index records, transactions and locks of the server for reports.
 
 use std::hash::{Hash, Hasher};
+use std::rc::Rc;
 
-use rowlock_engine::database::Database;
+use rowlock_engine::database::{Database, Wait};
 use rowlock_engine::inspection::wait_edges;
+use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::Digest;
 use rowlock_model::Dialect;
 use rowlock_model::inspection::{
@@ -42,6 +44,35 @@ impl MySql {
 }
 
 impl Store {
+    /// Traces the state in which `session` is part of a cycle of waits, before the cycle is broken.
+    pub(crate) fn trace_deadlock(&mut self, session: SessionId) {
+        if !self.world.trace.traces_rows() {
+            return;
+        }
+        let locks = locks(self);
+        let wait = |session| Wait {
+            session,
+            blockers: [self.row_blockers(session), self.mdl_blockers(session)].concat(),
+            object: String::new(),
+            granted: false,
+        };
+        let waits: Vec<Wait> = self.sessions().map(wait).collect();
+        let open = self.sessions().filter(|s| self.trx(*s).joined);
+        let transactions = open.map(|session| OpenTransaction {
+            session,
+            id: self.trx(session).id.map(|id| id.to_string()),
+        });
+        let layouts = self.schema().tables_by_name();
+        let state = ServerState {
+            tables: layouts.map(|layout| table(self, layout)).collect(),
+            transactions: transactions.collect(),
+            waits: wait_edges(&waits, &locks),
+            locks,
+        };
+        let event = TraceEvent::Deadlock(Rc::new(state));
+        self.world.trace.push(session, event);
+    }
+
     /// Passes the current locks to the tracer if it records them. Called before they are released.
     #[inline]
     pub(crate) fn trace_locks(&mut self) {
@@ -67,6 +98,7 @@ fn table(store: &Store, layout: &TableLayout) -> TableState {
     TableState {
         name: layout.table.name.to_string(),
         columns: columns.iter().map(|c| c.name.to_string()).collect(),
+        key: layout.table.primary_key_names(),
         versions: versions.collect(),
         indexes: layout.indexes.iter().map(index).collect(),
     }

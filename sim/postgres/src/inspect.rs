@@ -108,8 +108,12 @@ impl<'a> Inspector<'a> {
         let items = self.store.heap(table.id).items.iter();
         let mut versions: Vec<RowVersion> = items.map(|id| self.version(table, *id)).collect();
         versions.sort_by_key(|version| version.row);
+        let primary = table.indexes.iter().filter(|index| index.primary);
+        let key = primary.flat_map(|index| &index.keys);
+        let key = key.filter_map(|part| table.columns.get(part.column?));
         TableState {
             name: self.name(table.id),
+            key: key.map(|column| column.name.to_string()).collect(),
             columns: columns.map(|column| column.name.to_string()).collect(),
             versions,
             indexes: Vec::new(),

@@ -91,6 +91,7 @@ impl Sqlite {
         TableState {
             name: table.name.to_string(),
             columns: table.columns.iter().map(|c| c.name.to_string()).collect(),
+            key: table.primary_key_names(),
             versions: found.into_iter().map(version).collect(),
             indexes: Vec::new(),
         }

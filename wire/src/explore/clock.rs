@@ -103,7 +103,13 @@ impl StartTime {
             let tables = trace.states.iter_mut().flat_map(|state| &mut state.tables);
             let versions = tables.flat_map(|table| &mut table.versions);
             let values = versions.flat_map(|version| version.values.iter_mut().flatten());
-            for text in values.chain(trace.cycle.iter_mut().map(|edge| &mut edge.object)) {
+            let changes = trace.cause.facts.iter_mut().flat_map(|f| f.changes_mut());
+            let keys = changes
+                .flat_map(|change| &mut change.key)
+                .map(|part| &mut part.1);
+            for text in
+                (values.chain(keys)).chain(trace.cycle.iter_mut().map(|edge| &mut edge.object))
+            {
                 *text = self.in_text(text);
             }
         }

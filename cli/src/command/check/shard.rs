@@ -49,9 +49,7 @@ impl Args {
 pub(super) fn run(args: super::Args, output: &Output) -> Result<Exit, Failure> {
     refuse_report_options(&args.options)?;
     let described = describe_options(&args)?;
-    let mut options = config::Check::from_args(args.options, args.allow_programs)?.options;
-    // The merge may be asked for an HTML report.
-    options.explore.record_traces = true;
+    let options = config::Check::from_args(args.options, args.allow_programs)?.options;
     shard::refuse_real_server(&options)?;
     let loaded = input::load_each_scenario(&args.paths, &options.filter)?;
     let suite = Suite::select(&loaded, &options);

@@ -374,6 +374,7 @@ impl HistoryState {
             | TraceEvent::Started(_)
             | TraceEvent::Routed(_)
             | TraceEvent::RandomDraw(_)
+            | TraceEvent::Deadlock(_)
             | TraceEvent::Untraced(_) => {}
         }
         false

@@ -3,17 +3,20 @@
 use rowlock_engine::trace::TraceLevel;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::Guarantee;
-use rowlock_model::inspection::Trace;
+use rowlock_model::cause::Cause;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
-use super::Recorder;
+use super::{Recorder, Subject};
 use crate::explorer::{ActiveExploration, Explorer};
+use crate::property::check::PropertyChecker;
+use crate::search::replay::ReplayResult;
+use crate::state::deliver::FAILED;
 use crate::state::global::GlobalState;
 
 impl Explorer {
     /// Records the server's rows and locks at each step of a counterexample in
-    /// [`Violation::trace`], for an HTML report. This takes one replay of each counterexample after
-    /// the search, and has no effect on the verdict or the counts.
+    /// [`Violation::trace`], and derives its cause and its relevant events. This takes one replay of
+    /// each counterexample after the search, and has no effect on the verdict or the counts.
     #[must_use]
     pub fn record_traces(mut self) -> Explorer {
         self.records_traces = true;
@@ -30,15 +33,15 @@ impl ActiveExploration {
         }
         let _grace = limits::grace_period(&self.limits);
         if let Verdict::Violated(violation) = &mut exploration.verdict {
-            violation.trace = self.record(violation);
+            self.record(violation);
         }
         for warning in &mut exploration.plans.warnings {
-            warning.trace = self.record(warning);
+            self.record(warning);
         }
     }
 
-    /// Returns the trace of a counterexample, or `None` if the replay does not repeat it exactly.
-    fn record(&mut self, violation: &Violation) -> Option<Box<Trace>> {
+    /// Adds the trace to a counterexample, unless the replay does not repeat it exactly.
+    fn record(&mut self, violation: &mut Violation) {
         let schedule = &violation.schedule;
         if !schedule.plans.is_empty() {
             self.global.use_plans(&schedule.plans);
@@ -46,13 +49,26 @@ impl ActiveExploration {
         let mut recorder = self.global.start_recording();
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| anomaly.name() == violation.property);
-        let replayed = (self.global)
-            .replay_schedule(&mut self.checks, schedule, Some(recorder))
-            .ok()?;
-        let is_same = replayed.schedule.events == schedule.events;
-        replayed
-            .trace
-            .filter(|_| is_same && !interrupt::is_pending())
+        let replayed = (self.global).replay_schedule(&mut self.checks, schedule, Some(recorder));
+        let Some(replayed) = replayed
+            .ok()
+            .filter(|r| r.schedule.events == schedule.events)
+        else {
+            return;
+        };
+        if interrupt::is_pending() {
+            return;
+        }
+        violation.trace = replayed.trace;
+        // A replay does not detect a violation of liveness.
+        if replayed
+            .violation
+            .is_some_and(|(name, _)| name == violation.property)
+        {
+            violation.relevant_events = replayed.relevant_events;
+        } else if let Some(trace) = &mut violation.trace {
+            trace.cause = Cause::default();
+        }
     }
 }
 
@@ -62,13 +78,49 @@ impl GlobalState {
         self.db.enable_system_views();
         self.config.trace_level = TraceLevel::Rows;
         self.config.prunes_preemptions = false;
-        Recorder::default()
+        Recorder {
+            initial: Some(self.db.clone()),
+            ..Recorder::default()
+        }
     }
 
-    /// Returns the trace of the run that led to the current state.
-    pub(crate) fn finish_recording(&self, recorder: Recorder) -> Box<Trace> {
+    /// Adds the trace of the run that led to the current state, and the events on which its violation
+    /// depends, to `replayed`.
+    pub(crate) fn finish_recording(
+        &mut self,
+        recorder: Recorder,
+        checks: &PropertyChecker,
+        replayed: &mut ReplayResult,
+    ) {
+        let subject = (replayed.violation.as_ref())
+            .map(|(property, _)| self.subject(property, checks, &replayed.relevant_events));
         let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
         let sessions = (0..self.state.connections.len()).map(label).collect();
-        Box::new(recorder.finish(&self.db, sessions))
+        let events = &replayed.schedule.events;
+        let (trace, steps) = recorder.explain(&self.db, sessions, events, subject.as_ref());
+        replayed.trace = Some(Box::new(trace));
+        if !steps.is_empty() {
+            replayed.relevant_events = steps;
+        }
+    }
+
+    /// Returns what a violated property looked at. `counted` holds the events of its monitor.
+    fn subject(&mut self, property: &str, checks: &PropertyChecker, counted: &[usize]) -> Subject {
+        if let Some(query) = checks.properties.iter().find(|p| p.name == property) {
+            return Subject::Query(query.sql.clone());
+        }
+        if self.monitors.iter().any(|m| m.name() == property) {
+            return Subject::Steps(counted.to_vec());
+        }
+        match Guarantee::ALL.into_iter().find(|g| g.name() == property) {
+            Some(Guarantee::NoRace) => self
+                .race_differences()
+                .map_or(Subject::Other, Subject::Outcome),
+            Some(Guarantee::Serializable) => Subject::Cycle(Guarantee::ANOMALIES.to_vec()),
+            Some(kind) if Guarantee::ANOMALIES.contains(&kind) => Subject::Cycle(vec![kind]),
+            None if property == FAILED => Subject::Failure,
+            None if property == "stuck" => Subject::Waits,
+            _ => Subject::Other,
+        }
     }
 }

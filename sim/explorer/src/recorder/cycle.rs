@@ -1,5 +1,7 @@
 //! Finds the dependency cycle that explains a run, and names its transactions and rows.
 
+use std::collections::BTreeSet;
+
 use rowlock_model::Guarantee;
 use rowlock_model::inspection::{self, Dependency};
 use rowlock_model::schedule::SessionId;
@@ -10,12 +12,14 @@ use crate::property::dependency_graph::HistoryState;
 
 /// Returns the shortest cycle among the committed transactions, preferring one of the kind
 /// `anomaly`. Without one, returns a stale read that spans two transactions of a session, if there
-/// is any. The connections of `history` are the server's session IDs.
+/// is any. The connections of `history` are the server's session IDs. A cycle through a table that
+/// is not among `involved`, if that is given, has no known part in the violation and is left out.
 pub(super) fn describe(
     history: &HistoryState,
     anomaly: Option<Guarantee>,
     sessions: &[(SessionId, String)],
     tables: &Tables,
+    involved: Option<&BTreeSet<u32>>,
 ) -> Vec<Dependency> {
     let session = |at: usize| {
         let conn = history.transactions[at].conn;
@@ -30,6 +34,10 @@ pub(super) fn describe(
     let cycle = cyclic.find_map(|anomaly| history.find_anomaly(&[anomaly]));
     let is_between_transactions = cycle.is_some();
     let edges = cycle.map_or_else(|| stale_read(history), |cycle| cycle.edges);
+    let mut crossed = edges.iter().map(|edge| history.chains[edge.chain].table);
+    if involved.is_some_and(|involved| crossed.any(|table| !involved.contains(&table))) {
+        return Vec::new();
+    }
     let name = |at: usize| {
         let is_ambiguous = |edge: &Edge| edge.from != at && session(edge.from) == session(at);
         match is_between_transactions && edges.iter().any(is_ambiguous) {
@@ -67,7 +75,7 @@ fn stale_read(history: &HistoryState) -> Vec<Edge> {
     for read in reads {
         let returns = |edge: &&Edge| {
             let is_reverse = edge.from == read.to && conn(edge.to) == conn(read.from);
-            is_reverse && is_same_row(history, read, edge.chain)
+            is_reverse && edge.chain == read.chain
         };
         let Some(write) = of_kind(DependencyKind::Ww).find(returns) else {
             continue;
@@ -79,18 +87,4 @@ fn stale_read(history: &HistoryState) -> Vec<Edge> {
         }
     }
     Vec::new()
-}
-
-/// Returns whether `chain` holds the row that was replaced after `read`. SQLite traces an update as
-/// a delete and an insert, so the row continues in a chain that the same statement starts.
-fn is_same_row(history: &HistoryState, read: &Edge, chain: usize) -> bool {
-    let (old, new) = (&history.chains[read.chain], &history.chains[chain]);
-    let key = |chain: usize| {
-        let version = history.chains[chain].versions.first()?;
-        version.row.as_ref()?.first().cloned()
-    };
-    let is_replacement = (new.versions.first())
-        .is_some_and(|first| first.writer == Some(read.to) && first.event == read.events.1);
-    chain == read.chain
-        || (old.table == new.table && is_replacement && key(chain) == key(read.chain))
 }

@@ -1,8 +1,9 @@
-//! Records the states and the dependency cycle of one run, for reports.
+//! Records the states of one run and the cause of its violation, for reports.
 //!
 //! A search records nothing. Its counterexamples are replayed with a [`Recorder`] after the verdict
 //! and the counts are final.
 
+mod cause;
 mod counterexample;
 mod cycle;
 mod tables;
@@ -13,15 +14,22 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Guarantee;
 use rowlock_model::inspection::{ServerState, Trace};
-use rowlock_model::schedule::SessionId;
+use rowlock_model::schedule::{Event, SessionId};
 
-use self::tables::Tables;
+use self::cause::{Accesses, Subject};
+use self::tables::{Tables, join_updates, without_sessions};
 use crate::property::dependency_graph::History;
 
 /// Builds the [`Trace`] of one run, whose steps the caller executes.
 #[derive(Debug, Default)]
 pub struct Recorder {
     states: Vec<ServerState>,
+    /// The server's time in each state.
+    times: Vec<i64>,
+    /// The state in which the server has found a deadlock during the current step.
+    deadlock: Option<ServerState>,
+    /// The server before the first step, if a violation is to be explained.
+    initial: Option<BoxedEngine>,
     history: History,
     /// Whether rows were changed by an operation that the server does not trace. The history may
     /// then contain false dependencies.
@@ -45,10 +53,11 @@ impl Recorder {
                     self.accessed_tables.insert(*table);
                 }
                 TraceEvent::Untraced(_) => self.is_history_incomplete = true,
+                TraceEvent::Deadlock(state) => self.deadlock = Some(ServerState::clone(state)),
                 _ => {}
             }
         }
-        self.history.add(events, 0);
+        self.history.add(&join_updates(events), 0);
     }
 
     /// Records whether the step with index `number`, which has just started a statement on `db`, is
@@ -64,23 +73,49 @@ impl Recorder {
 
     /// Appends the current state of `db`.
     pub fn add_state(&mut self, db: &mut BoxedEngine) {
-        self.states.push(db.inspect());
+        (self.states).push(self.deadlock.take().unwrap_or_else(|| db.inspect()));
+        self.times.push(db.now_micros());
     }
 
     /// Returns the trace. `db` is the server at the end of the run, and `sessions` has the label of
     /// each of the run's sessions, in ascending order.
-    pub fn finish(mut self, db: &BoxedEngine, sessions: Vec<(SessionId, String)>) -> Trace {
-        let tables = Tables::identify(db, sessions.iter().map(|(session, _)| *session));
-        tables.remove_untouched(&mut self.states, &self.accessed_tables);
-        let cycle = match self.is_history_incomplete {
-            true => Vec::new(),
-            false => cycle::describe(self.history.state(), self.anomaly, &sessions, &tables),
-        };
-        Trace {
+    pub fn finish(self, db: &BoxedEngine, sessions: Vec<(SessionId, String)>) -> Trace {
+        self.explain(db, sessions, &[], None).0
+    }
+
+    /// Like [`finish`](Self::finish), but also derives why `events` violate a property, and returns
+    /// the steps on which that depends.
+    fn explain(
+        self,
+        db: &BoxedEngine,
+        sessions: Vec<(SessionId, String)>,
+        events: &[Event],
+        subject: Option<&Subject>,
+    ) -> (Trace, Vec<usize>) {
+        let mut last = without_sessions(db, &sessions);
+        let tables = Tables::identify(&mut last, self.states.last());
+        let mut trace = Trace {
             sessions,
             states: self.states,
-            cycle,
             local_steps: self.local_steps,
-        }
+            ..Trace::default()
+        };
+        tables.remove_untouched(&mut trace.states, &self.accessed_tables);
+        let empty = History::default();
+        let history = match self.is_history_incomplete {
+            true => empty.state(),
+            false => self.history.state(),
+        };
+        let found = subject
+            .zip(self.initial.as_ref())
+            .map(|(subject, initial)| {
+                let log = Accesses::new(events, history, &tables, &self.times, [initial, &last]);
+                cause::derive(subject, &trace, &log)
+            });
+        let involved = found.as_ref().map(|found| &found.tables);
+        trace.cycle = cycle::describe(history, self.anomaly, &trace.sessions, &tables, involved);
+        let found = found.unwrap_or_default();
+        trace.cause = found.cause;
+        (trace, found.steps.into_iter().collect())
     }
 }

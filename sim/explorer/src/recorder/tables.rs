@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
-use rowlock_model::Row;
 use rowlock_model::inspection::{ServerState, TableState};
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{QueryResult, Row, Value};
 
 /// The largest number of tables that a trace includes whether or not the run touches them.
 const SMALL_SCHEMA_TABLES: usize = 4;
@@ -17,33 +17,61 @@ pub(super) struct Tables(BTreeMap<u32, Table>);
 struct Table {
     name: String,
     columns: Vec<String>,
+    /// The names of the columns of the primary key.
+    key: Vec<String>,
 }
 
 impl Tables {
-    /// Learns the ID of each table by tracing a query on a copy of `db`.
-    pub(super) fn identify(db: &BoxedEngine, sessions: impl Iterator<Item = SessionId>) -> Tables {
-        let mut db = db.clone();
-        // Their locks could block the queries.
-        for session in sessions {
-            if !db.is_terminated(session) {
-                db.terminate(session);
-            }
-        }
+    /// Learns the ID of each table by tracing a query on `db`, which has no sessions. `last` is the
+    /// last state of the run.
+    pub(super) fn identify(db: &mut BoxedEngine, last: Option<&ServerState>) -> Tables {
         let names = db.tables();
-        let tables = names.iter().filter_map(|name| identify(&mut db, name));
-        Tables(tables.collect())
+        let mut tables: BTreeMap<_, _> = names.iter().filter_map(|n| identify(db, n)).collect();
+        for table in tables.values_mut() {
+            let mut states = last.iter().flat_map(|state| &state.tables);
+            let state = states.find(|state| state.name == table.name);
+            table.key = state.map(|state| state.key.clone()).unwrap_or_default();
+        }
+        Tables(tables)
     }
 
-    /// Describes a row by its table and its first column, such as `account (id = 1)`.
+    pub(super) fn name(&self, table: u32) -> Option<&str> {
+        Some(&self.0.get(&table)?.name)
+    }
+
+    /// Returns a table unless the stored `row` has further columns, such as dropped ones.
+    fn with_layout_of(&self, table: u32, row: &Row) -> Option<&Table> {
+        (self.0.get(&table)).filter(|table| table.columns.len() == row.len())
+    }
+
+    /// Returns the names of the columns at some positions of a row, or none if they are unknown.
+    pub(super) fn column_names(&self, table: u32, row: Option<&Row>, at: &[usize]) -> Vec<String> {
+        let table = row.and_then(|row| self.with_layout_of(table, row));
+        let names = at.iter().filter_map(|at| table?.columns.get(*at));
+        names.cloned().collect()
+    }
+
+    /// Returns the columns and values of a row's primary key, or none if they are unknown.
+    pub(super) fn key(&self, table: u32, row: &Row) -> Vec<(String, String)> {
+        let Some(table) = self.with_layout_of(table, row) else {
+            return Vec::new();
+        };
+        let cells = table.columns.iter().zip(row.iter());
+        let key = cells.filter(|(column, _)| table.key.contains(column));
+        key.map(|(column, value)| (column.clone(), value.to_string()))
+            .collect()
+    }
+
+    /// Describes a row by its table and its key, such as `account (id = 1)`.
     pub(super) fn describe_row(&self, table: u32, row: Option<&Row>) -> String {
-        let Some(Table { name, columns }) = self.0.get(&table) else {
+        let Some(name) = self.name(table) else {
             return "a row".to_owned();
         };
-        // A stored row also has the columns that were dropped.
-        let row = row.filter(|row| row.len() == columns.len());
-        match columns.first().zip(row.and_then(|row| row.first())) {
-            Some((column, value)) => format!("{name} ({column} = {value})"),
-            None => name.clone(),
+        let key = row.into_iter().flat_map(|row| self.key(table, row));
+        let key = Vec::from_iter(key.map(|(column, value)| format!("{column} = {value}")));
+        match key.is_empty() {
+            true => name.to_owned(),
+            false => format!("{name} ({})", key.join(", ")),
         }
     }
 
@@ -77,17 +105,8 @@ fn words(name: &str) -> impl Iterator<Item = &str> {
 
 /// Returns the ID and the description of a table that `Audit::tables` lists as `name`.
 fn identify(db: &mut BoxedEngine, name: &str) -> Option<(u32, Table)> {
-    let query = db.prepare(&format!("SELECT * FROM {name} LIMIT 1"));
-    db.tracer()?.begin(TraceLevel::Rows);
-    let mark = db.mark();
-    let session = db.connect(None);
-    let progress = db.submit(session, &Request::Exec(query, [].into()));
-    db.undo_to(mark);
-    let events = db.tracer()?.end();
-    let Progress::Done(Response::Exec(Ok(result))) = progress else {
-        return None;
-    };
-    let id = events.iter().find_map(|(_, event)| match event {
+    let (result, events) = trace_statement(db, &format!("SELECT * FROM {name} LIMIT 1"), &[])?;
+    let id = events.iter().find_map(|event| match event {
         TraceEvent::Scan(scan) => Some(scan.table),
         TraceEvent::Read { table, .. } => Some(*table),
         _ => None,
@@ -95,6 +114,67 @@ fn identify(db: &mut BoxedEngine, name: &str) -> Option<(u32, Table)> {
     let table = Table {
         name: name.trim_start_matches("ONLY ").replace(['"', '`'], ""),
         columns: result.columns.iter().map(|c| c.name.to_string()).collect(),
+        key: Vec::new(),
     };
     Some((id, table))
+}
+
+/// Returns a copy of `db` on which `sessions` have ended, because their locks could block a query.
+pub(super) fn without_sessions(db: &BoxedEngine, sessions: &[(SessionId, String)]) -> BoxedEngine {
+    let mut db = db.clone();
+    for &(session, _) in sessions {
+        if !db.is_terminated(session) {
+            db.terminate(session);
+        }
+    }
+    db
+}
+
+/// Runs a statement in a new session and undoes it. Returns its result and its reads and writes, or
+/// `None` if it does not succeed.
+pub(super) fn trace_statement(
+    db: &mut BoxedEngine,
+    sql: &str,
+    args: &[Value],
+) -> Option<(QueryResult, Vec<TraceEvent>)> {
+    let statement = db.prepare(sql);
+    db.tracer()?.begin(TraceLevel::Rows);
+    let mark = db.mark();
+    let session = db.connect(None);
+    let progress = db.submit(session, &Request::Exec(statement, args.into()));
+    db.undo_to(mark);
+    let events = join_updates(&db.tracer()?.end());
+    let Progress::Done(Response::Exec(Ok(result))) = progress else {
+        return None;
+    };
+    Some((result, events.into_iter().map(|(_, event)| event).collect()))
+}
+
+/// Joins each deletion with the insertion of the same row that follows it, which is how SQLite traces
+/// an update.
+pub(super) fn join_updates(events: &[(SessionId, TraceEvent)]) -> Vec<(SessionId, TraceEvent)> {
+    let mut joined: Vec<(SessionId, TraceEvent)> = Vec::with_capacity(events.len());
+    for (session, event) in events {
+        if let TraceEvent::Write {
+            table,
+            old: None,
+            new: Some(row),
+        } = event
+            && let Some((
+                by,
+                TraceEvent::Write {
+                    table: from,
+                    old: Some(old),
+                    new,
+                },
+            )) = joined.last_mut()
+            && new.is_none()
+            && (*by, *from, old.first()) == (*session, *table, row.first())
+        {
+            *new = Some(Row::clone(row));
+        } else {
+            joined.push((*session, event.clone()));
+        }
+    }
+    joined
 }

@@ -157,7 +157,6 @@ impl GlobalState {
         }
         replayed.longest_pause = pauses.longest();
         replayed.output = self.program_output(&visited);
-        replayed.trace = recorder.map(|recorder| self.finish_recording(recorder));
         let was_aborted = abort.is_some();
         if abort.is_none() {
             enabled.clear();
@@ -179,6 +178,9 @@ impl GlobalState {
                 replayed.violation = Some((property, detail));
             }
             Some(abort) => return Err(abort),
+        }
+        if let Some(recorder) = recorder {
+            self.finish_recording(recorder, checks, &mut replayed);
         }
         Ok(replayed)
     }

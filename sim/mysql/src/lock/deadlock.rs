@@ -202,6 +202,7 @@ impl Store {
             self.world.footprint.read(name::held_locks(*member));
         }
         let victim = self.choose_victim(&cycle);
+        self.trace_deadlock(victim);
         self.record_wakeup(victim);
         self.withdraw_wait(victim);
         self.rollback(victim);

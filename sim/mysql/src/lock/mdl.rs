@@ -436,6 +436,7 @@ impl Store {
             };
             let victim = cycle.iter().min_by_key(|s| weight(s)).copied();
             let victim = victim.unwrap_or(session);
+            self.trace_deadlock(victim);
             self.withdraw_metadata(victim);
             if victim == session {
                 return Err(MdlError::Deadlock);

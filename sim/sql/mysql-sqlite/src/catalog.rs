@@ -64,6 +64,16 @@ impl Table {
         self.indexes.iter().position(|index| index.primary)
     }
 
+    /// Returns the names of the columns of the primary key, or none if the table has no such key.
+    pub fn primary_key_names(&self) -> Vec<String> {
+        let columns: Vec<usize> = match self.primary() {
+            Some(at) => (self.indexes[at].keys.iter().filter_map(IndexKey::column)).collect(),
+            None => self.rowid_alias.into_iter().collect(),
+        };
+        let columns = columns.iter().filter_map(|at| self.columns.get(*at));
+        columns.map(|column| column.name.to_string()).collect()
+    }
+
     /// Returns the position of the named index. Names are case-insensitive.
     pub fn index(&self, name: &str) -> Option<usize> {
         let same = |index: &Index| index.name.eq_ignore_ascii_case(name);

@@ -13,7 +13,9 @@ use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::verdict::{Exploration, Verdict};
-use rowlock_oracle::{Answer, AnswerKind, Judgment, Oracle, Participant, Run, SerialRun, Table};
+use rowlock_oracle::{
+    Answer, AnswerKind, Differences, Judgment, Oracle, Participant, Run, SerialRun, Table,
+};
 use rustc_hash::FxHashMap;
 
 use self::serial::{SerialRuns, Step};
@@ -238,6 +240,19 @@ impl GlobalState {
         let is_serial = |o: &Oracle| o.fails_serially(group, &self.tally(process).answers);
         exit.kind != AnswerKind::Unhandled
             || (race.oracle.as_ref()).map_or(race.shortfall.is_none(), is_serial)
+    }
+
+    /// Returns the parts of the current outcome that [`check_race`](Self::check_race) objects to.
+    pub(crate) fn race_differences(&mut self) -> Option<Differences> {
+        self.race.as_ref()?;
+        let run = self.current_run().ok()?;
+        let mut differences = self.race().oracle.as_ref()?.differences(&run);
+        let mut tallies = (0..self.state.processes.len()).filter_map(|p| self.stored_tally(p));
+        // After a fault, only the calls are compared.
+        if tallies.any(|tally| tally.is_disturbed) {
+            differences.tables.clear();
+        }
+        Some(differences)
     }
 
     /// Compares the outcome of a state in which all processes have ended with the serial ones.

@@ -1,0 +1,182 @@
+//! Why a run violates its property, as derived from its reads, writes, waits and faults.
+//!
+//! A step is the index of an event in the run's schedule. Reports put these values into words.
+
+use serde::{Deserialize, Serialize};
+
+use crate::schedule::SessionId;
+
+/// What a violation depends on. The default value means that nothing could be derived.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Cause {
+    /// The kind of bug, if the facts amount to a known one.
+    pub pattern: Option<Pattern>,
+    /// Adya's name of the anomaly, such as `G-single`, if the facts form a cycle of transactions.
+    pub anomaly: Option<String>,
+    /// The facts, in the order in which to tell them.
+    pub facts: Vec<Fact>,
+}
+
+/// A kind of concurrency bug.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Pattern {
+    /// A process overwrote a change that was made after it had read the row.
+    LostUpdate,
+    /// A process looked for rows, missed one that another inserted, and inserted too.
+    CheckThenInsert,
+    /// Each process changed what another one had read.
+    WriteSkew,
+    /// A process saw some of the changes of another, but not all.
+    ReadSkew,
+    /// A process went on after another had changed what it had read.
+    CheckThenAct,
+    /// A transaction read a change that was not committed.
+    DirtyRead,
+    /// Transactions took locks in different orders, and wait for each other.
+    LockOrder,
+    /// Transactions share a lock, and wait for each other to get a stronger one.
+    LockUpgrade,
+    /// A cycle of waits includes an insert into a locked gap of an index.
+    GapLock,
+    /// The clock passed a deadline that one process had stored, and another took over the row.
+    ExpiredLease,
+    /// A process stopped after an effect that lasts, and before its end.
+    CrashBetweenEffects,
+    /// A statement took effect, but its client saw an error.
+    LostReply,
+}
+
+impl Pattern {
+    /// Returns the name in ordinary words, such as `lost update`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Pattern::LostUpdate => "lost update",
+            Pattern::CheckThenInsert => "check then insert",
+            Pattern::WriteSkew => "write skew",
+            Pattern::ReadSkew => "read skew",
+            Pattern::CheckThenAct => "check then act",
+            Pattern::DirtyRead => "dirty read",
+            Pattern::LockOrder => "lock order",
+            Pattern::LockUpgrade => "lock upgrade",
+            Pattern::GapLock => "gap lock",
+            Pattern::ExpiredLease => "expired lease",
+            Pattern::CrashBetweenEffects => "crash between two effects",
+            Pattern::LostReply => "lost reply",
+        }
+    }
+}
+
+/// Something that happened in a run, and on which its violation depends.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Fact {
+    /// The statement of step `read` did not see a change that affects its result.
+    Missed {
+        /// The step that read.
+        read: usize,
+        /// The change, which another process made.
+        change: Change,
+    },
+    /// The statement of step `read` saw a change.
+    Saw {
+        /// The step that read.
+        read: usize,
+        /// The change, which another process made.
+        change: Change,
+    },
+    /// A row was changed after another process had changed it.
+    Overwrote {
+        /// The step of the earlier change.
+        earlier: usize,
+        /// The later change.
+        change: Change,
+        /// The columns that the earlier step changed and the later one set regardless of that.
+        lost: Vec<String>,
+    },
+    /// The statement of this step failed.
+    Failed(usize),
+    /// These changes to one table made the rows that break the property.
+    Wrote(Vec<Change>),
+    /// A session waits for another one.
+    Waits {
+        /// The index in [`Trace::states`](crate::inspection::Trace::states) of a state with the wait.
+        state: usize,
+        /// The session that waits.
+        waiter: SessionId,
+        /// The step in which it began to wait.
+        step: usize,
+        /// The session for which it waits.
+        blocker: SessionId,
+        /// The step in which that session took its lock, and the index of the lock in the state.
+        held: Option<(usize, usize)>,
+    },
+    /// The clock passed a deadline, which let another process take a row.
+    Expired {
+        /// The change that stored the deadline.
+        claim: Change,
+        /// The step in which the clock advanced.
+        advance: usize,
+        /// The step in which the other process changed the row.
+        takeover: usize,
+    },
+    /// This step is a crash, a lost connection, a cancellation, a timeout or an advance of the clock.
+    Fault(usize),
+}
+
+/// A write to one row.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Change {
+    /// The step that wrote.
+    pub step: usize,
+    /// What it did.
+    pub kind: ChangeKind,
+    /// The name of the table.
+    pub table: String,
+    /// The columns of the row's primary key with their values. Empty if there is none.
+    pub key: Vec<(String, String)>,
+}
+
+/// The kind of a [`Change`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ChangeKind {
+    /// The row is new.
+    Insert,
+    /// The row got new values.
+    Update,
+    /// The row was removed.
+    Delete,
+}
+
+impl Fact {
+    /// Returns the steps that the fact mentions.
+    pub fn steps(&self) -> Vec<usize> {
+        match self {
+            Fact::Missed { read, change } | Fact::Saw { read, change } => vec![*read, change.step],
+            Fact::Overwrote {
+                earlier, change, ..
+            } => vec![*earlier, change.step],
+            Fact::Failed(step) | Fact::Fault(step) => vec![*step],
+            Fact::Wrote(changes) => changes.iter().map(|change| change.step).collect(),
+            Fact::Waits { step, held, .. } => {
+                held.iter().map(|held| held.0).chain([*step]).collect()
+            }
+            Fact::Expired {
+                claim,
+                advance,
+                takeover,
+            } => vec![claim.step, *advance, *takeover],
+        }
+    }
+
+    /// Returns the changes that the fact mentions.
+    pub fn changes_mut(&mut self) -> &mut [Change] {
+        match self {
+            Fact::Missed { change, .. }
+            | Fact::Saw { change, .. }
+            | Fact::Overwrote { change, .. }
+            | Fact::Expired { claim: change, .. } => std::slice::from_mut(change),
+            Fact::Wrote(changes) => changes,
+            Fact::Failed(_) | Fact::Waits { .. } | Fact::Fault(_) => &mut [],
+        }
+    }
+}

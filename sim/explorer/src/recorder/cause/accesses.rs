@@ -1,0 +1,281 @@
+//! The reads and writes of a run, by step.
+
+use std::collections::BTreeSet;
+
+use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::trace::{ScanPredicate, TraceEvent, is_same_version};
+use rowlock_model::cause::{Change, ChangeKind};
+use rowlock_model::schedule::{Event, Statement};
+use rowlock_model::{Outcome, Row};
+
+use super::start_of;
+use crate::property::dependency_graph::{HistoryState, Scan, TransactionStatus};
+use crate::recorder::tables::{Tables, trace_statement};
+
+/// The largest product of the numbers of reads and writes that is analyzed.
+const MAX_PAIRS: usize = 4_000_000;
+
+/// A write that was not rolled back.
+pub(super) struct Write<'a> {
+    pub(super) step: usize,
+    pub(super) transaction: usize,
+    pub(super) table: u32,
+    /// The index of the row's version chain, and that of the new version in it.
+    pub(super) chain: usize,
+    pub(super) version: usize,
+    pub(super) old: Option<&'a Row>,
+    pub(super) new: Option<&'a Row>,
+    pub(super) is_committed: bool,
+}
+
+/// A read of one row version, or a scan of a table.
+pub(super) struct Read<'a> {
+    pub(super) step: usize,
+    pub(super) transaction: usize,
+    pub(super) target: Target<'a>,
+}
+
+pub(super) enum Target<'a> {
+    Version { chain: usize, version: usize },
+    Scan(&'a Scan),
+}
+
+/// A run, with the servers on which its statements can be tried.
+pub(in crate::recorder) struct Accesses<'a> {
+    pub(super) events: &'a [Event],
+    pub(super) history: &'a HistoryState,
+    pub(super) tables: &'a Tables,
+    /// The server's time in each state of the run, in microseconds since 1970.
+    pub(super) times: &'a [i64],
+    /// The server before and after the run, without sessions.
+    servers: [&'a BoxedEngine; 2],
+    /// In the order of their steps.
+    pub(super) writes: Vec<Write<'a>>,
+    pub(super) reads: Vec<Read<'a>>,
+}
+
+impl Write<'_> {
+    /// Returns whether the write alters the result of a scan with this predicate.
+    pub(super) fn changes(&self, predicate: &ScanPredicate) -> bool {
+        let result = |row: Option<&Row>| predicate.evaluate(row?);
+        result(self.old) != result(self.new)
+    }
+
+    /// Returns the positions of the columns whose values an update changes.
+    pub(super) fn changed_columns(&self) -> Vec<usize> {
+        let Some((old, new)) = self.old.zip(self.new) else {
+            return Vec::new();
+        };
+        (0..new.len())
+            .filter(|at| old.get(*at) != new.get(*at))
+            .collect()
+    }
+}
+
+impl<'a> Accesses<'a> {
+    /// Lists the reads and writes of `history`, which has one event for each of `events`.
+    pub(in crate::recorder) fn new(
+        events: &'a [Event],
+        history: &'a HistoryState,
+        tables: &'a Tables,
+        times: &'a [i64],
+        servers: [&'a BoxedEngine; 2],
+    ) -> Accesses<'a> {
+        let mut log = Accesses {
+            events,
+            history,
+            tables,
+            times,
+            servers,
+            writes: writes(history),
+            reads: reads(history),
+        };
+        if log.reads.len().saturating_mul(log.writes.len()) > MAX_PAIRS {
+            log.reads.clear();
+        }
+        log.writes.extend(log.equal_writes());
+        log.writes.sort_by_key(|write| write.step);
+        log
+    }
+
+    /// Returns the updates that stored the values that another transaction had just stored. MySQL
+    /// does not write such a row, but the update is lost all the same.
+    fn equal_writes(&self) -> Vec<Write<'a>> {
+        let equal_write = |read: &Read<'a>| {
+            let Target::Version { chain, version } = read.target else {
+                return None;
+            };
+            let is_update = matches!(&self.events[read.step].outcome,
+                Some(Outcome::Done(result)) if &*result.tag == "UPDATE");
+            if !is_update || self.writes.iter().any(|write| write.step == read.step) {
+                return None;
+            }
+            let mut writes = self.writes.iter();
+            let earlier = writes.find(|w| (w.chain, w.version) == (chain, version))?;
+            let write = Write {
+                step: read.step,
+                transaction: read.transaction,
+                old: earlier.new,
+                is_committed: self.history.is_committed(Some(read.transaction)),
+                ..*earlier
+            };
+            let status = self.history.transactions[read.transaction].status;
+            let is_write = status != TransactionStatus::RolledBack
+                && !self.lost_columns(earlier, &write).is_empty();
+            is_write.then_some(write)
+        };
+        self.reads.iter().filter_map(equal_write).collect()
+    }
+
+    /// Returns the statement that a step sends or continues.
+    pub(super) fn statement(&self, step: usize) -> Option<&'a Statement> {
+        self.events[start_of(self.events, step)].statement.as_ref()
+    }
+
+    /// Returns what the statement of a step reads and writes if it runs alone after the setup.
+    pub(super) fn run_alone(&self, step: usize) -> Vec<TraceEvent> {
+        let traced = self.statement(step).and_then(|statement| {
+            trace_statement(
+                &mut self.servers[0].clone(),
+                &statement.sql,
+                &statement.args,
+            )
+        });
+        traced.map(|(_, events)| events).unwrap_or_default()
+    }
+
+    /// Returns the reads and scans of a query on the rows that are committed at the end of the run.
+    pub(super) fn query_at_end(&self, sql: &str) -> Vec<TraceEvent> {
+        let traced = trace_statement(&mut self.servers[1].clone(), sql, &[]);
+        traced.map(|(_, events)| events).unwrap_or_default()
+    }
+
+    /// Returns the columns that `earlier` changed, and to which the statement of `later` assigns the
+    /// same value whether or not that change was made. `n = n + 1` is no such assignment.
+    pub(super) fn lost_columns(&self, earlier: &Write<'_>, later: &Write<'_>) -> Vec<usize> {
+        let (Some(replaced), Some(stored)) = (later.old, later.new) else {
+            return Vec::new();
+        };
+        let alone = self.run_alone(later.step);
+        let alone = alone.iter().find_map(|event| match event {
+            TraceEvent::Write {
+                old: Some(old),
+                new: Some(new),
+                ..
+            } if self.is_version_of(later, old) => Some((old, new)),
+            _ => None,
+        });
+        let mut columns = earlier.changed_columns();
+        columns.retain(|&at| {
+            alone.is_some_and(|(old, new)| {
+                old.get(at) != replaced.get(at) && new.get(at) == stored.get(at)
+            })
+        });
+        columns
+    }
+
+    /// Returns whether `image` is a version of the row that `write` wrote.
+    pub(super) fn is_version_of(&self, write: &Write<'_>, image: &Row) -> bool {
+        let versions = self.history.chains[write.chain].versions.iter();
+        let mut images = versions.filter_map(|version| version.row.as_ref());
+        images.any(|other| is_same_version(other, image))
+    }
+
+    /// Returns whether a read saw a write, or `None` if the write has no bearing on its result.
+    pub(super) fn sees(&self, read: &Read<'_>, write: &Write<'_>) -> Option<bool> {
+        match read.target {
+            Target::Version { chain, version } if chain == write.chain => {
+                let image = self.history.chains[chain]
+                    .versions
+                    .get(version)?
+                    .row
+                    .as_ref()?;
+                let is_image = |row: Option<&Row>| row.is_some_and(|r| is_same_version(r, image));
+                match (is_image(write.old), is_image(write.new)) {
+                    (true, false) => Some(false),
+                    (false, true) => Some(true),
+                    _ => None,
+                }
+            }
+            Target::Scan(scan) if scan.table == write.table && write.changes(&scan.condition) => {
+                if scan.sees_uncommitted || read.transaction == write.transaction {
+                    return Some(write.step < read.step);
+                }
+                let overridden = scan.overrides.get(&write.chain).copied();
+                let commits = overridden.unwrap_or(Some(scan.visible_commits))?;
+                let status = self.history.transactions[write.transaction].status;
+                Some(matches!(status, TransactionStatus::Committed(Some(n)) if n < commits))
+            }
+            Target::Version { .. } | Target::Scan(_) => None,
+        }
+    }
+
+    /// Describes a write, unless its table no longer exists.
+    pub(super) fn change(&self, write: &Write<'_>) -> Option<Change> {
+        let (kind, row) = match (write.old, write.new) {
+            (None, new) => (ChangeKind::Insert, new?),
+            (Some(old), Some(_)) => (ChangeKind::Update, old),
+            (Some(old), None) => (ChangeKind::Delete, old),
+        };
+        Some(Change {
+            step: write.step,
+            kind,
+            table: self.tables.name(write.table)?.to_owned(),
+            key: self.tables.key(write.table, row),
+        })
+    }
+
+    /// Returns the steps in which the transaction that is open in `step` has written until then.
+    pub(super) fn earlier_writes(&self, step: usize) -> BTreeSet<usize> {
+        let actor = &self.events[step].actor;
+        let versions = self.history.chains.iter().flat_map(|chain| &chain.versions);
+        let own = versions.filter_map(|version| Some((version.writer?, version.event as usize)));
+        let own =
+            Vec::from_iter(own.filter(|(_, at)| *at <= step && self.events[*at].actor == *actor));
+        let latest = own.iter().map(|(writer, _)| *writer).max();
+        let own = own.iter().filter(|(writer, _)| Some(*writer) == latest);
+        own.map(|(_, at)| *at).collect()
+    }
+}
+
+/// Lists the writes. Those that were rolled back are left out.
+fn writes(history: &HistoryState) -> Vec<Write<'_>> {
+    let mut writes = Vec::new();
+    for (chain, row) in history.chains.iter().enumerate() {
+        let mut old = None;
+        for (number, version) in row.versions.iter().enumerate() {
+            let status = version.writer.map(|by| history.transactions[by].status);
+            if version.undone || status == Some(TransactionStatus::RolledBack) {
+                continue;
+            }
+            writes.extend(version.writer.map(|transaction| Write {
+                step: version.event as usize,
+                transaction,
+                table: row.table,
+                chain,
+                version: number,
+                old,
+                new: version.row.as_ref(),
+                is_committed: history.is_installed(version),
+            }));
+            old = version.row.as_ref();
+        }
+    }
+    writes
+}
+
+fn reads(history: &HistoryState) -> Vec<Read<'_>> {
+    let mut reads = Vec::new();
+    for (transaction, of) in history.transactions.iter().enumerate() {
+        let versions = (of.reads.iter())
+            .map(|(&(chain, version), step)| (*step, Target::Version { chain, version }));
+        let scans = of.scans.iter().map(|scan| (scan.event, Target::Scan(scan)));
+        reads.extend(versions.chain(scans).map(|(step, target)| Read {
+            step: step as usize,
+            transaction,
+            target,
+        }));
+    }
+    reads.sort_by_key(|read| read.step);
+    reads
+}

@@ -1,0 +1,193 @@
+//! Derives why a counterexample violates its property.
+//!
+//! The derivation starts from the *effects*: the steps whose writes or events the property looked
+//! at. It then finds the reads that preceded those effects and missed a write of another process
+//! (`races`), the faults that came between them (`faults`), or the cycle of waits (`waits`). If the
+//! run allows several explanations, it gives none.
+
+mod accesses;
+mod faults;
+mod races;
+mod waits;
+
+use std::collections::BTreeSet;
+
+use rowlock_engine::trace::TraceEvent;
+use rowlock_model::cause::{Cause, Fact};
+use rowlock_model::client_action::ClientAction;
+use rowlock_model::inspection::Trace;
+use rowlock_model::schedule::{Choice, Event};
+use rowlock_model::{ErrorClass, Guarantee, Outcome};
+use rowlock_oracle::Differences;
+
+pub(super) use self::accesses::Accesses;
+use self::accesses::Write;
+
+/// What the violated property looked at.
+#[derive(Debug)]
+pub(crate) enum Subject {
+    /// A cycle of dependencies of one of these kinds.
+    Cycle(Vec<Guarantee>),
+    /// The rows that this query reads at the end of the run.
+    Query(String),
+    /// The parts of the outcome that differ from the closest serial one.
+    Outcome(Differences),
+    /// These steps, which a monitor counted.
+    Steps(Vec<usize>),
+    /// The failure of the process that took the last step.
+    Failure,
+    /// The waits that remain at the end of the run.
+    Waits,
+    /// Something that the reads, writes and waits do not explain.
+    Other,
+}
+
+/// A cause, with what else the violation is known to depend on.
+#[derive(Debug, Default)]
+pub(super) struct Derivation {
+    pub(super) cause: Cause,
+    /// The steps on which the violation depends.
+    pub(super) steps: BTreeSet<usize>,
+    /// The server's IDs of the tables whose rows the facts mention.
+    pub(super) tables: BTreeSet<u32>,
+}
+
+/// The steps and the writes that a property looked at.
+#[derive(Default)]
+struct Effects<'a> {
+    steps: BTreeSet<usize>,
+    writes: Vec<&'a Write<'a>>,
+    /// The step whose error ended a process.
+    failure: Option<usize>,
+}
+
+/// Derives the cause of a violation. `trace` and `log` belong to the same run.
+pub(super) fn derive(subject: &Subject, trace: &Trace, log: &Accesses<'_>) -> Derivation {
+    let events = log.events;
+    let effects = find_effects(subject, trace, log);
+    let last = effects.steps.last().copied();
+    let victim = last.filter(|step| error_class(&events[*step]) == Some(ErrorClass::Deadlock));
+    let mut found = match (subject, victim) {
+        (Subject::Other, _) => return Derivation::default(),
+        (Subject::Cycle(kinds), _) => races::anomaly(kinds, log),
+        (Subject::Waits, _) => waits::remaining(trace, events),
+        (_, Some(victim)) => waits::deadlock(trace, log, victim),
+        _ => faults::explain(&effects, log).unwrap_or_else(|| races::explain(&effects, log)),
+    };
+    add_writes(&mut found, &effects, log);
+    found.steps.extend(&effects.steps);
+    if found.steps.is_empty() && found.cause.facts.is_empty() {
+        return found;
+    }
+    faults::add_unmentioned(&mut found.cause.facts, events);
+    let mentioned = found.cause.facts.iter().flat_map(Fact::steps);
+    found.steps.extend(mentioned);
+    let starts = Vec::from_iter(found.steps.iter().map(|step| start_of(events, *step)));
+    found.steps.extend(starts);
+    found
+}
+
+fn find_effects<'a>(subject: &Subject, trace: &Trace, log: &'a Accesses<'a>) -> Effects<'a> {
+    let committed = || log.writes.iter().filter(|write| write.is_committed);
+    let mut effects = Effects::default();
+    match subject {
+        Subject::Query(sql) => {
+            let reads = log.query_at_end(sql);
+            let is_read = |write: &&Write<'_>| reads.iter().any(|read| affects(log, write, read));
+            effects.writes = committed().filter(is_read).collect();
+        }
+        Subject::Outcome(differences) => {
+            let differs = |write: &&Write<'_>| {
+                let name = log.tables.name(write.table);
+                name.is_some_and(|name| differences.tables.iter().any(|other| **other == *name))
+            };
+            effects.writes = committed().filter(differs).collect();
+            let is_repeated = |step: &usize| {
+                matches!(log.events[*step].action(),
+                    Some(ClientAction::Report(text) | ClientAction::Call(text))
+                        if differences.events.contains(text))
+            };
+            effects.steps = (0..log.events.len()).filter(is_repeated).collect();
+        }
+        Subject::Steps(steps) => {
+            effects.steps = steps.iter().copied().collect();
+        }
+        Subject::Failure => {
+            effects.failure = fatal_error(trace, log.events);
+            effects.steps.extend(effects.failure);
+        }
+        Subject::Cycle(_) | Subject::Waits | Subject::Other => {}
+    }
+    let written = Vec::from_iter(effects.writes.iter().map(|write| write.step));
+    effects.steps.extend(written);
+    effects
+}
+
+/// Returns whether a write has a bearing on a read or a scan of a property's query.
+fn affects(log: &Accesses<'_>, write: &Write<'_>, read: &TraceEvent) -> bool {
+    match read {
+        TraceEvent::Read { table, row } => *table == write.table && log.is_version_of(write, row),
+        TraceEvent::Scan(scan) => scan.table == write.table && write.changes(&scan.predicate),
+        _ => false,
+    }
+}
+
+/// Returns the failed statement after which the last process to act did nothing but clean up.
+fn fatal_error(trace: &Trace, events: &[Event]) -> Option<usize> {
+    let last = process(events.last()?);
+    let is_work = |step: &usize| match &events[*step].outcome {
+        Some(Outcome::Failed(error)) => error.class != ErrorClass::TransactionAborted,
+        Some(Outcome::Done(result)) => {
+            !matches!(&*result.tag, "" | "ROLLBACK" | "COMMIT") && !trace.local_steps.contains(step)
+        }
+        _ => false,
+    };
+    let own = (0..events.len()).filter(|step| process(&events[*step]) == last);
+    let step = own.rev().find(is_work)?;
+    error_class(&events[step]).map(|_| step)
+}
+
+/// States who wrote the rows that the property looked at, unless the facts already do.
+fn add_writes(found: &mut Derivation, effects: &Effects<'_>, log: &Accesses<'_>) {
+    let facts = &mut found.cause.facts;
+    let mentioned: BTreeSet<usize> = facts.iter().flat_map(Fact::steps).collect();
+    for table in BTreeSet::from_iter(effects.writes.iter().map(|write| write.table)) {
+        let mut writes = effects.writes.clone();
+        writes.retain(|write| write.table == table);
+        writes.dedup_by_key(|write| write.step);
+        let changes: Option<Vec<_>> = writes.iter().map(|write| log.change(write)).collect();
+        if writes.iter().any(|write| !mentioned.contains(&write.step)) {
+            facts.extend(changes.map(Fact::Wrote));
+        }
+        found.tables.insert(table);
+    }
+}
+
+fn error_class(event: &Event) -> Option<ErrorClass> {
+    match &event.outcome {
+        Some(Outcome::Failed(error)) => Some(error.class),
+        _ => None,
+    }
+}
+
+/// Returns the label of the process that takes a step. That of its second session ends with `/2`.
+fn process(event: &Event) -> &str {
+    event.actor.split('/').next().unwrap_or_default()
+}
+
+/// Returns the step that sent the statement which `step` continues, or else `step`.
+fn start_of(events: &[Event], step: usize) -> usize {
+    let continues = matches!(
+        events[step].choice,
+        Choice::Resume(_)
+            | Choice::Continue(_)
+            | Choice::Route(..)
+            | Choice::Deadlock(_)
+            | Choice::RunLate(_)
+    );
+    let sends = |event: &Event| {
+        event.actor == events[step].actor && event.statement.is_some() && event.action().is_none()
+    };
+    let start = continues.then(|| events[..step].iter().rposition(sends));
+    start.flatten().unwrap_or(step)
+}

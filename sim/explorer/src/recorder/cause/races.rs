@@ -1,0 +1,325 @@
+//! Explains a violation by the reads that missed a write of another process.
+
+use std::collections::BTreeSet;
+
+use rowlock_engine::trace::TraceEvent;
+use rowlock_model::cause::{Fact, Pattern};
+use rowlock_model::schedule::Event;
+use rowlock_model::{ErrorClass, Guarantee, Outcome};
+
+use super::accesses::{Accesses, Read, Target, Write};
+use super::{Derivation, Effects, error_class, faults, process, start_of};
+use crate::property::adya::{DependencyKind, Edge};
+
+/// The largest number of stale reads that are compared.
+const MAX_STALE_READS: usize = 200;
+
+/// A step, and the transaction to which it belongs.
+type Place = (usize, usize);
+
+/// A dependency between two steps.
+#[derive(Clone, Copy)]
+enum Link<'a> {
+    Missed(Place, &'a Write<'a>),
+    Saw(Place, &'a Write<'a>),
+    /// The second write is later than the first, and to the same row.
+    Overwrote(&'a Write<'a>, &'a Write<'a>),
+}
+
+impl<'a> Link<'a> {
+    /// Returns the write that the link is about.
+    fn write(self) -> &'a Write<'a> {
+        match self {
+            Link::Missed(_, write) | Link::Saw(_, write) | Link::Overwrote(_, write) => write,
+        }
+    }
+
+    /// Returns the transactions that must come first and second in a serial order.
+    fn transactions(self) -> (usize, usize) {
+        match self {
+            Link::Missed((_, reader), write) => (reader, write.transaction),
+            Link::Saw((_, reader), write) => (write.transaction, reader),
+            Link::Overwrote(earlier, later) => (earlier.transaction, later.transaction),
+        }
+    }
+}
+
+/// Explains the shortest cycle of dependencies of one of the given kinds.
+pub(super) fn anomaly(kinds: &[Guarantee], log: &Accesses<'_>) -> Derivation {
+    let Some(anomaly) = log.history.find_anomaly(kinds) else {
+        return Derivation::default();
+    };
+    let write = |edge: &Edge, step: u32| {
+        let mut writes = log.writes.iter();
+        writes.rfind(|write| write.chain == edge.chain && write.step == step as usize)
+    };
+    let link = |edge: &Edge| {
+        let (first, second) = edge.events;
+        Some(match edge.kind {
+            DependencyKind::Ww => Link::Overwrote(write(edge, first)?, write(edge, second)?),
+            DependencyKind::Wr => Link::Saw((second as usize, edge.to), write(edge, first)?),
+            DependencyKind::RwItem | DependencyKind::RwPredicate => {
+                Link::Missed((first as usize, edge.from), write(edge, second)?)
+            }
+        })
+    };
+    let links: Option<Vec<Link<'_>>> = anomaly.edges.iter().map(link).collect();
+    let mut found = describe(&links.unwrap_or_default(), log);
+    if matches!(anomaly.guarantee, Guarantee::NoG1a | Guarantee::NoG1b) {
+        found.cause.pattern = Some(Pattern::DirtyRead);
+    }
+    let name = anomaly.guarantee.name().strip_prefix("no ");
+    found.cause.anomaly = name.map(str::to_owned);
+    let steps = anomaly.edges.iter().flat_map(|e| [e.events.0, e.events.1]);
+    found.steps.extend(steps.map(|step| step as usize));
+    found
+}
+
+/// Explains effects by a read that was out of date when its process went on to one of them.
+pub(super) fn explain<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Derivation {
+    // The requests that one server handles at the same time differ only in their sessions.
+    let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
+    let mut searches = parties.into_iter().map(|party| {
+        let search = Search {
+            log,
+            effects,
+            party,
+        };
+        search.candidates()
+    });
+    let mut candidates = searches.find(|found| !found.is_empty()).unwrap_or_default();
+    // The property looked at these rows, so their races need no further evidence.
+    let is_direct = |links: &Vec<Link<'_>>| {
+        let missed = links[0].write();
+        let is_counted = effects.writes.is_empty() && effects.steps.contains(&missed.step);
+        let is_read = effects.writes.iter().any(|w| w.chain == missed.chain);
+        is_read || (is_counted && links.len() > 1)
+    };
+    let has_direct = candidates.iter().any(is_direct);
+    candidates.retain(|links| !has_direct || is_direct(links));
+    let described = candidates.iter().map(|links| describe(links, log));
+    let mut described: Vec<Derivation> = described.collect();
+    let missed = BTreeSet::from_iter(candidates.iter().map(|links| links[0].write().table));
+    described.retain(|found| found.cause.pattern.is_some());
+    // Among equal patterns, the latest read is the closest to the effects.
+    let best = described.into_iter().rev().min_by_key(|d| d.cause.pattern);
+    // Only the program knows which of several stale reads it acted on.
+    let best = best.filter(|best| has_direct || missed.is_subset(&best.tables));
+    let mut found = best.unwrap_or_default();
+    if let Some(step) = effects.failure {
+        found.cause.facts.push(Fact::Failed(step));
+        if found.cause.pattern == Some(Pattern::CheckThenAct) && is_duplicate(&found, step, log) {
+            found.cause.pattern = Some(Pattern::CheckThenInsert);
+        }
+    }
+    found
+}
+
+/// Returns whether a step failed to insert a duplicate into a table that the facts are about.
+fn is_duplicate(found: &Derivation, step: usize, log: &Accesses<'_>) -> bool {
+    error_class(&log.events[step]) == Some(ErrorClass::Unique)
+        && (log.run_alone(step).iter()).any(|event| {
+            matches!(event, TraceEvent::Write { table, old: None, .. }
+                if found.tables.contains(table))
+        })
+}
+
+struct Search<'a, 'b> {
+    log: &'a Accesses<'a>,
+    effects: &'b Effects<'a>,
+    /// Returns the name of whoever takes a step.
+    party: fn(&Event) -> &str,
+}
+
+impl<'a> Search<'a, '_> {
+    fn party(&self, step: usize) -> &'a str {
+        (self.party)(&self.log.events[step])
+    }
+
+    /// Returns each stale read that precedes an effect, followed by the link that closes its cycle
+    /// if there is one.
+    fn candidates(&self) -> Vec<Vec<Link<'a>>> {
+        let has_faults = self.log.events.iter().any(faults::is_failure);
+        let mut found = Vec::new();
+        for (read, write) in self.stale_reads() {
+            let is_own = |step: &&usize| self.party(**step) == self.party(read.step);
+            let mut later = self
+                .effects
+                .steps
+                .range(read.step..)
+                .filter(is_own)
+                .copied();
+            let Some(effect) = later.clone().next() else {
+                continue;
+            };
+            if self.is_read_again(read, write, effect) {
+                continue;
+            }
+            let missed = Link::Missed((read.step, read.transaction), write);
+            let closing = self.closing_links(read, write);
+            // Without a cycle, the order of the processes is serial unless the effect comes last.
+            if closing.is_empty() && !has_faults && later.any(|step| write.step < step) {
+                found.push(vec![missed]);
+            }
+            found.extend(closing.into_iter().map(|link| vec![missed, link]));
+        }
+        found
+    }
+
+    /// Returns the reads that missed a write of another party, once for each pair of steps.
+    fn stale_reads(&self) -> Vec<(&'a Read<'a>, &'a Write<'a>)> {
+        let log = self.log;
+        let pairs = (log.reads.iter()).flat_map(|read| log.writes.iter().map(move |w| (read, w)));
+        let mut seen = BTreeSet::new();
+        let stale = pairs.filter(|(read, write)| {
+            // A party that has since written the row no longer relies on what it read.
+            let is_superseded = |own: &Write<'_>| {
+                own.chain == write.chain
+                    && (read.step..write.step).contains(&own.step)
+                    && self.party(own.step) == self.party(read.step)
+            };
+            self.party(read.step) != self.party(write.step)
+                && log.sees(read, write) == Some(false)
+                && !log.writes.iter().any(is_superseded)
+                && seen.insert((read.step, write.step, write.table))
+        });
+        let stale: Vec<_> = stale.take(MAX_STALE_READS + 1).collect();
+        match stale.len() > MAX_STALE_READS {
+            true => Vec::new(),
+            false => stale,
+        }
+    }
+
+    /// Returns whether a later query told the reader about `write` before its `effect`.
+    fn is_read_again(&self, read: &Read<'_>, write: &Write<'_>, effect: usize) -> bool {
+        let log = self.log;
+        let sql = |step| log.statement(step).map(|statement| &statement.sql);
+        let changed = write.changed_columns();
+        let changed = log.tables.column_names(write.table, write.new, &changed);
+        let returns_change = |step: usize| match &log.events[step].outcome {
+            Some(Outcome::Done(result)) => {
+                let mut columns = result.columns.iter();
+                columns.any(|column| changed.iter().any(|name| *name == *column.name))
+            }
+            _ => false,
+        };
+        log.reads.iter().any(|again| {
+            (read.step + 1..start_of(log.events, effect)).contains(&again.step)
+                && self.party(again.step) == self.party(read.step)
+                && log.sees(again, write) == Some(true)
+                && log.writes.iter().all(|own| own.step != again.step)
+                && (sql(again.step) == sql(read.step) || returns_change(again.step))
+        })
+    }
+
+    /// Returns the first dependency of each kind that puts the writer before the reader.
+    fn closing_links(&self, read: &Read<'a>, missed: &'a Write<'a>) -> Vec<Link<'a>> {
+        let log = self.log;
+        let (reader, writer) = (self.party(read.step), self.party(missed.step));
+        let writes_of = |party| (log.writes.iter()).filter(move |w| self.party(w.step) == party);
+        let reads_of = |party| (log.reads.iter()).filter(move |r| self.party(r.step) == party);
+        let mut own = writes_of(reader).filter(|own| own.step >= read.step);
+        if let Some(later) = own.find(|own| own.chain == missed.chain && own.step > missed.step) {
+            return vec![Link::Overwrote(missed, later)];
+        }
+        // The other table of a cycle is part of the cause only if the property looked at it.
+        let is_involved = |write: &&Write<'_>| {
+            write.table == missed.table
+                || self.effects.writes.iter().any(|w| w.chain == write.chain)
+                || (self.effects.writes.is_empty() && self.effects.steps.contains(&write.step))
+        };
+        let mut own = writes_of(reader)
+            .filter(|own| own.step >= read.step)
+            .filter(is_involved);
+        let mutual = own.find_map(|own| {
+            let mut reads = reads_of(writer).filter(|other| other.step <= missed.step);
+            let other = reads.rfind(|other| log.sees(other, own) == Some(false))?;
+            Some(Link::Missed((other.step, other.transaction), own))
+        });
+        let is_query = |own: &&Read<'_>| log.writes.iter().all(|write| write.step != own.step);
+        let skewed = writes_of(writer).find_map(|write| {
+            let mut later = reads_of(reader).filter(|own| own.step >= read.step);
+            let seen = later.find(|own| log.sees(own, write) == Some(true) && is_query(own))?;
+            let is_involved = is_involved(&write) || self.effects.steps.contains(&seen.step);
+            is_involved.then_some(Link::Saw((seen.step, seen.transaction), write))
+        });
+        mutual.into_iter().chain(skewed).collect()
+    }
+}
+
+/// Turns links, each of which ends where the next one starts, into facts and a pattern.
+fn describe(links: &[Link<'_>], log: &Accesses<'_>) -> Derivation {
+    let fact = |link: &Link<'_>| {
+        let change = log.change(link.write())?;
+        Some(match *link {
+            Link::Missed((read, _), _) => Fact::Missed { read, change },
+            Link::Saw((read, _), _) => Fact::Saw { read, change },
+            Link::Overwrote(earlier, later) => {
+                let lost = log.lost_columns(earlier, later);
+                Fact::Overwrote {
+                    earlier: earlier.step,
+                    change,
+                    lost: log.tables.column_names(later.table, later.new, &lost),
+                }
+            }
+        })
+    };
+    let mut found = Derivation::default();
+    let Some(facts) = links.iter().map(fact).collect::<Option<Vec<Fact>>>() else {
+        return found;
+    };
+    let missed = links.iter().filter(|link| matches!(link, Link::Missed(..)));
+    let missed: Vec<&Write<'_>> = missed.map(|link| link.write()).collect();
+    let has_seen = links.iter().any(|link| matches!(link, Link::Saw(..)));
+    found.cause.pattern = match (links, &missed[..]) {
+        (_, []) => None,
+        ([Link::Missed(_, write), Link::Overwrote(earlier, later)], _)
+            if write.chain == later.chain && !log.lost_columns(earlier, later).is_empty() =>
+        {
+            Some(Pattern::LostUpdate)
+        }
+        (_, [_]) if has_seen => Some(Pattern::ReadSkew),
+        (_, [_]) => Some(Pattern::CheckThenAct),
+        _ if missed.iter().all(|write| write.old.is_none()) => Some(Pattern::CheckThenInsert),
+        _ => Some(Pattern::WriteSkew),
+    };
+    found.cause.anomaly = adya_name(links, &missed, log).map(str::to_owned);
+    found.cause.facts = facts;
+    found.tables = links.iter().map(|link| link.write().table).collect();
+    found.steps = missed
+        .iter()
+        .filter_map(|write| guard(write, log))
+        .collect();
+    found
+}
+
+/// Names the anomaly if two links are a cycle between two committed transactions.
+fn adya_name(
+    links: &[Link<'_>],
+    missed: &[&Write<'_>],
+    log: &Accesses<'_>,
+) -> Option<&'static str> {
+    let [first, second] = links else {
+        return None;
+    };
+    let (from, to) = first.transactions();
+    let is_committed = |at| log.history.is_committed(Some(at));
+    let is_cycle = second.transactions() == (to, from) && is_committed(from) && is_committed(to);
+    is_cycle.then_some(match missed {
+        [_] => "G-single",
+        _ => "G2",
+    })
+}
+
+/// Returns the last query in which the author of a write looked at the row, or for it.
+fn guard(write: &Write<'_>, log: &Accesses<'_>) -> Option<usize> {
+    let author = &log.events[write.step].actor;
+    let guards = |read: &&Read<'_>| {
+        let is_about_row = match read.target {
+            Target::Version { chain, .. } => chain == write.chain,
+            Target::Scan(_) => log.sees(read, write).is_some(),
+        };
+        read.step < write.step && log.events[read.step].actor == *author && is_about_row
+    };
+    log.reads.iter().rfind(guards).map(|read| read.step)
+}
