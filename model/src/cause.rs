@@ -95,7 +95,7 @@ pub enum Fact {
     },
     /// The statement of this step failed.
     Failed(usize),
-    /// These changes to one table made the rows that break the property.
+    /// These changes made the rows that the property looked at.
     Wrote(Vec<Change>),
     /// A session waits for another one.
     Waits {

@@ -113,7 +113,7 @@ test("a lost update", async () => {
   await open(url, 1, 5);
   assert.deepEqual(await texts(".tables mark"), ["120"]);
   assert.match((await texts(".tables .outgoing"))[0], /^1 Ada 100 outgoing \(0,1\) \d+ \d+ B No Key Update$/);
-  assert.match((await texts(".explanation"))[0], /^In step 2, A got 1 row \(100\) from a query that mentions account, but in step 5, B set balance = 120/);
+  assert.match((await texts(".explanation"))[0], /A read account in step 2, before B updated the account row with id = 1 in step 5/);
   assert.deepEqual((await texts(".cycle abbr")).sort(), ["rw", "ww"]);
   await assertFitsPhone();
 });

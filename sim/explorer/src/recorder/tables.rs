@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
+use rowlock_engine::protocol::{ClientRequest, ExtendedAction, ExtendedStatement};
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::inspection::{ServerState, TableState};
 use rowlock_model::schedule::SessionId;
@@ -138,10 +139,34 @@ pub(super) fn trace_statement(
     args: &[Value],
 ) -> Option<(QueryResult, Vec<TraceEvent>)> {
     let statement = db.prepare(sql);
+    trace_request(db, &Request::Exec(statement, args.into()))
+}
+
+/// Like [`trace_statement`], but converts text arguments as the wire protocol does.
+pub(super) fn trace_client_statement(
+    db: &mut BoxedEngine,
+    sql: &str,
+    args: &[Value],
+) -> Option<(QueryResult, Vec<TraceEvent>)> {
+    let statement = ExtendedStatement {
+        sql: sql.into(),
+        parameter_types: [].into(),
+        action: ExtendedAction::Execute,
+        syncs: true,
+        is_prepared: false,
+    };
+    let request = ClientRequest::Extended(statement, args.into()).prepare(db.protocol()?);
+    trace_request(db, &request)
+}
+
+fn trace_request(
+    db: &mut BoxedEngine,
+    request: &Request,
+) -> Option<(QueryResult, Vec<TraceEvent>)> {
     db.tracer()?.begin(TraceLevel::Rows);
     let mark = db.mark();
     let session = db.connect(None);
-    let progress = db.submit(session, &Request::Exec(statement, args.into()));
+    let progress = db.submit(session, request);
     db.undo_to(mark);
     let events = join_updates(&db.tracer()?.end());
     let Progress::Done(Response::Exec(Ok(result))) = progress else {

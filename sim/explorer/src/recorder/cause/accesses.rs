@@ -6,11 +6,11 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::{ScanPredicate, TraceEvent, is_same_version};
 use rowlock_model::cause::{Change, ChangeKind};
 use rowlock_model::schedule::{Event, Statement};
-use rowlock_model::{Outcome, Row};
+use rowlock_model::{Dialect, Outcome, Row};
 
 use super::start_of;
 use crate::property::dependency_graph::{HistoryState, Scan, TransactionStatus};
-use crate::recorder::tables::{Tables, trace_statement};
+use crate::recorder::tables::{Tables, trace_client_statement, trace_statement};
 
 /// The largest product of the numbers of reads and writes that is analyzed.
 const MAX_PAIRS: usize = 4_000_000;
@@ -101,6 +101,12 @@ impl<'a> Accesses<'a> {
     /// Returns the updates that stored the values that another transaction had just stored. MySQL
     /// does not write such a row, but the update is lost all the same.
     fn equal_writes(&self) -> Vec<Write<'a>> {
+        if matches!(
+            self.servers[0].dialect(),
+            Dialect::Postgres | Dialect::Sqlite
+        ) {
+            return Vec::new();
+        }
         let equal_write = |read: &Read<'a>| {
             let Target::Version { chain, version } = read.target else {
                 return None;
@@ -120,11 +126,25 @@ impl<'a> Accesses<'a> {
                 ..*earlier
             };
             let status = self.history.transactions[read.transaction].status;
-            let is_write = status != TransactionStatus::RolledBack
+            let is_matched = self.scans(read.step, write.table).any(|scan| {
+                write
+                    .new
+                    .is_some_and(|row| scan.condition.evaluate(row).is_some())
+            });
+            let is_write = is_matched
+                && status != TransactionStatus::RolledBack
                 && !self.lost_columns(earlier, &write).is_empty();
             is_write.then_some(write)
         };
         self.reads.iter().filter_map(equal_write).collect()
+    }
+
+    /// Returns the scans of a table in one step.
+    pub(super) fn scans(&self, step: usize, table: u32) -> impl Iterator<Item = &'a Scan> {
+        self.reads.iter().filter_map(move |read| match read.target {
+            Target::Scan(scan) if (read.step, scan.table) == (step, table) => Some(scan),
+            _ => None,
+        })
     }
 
     /// Returns the statement that a step sends or continues.
@@ -135,11 +155,12 @@ impl<'a> Accesses<'a> {
     /// Returns what the statement of a step reads and writes if it runs alone after the setup.
     pub(super) fn run_alone(&self, step: usize) -> Vec<TraceEvent> {
         let traced = self.statement(step).and_then(|statement| {
-            trace_statement(
+            let (db, sql, args) = (
                 &mut self.servers[0].clone(),
                 &statement.sql,
                 &statement.args,
-            )
+            );
+            trace_statement(db, sql, args).or_else(|| trace_client_statement(db, sql, args))
         });
         traced.map(|(_, events)| events).unwrap_or_default()
     }

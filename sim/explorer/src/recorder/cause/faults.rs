@@ -7,7 +7,7 @@ use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::schedule::{Choice, Event, Loss};
 
-use super::accesses::{Accesses, Target, Write};
+use super::accesses::{Accesses, Write};
 use super::{Derivation, Effects, process};
 
 /// How far a stored time must lie ahead to be a deadline, in microseconds. The clock of a program may
@@ -99,11 +99,7 @@ fn passes_deadline(claim: &Write<'_>, advance: usize, log: &Accesses<'_>) -> boo
 /// matched it when another process ran it later. The deadline can then have any form.
 fn matches_only_later(claim: &Write<'_>, takeover: &Write<'_>, log: &Accesses<'_>) -> bool {
     let matches = |write: &Write<'_>| {
-        let reads = log.reads.iter().filter(|read| read.step == write.step);
-        let results = reads.filter_map(|read| match read.target {
-            Target::Scan(scan) if scan.table == claim.table => Some(scan),
-            _ => None,
-        });
+        let results = log.scans(write.step, claim.table);
         let results = results.map(|scan| claim.new.and_then(|row| scan.condition.evaluate(row)));
         BTreeSet::from_iter(results.map(|result| result.is_some()))
     };

@@ -57,7 +57,7 @@ pub(super) struct Derivation {
 struct Effects<'a> {
     steps: BTreeSet<usize>,
     writes: Vec<&'a Write<'a>>,
-    /// The step whose error ended a process.
+    /// The step whose error ended a process, or violated the property.
     failure: Option<usize>,
 }
 
@@ -111,6 +111,8 @@ fn find_effects<'a>(subject: &Subject, trace: &Trace, log: &'a Accesses<'a>) -> 
         }
         Subject::Steps(steps) => {
             effects.steps = steps.iter().copied().collect();
+            let last = steps.last().copied();
+            effects.failure = last.filter(|step| error_class(&log.events[*step]).is_some());
         }
         Subject::Failure => {
             effects.failure = fatal_error(trace, log.events);
@@ -151,16 +153,13 @@ fn fatal_error(trace: &Trace, events: &[Event]) -> Option<usize> {
 fn add_writes(found: &mut Derivation, effects: &Effects<'_>, log: &Accesses<'_>) {
     let facts = &mut found.cause.facts;
     let mentioned: BTreeSet<usize> = facts.iter().flat_map(Fact::steps).collect();
-    for table in BTreeSet::from_iter(effects.writes.iter().map(|write| write.table)) {
-        let mut writes = effects.writes.clone();
-        writes.retain(|write| write.table == table);
-        writes.dedup_by_key(|write| write.step);
+    let mut writes = effects.writes.clone();
+    writes.dedup_by_key(|write| (write.step, write.table));
+    if writes.iter().any(|write| !mentioned.contains(&write.step)) {
         let changes: Option<Vec<_>> = writes.iter().map(|write| log.change(write)).collect();
-        if writes.iter().any(|write| !mentioned.contains(&write.step)) {
-            facts.extend(changes.map(Fact::Wrote));
-        }
-        found.tables.insert(table);
+        facts.extend(changes.map(Fact::Wrote));
     }
+    found.tables.extend(writes.iter().map(|write| write.table));
 }
 
 fn error_class(event: &Event) -> Option<ErrorClass> {

@@ -106,6 +106,13 @@ pub(super) fn explain<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Deriv
     // Only the program knows which of several stale reads it acted on.
     let best = best.filter(|best| has_direct || missed.is_subset(&best.tables));
     let mut found = best.unwrap_or_default();
+    // A stale read that is itself the last effect was not acted on.
+    if let [Fact::Missed { read, .. }] = found.cause.facts[..]
+        && effects.steps.last() == Some(&read)
+        && log.writes.iter().all(|write| write.step != read)
+    {
+        found.cause.pattern = None;
+    }
     if let Some(step) = effects.failure {
         found.cause.facts.push(Fact::Failed(step));
         if found.cause.pattern == Some(Pattern::CheckThenAct) && is_duplicate(&found, step, log) {
@@ -232,8 +239,9 @@ impl<'a> Search<'a, '_> {
             .filter(|own| own.step >= read.step)
             .filter(is_involved);
         let mutual = own.find_map(|own| {
-            let mut reads = reads_of(writer).filter(|other| other.step <= missed.step);
-            let other = reads.rfind(|other| log.sees(other, own) == Some(false))?;
+            let reads = reads_of(writer).filter(|other| log.sees(other, own) == Some(false));
+            // The last read before the other party's write is the one that guarded it.
+            let other = reads.max_by_key(|other| (other.step <= missed.step, other.step))?;
             Some(Link::Missed((other.step, other.transaction), own))
         });
         let is_query = |own: &&Read<'_>| log.writes.iter().all(|write| write.step != own.step);

@@ -1,6 +1,5 @@
 //! Explains a deadlock, and the waits that never end, by the steps that took the locks.
 
-use rowlock_model::Outcome;
 use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::inspection::{LockEntry, ServerState, Trace, WaitEdge, wait_cycle_through};
 use rowlock_model::schedule::{Event, SessionId};
@@ -65,26 +64,26 @@ pub(super) fn remaining(trace: &Trace, events: &[Event]) -> Derivation {
 
 /// Describes an edge of the state with index `at`.
 fn wait(trace: &Trace, events: &[Event], at: usize, edge: &WaitEdge) -> Option<Fact> {
-    let last_step = |session: SessionId, before: usize, wanted: &dyn Fn(&Event) -> bool| {
+    let last_step = |session: SessionId, before: usize| {
         let (_, label) = trace.sessions.iter().find(|(id, _)| *id == session)?;
-        let is_own = |event: &Event| *event.actor == **label && wanted(event);
-        events.get(..before)?.iter().rposition(is_own)
+        let executes = |event: &Event| {
+            *event.actor == **label && event.outcome.is_some() && event.action().is_none()
+        };
+        events.get(..before)?.iter().rposition(executes)
     };
     let state = &trace.states[at];
-    let blocks =
-        |event: &Event| matches!(event.outcome, Some(Outcome::Waits(_) | Outcome::Failed(_)));
     let held = contested(state, edge).and_then(|wanted| {
         let lock = held(state, edge.blocker, wanted)?;
         let mut earlier = trace.states[..at].iter();
         let without = earlier.rposition(|state| held(state, edge.blocker, wanted).is_none())?;
         // A lock can be granted in the step of the session that releases it.
-        let step = last_step(edge.blocker, without + 1, &|event| event.outcome.is_some())?;
+        let step = last_step(edge.blocker, without + 1)?;
         Some((step, lock))
     });
     Some(Fact::Waits {
         state: at,
         waiter: edge.waiter,
-        step: last_step(edge.waiter, at, &blocks)?,
+        step: last_step(edge.waiter, at)?,
         blocker: edge.blocker,
         held,
     })
