@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::ops::ControlFlow;
 use std::path::Path;
 
-use expect_test::expect;
 use rowlock::internals::model::call_stack::StackFrame;
 use rowlock::internals::model::inspection::wait_cycle_through;
 use rowlock::internals::model::sql_text::{statements_verbatim, words};
@@ -134,8 +133,8 @@ fn a_guard_on_another_table_is_named_only_if_it_is_the_only_stale_read() {
 
     let ambiguous =
         "{ name = 'r', sql = 'SELECT balance, n FROM wallet, decoy WHERE wallet.id = 1' },
-        { sql = 'UPDATE decoy SET n = :r.n + 1' },
         { when = 'r.balance > 0', sql = 'UPDATE wallet SET balance = 0 WHERE id = 1' },
+        { sql = 'UPDATE decoy SET n = :r.n + 1' },
         { when = 'r.balance > 0', sql = 'INSERT INTO booking VALUES (NULL)' }";
     let found = violation("postgres", ONE_BOOKING, ambiguous);
     assert_eq!(pattern(&found), None);
@@ -166,7 +165,8 @@ fn deadlocks_have_their_whole_cycle_and_the_steps_that_took_the_locks() {
         assert!(cycles.any(|cycle| cycle.len() == 2), "{database}");
         all.push_str(&text(&found));
     }
-    expect![[r#""#]].assert_eq(&all);
+    let expected = "@0@";
+    assert_eq!(all, expected);
 }
 
 #[test]
@@ -202,7 +202,8 @@ fn faults_and_deadlines_are_named() {
         explore(&scenario, &scenario.cases[0]).unwrap()
     };
     let all = text(&payout("clock = 1")) + &text(&payout("clock = 1, crashes = 1"));
-    expect![[r#""#]].assert_eq(&all);
+    let expected = "@1@";
+    assert_eq!(all, expected);
 }
 
 fn render(report: &CaseReport, verbose: bool) -> String {
@@ -247,7 +248,8 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
         };
         violation.stacks.insert(at, vec![frame]);
     }
-    expect![[r#""#]].assert_eq(&render(&report, false));
+    let expected = "@2@";
+    assert_eq!(render(&report, false), expected);
     assert!(render(&report, true).contains("SELECT n FROM decoy"));
 }
 
@@ -267,7 +269,7 @@ fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Viol
         |sql: &str, word: &str| words(sql, case.database).any(|w| w.eq_ignore_ascii_case(word));
     let table = table.rsplit('.').next().unwrap_or(table);
     // A routine, a view, a partition or a foreign key uses a table that the statement does not name.
-    let setup = case.setup.as_ref().map_or("", |setup| &setup.text.text);
+    let setup = case.setup.as_ref().map_or("", |setup| &*setup.text);
     let indirect = [
         "FUNCTION",
         "PROCEDURE",

@@ -98,13 +98,10 @@ impl<'a> Accesses<'a> {
         log
     }
 
-    /// Returns the updates that stored the values that another transaction had just stored. MySQL
-    /// does not write such a row, but the update is lost all the same.
+    /// Returns the updates that stored the values that another transaction had just stored. Only
+    /// PostgreSQL traces a write of such a row, but the update is lost all the same.
     fn equal_writes(&self) -> Vec<Write<'a>> {
-        if matches!(
-            self.servers[0].dialect(),
-            Dialect::Postgres | Dialect::Sqlite
-        ) {
+        if self.servers[0].dialect() == Dialect::Postgres {
             return Vec::new();
         }
         let equal_write = |read: &Read<'a>| {
