@@ -165,7 +165,24 @@ fn deadlocks_have_their_whole_cycle_and_the_steps_that_took_the_locks() {
         assert!(cycles.any(|cycle| cycle.len() == 2), "{database}");
         all.push_str(&text(&found));
     }
-    let expected = "@0@";
+    let expected = "\
+Gap lock: an insert deadlocks on a locked gap between rows
+bob waited in step 5 to insert into the gap between `1` and `20` in `seat.PRIMARY`, which ann had locked in step 2 with a query that matched no row.
+ann waited in step 6 to insert into the gap between `1` and `20` in `seat.PRIMARY`, which bob had locked in step 4 with a query that matched no row.
+ann was chosen as the deadlock victim in step 6.
+Lock order: each one holds a lock that another waits for
+bob waited in step 5 for the record `1` in `wallet.PRIMARY`, which ann had locked in step 2.
+ann waited in step 6 for the record `2` in `wallet.PRIMARY`, which bob had locked in step 4.
+ann was chosen as the deadlock victim in step 6.
+Lock order: each one holds a lock that another waits for
+bob waited in step 5 for the `wallet` row with `id = 1`, which ann had locked in step 2.
+ann waited in step 6 for the `wallet` row with `id = 2`, which bob had locked in step 4.
+ann was chosen as the deadlock victim in step 7.
+Lock upgrade: a lock that is already held cannot be made stronger
+bob waited in step 5 for the `wallet` row with `id = 1`, which ann had locked in step 2.
+ann waited in step 6 for the `wallet` row with `id = 1`, which bob had locked in step 4.
+ann was chosen as the deadlock victim in step 7.
+";
     assert_eq!(all, expected);
 }
 
@@ -192,17 +209,30 @@ fn faults_and_deadlines_are_named() {
              ]"
         );
         let text = match bounds.contains("crashes") {
-            true => text.replace(
-                "step = [",
-                "step = [{ sql = 'SELECT pg_advisory_lock(1)' },",
-            ),
+            true => text
+                .replace(
+                    "step = [",
+                    "step = [{ sql = 'SELECT pg_advisory_lock(1)' },",
+                )
+                .replace(
+                    "true' },",
+                    "true' }, { sql = 'SELECT pg_advisory_unlock(1)' },",
+                ),
             false => text,
         };
         let scenario = Scenario::parse(Source::new("test.toml", text)).unwrap();
         explore(&scenario, &scenario.cases[0]).unwrap()
     };
     let all = text(&payout("clock = 1")) + &text(&payout("clock = 1, crashes = 1"));
-    let expected = "@1@";
+    let expected = "\
+Expired lease: worker-1 lost its claim when the time ran out
+worker-1 updated the `payout` row with `id = 1` in step 1. Its deadline passed when the clock advanced by 30.000999s in step 3, and worker-2 took over the row in step 4.
+The check failed after worker-1 inserted a row of `sent` in step 2 and worker-2 inserted a row of `sent` in step 5.
+Crash between two effects: worker-1 did only a part of its work
+worker-1 updated the `payout` row with `id = 1` in step 2. Its deadline passed when the clock advanced by 30.000999s in step 7, and worker-2 took over the row in step 8.
+The check failed after worker-1 inserted a row of `sent` in step 3 and worker-2 inserted a row of `sent` in step 9.
+In this run, worker-1 crashed in step 4.
+";
     assert_eq!(all, expected);
 }
 
@@ -248,7 +278,25 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
         };
         violation.stacks.insert(at, vec![frame]);
     }
-    let expected = "@2@";
+    let expected = "\
+FAIL   postgres/read committed  violated: p
+       1 row: (1)
+
+Lost update: ann overwrote a change that it had not seen
+  ann read `wallet` in step 2, before bob updated the `wallet` row with `id = 1` in step 5.
+  ann updated the `wallet` row with `id = 1` in step 7, overwriting the `balance` that bob set in
+    step 5.
+
+   2  wallet/service.py:20  ann  SELECT id, owner, balance FROM wallet WHERE id = 1 LIMIT 21
+                                 → 1 row (1, x, 100)
+   4  wallet/service.py:20  bob  SELECT id, owner, balance FROM wallet WHERE id = 1 LIMIT 21
+                                 → 1 row (1, x, 100)
+   5  wallet/service.py:23  bob  UPDATE wallet SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
+   7  wallet/service.py:23  ann  UPDATE wallet SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
+
+  4 other steps are not shown; -v shows all
+
+";
     assert_eq!(render(&report, false), expected);
     assert!(render(&report, true).contains("SELECT n FROM decoy"));
 }
