@@ -82,15 +82,17 @@ function engineLocks(file) {
 
 /**
  * Steps through the counterexample and the pinned schedule of a file with the keyboard, and compares
- * the locks at each step with the engine's. Returns the report's URL.
+ * the locks at each step with the engine's. Returns the report's URL. `closingLock` is the request
+ * with which the last step closes a cycle on InnoDB. That step shows the locks before the rollback.
  */
-async function stepThrough(name) {
+async function stepThrough(name, closingLock) {
   const file = path.join(__dirname, name);
   const { url } = report("check", file);
   const expected = engineLocks(file);
   // The counterexample stops at the violation, before the sessions that it unblocks resume. The
   // pinned schedule has a query after each action.
   const runs = [expected.slice(0, -1), expected.flatMap((locks) => [locks, locks])];
+  if (closingLock) runs[1].splice(-2, 1, [...expected.at(-2), closingLock].sort());
   for (const [index, steps] of runs.entries()) {
     await open(url, index + 1, 0);
     assert.deepEqual(await shownLocks(), []);
@@ -138,7 +140,7 @@ test("a three-way deadlock", async () => {
 });
 
 test("an InnoDB gap-lock deadlock", async () => {
-  const url = await stepThrough("gap-lock-deadlock.toml");
+  const url = await stepThrough("gap-lock-deadlock.toml", "A, RECORD, seat.PRIMARY 20, X,GAP,INSERT_INTENTION, false");
   await open(url, 1, 5);
   // As in `performance_schema.data_locks` on MySQL 9.7.4.
   assert.deepEqual(await shownLocks(), [

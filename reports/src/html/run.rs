@@ -4,7 +4,7 @@ use maud::{Markup, html};
 
 use super::text::{self, View};
 use super::{Case, Run, RunKind, focus, graph, overview, player};
-use crate::explain::explain;
+use crate::explain::{Explanation, Phrase};
 use crate::layout::truncate;
 
 pub(super) fn kind(run: &Run) -> &'static str {
@@ -25,6 +25,7 @@ pub(super) fn title(run: &Run) -> &str {
 
 pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
     let view = View::new(run, number);
+    let explanation = Explanation::from_run(run);
     let tone = match run.kind {
         RunKind::Counterexample => "bad",
         RunKind::PlanWarning => "warn",
@@ -36,10 +37,14 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                 div.headline {
                     span class={ "badge " (tone) } { (kind(run)) }
                     h1 tabindex="-1" {
-                        @if run.title.is_empty() && run.violation.is_some() {
-                            span.muted { "Violated: " }
+                        @if let Some(headline) = &explanation.headline {
+                            (view.phrase(headline))
+                        } @else {
+                            @if run.title.is_empty() && run.violation.is_some() {
+                                span.muted { "Violated: " }
+                            }
+                            (title(run))
                         }
-                        (title(run))
                     }
                     @if let Some(real) = &run.real {
                         span.badge.real.good[real.is_confirmed].warn[!real.is_confirmed] {
@@ -48,13 +53,14 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
                     }
                 }
                 p.muted {
+                    @if explanation.headline.is_some() { "Violated: " (title(run)) " · " }
                     @if !case.title.is_empty() { (case.title) " · " }
                     (case.file)
                     @if let Some(variant) = &case.variant { " (" (variant) ")" }
                     " · " (overview::target(case))
                 }
             }
-            (summary(&view))
+            (summary(&view, &explanation.sentences))
             (super::fixes::render(case, run))
             (player::render(&view))
             @for (process, output) in &run.output {
@@ -71,9 +77,8 @@ pub(super) fn render(case: &Case, run: &Run, number: usize) -> Markup {
 }
 
 /// Renders the explanation, the violated property and the dependency cycle.
-fn summary(view: &View<'_>) -> Markup {
+fn summary(view: &View<'_>, sentences: &[Phrase]) -> Markup {
     let run = view.run;
-    let sentences = explain(run);
     let cycle = run.trace.as_ref().map_or(&[][..], |trace| &trace.cycle);
     html! {
         div.summary {
@@ -81,7 +86,7 @@ fn summary(view: &View<'_>) -> Markup {
                 section.card.why {
                     h2 { @if sentences.is_empty() { "About this schedule" } @else { "What went wrong" } }
                     @if !sentences.is_empty() {
-                        p.explanation { @for sentence in &sentences { (view.phrase(sentence)) " " } }
+                        p.explanation { @for sentence in sentences { (view.phrase(sentence)) " " } }
                     }
                     @for paragraph in &run.description { p { (text::prose(paragraph)) } }
                 }

@@ -12,7 +12,9 @@ use futures_util::future::select_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rowlock_engine::protocol::{ClientReply, ClientRequest};
-use rowlock_explorer::runtime::{Novelty, RequestOrigin, Rewriter, SimHost, SimSession, TransactionState};
+use rowlock_explorer::runtime::{
+    Novelty, RequestOrigin, Rewriter, SimHost, SimSession, TransactionState,
+};
 use rowlock_explorer::{ProcessResult, Worker};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::program::REPORT_STEP;
@@ -129,7 +131,13 @@ pub(super) async fn act(
                 step: node,
                 session: *at,
             };
-            in_flight.push(send(host, origin, idle.remove(at), request, rewriter.as_ref()));
+            in_flight.push(send(
+                host,
+                origin,
+                idle.remove(at),
+                request,
+                rewriter.as_ref(),
+            ));
         }
         let awaits_reply = !in_flight.is_empty() || calls.is_waiting();
         let reply = async {
