@@ -80,3 +80,35 @@ fn a_traced_statement_may_read_the_clock_and_the_session() {
         }
     }
 }
+
+/// These servers skip a write that changes nothing, which must not count as a process that gave up.
+#[test]
+fn a_lost_update_that_stores_an_equal_value_is_a_race() {
+    let directory = tempfile::tempdir().unwrap();
+    let writes = [
+        ("sqlite", "UPDATE t SET n = :read.n + 1"),
+        (
+            "sqlite",
+            "INSERT INTO t VALUES (1, 0) ON CONFLICT DO UPDATE SET n = :read.n + 1",
+        ),
+        (
+            "mysql",
+            "INSERT INTO t VALUES (1, 0) ON DUPLICATE KEY UPDATE n = :read.n + 1",
+        ),
+        ("mysql", "REPLACE INTO t VALUES (1, :read.n + 1)"),
+    ];
+    for (number, (database, sql)) in writes.iter().enumerate() {
+        let scenario = format!(
+            "title = 't'\ndatabases = ['{database}']\nguarantees = ['no race']\n\
+             setup = 'CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0)'\n\
+             process = [{{ name = 'p', count = 2, step = [\
+             {{ name = 'read', sql = 'SELECT n FROM t' }}, {{ sql = '{sql}' }}] }}]\n"
+        );
+        fs::write(directory.path().join(format!("{number}.toml")), scenario).unwrap();
+    }
+    let cases = check(directory.path(), "--max-states 1000");
+    assert_eq!(cases.len(), writes.len());
+    for case in cases {
+        assert_eq!(case["property"], "no race", "{case}");
+    }
+}

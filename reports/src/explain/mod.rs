@@ -62,13 +62,6 @@ impl Explanation {
     }
 }
 
-/// Returns the whole [`Explanation`] of a run as sentences, starting with its headline.
-pub fn explain(run: &Run) -> Vec<Phrase> {
-    let explanation = Explanation::from_run(run);
-    let headline = explanation.headline.map(|headline| phrase![headline, "."]);
-    headline.into_iter().chain(explanation.sentences).collect()
-}
-
 /// Returns the label of a session.
 pub(crate) fn label(trace: &Trace, id: SessionId) -> Option<&str> {
     let found = trace.sessions.iter().find(|(session, _)| *session == id);

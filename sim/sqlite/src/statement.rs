@@ -273,6 +273,7 @@ impl Sqlite {
             }
         });
         let (mut reads, mut writes) = (exec.reads, exec.writes);
+        let has_written = !writes.is_empty();
         reads.retain(|table| !is_temporary(*table));
         writes.retain(|table| !is_temporary(*table));
         for table in &reads {
@@ -296,6 +297,9 @@ impl Sqlite {
                 if let Some(changed) = rows_changed {
                     counts.changes = changed;
                     counts.total_changes += changed;
+                    if changed > 0 && !has_written {
+                        self.world.trace.record_equal_write();
+                    }
                 }
                 (true, ExecResult::Done(query_result))
             }

@@ -25,9 +25,12 @@ impl Explorer {
 }
 
 impl ActiveExploration {
-    /// Adds the call stacks of programs to each counterexample, and a trace if traces were requested.
+    /// Adds a trace and the call stacks of programs to each counterexample, if traces were requested.
     /// No search may follow, because the server keeps the additional state that recording needs.
     pub(crate) fn add_traces(&mut self, exploration: &mut Exploration) {
+        if !self.records_traces {
+            return;
+        }
         let violation = match &mut exploration.verdict {
             Verdict::Violated(violation) => Some(&mut **violation),
             _ => None,
@@ -36,9 +39,7 @@ impl ActiveExploration {
         violations.extend(&mut exploration.plans.warnings);
         let _grace = limits::grace_period(&self.limits);
         for violation in violations {
-            if self.records_traces {
-                self.record(violation);
-            }
+            self.record(violation);
             // The time that a program takes here must not cut a trace short.
             interrupt::suspended(|| self.add_stacks(violation));
         }

@@ -596,6 +596,10 @@ impl Storage for Handler<'_> {
         Ok(match (kind, row) {
             (0, Some((key, row))) => InsertOutcome::Done(self.stored_row(table, key, &row)),
             (1, Some((key, row))) => {
+                // `REPLACE` deletes nothing if the row is the same.
+                if count == 0 {
+                    self.store.world.trace.record_equal_write();
+                }
                 InsertOutcome::Replaced(self.stored_row(table, key, &row), count)
             }
             (3, Some((key, row))) => {

@@ -588,7 +588,7 @@ impl MySql {
         journal: &mut StatementJournal,
     ) -> QueryResult {
         self.describe_result(session, planned);
-        if matches!(planned.plan.kind, PlanKind::Update(_)) && outcome.matched > outcome.changed {
+        if outcome.matched > outcome.changed {
             self.store.world.trace.record_equal_write();
         }
         let state = self.store.session_mut(session);
