@@ -76,9 +76,9 @@ pub(crate) enum RealServer {
 }
 
 /// The values of `--fixes`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Serialize, serde::Deserialize)]
+#[serde(rename_all = "kebab-case")]
 pub(crate) enum TryFixes {
-    #[default]
     Auto,
     Always,
     Never,
@@ -124,7 +124,6 @@ pub(crate) struct CheckOptions {
         env = "ROWLOCK_FIXES",
         help_heading = "Counterexamples"
     )]
-    #[serde(skip)]
     pub(crate) fixes: TryFixes,
     #[command(flatten)]
     #[serde(skip)]

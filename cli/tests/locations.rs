@@ -90,7 +90,10 @@ fn a_comment_gives_the_location_if_that_exists() {
     let comment = "/*action='x',file='.%2Fmain.go%3A2'*/";
     assert_reports(&check(comment, "github"), 1, &["main.go,line=2,"]);
     assert_reports(&check(comment, "junit"), 1, &[r#"line="2" file="main.go""#]);
+    fs::write(directory.path().join(".env"), "TOKEN=1\n").unwrap();
     for ending in [
+        "/*file='.env%3A1'*/",
+        "/*file='%2Fetc%2Fpasswd%3A1'*/",
         "/*file='main.go%3A3'*/",
         "/*file='other.go%3A1'*/",
         "-- /*file='main.go%3A1'*/",

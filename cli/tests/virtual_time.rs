@@ -206,7 +206,11 @@ fn a_long_request_that_only_stores_the_time_is_not_paused_unless_it_sets_a_deadl
         run(directory().path(), &["--at-most-once=leased"], &request)
     };
     let stamps = check("UPDATE counter SET n = :seconds+0 WHERE n = 0 RETURNING n");
-    assert_reports(&stamps, 0, &["no delays", "paused only for deadlines"]);
+    assert_reports(
+        &stamps,
+        0,
+        &["no delays", "store the time but send no deadline"],
+    );
     let lease_in_sql = check(
         "UPDATE counter SET n = :seconds+0, due = now() + interval '30 s' \
          WHERE due IS NULL OR due < now() RETURNING n; exit-unless-row; report leased",

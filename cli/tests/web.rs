@@ -112,10 +112,11 @@ fn send_to_single_server(bodies: &[&str], property: [&str; 2]) -> (i32, String) 
 
 #[test]
 fn a_counterexample_shows_the_responses_and_is_repeatable() {
-    let first = send(&[INCREMENT], &NO_LOST_UPDATE);
+    let options = [NO_LOST_UPDATE[0], NO_LOST_UPDATE[1], "--steps"];
+    let first = send(&[INCREMENT], &options);
     let response = "POST /: 200 last 0 at ... (varies between runs)";
     assert_reports(&first, 1, &["violated: at end", "receive POST /", response]);
-    assert_eq!(send(&[INCREMENT], &NO_LOST_UPDATE), first);
+    assert_eq!(send(&[INCREMENT], &options), first);
 }
 
 #[test]
@@ -181,7 +182,8 @@ fn a_handler_sleeps_in_virtual_time() {
 #[test]
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 fn timers_fire_after_the_last_response() {
-    let check = |work: &str| send(&[&format!("respond 202; sleep; {work}")], &NO_LOST_UPDATE);
+    let options = [NO_LOST_UPDATE[0], NO_LOST_UPDATE[1], "--steps"];
+    let check = |work: &str| send(&[&format!("respond 202; sleep; {work}")], &options);
     assert_reports(&check(INCREMENT), 1, &["violated: at end", "wake up"]);
     assert_reports(&check("UPDATE counter SET n = n + 1"), 0, &[" holds "]);
     let periodic = "UPDATE counter SET n = n + 1; sleep; SELECT 1; sleep; SELECT 1";

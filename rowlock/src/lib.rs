@@ -108,10 +108,15 @@
 //!          no_job_runs_twice
 //!          1 row: (1)
 //!
+//! Lost update: worker-1 overwrote a change that it had not seen
+//!   worker-1 read `job` in step 1, before worker-2 updated the `job` row with `id = 1` in step 3.
+//!   worker-1 updated the `job` row with `id = 1` in step 4, overwriting the `state` that worker-2 set
+//!     in step 3.
+//!
 //!       worker-1                                        worker-2
-//!    1  SELECT id FROM job WHERE state = 'ready' LIMI…
+//! ●  1  SELECT id FROM job WHERE state = 'ready' LIMI…
 //!       → 1 row (1)
-//!    2                                                  SELECT id FROM job WHERE state = 'ready' LIMI…
+//! ●  2                                                  SELECT id FROM job WHERE state = 'ready' LIMI…
 //!                                                       → 1 row (1)
 //! ●  3                                                  UPDATE job SET … WHERE id = $1
 //!                                                       → 1 affected
@@ -122,7 +127,7 @@
 //!   3, 4  UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1
 //!         arguments: 1
 //!
-//! ● changed rows
+//! ● part of the violation
 //! ```
 //!
 //! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule

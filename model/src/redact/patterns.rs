@@ -135,6 +135,10 @@ fn has_port(scheme: &str, text: &str) -> bool {
 /// Returns the password that follows the keyword at `key`, if there is one.
 fn keyword_value(text: &str, key: Range<usize>) -> Option<Range<usize>> {
     let after = &text[key.end..];
+    // An object in JavaScript or Ruby, as in the source code that a report quotes.
+    if let Some(value) = after.strip_prefix(':') {
+        return quoted_value(text, text.len() - skip_spaces(value).len());
+    }
     if !after.starts_with([' ', '\t', '=', '"', '\'', '`', '(']) {
         return None;
     }

@@ -23,6 +23,7 @@ fn passwords_are_recognized_by_their_context() {
         "jdbc:postgresql://db:5432/x?user=a@b&password=<x&1>&sslmode=off",
         "jdbc:sqlserver://db:1433;password={<a;b>};user=b",
         "Server=db;Pwd=<x>;Uid=me",
+        "new Pool({ user: 'app', password: '<hunter2x>' })",
         "host=db password=<s3,c;r)et> user=app sslpassword=<é>",
         r"host=db password = <secret> PASSWORD = '<it\'s a secret>' password=<a\ b> port=1",
         "invalid value 'password=<x>': no",

@@ -13,9 +13,9 @@ use crate::status::{StatusLine, continuation};
 use crate::style::{Palette, paint};
 use crate::terminal::{self, Case, RenderOptions};
 
-/// The lines for a verdict, its notes and its counterexample. With what precedes and follows them, a
-/// report of one finding has at most 40 lines.
-const FINDING_LINES: usize = 30;
+/// The lines for a verdict, its notes, its counterexample and its fixes. With what precedes and follows
+/// them, a report of one finding has at most 40 lines.
+const FINDING_LINES: usize = 33;
 
 /// Which schedules of a case are drawn. A pinned schedule that does not match always is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,12 +61,14 @@ pub fn case(
     let mut blocks = Vec::new();
     match report.violation() {
         Some(violation) if is_drawn => {
-            let room = FINDING_LINES.saturating_sub(head.lines().count());
+            let follow_up = follow_up(report, options);
+            let taken = head.lines().count() + follow_up.lines().count();
+            let room = FINDING_LINES.saturating_sub(taken);
             blocks.push(match drawing {
                 Drawing::Everything => terminal::counterexample(violation, options),
                 _ => brief::counterexample(violation, room, options),
             });
-            blocks.push(follow_up(report, options));
+            blocks.push(follow_up);
         }
         Some(_) => head.push_str(&undrawn_counterexample(report, drawing, options)),
         None => {}

@@ -2,7 +2,7 @@
 //! and confirms the counterexample, and runs the pinned schedules.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rowlock_engine::interrupt;
 use rowlock_reports::check::{CaseReport, Finding, Problem, ProblemKind};
@@ -109,9 +109,11 @@ impl<'a> Checker<'a> {
                 Err(failure) => add_failure(report, failure),
             }
         }
+        let start = Instant::now();
         if let Err(failure) = self.add_fixes(selected, elapsed, report) {
             add_failure(report, failure);
         }
+        let elapsed = elapsed + start.elapsed();
         report.replay_hint = self.replay_hint(selected, report);
         self.add_all_pinned(selected, elapsed, report)
     }

@@ -80,8 +80,6 @@ impl Shard {
     }
 
     /// Runs the tasks of this shard and saves their results. Returns the number of tasks that ran.
-    /// The merge can show the server's states only with
-    /// [`record_traces`](crate::run::ExploreOptions::record_traces).
     ///
     /// # Errors
     /// Fails if the suite has no case or cannot be divided, if the file cannot be written or is

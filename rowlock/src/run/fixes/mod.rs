@@ -1,7 +1,8 @@
 //! Tries the usual remedies on a finding, and keeps those with which the case holds.
 //!
 //! `candidates` derives the changes from the counterexample, with the help of `statement`, and
-//! `trial` searches the case with each. The work is bounded by counts, so the result is reproducible.
+//! `trial` searches the case with each. The work is bounded by counts, so the result is as
+//! reproducible as those of the finding.
 
 mod candidates;
 mod statement;
@@ -114,10 +115,14 @@ fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_>
         let searched = trials.search(&candidate);
         let verdict = searched.as_ref().map(|(found, _)| &found.verdict);
         fixes.is_cut_short |= matches!(verdict, Some(Verdict::Incomplete(_)));
+        let searched = searched.filter(|(found, _)| {
+            let is_shallow = found.verdict == Verdict::Holds && !has_delays_of(finding.0, found);
+            fixes.is_cut_short |= is_shallow;
+            !is_shallow
+        });
         let states = searched.as_ref().map_or(0, |found| found.0.counts.states);
         states_left = states_left.saturating_sub(states);
-        let fix =
-            searched.and_then(|found| judge(&candidate, found, finding.0, &serial, &mut trials));
+        let fix = searched.and_then(|found| judge(&candidate, found, &serial, &mut trials));
         fixes.tried += 1;
         if is_stopped(&trials) {
             fixes.is_cut_short = true;
@@ -139,20 +144,21 @@ fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_>
     fixes
 }
 
+/// Returns whether a search has had as many delays as the finding needs. The levels beyond the first are
+/// searched only while that is cheap.
+fn has_delays_of(finding: &Exploration, found: &Exploration) -> bool {
+    let needed = finding.scope.delays.map_or(0, |level| level.count);
+    (found.scope.delays).is_none_or(|level| level.count >= needed || level.is_exhaustive)
+}
+
 /// Returns the fix, without its statements, if the search of a change shows that it is one.
 fn judge(
     candidate: &Candidate,
     (found, mut errors): (Exploration, Errors),
-    finding: &Exploration,
     serial: &SerialOutcomes,
     trials: &mut Trials<'_>,
 ) -> Option<Fix> {
-    // The levels of delays beyond the first are searched only while that is cheap.
-    let needed = finding.scope.delays.as_ref().map_or(0, |level| level.count);
-    let delays = found.scope.delays.as_ref();
-    if found.verdict != Verdict::Holds
-        || delays.is_some_and(|level| level.count < needed && !level.is_exhaustive)
-    {
+    if found.verdict != Verdict::Holds {
         return None;
     }
     let (outcomes, serial_errors) = trials.serial_outcomes(Some(candidate))?;

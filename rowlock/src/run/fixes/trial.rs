@@ -1,5 +1,5 @@
-//! Runs a case with one change after another. The setup command runs once, and the histories of the
-//! programs are recorded once, because no change shows in the replies.
+//! Runs a case with one change after another. The changes share one run of the setup command and one
+//! recording of the programs until a history is cut off, because no change shows in the replies.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;

@@ -303,9 +303,14 @@ impl ActiveExploration {
             return search(self, progress);
         }
         loop {
-            let runs = self.program_runs().max(EARLY_RUNS);
+            let before = self.program_runs();
+            let runs = before.max(EARLY_RUNS);
             let (found, is_cut_short) = self.with_more_runs(runs, |run| search(run, progress));
             let mut found = found?;
+            // The caller's own limit on runs has been reached.
+            if is_cut_short && self.program_runs() == before && !is_finding(found.as_mut()) {
+                found.as_mut().verdict = Verdict::stopped("program runs".to_owned());
+            }
             let has_stopped = matches!(found.as_mut().verdict, Verdict::Incomplete(_));
             if !is_cut_short || has_stopped || is_finding(found.as_mut()) {
                 return Ok(found);

@@ -23,7 +23,7 @@ pub(crate) fn stack_in_comment(sql: &str, dialect: Dialect, directory: &Path) ->
         let value = percent_decode_str(&value).decode_utf8().ok()?;
         let mut fields = value.split(':');
         let (path, line) = (fields.next()?, fields.next()?.parse().ok()?);
-        super::frame(&directory.join(path), line, None)
+        super::frame(&directory.join(path), line, None).filter(|frame| !frame.excerpt.is_empty())
     }));
     frames.dedup();
     // A request of several statements can name several places.

@@ -17,6 +17,7 @@ use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
 use rowlock_model::call_stack::{CallStack, StackFrame};
+use rowlock_scenarios::files::Project;
 use rowlock_scenarios::source::source_frame;
 use serde::Deserialize;
 use tempfile::TempDir;
@@ -144,13 +145,21 @@ impl Probe {
     }
 }
 
-/// Returns the frame for a line of a file, or `None` if there is no such line.
+/// Returns the frame for a line of a file, or `None` if there is no such line. Like any input, a program
+/// can have only the files of its project quoted, so the frame of another file has no excerpt.
 fn frame(path: &Path, line: u32, function: Option<String>) -> Option<StackFrame> {
     // Opening a named pipe would block.
     let path = path.canonicalize().ok().filter(|path| path.is_file())?;
-    let bytes = fs::read(&path).ok()?;
     let directory = std::env::current_dir().and_then(fs::canonicalize);
     let relative = (directory.as_ref().ok()).and_then(|known| path.strip_prefix(known).ok());
     let shown = relative.unwrap_or(&path).display().to_string();
-    source_frame(shown, &String::from_utf8_lossy(&bytes), line, function)
+    match Project::of(Path::new(".")).read(&path) {
+        Ok(bytes) => source_frame(shown, &String::from_utf8_lossy(&bytes), line, function),
+        Err(_) => Some(StackFrame {
+            path: shown,
+            line,
+            function,
+            excerpt: Vec::new(),
+        }),
+    }
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rowlock_engine::limits;
 use rowlock_model::Guarantee;
+use rowlock_model::inconclusive::VacuousReason;
 use rowlock_oracle::{Answer, Judgment, Oracle, Run, Table};
 
 use crate::explorer::Explorer;
@@ -15,6 +16,8 @@ pub struct SerialOutcomes {
     tables: Arc<[Table]>,
     /// The complete runs and their oracle, unless the processes cannot run in this way.
     runs: Option<(Vec<Run>, Oracle)>,
+    /// Whether that is because a process never ends, like a worker.
+    is_endless: bool,
 }
 
 impl Explorer {
@@ -28,6 +31,7 @@ impl Explorer {
         let race = *global.race.take()?;
         Some(SerialOutcomes {
             tables: race.initial,
+            is_endless: matches!(race.shortfall, Some(VacuousReason::NoSerialEnd(_))),
             runs: race.oracle.map(|oracle| (race.complete_runs, oracle)),
         })
     }
@@ -44,10 +48,10 @@ impl SerialOutcomes {
         self.runs.is_some()
     }
 
-    /// Returns whether both have the same rows, events and answers, or neither has any outcome.
+    /// Returns whether both have the same rows, events and answers, or if a process never ends in both.
     pub fn equal(&self, other: &SerialOutcomes) -> bool {
         let (Some(own), Some(other)) = (&self.runs, &other.runs) else {
-            return self.are_known() == other.are_known();
+            return self.is_endless && other.is_endless;
         };
         let accepts = |oracle: &Oracle, runs: &[Run]| {
             (runs.iter()).all(|run| !matches!(oracle.judge(run), Judgment::Race(_)))
