@@ -159,9 +159,12 @@ fn a_merge_prints_the_undivided_report_in_every_format() {
     let reports = [JSON, "--format junit", "--format github"];
     let (code, stdout, _) = workspace.assert_merges(". --on sim:postgres", 3, &reports);
     assert_eq!(code, 2);
-    for part in ["PASS", "XFAIL", "\nFAIL", "INCONCLUSIVE", "ERROR", "NaN"] {
+    for part in ["PASS", "XFAIL", "\nFAIL", "INCONCLUSIVE", "ERROR"] {
         assert!(stdout.contains(part), "no {part} in:\n{stdout}");
     }
+    // The short report folds the step with this value, which JSON cannot hold.
+    let (_, stdout, _) = workspace.assert_merges("values.toml", 2, &["--steps"]);
+    assert!(stdout.contains("NaN"), "{stdout}");
     workspace.assert_merges("job.toml --variant fixed --reduce none", 1, &[JSON]);
 }
 

@@ -212,7 +212,7 @@ fn a_long_request_that_only_stores_the_time_is_not_paused_unless_it_sets_a_deadl
         &["no delays", "store the time but send no deadline"],
     );
     let lease_in_sql = check(
-        "UPDATE counter SET n = :seconds+0, due = now() + interval '30 s' \
+        "UPDATE counter SET due = now() + interval '30 s', n = :seconds+0 \
          WHERE due IS NULL OR due < now() RETURNING n; exit-unless-row; report leased",
     );
     assert_reports(&lease_in_sql, 1, &["`--max-delay` below"]);

@@ -79,13 +79,8 @@ pub(super) async fn act(
         };
         time += step.behavior.waking.micros();
         let is_new = is_server || step.repetition.is_new;
-        new.extend(
-            step.behavior
-                .requests
-                .iter()
-                .filter(|_| is_new)
-                .map(|(at, _)| *at),
-        );
+        let sessions = step.behavior.requests.iter().map(|(at, _)| *at);
+        new.extend(sessions.filter(|_| is_new));
         host.set_novelty(match is_new || !new.is_empty() {
             true => Novelty::New,
             false if step.repetition.is_polling() => Novelty::Repeating,
@@ -131,13 +126,8 @@ pub(super) async fn act(
                 step: node,
                 session: *at,
             };
-            in_flight.push(send(
-                host,
-                origin,
-                idle.remove(at),
-                request,
-                rewriter.as_ref(),
-            ));
+            let session = idle.remove(at);
+            in_flight.push(send(host, origin, session, request, rewriter.as_ref()));
         }
         let awaits_reply = !in_flight.is_empty() || calls.is_waiting();
         let reply = async {
