@@ -17,7 +17,7 @@ fn own_specs() -> TestResult {
         if path.extension().is_some_and(|e| e == "spec") {
             // A backend reports the wait event `ClientRead` only after it has sent its reply. On a
             // busy machine, the next step can read `pg_stat_activity` in between.
-            compare(&path).or_else(|_| compare(&path))?;
+            (1..5).fold(compare(&path), |last, _| last.or_else(|_| compare(&path)))?;
         }
     }
     Ok(())
