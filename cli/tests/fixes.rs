@@ -15,9 +15,65 @@ fn a_program_gets_a_lock_in_a_new_transaction() {
         "fix: with FOR UPDATE on `SELECT n FROM counter`",
         "in one transaction with the statements after it, the check holds",
     ];
+    assert_eq!(text.matches("Lost update:").count(), 1, "{text}");
     assert_reports(&(code, text), 1, &expected);
     let page = fs::read_to_string(directory.path().join("report.html")).unwrap();
     assert!(page.contains("<h2>Checked fixes</h2>"));
+}
+
+#[test]
+fn no_remedy_follows_the_fix_for_a_program() {
+    // With FOR UPDATE, which is tried first, the two programs can deadlock.
+    let process = |own: u8| {
+        let read = |id| format!("SELECT n FROM member WHERE team_id = 1 AND id = {id}");
+        let write = format!("UPDATE member SET n = :last + 1 WHERE id = {own}");
+        let statements = format!("BEGIN; {}; {}; {write}; COMMIT", read(own), read(3 - own));
+        let command = shell_command(&statements);
+        format!("{{ name = 'p{own}', command = ['sh', '-c', '{command}'] }}")
+    };
+    let text = format!(
+        "title = 't'\ndatabases = ['postgres']\nprocess = [{}, {}]\nguarantees = ['no race']
+        setup = '''CREATE TABLE team (id int); CREATE TABLE member (id int, team_id int, n int);
+        INSERT INTO team VALUES (1); INSERT INTO member VALUES (1, 1, 0), (2, 1, 0)'''",
+        process(1),
+        process(2)
+    );
+    let directory = directory();
+    fs::write(directory.path().join("t.toml"), text).unwrap();
+    let args = ["check", "t.toml", "--allow-programs", "--fixes", "auto"];
+    let checked = rowlock(directory.path(), &args);
+    assert_reports(&checked, 1, &["fix: with a new query that locks"]);
+    assert!(!checked.1.contains("remedy:"), "{}", checked.1);
+}
+
+#[test]
+fn the_search_ends_at_its_limit_on_the_runs_of_programs() {
+    // The first statements give the programs hundreds of histories, of which the finding needs few.
+    let draws = "UPDATE counter SET n = n + 1 RETURNING n; ".repeat(5);
+    let race = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = :last + 1; COMMIT";
+    let directory = directory();
+    let checked = run(
+        directory.path(),
+        &[
+            "--fixes",
+            "auto",
+            "--at-end",
+            "SELECT n FROM counter WHERE n < 12",
+        ],
+        &shell_command(&(draws + race)),
+    );
+    assert_reports(&checked, 1, &["the search for a fix reached its limit"]);
+    assert!(!checked.1.contains("fix:"), "{}", checked.1);
+}
+
+#[test]
+fn the_report_says_that_the_time_limit_has_ended_the_search() {
+    // The setup runs again for the fixes, and the time is enough only for the first.
+    let setup = "if [ -e loaded ]; then sleep 60; fi; touch loaded";
+    let options = ["--fixes=auto", "--max-time=3s", "--setup-command", setup];
+    let command = shell_command("SELECT n FROM counter; UPDATE counter SET n = :last + 1");
+    let checked = run(directory().path(), &options, &command);
+    assert_reports(&checked, 1, &["the time limit ended the search for a fix"]);
 }
 
 #[test]

@@ -27,8 +27,11 @@ const LOST_UPDATE: &str = "BEGIN; SELECT n FROM counter; UPDATE counter SET n = 
 ///
 /// * `sleep SECONDS`, `report LINE` and `connect ADDRESS`;
 /// * `call ADDRESS METHOD PATH [KEY]`, which receives the body of an HTTP response;
-/// * `exit-unless-row`, which exits unless the last statement returned a row;
+/// * `exit-unless-row`, which exits unless the last statement returned a row, and `refuse-unless-row`,
+///   which does so with status 3;
 /// * `measure`, which stores a large number that no seed determines, through a parameter;
+/// * `after SECONDS STATEMENT`, which is skipped unless the program has run for longer;
+/// * `above NUMBER STATEMENT`, which is skipped unless the last value received is greater;
 /// * `within SECONDS SQL`, which sends a statement with a timeout in the client;
 /// * `await`, which waits for a notification, and `reconnect`, which replaces the connection;
 /// * `again`, which starts over, and `poll SECONDS`, which sleeps and starts over unless the last
@@ -76,6 +79,19 @@ async fn program() {
         }
         let pick = RandomState::new().hash_one(0) % 8 + 1;
         let sql = sql.replace(":pick", &pick.to_string());
+        let sql = match sql.splitn(3, ' ').collect::<Vec<_>>()[..] {
+            [guard @ ("after" | "above"), limit, guarded] => {
+                let value = match guard {
+                    "after" => start.elapsed().as_secs_f64(),
+                    _ => last.parse().unwrap(),
+                };
+                if value <= limit.parse().unwrap() {
+                    continue;
+                }
+                guarded.to_owned()
+            }
+            _ => sql.clone(),
+        };
         let (verb, rest) = sql.split_once(' ').unwrap_or((&sql, ""));
         let sleep = || tokio::time::sleep(Duration::from_secs(rest.parse().unwrap()));
         let mut messages = Vec::new();
@@ -103,7 +119,8 @@ async fn program() {
             "await" => drop(notified.recv().await),
             "connect" => drop(std::net::TcpStream::connect(rest).unwrap()),
             "call" => last = call(rest),
-            "exit-unless-row" if has_row => {}
+            "exit-unless-row" | "refuse-unless-row" if has_row => {}
+            "refuse-unless-row" => process::exit(3),
             "exit-unless-row" => break,
             "report" => {
                 let mut echo = Command::new("sh");
@@ -202,6 +219,29 @@ fn built_in_checks_apply_without_a_property() {
     let locked = LOST_UPDATE.replace("FROM counter", "FROM counter FOR UPDATE");
     let fixed = run(directory.path(), &[], &shell_command(&locked));
     assert_reports(&fixed, 0, &[" holds ", "threads of programs not explored"]);
+}
+
+#[test]
+fn a_row_that_is_claimed_twice_is_a_race_only_if_a_serial_run_refuses() {
+    let directory = directory();
+    let check = |ending: &str, guard: &str, options: &[&str]| {
+        let read = "SELECT n FROM counter WHERE due IS NULL";
+        let statements = format!("{read}; {ending}; UPDATE counter SET due = now(){guard}");
+        let (code, text) = run(directory.path(), options, &shell_command(&statements));
+        (code, Vec::from_iter(text.split_whitespace()).join(" "))
+    };
+    let place = "only one update of counter.due";
+    let refusing = check("refuse-unless-row", "", &[]);
+    assert_reports(&refusing, 1, &["2 report success", place, "sh-1 read"]);
+    let ignoring = check("refuse-unless-row", "", &["--ignore", "counter.due"]);
+    assert_reports(&ignoring, 0, &["can be accepted twice"]);
+    let idempotent = check("exit-unless-row", "", &[]);
+    assert_reports(&idempotent, 0, &["can be claimed twice", place]);
+    let guarded = check("exit-unless-row", " WHERE due IS NULL", &[]);
+    assert!(
+        guarded.0 == 0 && !guarded.1.contains("twice"),
+        "{guarded:?}"
+    );
 }
 
 #[test]

@@ -37,9 +37,26 @@ fn a_stored_number_is_progress_beside_a_duration() {
 fn another_order_of_known_statements_is_not_progress() {
     let (a, b) = ("SELECT n FROM counter", "SELECT count(*) FROM counter");
     let rounds = [[a, b], [a, b], [a, b], [b, a], [a, a], [b, b]];
-    let rounds = rounds.map(|round| round.join("; ") + "; sleep 30; ");
-    let checked = check(&(rounds.concat() + "report end"), "end");
+    let rounds = rounds.map(|round| round.join("; ")).join("; sleep 30; ");
+    // Only a program that is idle before this sleep is not followed through it.
+    let checked = check(&(rounds + "; sleep 7200; report end"), "end");
     assert_reports(&checked, 0, &["polling ends after 60 s idle"]);
+}
+
+#[test]
+fn a_job_that_only_repeats_a_statement_is_followed_to_its_end() {
+    let job = "SELECT n FROM counter; sleep 20; ".repeat(8) + "report end";
+    assert_reports(&check(&job, "end"), 1, &["(report end)"]);
+    let options = ["--count=1", "--never-reports=end", "--idle-after=30s"];
+    let shortened = run(directory().path(), &options, &shell_command(&job));
+    assert_reports(&shortened, 0, &["it will report `end` within 2 min"]);
+}
+
+#[test]
+fn the_end_of_a_job_that_is_too_far_away_is_named() {
+    let job = "SELECT n FROM counter; sleep 60; ".repeat(15) + "report end";
+    let expected = ["it will report `end` within 14 min", "`--idle-after`"];
+    assert_reports(&check(&job, "end"), 0, &expected);
 }
 
 #[test]

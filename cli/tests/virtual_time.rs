@@ -56,6 +56,76 @@ fn a_lease_that_outlasts_the_polling_expires_during_a_long_job() {
 }
 
 #[test]
+fn idle_workers_go_on_polling_during_a_job_that_repeats_a_statement() {
+    let job = "sleep 20; SELECT 1; ".repeat(10);
+    let worker = shell_command(&format!(
+        "UPDATE counter SET due = now() WHERE n = 0 AND (due IS NULL OR \
+         extract(epoch FROM now() - due) BETWEEN 130 AND 170) RETURNING n; poll 20; \
+         report started; {job}UPDATE counter SET n = 1"
+    ));
+    let options = ["--at-most-once=started", "--delays=0"];
+    let found = run(directory().path(), &options, &worker);
+    assert_reports(&found, 1, &["violated: started"]);
+}
+
+#[test]
+fn a_program_that_acts_on_the_time_that_it_has_taken_is_paused() {
+    let check = |reads: &str| {
+        let worker = format!("{reads}SELECT 1 WHERE :monotonic > 30; exit-unless-row; report late");
+        check_alone(&shell_command(&worker), "late", &[])
+    };
+    assert_reports(&check("SELECT 1; "), 1, &["`sh` pauses for"]);
+    let long = check(&String::from_iter((0..40).map(|n| format!("SELECT {n}; "))));
+    assert_reports(&long, 0, &["no delays", "acts differently when it is slow"]);
+}
+
+#[test]
+fn a_pause_ends_between_the_limits_that_a_program_sets_on_its_own_time() {
+    for worker in [
+        // The first reaction to both limits is the same.
+        "SELECT 1 WHERE false; after 37 SELECT 2 WHERE false; after 50 exit-unless-row; \
+         after 37 report late",
+        "SELECT 1 WHERE false; after 300 exit-unless-row; after 200 report late; \
+         UPDATE counter SET n = 1; SELECT 1 WHERE false; poll 7200",
+    ] {
+        let found = check_alone(&shell_command(worker), "late", &[]);
+        assert_reports(&found, 1, &["`sh` pauses for"]);
+    }
+    let sends_it = "SELECT 1; UPDATE counter SET n = :monotonic";
+    let found = check_alone(&shell_command(sends_it), "late", &[]);
+    assert_reports(&found, 0, &["in more ways than were tried"]);
+}
+
+#[test]
+fn a_worker_polls_until_a_deadline_that_it_has_stored_as_a_number() {
+    let check = |wait: u32| {
+        let worker = shell_command(&format!(
+            "UPDATE counter SET n = :seconds+{wait} WHERE n = 0 RETURNING n; \
+             SELECT 1 FROM counter WHERE n < :seconds+0 AND true; poll 30; report due"
+        ));
+        check_alone(&worker, "due", &["--delays=0"])
+    };
+    assert_reports(&check(300), 1, &["(report due)"]);
+    assert_reports(&check(1_800), 0, &["`UPDATE counter SET n = ... WHERE"]);
+}
+
+#[test]
+fn a_worker_that_watches_the_age_of_a_row_is_not_idle() {
+    let check = |limit: u32| {
+        let worker = shell_command(&format!(
+            "UPDATE counter SET due = now() WHERE due IS NULL; \
+             SELECT extract(epoch FROM now() - due) FROM counter; \
+             above {limit} UPDATE counter SET n = 1; sleep 30; again"
+        ));
+        let at_end = "--at-end=SELECT n FROM counter WHERE n = 0";
+        let options = ["--count=1", "--delays=0", at_end];
+        run(directory().path(), &options, &worker)
+    };
+    assert_reports(&check(200), 0, &[" holds "]);
+    assert_reports(&check(1_800), 3, &["is still waiting for time to pass"]);
+}
+
+#[test]
 fn a_pause_outlasts_a_lease_and_the_report_says_how_to_exclude_it() {
     let worker = unfenced_worker("due < now() - interval '30 s'", 5);
     let check = |option| {
@@ -167,7 +237,7 @@ fn a_deadline_that_is_too_far_away_is_named_with_the_option_that_reaches_it() {
 
 #[test]
 fn an_instance_that_never_starts_is_not_blamed() {
-    let job = "sleep 20; SELECT 1; ".repeat(6);
+    let job = "sleep 20; SELECT 1; ".repeat(5) + "sleep 1800; ";
     let worker = shell_command(&format!(
         "UPDATE counter SET n = 1 WHERE n = 0 RETURNING n; exit-unless-row; {job}\
          UPDATE counter SET n = 5"

@@ -17,6 +17,33 @@ pub struct StackFrame {
     pub function: Option<String>,
     /// The lines around it with their numbers, in ascending order. Empty if the file cannot be read.
     pub excerpt: Vec<(u32, String)>,
+    /// The ORM through which this line reached the driver. Only the innermost frame can have one.
+    pub orm: Option<Orm>,
+    /// The file and line from which an installed package called the ORM or the driver on behalf of
+    /// this line, such as `django_otp/models.py:320`. Only the innermost frame can have one.
+    pub library: Option<String>,
+}
+
+/// A library that builds the statements of a program.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Orm {
+    /// The models of Django.
+    Django,
+    /// SQLAlchemy.
+    SqlAlchemy,
+    /// Sequelize.
+    Sequelize,
+    /// TypeORM.
+    TypeOrm,
+    /// Drizzle.
+    Drizzle,
+    /// Knex.
+    Knex,
+    /// MikroORM.
+    MikroOrm,
+    /// Prisma.
+    Prisma,
 }
 
 impl std::fmt::Display for StackFrame {

@@ -29,8 +29,10 @@ pub enum Pattern {
     WriteSkew,
     /// A process saw some of the changes of another, but not all.
     ReadSkew,
-    /// A process went on after another had changed what it had read.
+    /// A process went on with what it had read, which another had changed or was about to change.
     CheckThenAct,
+    /// The server failed a statement because its transaction had missed a concurrent change.
+    SerializationFailure,
     /// A transaction read a change that was not committed.
     DirtyRead,
     /// Transactions took locks in different orders, and wait for each other.
@@ -56,6 +58,7 @@ impl Pattern {
             Pattern::WriteSkew => "write skew",
             Pattern::ReadSkew => "read skew",
             Pattern::CheckThenAct => "check then act",
+            Pattern::SerializationFailure => "serialization failure",
             Pattern::DirtyRead => "dirty read",
             Pattern::LockOrder => "lock order",
             Pattern::LockUpgrade => "lock upgrade",
@@ -74,7 +77,20 @@ pub enum Fact {
     Missed {
         /// The step that read.
         read: usize,
+        /// The first few earlier queries of its session that missed the change too. Only the program
+        /// knows which of the results it used.
+        earlier_reads: Vec<usize>,
         /// The change, which another process made.
+        change: Change,
+    },
+    /// The statement of step `read` came before a change that another process makes after the end of the
+    /// run. If it waits for that change, its result differs and there is no violation.
+    Preceded {
+        /// The step that read.
+        read: usize,
+        /// The step in which the other process had read the same row, if it had.
+        other_read: Option<usize>,
+        /// The change. Its step is the last one of that process on which the violation depends.
         change: Change,
     },
     /// The statement of step `read` saw a change.
@@ -151,7 +167,21 @@ impl Fact {
     /// Returns the steps that the fact mentions.
     pub fn steps(&self) -> Vec<usize> {
         match self {
-            Fact::Missed { read, change } | Fact::Saw { read, change } => vec![*read, change.step],
+            Fact::Missed {
+                read,
+                earlier_reads,
+                change,
+            } => [&earlier_reads[..], &[*read, change.step]].concat(),
+            Fact::Saw { read, change } => vec![*read, change.step],
+            Fact::Preceded {
+                read,
+                other_read,
+                change,
+            } => other_read
+                .iter()
+                .copied()
+                .chain([*read, change.step])
+                .collect(),
             Fact::Overwrote {
                 earlier, change, ..
             } => vec![*earlier, change.step],
@@ -172,6 +202,7 @@ impl Fact {
     pub fn changes_mut(&mut self) -> &mut [Change] {
         match self {
             Fact::Missed { change, .. }
+            | Fact::Preceded { change, .. }
             | Fact::Saw { change, .. }
             | Fact::Overwrote { change, .. }
             | Fact::Expired { claim: change, .. } => std::slice::from_mut(change),

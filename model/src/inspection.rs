@@ -26,6 +26,9 @@ pub struct Trace {
     /// table, sequence or lock. Such a statement reads only settings, catalogs and the like. Empty
     /// for the replay of a schedule on a harness.
     pub local_steps: Vec<usize>,
+    /// The ascending indexes of the steps whose statements neither write a table that another session
+    /// uses, nor use one that it writes. Only a search on a real server lists them.
+    pub independent_steps: Vec<usize>,
     /// Why the run violates its property. Empty for the replay of a schedule on a harness.
     pub cause: Cause,
 }
@@ -76,6 +79,9 @@ pub struct TableState {
     pub name: String,
     /// The names of its columns.
     pub columns: Vec<String>,
+    /// The positions that dropped columns still occupy in a stored row, in ascending order.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub dropped: Vec<usize>,
     /// The names of the columns of its primary key, if it has one.
     pub key: Vec<String>,
     /// The stored row versions. The versions of one row are adjacent, oldest first.
@@ -142,6 +148,8 @@ pub struct IndexState {
     /// The key of each record in index order, as in `data_locks.LOCK_DATA`, with whether the record
     /// is delete-marked. The supremum is not included.
     pub records: Vec<(String, bool)>,
+    /// The key of each record as a condition in SQL, such as `seat = 5` or `(team, name) = (1, 'a')`.
+    pub conditions: Vec<String>,
 }
 
 /// A transaction in progress.

@@ -19,7 +19,8 @@
 //! * [`preemption`] names the points inside a statement at which other sessions can run.
 //! * [`comparisons`] records the outcomes of comparisons, from which the explorer learns deadlines.
 //! * [`call_stack`] is the place in a program from which it sent a statement.
-//! * [`cause`] says why a run violates its property.
+//! * [`cause`] says why a run violates its property, and [`observed`] what a real server has shown of it.
+//! * [`rewrite`] decides how statements are changed in order to try a fix.
 //! * [`inspection`] describes the rows and locks of a server for display.
 //! * [`outcome`] is the one-line result of a step, as written in scenario and schedule files.
 //! * [`guarantee`] lists the built-in checks, and [`invariants`] names the invariants that the
@@ -46,12 +47,14 @@ pub mod inspection;
 pub mod invariants;
 pub mod mysql_script;
 pub mod note;
+pub mod observed;
 pub mod outcome;
 pub mod plan;
 pub mod preemption;
 pub mod program;
 pub mod psql_script;
 pub mod redact;
+pub mod rewrite;
 pub mod schedule;
 pub mod scope;
 pub mod server_id;

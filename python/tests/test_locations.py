@@ -71,7 +71,7 @@ def found_lines(output):
     return found
 
 
-def run(directory, *command, **variables):
+def output_of(directory, *command, **variables):
     (directory / "schema.sql").write_text(SCHEMA)
     options = ["--setup=schema.sql", f"--never={NEVER}", "--format=json", "--steps"]
     finished = subprocess.run(
@@ -82,7 +82,18 @@ def run(directory, *command, **variables):
         text=True,
     )
     assert finished.returncode == 1, finished.stderr
-    return found_lines(finished.stdout)
+    return finished.stdout
+
+
+def run(directory, *command, **variables):
+    return found_lines(output_of(directory, *command, **variables))
+
+
+def orms(directory, *command, **variables):
+    """Returns the ORMs in which fixes would be spelled."""
+    output = output_of(directory, *command, ROWLOCK_FIXES="always", **variables)
+    (fixes,) = (each for each in map(json.loads, output.splitlines()) if each["type"] == "fixes")
+    return fixes["orms"]
 
 
 @pytest.mark.parametrize(
@@ -116,6 +127,41 @@ def test_a_command_with_its_own_sitecustomize(tmp_path, departs):
     assert found == (dict.fromkeys("12") if departs else expected_lines(program, "12"))
 
 
+def test_a_value_that_the_probe_changes(tmp_path):
+    # So it is with the random bytes of OpenSSL, which depend on addresses.
+    value = """["probed" if "ROWLOCK_PROBE" in os.environ else "normal"]"""
+    program = tmp_path / "program.py"
+    source = PYTHON.replace("sys.departs and ", "True or ")
+    program.write_text(source.replace('"SELECT 9"', f'"SELECT %s", {value}'))
+    assert run(tmp_path, sys.executable, program.name) == expected_lines(program, "12")
+
+
+def test_a_package_tells_apart_the_statements_of_one_line(tmp_path):
+    packages = tmp_path / "site-packages"
+    packages.mkdir()
+    (packages / "helper.py").write_text(PYTHON.replace("sys.departs", "False"))
+    (tmp_path / "program.py").write_text("import helper")
+    (tmp_path / "schema.sql").write_text(SCHEMA)
+    options = ["--setup=schema.sql", f"--never={NEVER}", "--fixes=never"]
+    finished = subprocess.run(
+        [find_binary(), "run", *options, "--", sys.executable, "program.py"],
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": str(packages)},
+        capture_output=True,
+        text=True,
+    )
+    assert " helper.py:6 " in finished.stdout
+
+
+@pytest.mark.parametrize("package", ["sqlalchemy", "other"])
+def test_the_orm_is_the_package_that_calls_the_driver(tmp_path, package):
+    (tmp_path / package).mkdir()
+    (tmp_path / package / "__init__.py").touch()
+    (tmp_path / package / "engine.py").write_text(PYTHON.replace("sys.departs", "False"))
+    (tmp_path / "program.py").write_text(f"import {package}.engine")
+    assert orms(tmp_path, sys.executable, "program.py") == [package] * (package != "other")
+
+
 NODE = """\
 const pool = new (require('pg').Pool)({ connectionString: process.env.DATABASE_URL, max: size })
 async function main() {
@@ -146,3 +192,7 @@ def test_node_with_its_own_options(tmp_path):
     (tmp_path / "node_modules" / "lazy.js").write_text(LAZY)
     variables = {"NODE_OPTIONS": "--require ./own.cjs", "NODE_PATH": str(NODE_MODULES)}
     assert run(tmp_path, "node", program.name, **variables) == expected_lines(program, "123")
+    (tmp_path / "node_modules" / "knex").mkdir()
+    (tmp_path / "node_modules" / "knex" / "index.js").write_text(LAZY)
+    program.write_text(NODE.replace("'lazy'", "'knex'"))
+    assert orms(tmp_path, "node", program.name, **variables) == ["knex"]

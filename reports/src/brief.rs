@@ -10,17 +10,22 @@
 //!   9 other steps are not shown; -v shows all
 //! ```
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_model::Outcome;
+use rowlock_model::call_stack::StackFrame;
 use rowlock_model::cause::Fact;
-use rowlock_model::schedule::{Event, Statement, StatementKind};
+use rowlock_model::inspection::{RowVersion, Trace};
+use rowlock_model::schedule::{Choice, Event, Statement, StatementKind};
 use rowlock_model::verdict::Violation;
 
-use crate::explain::Explanation;
-use crate::frame::{EventKind, Frame};
+use crate::explain::{Explanation, is_same_version, process};
+use crate::frame::{EventKind, Frame, Tone};
 use crate::layout::{padding, pluralize, truncate, truncate_start, width, wrap};
-use crate::shorten::{one_line, shorten_statement, without_qualifiers};
+use crate::shorten::{
+    has_subquery, is_legible, keywords, one_line, shorten, shorten_statement, with_assignments,
+    without_qualifiers,
+};
 use crate::style::paint;
 use crate::terminal::{self, RenderOptions, highlighted_events};
 use crate::timeline::{action_text, full_width_text, tone_style};
@@ -35,6 +40,10 @@ const LOCATION_MAX_WIDTH: usize = 36;
 const ACTOR_MAX_WIDTH: usize = 20;
 /// The width that a statement gets even in a narrow terminal.
 const STATEMENT_MIN_WIDTH: usize = 30;
+/// The most lines that a statement or an error takes.
+const TEXT_MAX_LINES: usize = 3;
+/// The most lines that a statement with subqueries takes.
+const SUBQUERIES_MAX_LINES: usize = 7;
 
 /// Renders the headline and as many sentences as fit into `limit` lines, followed by an empty line.
 /// The result is empty if nothing is known.
@@ -69,7 +78,9 @@ pub(crate) fn counterexample(
     }
     let limit = limit.clamp(MIN_LINES, MAX_LINES);
     let events = &violation.schedule.events;
-    let mut shown = steps_to_show(violation);
+    let notable = notable_steps(violation);
+    let is_quiet = notable.len() == events.len();
+    let mut shown = steps_to_show(violation, notable);
     let is_kept = |at: usize| shown.contains(&at) || is_transaction_control(&events[at]);
     if violation.stacks.is_empty() && (0..events.len()).all(is_kept) {
         let full = terminal::counterexample(violation, options);
@@ -81,13 +92,37 @@ pub(crate) fn counterexample(
     let output = output_lines(violation, options);
     let reserved = out.lines().count() + 2 + output.len().min(OUTPUT_LINES);
     let room = limit.saturating_sub(reserved).max(1);
-    keep_most_relevant(violation, &mut shown, room);
     let frames = Frame::from_violation(violation);
-    let mut lines = list(&frames, &shown, true, options);
-    if lines.len() > room {
-        lines = list(&frames, &shown, false, options);
-    }
+    let ranked = rank(violation, &shown);
+    let everything = Listing::new(violation, &frames, (0..events.len()).collect(), options);
+    // A step can matter in a way that is not derived, so none is folded without need.
+    let is_unfolded = is_quiet
+        && shown.len() < events.len()
+        && events.len() + everything.extra_lines(&ranked, Form::Full) <= room;
+    let mut lines = match is_unfolded {
+        true => {
+            let marked = std::mem::replace(&mut shown, everything.shown.clone());
+            let others = shown.difference(&marked).copied();
+            let ranked = Vec::from_iter(ranked.iter().copied().chain(others));
+            Listing {
+                marked,
+                ..everything
+            }
+            .lines(&ranked, room)
+        }
+        false => {
+            let ranked = &ranked[..room.min(ranked.len())];
+            shown = ranked.iter().copied().collect();
+            let listing = Listing::new(violation, &frames, shown.clone(), options);
+            // The assignments and errors that the explanation is about matter more than the output.
+            let decisive = Vec::from_iter(mentioned(violation).intersection(&shown).copied());
+            let needed = shown.len() + listing.extra_lines(&decisive, Form::Essentials);
+            let most = limit.saturating_sub(out.lines().count() + 2);
+            listing.lines(ranked, room.max(needed.min(most)))
+        }
+    };
     let footer = match events.len() - shown.len() {
+        0 if is_unfolded => "● part of the violation; -v shows the statements in full".to_owned(),
         0 => "-v shows the statements in full".to_owned(),
         1 => "1 other step is not shown; -v shows all".to_owned(),
         n => format!(
@@ -105,16 +140,57 @@ pub(crate) fn counterexample(
     out
 }
 
-/// Returns the steps on which the violation depends if its pattern is known, and otherwise all but
-/// those that certainly do not matter.
-fn steps_to_show(violation: &Violation) -> BTreeSet<usize> {
+/// Returns the steps on which the violation depends, with the `notable` ones if its pattern is
+/// unknown, and the statements that determine what their transactions see.
+fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<usize> {
     let events = &violation.schedule.events;
-    let trace = violation.trace.as_deref();
     let relevant = violation.relevant_events.iter().copied();
     let mut shown: BTreeSet<usize> = relevant.filter(|at| *at < events.len()).collect();
-    if trace.is_some_and(|trace| trace.cause.pattern.is_some()) {
-        return shown;
+    if (violation.trace.as_ref()).is_none_or(|trace| trace.cause.pattern.is_none()) {
+        shown.extend(notable);
     }
+    shown.extend(settings(events, &shown));
+    shown
+}
+
+/// Returns the steps that set the isolation level of one of `steps`, or that roll its transaction
+/// back to a savepoint before it.
+fn settings(events: &[Event], steps: &BTreeSet<usize>) -> BTreeSet<usize> {
+    let mut found = BTreeSet::new();
+    // For each session, the last setting that lasts, and the steps in its current transaction.
+    let mut sessions: BTreeMap<&str, (Option<usize>, Vec<usize>)> = BTreeMap::new();
+    for (at, event) in events.iter().enumerate() {
+        let (default, current) = sessions.entry(&event.actor).or_default();
+        if steps.contains(&at) {
+            found.extend(default.iter().chain(&*current));
+        }
+        let words = (event.statement.as_ref()).map_or_else(Vec::new, |s| keywords(&s.sql));
+        let has = |names: &[&str]| words.iter().any(|word| names.contains(&word.as_str()));
+        let sets_level = has(&["ISOLATION", "TRANSACTION_ISOLATION", "TX_ISOLATION"]);
+        match words.first().map(String::as_str) {
+            Some("SET") if has(&["DEFAULT_TRANSACTION_ISOLATION"]) => *default = Some(at),
+            Some("SET") if sets_level && (has(&["SESSION"]) || !has(&["TRANSACTION", "LOCAL"])) => {
+                *default = Some(at);
+            }
+            Some("SET" | "BEGIN" | "START") if sets_level => current.push(at),
+            Some("ROLLBACK") if has(&["TO"]) => current.push(at),
+            Some("COMMIT" | "END" | "ROLLBACK" | "ABORT") => current.clear(),
+            _ => {}
+        }
+    }
+    found
+}
+
+/// Returns all steps but those that certainly do not matter.
+fn notable_steps(violation: &Violation) -> BTreeSet<usize> {
+    let events = &violation.schedule.events;
+    let trace = violation.trace.as_deref();
+    let is_disconnect = |event: &Event| matches!(event.choice, Choice::DetectDisconnect(_));
+    // Programs that end by themselves disconnect after their work.
+    let has_crash = events.iter().any(|e| matches!(e.choice, Choice::Crash(_)));
+    let last = events.iter().rposition(|e| has_crash || !is_disconnect(e));
+    let events = &events[..last.map_or(0, |last| last + 1)];
+    let mut shown = BTreeSet::new();
     let mut working = BTreeSet::new();
     for (at, event) in events.iter().enumerate() {
         let is_local = trace.is_some_and(|trace| trace.local_steps.binary_search(&at).is_ok());
@@ -123,7 +199,11 @@ fn steps_to_show(violation: &Violation) -> BTreeSet<usize> {
                 let is_greeting =
                     is_local && !working.contains(&event.actor) && !is_transaction_control(event);
                 let is_poll = &*result.tag == "SELECT" && is_repetition(events, at);
-                is_greeting || is_poll || (is_local && statement.kind != StatementKind::Sql)
+                let is_independent = trace.is_some_and(|t| t.independent_steps.contains(&at));
+                is_greeting
+                    || is_poll
+                    || is_independent
+                    || (is_local && statement.kind != StatementKind::Sql)
             }
             _ => false,
         };
@@ -153,102 +233,301 @@ fn is_transaction_control(event: &Event) -> bool {
         if matches!(&*result.tag, "BEGIN" | "START TRANSACTION" | "COMMIT" | "ROLLBACK"))
 }
 
-/// Reduces `shown` to `count` steps. It keeps those that the explanation mentions, then the other
-/// highlighted ones, and among equals the latest.
-fn keep_most_relevant(violation: &Violation, shown: &mut BTreeSet<usize>, count: usize) {
+/// Returns the steps that the explanation gives as the cause.
+fn mentioned(violation: &Violation) -> BTreeSet<usize> {
     let facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
     let facts = facts.filter(|fact| !matches!(fact, Fact::Wrote(_)));
-    let mentioned: BTreeSet<usize> = facts.flat_map(Fact::steps).collect();
-    let highlighted = BTreeSet::from_iter(highlighted_events(violation).0);
-    let mut ranked = Vec::from_iter(shown.iter().copied());
-    ranked.sort_by_key(|at| (mentioned.contains(at), highlighted.contains(at), *at));
-    *shown = ranked.into_iter().rev().take(count).collect();
+    facts.flat_map(Fact::steps).collect()
 }
 
-/// Renders the steps `shown`. If `may_wrap` is set, an outcome that does not fit gets its own line.
-fn list(
-    frames: &[Frame],
-    shown: &BTreeSet<usize>,
-    may_wrap: bool,
-    options: &RenderOptions,
-) -> Vec<String> {
-    let palette = options.palette;
-    let location = |at: usize| {
-        let innermost = frames[at].stack.first().map(ToString::to_string);
-        truncate_start(&innermost.unwrap_or_default(), LOCATION_MAX_WIDTH)
-    };
-    let actor = |at: usize| truncate(&frames[at].actor, ACTOR_MAX_WIDTH);
-    let widest = |text: &dyn Fn(usize) -> String| {
-        let widths = shown.iter().map(|at| width(&text(*at)));
-        widths
-            .max()
-            .filter(|most| *most > 0)
-            .map_or(0, |most| most + 2)
-    };
-    let (location_width, actor_width) = (widest(&location), widest(&actor));
-    let digits = frames.len().to_string().len().max(2);
-    let indent = 2 + digits + 2 + location_width + actor_width;
-    let room = options
-        .width
-        .saturating_sub(indent)
-        .max(STATEMENT_MIN_WIDTH);
-    let mut lines = Vec::new();
-    for &at in shown {
-        let (frame, location, actor) = (&frames[at], location(at), actor(at));
-        let number = paint(palette.dim, &format!("{:>digits$}", at + 1));
-        let start = format!(
-            "  {number}  {location}{}",
-            padding(&location, location_width)
-        );
-        if let Some(text) = full_width_text(frame) {
-            let sql = frame
-                .statement
-                .iter()
-                .map(|s| format!(": {}", one_line(&s.sql)));
-            let text = truncate(&(text + &sql.collect::<String>()), room + actor_width);
-            lines.push(format!("{start}{}", paint(palette.warn, &text)));
-            continue;
+/// Orders `steps` by importance: those that the explanation mentions, then the other highlighted ones
+/// and their settings, and among equals the latest.
+fn rank(violation: &Violation, steps: &BTreeSet<usize>) -> Vec<usize> {
+    let mentioned = mentioned(violation);
+    let mut highlighted = BTreeSet::from_iter(highlighted_events(violation).0);
+    highlighted.extend(settings(&violation.schedule.events, &highlighted));
+    let mut ranked = Vec::from_iter(steps.iter().copied());
+    ranked.sort_by_key(|at| (mentioned.contains(at), highlighted.contains(at), *at));
+    ranked.reverse();
+    ranked
+}
+
+/// How much of a step is shown.
+#[derive(Clone, Copy, PartialEq)]
+enum Form {
+    /// What fits on one line.
+    Line,
+    /// Also its error, or the decisive assignments of an update.
+    Essentials,
+    /// As much as fits on a few lines.
+    Full,
+    /// Also its subqueries, on more lines.
+    Subqueries,
+}
+
+/// Returns the columns whose assignments in a step matter: those that the explanation names, or else
+/// those that the step changed.
+fn decisive_columns(trace: &Trace, at: usize) -> Vec<&str> {
+    let named = trace.cause.facts.iter().find_map(|fact| match fact {
+        Fact::Overwrote { lost, .. } if !lost.is_empty() && fact.steps().contains(&at) => {
+            Some(lost)
         }
-        let gap = padding(&actor, actor_width);
-        let start = format!("{start}{}{gap}", paint(palette.strong, &actor));
-        let Some(outcome) = &frame.outcome else {
-            lines.push(format!("{start}{}", action(frame, room)));
+        _ => None,
+    });
+    let states = trace.states.get(at..at + 2);
+    let (None, Some([before, after])) = (named, states) else {
+        return named.into_iter().flatten().map(String::as_str).collect();
+    };
+    let mut columns = Vec::new();
+    for (old, new) in (before.tables.iter().zip(&after.tables)).filter(|(old, new)| old != new) {
+        let previous = |row: &RowVersion| old.versions.iter().rfind(|v| v.row == row.row);
+        let is_new = |row: &&RowVersion| !old.versions.iter().any(|v| is_same_version(v, row));
+        let Some((from, to)) =
+            (new.versions.iter().find(is_new)).and_then(|to| Some((previous(to)?, to)))
+        else {
             continue;
         };
-        let result = |limit| {
-            let text = truncate(&format!("→ {}", outcome.text), limit);
-            (
-                paint(tone_style(outcome.tone, palette), &text),
-                width(&text),
-            )
-        };
-        let whole = action(frame, room);
-        let (short, taken) = result(room.saturating_sub(width(&whole) + 1).max(room / 3));
-        let is_cut = taken < width(&outcome.text) + 2 || width(&whole) + 1 + taken > room;
-        if is_cut && may_wrap {
-            lines.push(format!("{start}{whole}"));
-            lines.push(format!("{:indent$}{}", "", result(room).0));
-        } else {
-            lines.push(format!(
-                "{start}{} {short}",
-                action(frame, room - taken - 1)
-            ));
+        let cells = new.columns.iter().zip(from.values.iter().zip(&to.values));
+        columns.extend(
+            cells
+                .filter(|(_, (a, b))| a != b)
+                .map(|(name, _)| name.as_str()),
+        );
+    }
+    columns
+}
+
+/// Returns the source line of each of the steps `shown`. If all those of a process have the same
+/// one, it returns the lines in the packages that this one calls, which tell them apart.
+fn locations(frames: &[Frame], shown: &BTreeSet<usize>) -> BTreeMap<usize, String> {
+    let mut lines: BTreeMap<&str, BTreeSet<(&str, u32)>> = BTreeMap::new();
+    let located = (shown.iter()).filter_map(|&at| Some((at, frames[at].stack.first()?)));
+    for (at, call) in located.clone() {
+        let own = lines.entry(process(&frames[at].actor)).or_default();
+        own.insert((&call.path, call.line));
+    }
+    let location = |(at, call): (usize, &StackFrame)| {
+        let own = lines.get(process(&frames[at].actor));
+        let library = (call.library.clone()).filter(|_| own.is_some_and(|own| own.len() == 1));
+        let text = library.unwrap_or_else(|| call.to_string());
+        (at, truncate_start(&text, LOCATION_MAX_WIDTH))
+    };
+    located.map(location).collect()
+}
+
+/// Steps to be listed in aligned columns.
+struct Listing<'a> {
+    frames: &'a [Frame],
+    trace: Option<&'a Trace>,
+    options: &'a RenderOptions,
+    shown: BTreeSet<usize>,
+    /// The steps that get a mark in the margin.
+    marked: BTreeSet<usize>,
+    locations: BTreeMap<usize, String>,
+    location_width: usize,
+    actor_width: usize,
+}
+
+impl<'a> Listing<'a> {
+    fn new(
+        violation: &'a Violation,
+        frames: &'a [Frame],
+        shown: BTreeSet<usize>,
+        options: &'a RenderOptions,
+    ) -> Listing<'a> {
+        let locations = locations(frames, &shown);
+        let column = |most: Option<usize>| most.filter(|most| *most > 0).map_or(0, |most| most + 2);
+        let actors = shown.iter().map(|at| width(&frames[*at].actor));
+        Listing {
+            frames,
+            trace: violation.trace.as_deref(),
+            options,
+            location_width: column(locations.values().map(|text| width(text)).max()),
+            actor_width: column(actors.max().map(|most| most.min(ACTOR_MAX_WIDTH))),
+            locations,
+            shown,
+            marked: BTreeSet::new(),
         }
     }
+
+    /// Returns how many lines `steps` take in `form`, beyond one for each.
+    fn extra_lines(&self, steps: &[usize], form: Form) -> usize {
+        let extra = steps.iter().map(|at| self.step(*at, form).len() - 1);
+        extra.sum()
+    }
+
+    /// Renders each step on one line, and gives what is left of `room` lines to `ranked` in turn.
+    fn lines(&self, ranked: &[usize], room: usize) -> Vec<String> {
+        let steps = self
+            .shown
+            .iter()
+            .map(|at| (*at, self.step(*at, Form::Line)));
+        let mut steps = BTreeMap::from_iter(steps);
+        for form in [Form::Essentials, Form::Full, Form::Subqueries] {
+            for &at in ranked {
+                let others = steps.iter().filter(|(other, _)| **other != at);
+                let taken: usize = others.map(|(_, lines)| lines.len()).sum();
+                let lines = self.step(at, form);
+                if taken + lines.len() <= room {
+                    steps.insert(at, lines);
+                }
+            }
+        }
+        steps.into_values().flatten().collect()
+    }
+
+    /// Renders one step, in at least one line.
+    fn step(&self, at: usize, form: Form) -> Vec<String> {
+        let (frame, palette) = (&self.frames[at], self.options.palette);
+        let digits = self.frames.len().to_string().len().max(2);
+        let indent = 2 + digits + 2 + self.location_width + self.actor_width;
+        let room = (self.options.width.saturating_sub(indent)).max(STATEMENT_MIN_WIDTH);
+        let location = self.locations.get(&at).map_or("", String::as_str);
+        let start = format!(
+            "{} {}  {location}{}",
+            if self.marked.contains(&at) {
+                "●"
+            } else {
+                " "
+            },
+            paint(palette.dim, &format!("{:>digits$}", at + 1)),
+            padding(location, self.location_width)
+        );
+        if let Some(text) = full_width_text(frame) {
+            let sql = (frame.statement.iter()).map(|s| format!(": {}", one_line(&s.sql)));
+            let text = truncate(&(text + &sql.collect::<String>()), room + self.actor_width);
+            return vec![format!("{start}{}", paint(palette.warn, &text))];
+        }
+        let actor = truncate(&frame.actor, ACTOR_MAX_WIDTH);
+        let gap = padding(&actor, self.actor_width);
+        let start = format!("{start}{}{gap}", paint(palette.strong, &actor));
+        let starts = std::iter::once(start).chain(std::iter::repeat(" ".repeat(indent)));
+        let lines = starts.zip(self.statement_and_result(at, form, room));
+        lines.map(|(start, text)| start + &text).collect()
+    }
+
+    fn statement_and_result(&self, at: usize, form: Form, room: usize) -> Vec<String> {
+        let frame = &self.frames[at];
+        let Some(outcome) = &frame.outcome else {
+            return vec![action(frame, room)];
+        };
+        let style = tone_style(outcome.tone, self.options.palette);
+        let result = format!("→ {}", outcome.text);
+        let is_error = outcome.tone == Tone::Failed;
+        let columns = (self.trace).map_or_else(Vec::new, |trace| decisive_columns(trace, at));
+        let short = truncate(&result, room / 2);
+        let is_nested = sent_sql(frame, room).is_some_and(|(sql, _)| has_subquery(&sql));
+        let update = match form {
+            Form::Line => update(frame, &columns, room - width(&short) - 1, 1),
+            Form::Essentials => update(frame, &columns, room - width(&short) - 1, 1)
+                .or_else(|| update(frame, &columns, room, 2)),
+            Form::Subqueries if is_nested => None,
+            Form::Full | Form::Subqueries => update(frame, &columns, room, TEXT_MAX_LINES),
+        };
+        if update.is_none() && (form == Form::Line || (form == Form::Essentials && !is_error)) {
+            let left = room.saturating_sub(width(&action(frame, room)) + 1);
+            let short = truncate(&result, left.max(room / 3));
+            let action = action(frame, room - width(&short) - 1);
+            return vec![format!("{action} {}", paint(style, &short))];
+        }
+        let wrapped = || match form {
+            Form::Line | Form::Essentials => None,
+            Form::Subqueries if is_nested => wrapped_action(frame, room, SUBQUERIES_MAX_LINES),
+            Form::Full | Form::Subqueries => wrapped_action(frame, room, TEXT_MAX_LINES),
+        };
+        let mut lines = update
+            .or_else(wrapped)
+            .unwrap_or_else(|| vec![action(frame, room)]);
+        let result = if form == Form::Line { short } else { result };
+        match lines.last_mut() {
+            Some(last) if width(last) + 1 + width(&result) <= room => {
+                *last += &format!(" {}", paint(style, &result));
+            }
+            _ => {
+                let count = if is_error { TEXT_MAX_LINES } else { 1 };
+                let wrapped = wrap_within(&result, room, count).into_iter();
+                lines.extend(wrapped.map(|line| paint(style, &line)));
+            }
+        }
+        lines
+    }
+}
+
+/// Wraps `text` into at most `count` lines of `room` columns, and cuts off the rest.
+fn wrap_within(text: &str, room: usize, count: usize) -> Vec<String> {
+    let mut lines = wrap(text, room, 2);
+    let rest = lines.split_off(count.min(lines.len()));
+    if let Some(last) = lines.last_mut() {
+        last.extend(rest.iter().map(|line| format!(" {}", line.trim_start())));
+    }
+    lines.iter().map(|line| truncate(line, room)).collect()
+}
+
+/// Returns the SQL that a step sends, on one line, and its arguments.
+fn sent_sql(frame: &Frame, room: usize) -> Option<(String, String)> {
+    let is_sent = matches!(frame.kind, EventKind::Step | EventKind::Late);
+    let statement = (frame.statement.as_ref()).filter(|s| is_sent && s.action().is_none())?;
+    let sql = without_qualifiers(&one_line(&statement.sql));
+    Some((sql, arguments(statement, room / 4)))
+}
+
+/// Returns a statement on about `count` lines of `room` columns, if one line would hide what it does.
+fn wrapped_action(frame: &Frame, room: usize, count: usize) -> Option<Vec<String>> {
+    let (sql, args) = sent_sql(frame, room)?;
+    let limit = ((room - 2) * count).saturating_sub(width(&args));
+    if is_legible(&sql, room.saturating_sub(width(&args))) {
+        return None;
+    }
+    let lines = wrap_within(&shorten(&sql, limit), room, count + 1);
+    Some(with_arguments(lines, &args, room))
+}
+
+/// Appends the arguments of a statement to its lines, without splitting them.
+fn with_arguments(mut lines: Vec<String>, args: &str, room: usize) -> Vec<String> {
+    match lines.last_mut() {
+        Some(last) if args.is_empty() || width(last) + width(args) <= room => *last += args,
+        _ => lines.push(format!(" {args}")),
+    }
     lines
+}
+
+/// Returns at most `count` lines of `room` columns with an update that keeps its assignments to as
+/// many of `columns` as fit. Returns `None` if none does, or if the whole statement fits on a line.
+fn update(frame: &Frame, columns: &[&str], room: usize, count: usize) -> Option<Vec<String>> {
+    let (sql, args) = sent_sql(frame, room)?;
+    if width(&sql) + width(&args) <= room {
+        return None;
+    }
+    let mut columns = columns.to_vec();
+    columns.sort_by_cached_key(|column| {
+        with_assignments(&sql, &[column]).map_or(usize::MAX, |s| s.len())
+    });
+    (1..=columns.len()).rev().find_map(|kept| {
+        let lines = wrap(&with_assignments(&sql, &columns[..kept])?, room, 2);
+        let lines = with_arguments(lines, &args, room);
+        (lines.len() <= count && lines.iter().all(|line| width(line) <= room)).then_some(lines)
+    })
+}
+
+/// Returns the arguments of a statement in brackets, cut to `limit` columns, after a space.
+fn arguments(statement: &Statement, limit: usize) -> String {
+    let args = Vec::from_iter(statement.args.iter().map(|arg| one_line(&arg.to_string())));
+    match args.is_empty() {
+        true => String::new(),
+        false => format!(" [{}]", truncate(&args.join(", "), limit)),
+    }
 }
 
 /// Returns what a session does in a step, in at most `limit` columns.
 fn action(frame: &Frame, limit: usize) -> String {
     let sent = matches!(frame.kind, EventKind::Step | EventKind::Late);
     let Some(statement) = frame.statement.as_ref().filter(|_| sent) else {
-        return truncate(&action_text(frame), limit);
+        // The list does not give the names of steps, so it cannot refer to them.
+        let mut frame = frame.clone();
+        frame.step = frame.step.filter(|_| frame.kind == EventKind::Step);
+        return truncate(&action_text(&frame), limit);
     };
-    let args = Vec::from_iter(statement.args.iter().map(|arg| one_line(&arg.to_string())));
-    let args = match args.is_empty() {
-        true => String::new(),
-        false => format!(" [{}]", truncate(&args.join(", "), limit / 4)),
-    };
+    let args = arguments(statement, limit / 4);
     let limit = limit.saturating_sub(width(&args));
     let mut sql = one_line(&statement.sql);
     if width(&sql) > limit && statement.action().is_none() {
@@ -279,7 +558,7 @@ fn shorten_output(
         return output;
     }
     let last = violation.schedule.events.last();
-    let last = last.map(|event| crate::explain::process(&event.actor));
+    let last = last.map(|event| process(&event.actor));
     let outputs = || violation.output.iter();
     let own = outputs().find(|(process, _)| Some(process.as_str()) == last);
     let Some((process, text)) = own.or(outputs().next_back()).filter(|_| room > 2) else {

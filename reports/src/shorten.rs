@@ -35,7 +35,56 @@ pub fn shorten(sql: &str, limit: usize) -> String {
         }
         text = step(&text);
     }
-    truncate(&text, limit)
+    let mut text = truncate(&text, limit);
+    if text.ends_with("……") {
+        text.pop();
+    }
+    text
+}
+
+/// Elides the assignments of an `UPDATE` on one line, except those to `columns`. Returns `None` if it
+/// has none of them.
+pub(crate) fn with_assignments(sql: &str, columns: &[&str]) -> Option<String> {
+    let outer = Vec::from_iter(tokens(sql).into_iter().filter(|t| t.depth == 0));
+    let text = |token: &Token| &sql[token.start..token.end];
+    let list = &outer[outer.iter().position(|t| is_keyword(sql, *t, &["SET"]))? + 1..];
+    let ends = ["FROM", "WHERE", "ORDER", "LIMIT", "RETURNING"];
+    let list = list.split(|t| is_keyword(sql, *t, &ends)).next()?;
+    let mut parts = Vec::new();
+    for assignment in list.split(|token| text(token) == ",") {
+        let target = assignment
+            .split(|token| text(token) == "=")
+            .next()?
+            .last()?;
+        let name = text(target).trim_matches(['"', '`']);
+        parts.push(match columns.iter().any(|c| c.eq_ignore_ascii_case(name)) {
+            true => &sql[assignment.first()?.start..assignment.last()?.end],
+            false => "…",
+        });
+    }
+    parts.dedup();
+    let (head, tail) = (&sql[..list.first()?.start], &sql[list.last()?.end..]);
+    let tail = without_clause(&without_subqueries(tail), &["RETURNING"]);
+    (parts != ["…"]).then(|| format!("{head}{}{tail}", parts.join(", ")))
+}
+
+/// Returns whether [`shorten`] keeps all of a statement on one line, except perhaps the columns that
+/// it returns.
+pub(crate) fn is_legible(sql: &str, limit: usize) -> bool {
+    width(sql) <= limit
+        || (!has_subquery(sql) && width(&without_clause(sql, &["SELECT", "RETURNING"])) <= limit)
+}
+
+pub(crate) fn has_subquery(sql: &str) -> bool {
+    without_subqueries(sql) != sql
+}
+
+/// Returns the unquoted words of a statement in upper case.
+pub(crate) fn keywords(sql: &str) -> Vec<String> {
+    let sql = one_line(sql);
+    let texts = tokens(&sql).into_iter().map(|t| &sql[t.start..t.end]);
+    let words = texts.filter(|text| text.bytes().all(is_word));
+    words.map(str::to_ascii_uppercase).collect()
 }
 
 /// Removes what an ORM adds to the names in a statement that is on one line: their quotes, and the

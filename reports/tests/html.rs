@@ -116,6 +116,8 @@ fn a_statement_shows_its_stack_until_it_ends() {
         path: path.into(),
         line,
         function: Some("<buy>".into()),
+        orm: None,
+        library: None,
         excerpt: (line - 1..)
             .zip(excerpt.iter().map(|&s| s.into()))
             .collect(),

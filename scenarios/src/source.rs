@@ -188,6 +188,8 @@ pub fn source_frame(
     line: u32,
     function: Option<String>,
 ) -> Option<StackFrame> {
+    // A call that identifies a password can begin before the excerpt.
+    let text = rowlock_model::redact::mask(text);
     let excerpt: Vec<(u32, String)> = ((1..).zip(text.lines()))
         .filter(|(number, _)| line.abs_diff(*number) <= CONTEXT_LINES)
         .map(|(number, text)| (number, text.chars().take(LINE_CHARS_MAX).collect()))
@@ -198,5 +200,7 @@ pub fn source_frame(
         line,
         function,
         excerpt,
+        orm: None,
+        library: None,
     })
 }

@@ -76,3 +76,45 @@ fn random_values_of_sqlite_hide_no_race_and_are_none() {
         check(&Sqlite::new(0), "BLOB", value);
     }
 }
+
+/// Checks two processes that run `read`, and store `value` with `{n}` replaced by one more than the
+/// number that they have read.
+fn overwrite(read: &'static str, value: &'static str) -> Verdict {
+    let setup = "CREATE TABLE t (id int PRIMARY KEY, secret text); INSERT INTO t VALUES (1, '0:')";
+    let mut explorer = Explorer::new(Postgres::new(0)).setup(setup);
+    for name in ["a", "b"] {
+        explorer = explorer.process(name, move |mut worker: Worker| async move {
+            let mut session = worker.session();
+            session.execute("BEGIN", &[]).await.expect("it succeeds");
+            let result = session.execute(read, &[]).await.expect("it succeeds");
+            let next = result.rows[0][0].as_int().expect("it is a number") + 1;
+            let value = value.replace("{n}", &next.to_string());
+            for sql in [&format!("UPDATE t SET secret = {value}"), "COMMIT"] {
+                session.execute(sql, &[]).await.expect("it succeeds");
+            }
+        });
+    }
+    let explorer = explorer.guarantee(Guarantee::NoRace);
+    explorer.run().expect("the exploration runs").verdict
+}
+
+#[test]
+fn a_lost_update_of_an_encrypted_value_does_not_pass() {
+    let encrypted = "'{n}:' || md5(random()::text)";
+    let lost = overwrite("SELECT split_part(secret, ':', 1)::int FROM t", encrypted);
+    let is_lost = matches!(&lost, Verdict::Violated(v) if v.detail.ends_with("t.secret is lost"));
+    assert!(is_lost, "{lost}");
+    let locking = "SELECT split_part(secret, ':', 1)::int FROM t FOR UPDATE";
+    assert_eq!(overwrite(locking, encrypted), Verdict::Holds);
+}
+
+#[test]
+fn a_blind_write_of_a_token_passes_even_if_the_row_was_read() {
+    for value in ["md5(random()::text)", "gen_random_uuid()", "now()"] {
+        assert_eq!(
+            overwrite("SELECT * FROM t", value),
+            Verdict::Holds,
+            "{value}"
+        );
+    }
+}

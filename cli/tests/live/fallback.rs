@@ -10,13 +10,20 @@ type TestResult = Result<(), Failed>;
 /// A named test, and the server that it needs.
 type Test = (&'static str, Dialect, fn() -> TestResult);
 
-const TESTS: [Test; 9] = [
+const TESTS: [Test; 12] = [
     (
         "judges_as_the_simulator",
         Dialect::Postgres,
         judges_as_the_simulator,
     ),
     ("continues_on_a_server", Dialect::Postgres, continues),
+    (
+        "names_what_it_cannot_see",
+        Dialect::Postgres,
+        names_what_it_cannot_see,
+    ),
+    ("awaits_a_slow_run", Dialect::Postgres, awaits_a_slow_run),
+    ("allows_for_chance", Dialect::Postgres, allows_for_chance),
     ("obeys_the_option", Dialect::Postgres, obeys_the_option),
     ("imports_a_setup", Dialect::Postgres, imports_a_setup),
     ("keeps_what_matters", Dialect::Postgres, keeps_what_matters),
@@ -183,6 +190,59 @@ fn judges_as_the_simulator() -> TestResult {
         "invalid SQL",
     );
     Ok(())
+}
+
+/// Returns a scenario for `no race` in which two sessions run `statements`, and then one that only a
+/// server can run.
+fn unmodeled(statements: &[&str]) -> String {
+    let steps = statements.iter().chain([&TEXT_SEARCH]);
+    let steps = String::from_iter(steps.map(|sql| format!("{{ sql = \"{sql}\" }},")));
+    format!(
+        "title = \"Steps\"\ndatabases = [\"postgres\"]\nguarantees = [\"no race\"]\n\
+         setup = \"{UNIQUE}; CREATE TABLE t (n int, body text, flag bool); INSERT INTO t VALUES (0)\"\n\
+         [[process]]\nname = \"writer\"\ncount = 2\nstep = [{steps}]"
+    )
+}
+
+fn names_what_it_cannot_see() -> TestResult {
+    let conditional = "INSERT INTO t SELECT 1 WHERE NOT EXISTS (SELECT FROM t WHERE n = 1)";
+    let (read, encrypt) = (
+        "SELECT body FROM t",
+        "UPDATE t SET body = md5(random()::text)",
+    );
+    let ordinary = [
+        "UPDATE t SET n = t.n + 1 WHERE n = (SELECT n FROM t FOR UPDATE)",
+        "INSERT INTO doc VALUES ('a') ON CONFLICT (body) DO UPDATE SET body = doc.body",
+    ];
+    let scenarios = [
+        &[conditional][..],
+        &ordinary,
+        &[read, encrypt],
+        &["BEGIN", &format!("{read} FOR UPDATE"), encrypt, "COMMIT"],
+    ];
+    let (cases, _) = check(&scenarios.map(unmodeled), &[], 3)?;
+    assert_case(&cases[0], "incomplete", "detail", "inside the statement");
+    assert_case(&cases[1], "no violation", "notes", "continued on");
+    assert_case(&cases[2], "vacuous", "detail", "`t.body`");
+    assert_case(&cases[3], "no violation", "notes", "continued on");
+    Ok(())
+}
+
+/// Three serial runs agree on a random boolean in one case of four, and others then differ.
+fn allows_for_chance() -> TestResult {
+    let scenario = unmodeled(&["UPDATE t SET flag = random() < 0.5"]);
+    check(&vec![scenario; 4], &[], 0).map(drop)
+}
+
+/// One order takes longer than three program timeouts, but has no more steps than the first.
+fn awaits_a_slow_run() -> TestResult {
+    let text = format!(
+        "title = \"Slow\"\ndatabases = [\"postgres\"]\nsetup = \"{TABLE}\"\n\
+         process = [\
+         {{ name = \"a\", step = [{{ sql = \"SELECT pg_sleep(2 * count(*)) FROM doc\" }}] }},\
+         {{ name = \"b\", step = [{{ sql = \"{INSERT}\" }}, {{ sql = \"{TEXT_SEARCH}\" }}] }}]"
+    );
+    check(&[text], &["--program-timeout=600ms"], 0).map(drop)
 }
 
 fn obeys_the_option() -> TestResult {

@@ -12,6 +12,7 @@ mod commands;
 mod cross_check;
 mod differential;
 mod fallback;
+mod findings;
 mod language;
 mod mysql_proxy;
 mod mysqltest;
@@ -47,6 +48,7 @@ fn main() {
     trials.extend(cross_check::trials(&installed));
     trials.extend(proxy::trials(&installed));
     trials.extend(fallback::trials(&installed));
+    trials.extend(findings::trials(&installed));
     trials.extend(mysql_proxy::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));
     libtest_mimic::run(&arguments, trials).exit();

@@ -54,17 +54,22 @@ pub(crate) fn event(forms: &Canonicalizer<'_>, line: &Line, runs: [&[Line]; 2]) 
     )
 }
 
+/// Returns a clause that names a row, if `other` is another version of it.
+pub(crate) fn row(line: &Line, other: &Line) -> Option<String> {
+    // The first column is nearly always the key.
+    match (&line.cells[..], other.cells.first()) {
+        ([key, _, ..], Some(theirs)) if key.value == theirs.value => {
+            Some(format!(" where {} = {}", key.column, show(key)))
+        }
+        _ => None,
+    }
+}
+
 /// Describes the columns in which a row differs from the most similar of `others`, with a rank that
 /// is lower for numbers, which are usually the point.
 fn columns(forms: &Canonicalizer<'_>, line: &Line, others: &[&Line]) -> Vec<(u8, String)> {
     let differing = |other: &&Line| {
-        // The first column is nearly always the key.
-        let row = match (&line.cells[..], other.cells.first()) {
-            ([key, _, ..], Some(theirs)) if key.value == theirs.value => {
-                format!(" where {} = {}", key.column, show(key))
-            }
-            _ => String::new(),
-        };
+        let row = row(line, other).unwrap_or_default();
         let pairs = line.cells.iter().zip(&other.cells);
         let pairs = pairs.filter(|(a, b)| forms.erased_cell(a) != forms.erased_cell(b));
         let describe = |(ours, theirs): (&Cell, &Cell)| {
@@ -132,12 +137,17 @@ pub(crate) fn race<'a>(
     concurrent: &[Line],
     serial: impl Iterator<Item = &'a [Line]>,
 ) -> String {
-    let closest = closest(forms, concurrent, serial);
+    let difference = difference(forms, concurrent, closest(forms, concurrent, serial));
+    format!("unlike when they run one after another, {difference}")
+}
+
+/// Describes how the changes of one run differ from those of another.
+pub(crate) fn difference(forms: &Canonicalizer<'_>, run: &[Line], other: &[Line]) -> String {
     let mut found = Vec::new();
-    for (table, [ours, theirs]) in differences(forms, concurrent, closest) {
+    for (table, [ours, theirs]) in differences(forms, run, other) {
         if table.is_empty() {
             let line = ours.iter().chain(&theirs).next();
-            found.extend(line.map(|line| (0, event(forms, line, [concurrent, closest]))));
+            found.extend(line.map(|line| (0, event(forms, line, [run, other]))));
         } else if ours.len() == theirs.len() {
             let differing = columns(forms, ours[0], &theirs).into_iter();
             found.extend(differing.min_by_key(|(rank, _)| *rank));
@@ -162,8 +172,5 @@ pub(crate) fn race<'a>(
         parts.push("new rows refer to the wrong keys, or share a generated value".to_owned());
     }
     parts.extend((more > 0).then(|| format!("and {more} more")));
-    format!(
-        "unlike when they run one after another, {}",
-        parts.join("; ")
-    )
+    parts.join("; ")
 }

@@ -6,10 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::Value;
-
 use crate::form::count;
-use crate::lines::{Atom, Line, Place};
+use crate::lines::{Atom, Line, Place, looks_generated};
 
 /// The number of runs in which each of some words must occur for them to be the only possible ones.
 const CHOICE_RUNS_MIN: usize = 4;
@@ -66,15 +64,20 @@ impl Drawn {
         })
     }
 
-    /// Returns whether the values are truth values, which MySQL and SQLite store as numbers.
+    /// Returns whether the values are truth values.
     pub(crate) fn is_flag(&self) -> bool {
-        let words = [false, true].map(|truth| Value::Bool(truth).to_string());
-        !self.has_times
-            && self.varying.iter().all(|atom| match atom {
-                Atom::Word(word) => words.iter().any(|truth| **truth == **word),
-                Atom::Number(digits, _) => matches!(&**digits, "0" | "1"),
-                _ => false,
-            })
+        !self.has_times && self.varying.iter().all(Atom::is_flag)
+    }
+
+    /// Omits times, fractions and tokens, which have their own rules. Returns `None` if that is all.
+    pub(crate) fn into_small_choice(mut self) -> Option<Drawn> {
+        self.has_times = false;
+        self.varying.retain(|atom| match atom {
+            Atom::Word(word) => !looks_generated(word),
+            Atom::Number(digits, _) => !digits.contains('.'),
+            _ => true,
+        });
+        (!self.varying.is_empty()).then_some(self)
     }
 
     /// Returns whether a draw may have produced an atom.

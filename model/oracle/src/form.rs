@@ -106,9 +106,14 @@ impl Canonicalizer<'_> {
         self.line_hash(line, &Colors::new())
     }
 
+    /// Hashes an atom, which is erased if it is generated.
+    pub(crate) fn erased_atom(&self, placed: &(Place, Atom)) -> u64 {
+        self.atom_hash(placed, &Colors::new())
+    }
+
     /// Hashes a cell with all its generated values erased.
     pub(crate) fn erased_cell(&self, cell: &Cell) -> u64 {
-        let atoms = cell.atoms.iter().map(|a| self.atom_hash(a, &Colors::new()));
+        let atoms = cell.atoms.iter().map(|placed| self.erased_atom(placed));
         hash(atoms.collect::<Vec<_>>())
     }
 

@@ -1,12 +1,18 @@
 //! Compares a concurrent run with the serial ones.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use rowlock_model::Dialect;
+
+use crate::claims::DoubleClaim;
+use crate::draws::Drawn;
 use crate::form::{Anchors, Canonicalizer, Form, count};
 use crate::ignore::Ignored;
 use crate::lines::{Line, Splitter};
+use crate::overwrites::{Overwrite, Watched};
 use crate::shift::Shifts;
+use crate::stale::{self, Access};
 use crate::volatility::{Sample, Volatility};
 use crate::{Answer, AnswerKind, Differences, Participant, Run, SerialRun, describe, overwrites};
 
@@ -20,6 +26,13 @@ const ROUNDED_TIME_TOLERANCE_MICROS: f64 = 2e6;
 /// The part of each second, in microseconds, in which all readings are rounded alike, even on a clock
 /// that is a little ahead. Simulated runs of programs lie within it unless they sleep.
 const QUIET_FRACTION_MICROS: i64 = 50_000;
+
+/// How often a serial order is repeated to tell whether a truth value is random. A fair one is the
+/// same in all of them once in 65,536 cases.
+const FLAG_REPETITIONS: usize = 16;
+
+/// The same for another value, which has more alternatives.
+const VALUE_REPETITIONS: usize = 4;
 
 /// The result of comparing a concurrent run with the serial ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,7 +59,10 @@ pub struct Oracle {
     anchors: Anchors,
     /// The first start and the last end of the serial runs.
     period: (i64, i64),
-    is_stable: bool,
+    /// The changes of the probe, and of the other repetitions.
+    repetitions: Vec<Vec<Line>>,
+    instability: Option<String>,
+    watched: OnceLock<Vec<Watched>>,
 }
 
 /// The group of a process, and the title of a request.
@@ -75,7 +91,8 @@ impl Oracle {
     /// several if there are any. Its first complete run is the one that `repetitions` repeat. The
     /// first of those is the *probe*, which has the same instances and seeds, but keys that are about
     /// 1,000 higher, by another amount for each table. Without it, generated keys are compared
-    /// exactly. Any others show how far [fractions vary](Self::has_varying_fractions).
+    /// exactly. Any others have the keys of that run. They show how far
+    /// [fractions vary](Self::has_varying_fractions), and whether it is [unstable](Self::instability).
     ///
     /// # Errors
     /// Returns a message if an entry of `ignore` names no table and no column.
@@ -110,17 +127,16 @@ impl Oracle {
             lines.flat_map(|l| l.cells).flat_map(|c| c.atoms).collect()
         };
         let initial = starts.into_iter().map(atoms).reduce(|a, b| &a & &b);
-        let mut repeated = probe.map(|run| splitter(run).changes(run));
-        let shifts = Shifts::learn(&samples, repeated.as_deref());
+        let mut repeated = Vec::from_iter(repetitions.iter().map(|run| splitter(run).changes(run)));
+        let shifts = Shifts::learn(&samples, repeated.first().map(Vec::as_slice));
         for lines in (samples.iter_mut().map(|s| &mut s.lines)).chain(&mut repeated) {
             shifts.append_to(lines);
         }
         let base = samples.iter().find(|sample| sample.is_complete);
-        let pair = (base.zip(repeated.as_deref())).map(|(base, lines)| [&base.lines[..], lines]);
+        let pair = (base.zip(repeated.first())).map(|(base, lines)| [&base.lines[..], &lines[..]]);
         let mut volatility = Volatility::learn(initial.unwrap_or_default(), &samples, pair);
         if let Some(base) = base.filter(|_| repetitions.len() > 1) {
-            let changes = repetitions.iter().map(|run| splitter(run).changes(run));
-            volatility.widen_tolerances(&base.lines, &Vec::from_iter(changes));
+            volatility.widen_tolerances(&base.lines, &repeated);
         }
         let period = (
             runs().map(|run| run.start_micros).min().unwrap_or(0),
@@ -139,16 +155,14 @@ impl Oracle {
             shifts,
             anchors,
             period,
-            is_stable: true,
-        };
-        let agrees = |oracle: &Oracle| {
-            let forms = oracle.canonicalizer(period);
-            pair.is_none_or(|[base, repeated]| forms.form(base) == forms.form(repeated))
+            repetitions: repeated,
+            instability: None,
+            watched: OnceLock::new(),
         };
         // A column that refers to several tables makes their keys coincide by chance.
-        if !agrees(&oracle) {
+        if oracle.disagreement(oracle.repetitions.first()).is_some() {
             oracle.volatility.rename_nothing();
-            oracle.is_stable = agrees(&oracle);
+            oracle.instability = oracle.find_instability();
         }
         oracle.forms = oracle.serial_forms();
         Ok(oracle)
@@ -157,14 +171,64 @@ impl Oracle {
     /// Learns where the server's random values are stored. The runs in `redrawn` repeat the first
     /// complete serial run with other such values, but with the same keys, seeds and clock.
     #[must_use]
-    pub fn with_draws(mut self, redrawn: &[Run]) -> Oracle {
+    pub fn with_draws(self, redrawn: &[Run]) -> Oracle {
+        self.learn_draws(redrawn, Some)
+    }
+
+    /// Learns where small random choices are stored, which can be equal by chance in a few runs. The
+    /// runs in `repetitions` repeat the first complete serial run with the same keys.
+    #[must_use]
+    pub fn with_repetitions(self, repetitions: &[Run]) -> Oracle {
+        self.learn_draws(repetitions, Drawn::into_small_choice)
+    }
+
+    /// Returns the number of [repetitions](Self::with_repetitions) after which it is unlikely that a
+    /// race in this run is only a random choice.
+    pub fn repetitions_needed(&self, run: &Run) -> usize {
+        let (lines, forms) = self.changes(run);
+        let needed = |serial: &[Line]| {
+            let ours = lines.iter().map(|line| (line, line.sign));
+            let signed = ours.chain(serial.iter().map(|line| (line, -line.sign)));
+            let atoms = signed.flat_map(|(line, sign)| line.atoms().map(move |a| (a, sign)));
+            if !count(atoms.clone().map(|((place, _), sign)| (place, sign))).is_empty() {
+                return 0;
+            }
+            let others = atoms.filter(|((_, atom), _)| !atom.is_flag());
+            match count(others.map(|(placed, sign)| (forms.erased_atom(placed), sign))).is_empty() {
+                true => FLAG_REPETITIONS,
+                false => VALUE_REPETITIONS,
+            }
+        };
+        self.complete().map(needed).max().unwrap_or(0)
+    }
+
+    /// Describes how a repetition differs from the run that it repeats, if it does.
+    fn disagreement(&self, repeated: Option<&Vec<Line>>) -> Option<String> {
+        let forms = self.canonicalizer(self.period);
+        let (base, repeated) = self.complete().next().zip(repeated)?;
+        (forms.form(base) != forms.form(repeated))
+            .then(|| describe::difference(&forms, repeated, base))
+    }
+
+    fn find_instability(&self) -> Option<String> {
+        let of_probe = self.disagreement(self.repetitions.first())?;
+        // The probe also differs if a generated key decides what a process does.
+        match self.repetitions.get(1..).unwrap_or_default() {
+            [] => Some(of_probe),
+            others => others.iter().find_map(|run| self.disagreement(Some(run))),
+        }
+    }
+
+    fn learn_draws(mut self, redrawn: &[Run], keep: fn(Drawn) -> Option<Drawn>) -> Oracle {
         let base = self.samples.iter().find(|sample| sample.is_complete);
         if let Some(base) = base.filter(|_| !redrawn.is_empty()) {
             let others = Vec::from_iter(redrawn.iter().map(|run| self.changes(run).0));
             let mut runs = vec![&base.lines[..]];
             runs.extend(others.iter().map(Vec::as_slice));
-            self.volatility.compare_draws(&runs);
+            self.volatility.compare_draws(&runs, keep);
             self.forms = self.serial_forms();
+            self.instability = (self.instability.as_ref()).and_then(|_| self.find_instability());
+            self.watched.take();
         }
         self
     }
@@ -174,10 +238,10 @@ impl Oracle {
         self.samples.iter().map(|s| forms.form(&s.lines)).collect()
     }
 
-    /// Returns whether the probe has the outcome of the run that it repeats. If not, a race may be
-    /// no more than a difference between any two runs.
-    pub fn is_stable(&self) -> bool {
-        self.is_stable
+    /// Describes how two runs of the same serial order differ, unless the probe or all other
+    /// repetitions agree with the first. A race may then be no more than such a difference.
+    pub fn instability(&self) -> Option<&str> {
+        self.instability.as_deref()
     }
 
     /// Returns whether the probe has changed a number with a fraction. If that number is random, one
@@ -198,6 +262,43 @@ impl Oracle {
                 names.join(", ")
             )
         })
+    }
+
+    fn watched(&self) -> &[Watched] {
+        self.watched.get_or_init(|| {
+            let columns = overwrites::columns(&self.samples, &self.canonicalizer(self.period));
+            let watch = |column| Watched::new(column, &self.samples, &self.volatility);
+            columns.into_iter().filter_map(watch).collect()
+        })
+    }
+
+    /// Returns the tables in which [`overwrite`](Self::overwrite) looks for a lost update. If there
+    /// are none, the accesses of a run need not be recorded.
+    pub fn watches(&self) -> impl Iterator<Item = &Arc<str>> {
+        self.watched().iter().map(|watched| &watched.column.table)
+    }
+
+    /// Looks for a lost update that the outcome of a run cannot show.
+    pub fn overwrite(&self, run: &Run, accesses: &[Access], dialect: Dialect) -> Option<Overwrite> {
+        if self.watched().is_empty() {
+            return None;
+        }
+        let lines = self.changes(run).0;
+        let shares_seed = run
+            .processes
+            .iter()
+            .any(|process| process.answers.len() > 1);
+        let found = self.watched().iter().filter_map(|watched| {
+            let is_stale =
+                || stale::is_overwritten(&watched.column, &run.initial, accesses, dialect);
+            (watched.judge(&lines, &self.volatility, shares_seed)).filter(|_| is_stale())
+        });
+        found.min_by_key(|overwrite| matches!(overwrite, Overwrite::Undecided(_)))
+    }
+
+    /// Returns the sentence of [`Overwrite::Undecided`] for a caller that does not know the column.
+    pub fn undecided_overwrite(&self) -> String {
+        overwrites::undecided(self.watched())
     }
 
     /// Returns the least distance, in seconds, up to which two times count as equal, unless the serial
@@ -230,16 +331,26 @@ impl Oracle {
         complete.map(|sample| &sample.lines[..])
     }
 
+    /// Returns the indexes of the complete samples that have this form, and those of the others.
+    fn samples_with(&self, form: &Form) -> (Vec<usize>, Vec<usize>) {
+        let equal = (0..self.samples.len()).filter(|at| self.forms[*at] == *form);
+        equal.partition(|at| self.samples[*at].is_complete)
+    }
+
     /// Compares a run in which all processes have ended without a fault.
     pub fn judge(&self, run: &Run) -> Judgment {
         let (lines, forms) = self.changes(run);
         let form = forms.form(&lines);
-        let equal = (0..self.samples.len()).filter(|at| self.forms[*at] == form);
-        let (complete, partial): (Vec<_>, Vec<_>) =
-            equal.partition(|at| self.samples[*at].is_complete);
+        let (complete, partial) = self.samples_with(&form);
         if !complete.is_empty() {
-            let warning = (self.compare_answers(run, &complete))
-                .or_else(|| self.compare_writers(run, &lines, &complete));
+            let claim = self.double_claim(run, &lines, &complete);
+            if let Some(race) = claim
+                .as_ref()
+                .and_then(|claim| self.missed_refusal(run, claim))
+            {
+                return Judgment::Race(race);
+            }
+            let warning = (self.compare_answers(run, &complete)).or_else(|| claim?.warning());
             return warning.map_or(Judgment::Serial, Judgment::AcceptedTwice);
         }
         match partial.iter().any(|at| self.others_drop_out(run, *at)) {
@@ -251,7 +362,11 @@ impl Oracle {
     /// Returns the tables and the events in which a run differs from the closest serial one.
     pub fn differences(&self, run: &Run) -> Differences {
         let (lines, forms) = self.changes(run);
-        describe::parts(&forms, &lines, self.complete())
+        let mut parts = describe::parts(&forms, &lines, self.complete());
+        let claim = self.double_claim(run, &lines, &self.samples_with(&forms.form(&lines)).0);
+        let missed = claim.filter(|claim| self.missed_refusal(run, claim).is_some());
+        parts.tables.extend(missed.map(|claim| claim.table));
+        parts
     }
 
     /// Returns whether every table of a run has as many rows as after some serial run, and likewise
@@ -331,34 +446,19 @@ impl Oracle {
         })
     }
 
-    /// Warns if a process has replaced the token or the name with which another one claimed a row.
-    /// Renaming hides that, and a process that finds the row taken often reports success too.
-    fn compare_writers(&self, run: &Run, lines: &[Line], equal: &[usize]) -> Option<String> {
-        let has_written = |process: &&Participant| {
-            let is_accepted = |answer: &Answer| answer.kind == AnswerKind::Accepted;
-            process.writes > 0 && process.answers.iter().all(is_accepted)
-        };
-        let writers = |processes: &[Participant]| processes.iter().filter(has_written).count();
-        let each = equal.iter().map(|at| writers(&self.processes[*at]));
-        let (own, most) = (writers(&run.processes), each.max()?);
-        if own <= most {
-            return None;
-        }
-        let is_update = |new: &&Line| {
-            new.sign > 0 && (lines.iter()).any(|old| old.sign < 0 && old.table == new.table)
-        };
-        let mut atoms = lines.iter().filter(is_update).flat_map(Line::atoms);
-        let (place, _) = atoms.find(|placed| self.volatility.is_token(placed))?;
-        // Workers that share some jobs are more writers too, but each leaves a row of its own.
-        let rows = lines
-            .iter()
-            .filter(|l| l.sign > 0 && l.table == place.table);
-        (own > rows.count()).then(|| {
-            format!(
-                "a row of {} can be claimed twice: {own} processes write to it and one value of \
-                 `{}` is lost, but only {most} would write if they ran one after another",
-                place.table, place.column
-            )
-        })
+    /// Finds an update that more processes have made than in the serial runs with the same outcome.
+    fn double_claim(&self, run: &Run, lines: &[Line], equal: &[usize]) -> Option<DoubleClaim> {
+        let serial = Vec::from_iter(equal.iter().map(|at| &self.processes[*at][..]));
+        DoubleClaim::find(&run.processes, &serial, lines, &self.volatility)
+    }
+
+    /// Describes the race if every serial order refuses one of the processes that have made a claim.
+    fn missed_refusal(&self, run: &Run, claim: &DoubleClaim) -> Option<String> {
+        let all = self.samples.iter().zip(&self.processes);
+        let complete = all.filter(|(sample, _)| sample.is_complete);
+        claim.race(
+            &run.processes,
+            complete.map(|(_, processes)| &processes[..]),
+        )
     }
 }

@@ -7,6 +7,7 @@
 //! `docs/guarantees.md` states the rules for users.
 
 mod answer;
+mod claims;
 mod describe;
 mod draws;
 mod failure;
@@ -15,7 +16,9 @@ mod ignore;
 mod judge;
 mod lines;
 mod overwrites;
+mod serial;
 mod shift;
+mod stale;
 pub mod tokens;
 mod volatility;
 
@@ -28,6 +31,9 @@ pub use answer::{Answer, AnswerKind};
 pub use describe::Differences;
 pub use failure::{SerialFailure, output_tail};
 pub use judge::{Judgment, Oracle};
+pub use overwrites::Overwrite;
+pub use serial::SerialOutcomes;
+pub use stale::{Access, Client};
 
 /// The committed rows of a table, in any order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -2,6 +2,7 @@
 //! into atoms, so that a key inside a JSON document or a text is found too.
 
 use std::collections::{BTreeSet, HashMap};
+use std::hash::Hash;
 use std::sync::Arc;
 
 use rowlock_model::value::civil::DAY_MICROS;
@@ -32,6 +33,18 @@ impl Atom {
         match self {
             Atom::Number(text, _) => text.parse().ok(),
             _ => None,
+        }
+    }
+
+    /// Returns whether it is a truth value, which MySQL and SQLite store as a number.
+    pub(crate) fn is_flag(&self) -> bool {
+        let is_truth = |word: &str, truth: bool| {
+            word == Value::Bool(truth).to_string() || word == truth.to_string()
+        };
+        match self {
+            Atom::Word(word) => is_truth(word, false) || is_truth(word, true),
+            Atom::Number(digits, _) => matches!(&**digits, "0" | "1"),
+            _ => false,
         }
     }
 }
@@ -67,7 +80,7 @@ pub(crate) struct Line {
 }
 
 impl Line {
-    pub(crate) fn atoms(&self) -> impl Iterator<Item = &(Place, Atom)> {
+    pub(crate) fn atoms(&self) -> impl Iterator<Item = &(Place, Atom)> + Clone {
         self.cells.iter().flat_map(|cell| &cell.atoms)
     }
 }
@@ -246,9 +259,12 @@ impl Splitter<'_> {
     }
 }
 
-/// Returns the multiset difference of two lists of rows.
-fn without<'a>(rows: &'a [Row], others: &'a [Row]) -> impl Iterator<Item = &'a Row> {
-    let mut counts: HashMap<&Row, usize> = HashMap::new();
+/// Returns the multiset difference of two lists of rows or values.
+pub(crate) fn without<'a, T: Eq + Hash>(
+    rows: &'a [T],
+    others: &'a [T],
+) -> impl Iterator<Item = &'a T> {
+    let mut counts: HashMap<&T, usize> = HashMap::new();
     for row in others {
         *counts.entry(row).or_default() += 1;
     }

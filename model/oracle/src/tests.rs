@@ -69,7 +69,7 @@ impl Pair {
     fn judge(&self, probe: Option<&str>, text: &str, processes: &[(i32, u32)]) -> Judgment {
         let probe = probe.map(|text| self.run(text, BOTH));
         let oracle = Oracle::new(&self.serial, probe.as_slice(), &[]).unwrap();
-        assert!(oracle.is_stable());
+        assert_eq!(oracle.instability(), None);
         oracle.judge(&self.run(text, processes))
     }
 }
@@ -317,6 +317,18 @@ fn a_token_that_replaces_another_is_a_warning() {
 }
 
 #[test]
+fn only_runs_with_the_same_keys_show_that_an_order_is_unstable() {
+    let pair = (Pair::new("t(n): 0").serial("t(n): 1", ONE)).serial("t(n): 2", BOTH);
+    let instability = |second| {
+        let repetitions = ["t(n): 0", second].map(|text| pair.run(text, BOTH));
+        let oracle = Oracle::new(&pair.serial, &repetitions, &[]).unwrap();
+        oracle.instability().map(str::to_owned)
+    };
+    assert_eq!(instability("t(n): 2"), None);
+    assert_eq!(instability("t(n): 3").unwrap(), "t.n is 3 instead of 2");
+}
+
+#[test]
 fn a_difference_names_its_row() {
     let state = |n| format!("t(id,n): 1,0|2,{n}");
     let pair = (Pair::new(&state(0)).serial(&state(1), ONE)).serial(&state(2), BOTH);
@@ -356,7 +368,7 @@ fn repetitions_show_the_range_of_random_fractions() {
         let pair = Pair::new("t(r):").serial(serial, BOTH);
         let repetitions = repetitions.map(|text| pair.run(text, BOTH));
         let oracle = Oracle::new(&pair.serial, &repetitions, &[]).unwrap();
-        assert!(oracle.is_stable() && oracle.has_varying_fractions());
+        assert!(oracle.instability().is_none() && oracle.has_varying_fractions());
         oracle.judge(&pair.run(concurrent, BOTH))
     };
     let few = judge(["t(r): 0.91", "t(r): 0.02"], ["t(r): 0.93", "t(r): 0.4"]);

@@ -172,9 +172,12 @@ impl Volatility {
         }
     }
 
-    /// Compares the changes of runs that differ only in the random values of the server.
-    pub(crate) fn compare_draws(&mut self, runs: &[&[Line]]) {
+    /// Compares the changes of runs with other random values. `keep` selects what to learn from them.
+    pub(crate) fn compare_draws(&mut self, runs: &[&[Line]], keep: fn(Drawn) -> Option<Drawn>) {
         for (place, drawn) in draws::find(runs) {
+            let Some(drawn) = keep(drawn) else {
+                continue;
+            };
             let atoms = Vec::from_iter(&drawn.varying);
             if !atoms.is_empty() && !drawn.is_flag() && self.is_key(&atoms, &[]) {
                 self.picks.insert(place);

@@ -8,6 +8,13 @@ use std::ops::Range;
 /// The words that end the name of a password, or that precede one in SQL.
 const KEYWORDS: [&str; 4] = ["password", "passwd", "pwd", "identified by"];
 
+/// The words that end the name of a function which takes a password as its third argument, as in
+/// `new Sequelize(database, user, password)` and `mysqli_connect(host, user, password)`.
+const CONNECTORS: [&str; 5] = ["connect(", "connection(", "sequelize(", "mysqli(", "pdo("];
+
+/// How many bytes of the arguments of such a function are examined.
+const MAX_ARGUMENTS_LEN: usize = 400;
+
 /// The SQL keywords after which `password = x` refers to a column.
 const SQL_KEYWORDS: [&str; 10] = [
     "and", "having", "if", "not", "on", "or", "select", "set", "when", "where",
@@ -51,7 +58,43 @@ pub(super) fn find(text: &str) -> Vec<Range<usize>> {
             found.extend(value);
         }
     }
+    for (at, name) in CONNECTORS.iter().flat_map(|name| lower.match_indices(name)) {
+        let start = at + name.len();
+        // Its first argument is the connection.
+        let position = 2 + usize::from(lower[..start].ends_with("mysqli_real_connect("));
+        found.extend(positional_password(text, start, position));
+    }
     super::merge(found)
+}
+
+/// Returns the string in the argument with index `position` of the list that begins at `start`. It may
+/// be a default, as in `env.DB_PASS || 'x'`. An argument that has a name is no password by position.
+fn positional_password(text: &str, start: usize, position: usize) -> Option<Range<usize>> {
+    let text = &text[..text.floor_char_boundary(start + MAX_ARGUMENTS_LEN)];
+    let (mut at, mut depth, mut index) = (start, 0_usize, 0);
+    while index <= position {
+        match text.as_bytes().get(at)? {
+            b'\'' | b'"' => {
+                let is_empty = text[at..].starts_with("''");
+                let value = if is_empty {
+                    at + 1..at + 1
+                } else {
+                    quoted_value(text, at)?
+                };
+                if (depth, index) == (0, position) {
+                    return Some(value);
+                }
+                at = value.end;
+            }
+            b'(' | b'[' | b'{' => depth += 1,
+            b')' | b']' | b'}' => depth = depth.checked_sub(1)?,
+            b',' if depth == 0 => index += 1,
+            b'=' if depth == 0 => return None,
+            _ => {}
+        }
+        at += 1;
+    }
+    None
 }
 
 /// Returns whether an environment variable or an option with this name holds a password.

@@ -35,6 +35,9 @@ fn passwords_are_recognized_by_their_context() {
         "CREATE ROLE a PASSWORD '<x>'; CREATE USER b IDENTIFIED BY '<y>'",
         "IDENTIFIED WITH caching_sha2_password BY '<x>', c IDENTIFIED BY \"<y>\"",
         "ALTER ROLE a PASSWORD E'<x>'; SET PASSWORD FOR a = PASSWORD('<y>')",
+        "new Sequelize('db', 'u', '<pw>', { host: 'db' }); mysqli_connect($h, $u, '<p,w)>', 'db')",
+        "new PDO(\n  'mysql:host=db',\n  env('A', ''),\n  $_ENV['B'] ?? \"<é>\"\n)",
+        "mysqli_real_connect($c, '', 'u', '<x>'); DriverManager.getConnection(url, \"u\", \"<y>\")",
         "password='<unclosed quote>\nnext line",
     ] {
         check(&Secrets::none(), marked);
@@ -55,6 +58,7 @@ fn ordinary_text_is_unchanged() {
         "PWD=/srv OLDPWD=/ if password == other",
         "https://example.org/a:b@c http://host:80/@me postgres://[::1]:5432/a@b",
         "postgres://db:5432, mail to a@b.c; sqlite://:memory: postgres://host:port/db",
+        "connect(host='h', user='u', dbname='d'); connect(a, b); f('x'); connect(a, b, { c: 'd' })",
         "://",
         "password=",
     ] {
@@ -104,6 +108,7 @@ fn hostile_text_takes_linear_time() {
         "pwd=a&abc=",
         "pwd '",
         "pwd x",
+        "pdo(",
     ] {
         let text = unit.repeat(20_000) + "@";
         assert!(mask(&text).len() <= 2 * text.len());

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use rowlock_model::{DbError, Dialect, ErrorClass, sql_text};
 
+use super::Errors;
 use super::commits::WRITING_COMMANDS;
 use super::connection::Running;
 use super::execution::Execution;
@@ -17,6 +18,7 @@ pub(super) struct Activity {
     pub(super) has_matched: bool,
     /// The last error of each process, apart from those that only follow from an earlier one.
     pub(super) last_errors: BTreeMap<usize, DbError>,
+    pub(super) errors: Errors,
     /// Describes the first invalid SQL that a program has sent.
     pub(super) invalid_sql: Option<String>,
 }
@@ -39,6 +41,9 @@ impl Execution<'_> {
             activity.has_matched |= reply.affected > 0;
         }
         let error = running.result.error.as_ref();
+        // The search itself breaks connections.
+        let sent = error.filter(|error| error.class != ErrorClass::ConnectionLost);
+        (activity.errors).extend(sent.map(|error| (error.code.clone(), error.class)));
         let Some(error) = error.filter(|error| error.class != ErrorClass::TransactionAborted)
         else {
             return;

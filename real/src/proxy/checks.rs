@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::{ErrorClass, Guarantee, Row, Value};
-use rowlock_oracle::Judgment;
+use rowlock_oracle::{Differences, Judgment};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
 use rowlock_scenarios::scenario::{Test, When};
@@ -48,6 +48,8 @@ pub(super) struct Checks<'a> {
     pub(super) skipped: Option<String>,
     /// The remark of `no race` on an outcome that it accepts.
     pub(super) warning: Option<String>,
+    /// Why `no race` can neither accept nor reject the run.
+    pub(super) doubt: Option<String>,
 }
 
 impl<'a> Checks<'a> {
@@ -63,13 +65,14 @@ impl<'a> Checks<'a> {
             case,
             only,
             baseline,
-            start: (baseline.has_oracle().then(|| run.record_outcome())).transpose()?,
+            start: baseline.record(run)?,
             excused: None,
             monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
             finding: None,
             occurred: BTreeSet::new(),
             skipped: None,
             warning: None,
+            doubt: None,
         })
     }
 
@@ -110,6 +113,7 @@ impl<'a> Checks<'a> {
                     else {
                         continue;
                     };
+                    run.witness_event(process, event.property, event.per.clone());
                     let monitor = self.monitors[at].0.clone();
                     let rows = match &event.sql {
                         Some(sql) => Some(self.query(run, monitor.name(), sql, &event.args)?),
@@ -158,13 +162,21 @@ impl<'a> Checks<'a> {
         if let Some(start) = &self.start
             && self.is_checked(name)
         {
-            match self.baseline.judge(run, self.case, start)? {
+            match self
+                .baseline
+                .judge(run, self.case, start, &mut self.doubt)?
+            {
                 Judgment::Serial => {}
                 Judgment::AcceptedTwice(warning) => self.warning = Some(warning),
                 Judgment::Race(detail) => self.report(name, detail),
             }
         }
         Ok(self.finding.take())
+    }
+
+    /// Returns the parts of a finished run's outcome that differ from the closest serial one.
+    pub(super) fn differences(&self, run: &mut Execution<'_>) -> Option<Differences> {
+        (self.baseline).differences(run, self.case, self.start.as_ref()?)
     }
 
     /// Checks a state in which nothing can proceed, and describes the statements that are blocked.

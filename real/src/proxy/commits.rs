@@ -1,9 +1,11 @@
 //! Records the transactions that the processes of a run commit.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use rowlock_model::schedule::Statement;
 use rowlock_model::{BatchResult, ErrorClass, QueryResult, Row, TransactionStatus};
+use rowlock_oracle::Access;
 
 use super::connection::Running;
 use super::execution::Execution;
@@ -57,6 +59,10 @@ pub(super) struct CommitLog {
     data_version: Option<Vec<Row>>,
     /// Whether a statement continued in further requests, which are not recorded.
     pub(super) is_partial: bool,
+    /// See [`Oracle::watches`](rowlock_oracle::Oracle::watches).
+    pub(super) watched: Vec<Arc<str>>,
+    /// What the clients have done, if a table is watched.
+    pub(super) accesses: Vec<Access>,
 }
 
 fn command(reply: &QueryResult) -> &str {
@@ -191,7 +197,34 @@ impl Execution<'_> {
             }
             log.data_version = version;
         }
+        if !log.watched.is_empty() {
+            self.log_accesses(&mut log, completed);
+        }
         log.seen = log.committed.len();
         self.commits = Some(log);
+    }
+
+    /// Records the commit before the statements, because one that has waited for it sees its rows.
+    fn log_accesses(&mut self, log: &mut CommitLog, completed: &[(usize, Running)]) {
+        let is_watched = |name: &str| log.watched.iter().any(|own| **own == *name);
+        if let Some(writer) = log.committed[log.seen..].iter().find(|t| t.has_written)
+            && let Ok(tables) = self.tables_named(is_watched)
+        {
+            let client = (writer.process, writer.connection);
+            log.accesses.push(Access::Commit(client, tables));
+        }
+        for (at, running) in completed {
+            if let (Some(statement), None) = (&running.request.statement, &running.result.error) {
+                let (client, sql) = (
+                    (self.connections[*at].process, *at),
+                    Arc::clone(&statement.sql),
+                );
+                (log.accesses).push(Access::Statement(
+                    client,
+                    sql,
+                    running.result.replies.clone(),
+                ));
+            }
+        }
     }
 }

@@ -434,7 +434,10 @@ fn attempt<'a>(
         match follower.drain(&mut checks)? {
             End::Violated => is_violated = true,
             End::Finished if is_serializable => history = Some(follower.run.history()?),
-            End::Finished if needs_end => reason = Some(baseline.acceptance()),
+            End::Finished if needs_end => match checks.doubt.take() {
+                Some(doubt) => return Err(Halt::Limit(doubt)),
+                None => reason = Some(baseline.acceptance()),
+            },
             End::Unfinished if needs_end || violation.property == STUCK => {
                 let difference = follower.differences.first.iter().map(|d| format!("; {d}"));
                 let reason = "the run did not end".to_owned() + &String::from_iter(difference);

@@ -1,8 +1,10 @@
 //! One connection through the proxy: the request that it holds, the request that the server is
 //! executing, and the replies that the client has not received yet.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use rowlock_model::rewrite::TransactionState;
 use rowlock_model::schedule::{ProtocolStep, Statement};
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Outcome, QueryResult, Row, TransactionStatus, Value,
@@ -62,6 +64,12 @@ pub(super) struct Connection {
     /// `None` before the startup message, and after the backend has exited.
     pub(super) backend: Option<Backend>,
     pub(super) held: Option<Request>,
+    /// The requests that follow `held`, if a fix has added some.
+    pub(super) queued: VecDeque<Request>,
+    /// Its transaction, while a fix is being tried.
+    pub(super) transaction: TransactionState,
+    /// Whether its script has ended or its HTTP server has responded, which ends an added transaction.
+    pub(super) has_finished: bool,
     /// Whether the client has already seen the held request fail with a connection error.
     pub(super) is_late: bool,
     pub(super) running: Option<Running>,
@@ -160,6 +168,9 @@ impl Connection {
             mysql: None,
             backend: None,
             held: None,
+            queued: VecDeque::new(),
+            transaction: TransactionState::default(),
+            has_finished: false,
             is_late: false,
             running: None,
             outcome: None,
@@ -286,6 +297,9 @@ impl Connection {
             self.scan_statement(statement);
             self.is_in_pipeline |= !request.has_local_statement();
         }
+        if let Some(session) = self.mysql.as_mut().filter(|_| request.is_added) {
+            session.expect_added_reply();
+        }
         if let Some(backend) = &mut self.backend {
             backend.send(&request.bytes);
         }
@@ -335,7 +349,15 @@ impl Connection {
     /// Queues a message for the client, and adds it to the result of the running request.
     pub(super) fn accept(&mut self, received: &Message) {
         let Message { kind, body } = received;
-        self.output.extend(frame(*kind, body));
+        match *kind {
+            message::NOTIFICATION => self.output.extend(frame(*kind, body)),
+            _ if self.running.as_ref().is_some_and(|r| r.request.is_added) => {}
+            // A driver that saw the added transaction would not begin one of its own.
+            message::READY_FOR_QUERY if self.transaction.is_added() => {
+                self.output.extend(frame(*kind, b"I"));
+            }
+            _ => self.output.extend(frame(*kind, body)),
+        }
         let Some(running) = self.running.as_mut().filter(|r| !r.is_complete) else {
             return;
         };
@@ -423,6 +445,7 @@ impl Connection {
     pub(super) fn abandon(&mut self) {
         self.is_orphan = true;
         self.held = None;
+        self.queued.clear();
         self.frontend.buffer.clear();
     }
 }

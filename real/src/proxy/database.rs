@@ -52,6 +52,8 @@ pub(super) struct Database {
     pub(super) restores_tables: bool,
     /// Whether the tables of the template have been rewritten.
     is_rewritten: bool,
+    /// A statement that follows every [`reset`](Self::reset), and is not part of the template.
+    pub(super) added_setup: Option<String>,
 }
 
 impl Database {
@@ -94,6 +96,7 @@ impl Database {
             initial_variables: OnceCell::new(),
             restores_tables: false,
             is_rewritten: false,
+            added_setup: None,
         })
     }
 
@@ -169,6 +172,16 @@ impl Database {
     /// from a template. Otherwise the database is emptied and set up again, because MySQL has no
     /// templates, and no other database of an existing server may be touched.
     pub(super) fn reset(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        self.reset_to_setup(case, interrupt)?;
+        if let Some(sql) = &self.added_setup {
+            let session = self.connect_observer();
+            let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
+            session.query(sql, &[]).map_err(Halt::invalid)?;
+        }
+        Ok(())
+    }
+
+    fn reset_to_setup(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         if let Some(harness) = self.mysql() {
             self.runtime.block_on(harness.borrow_mut().reset(&[]))?;
             (self.initial_variables).get_or_init(|| global_variables(self).unwrap_or_default());

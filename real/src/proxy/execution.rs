@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus, Value};
 use rowlock_program::ConnectionId;
@@ -17,6 +18,7 @@ use super::process::{Member, Phase};
 use super::reduction::Tracker;
 use super::request::RequestEnd;
 use super::runner::Histories;
+use super::witness::Witness;
 use super::{Halt, Interrupt, check_interrupt};
 use crate::client::{self, Backend};
 use crate::harness::postgres::blockers_query;
@@ -99,6 +101,8 @@ pub(super) struct Policy {
     pub(super) seeds: Vec<u64>,
     /// Whether an HTTP server with only one request gets it as soon as it listens.
     pub(super) sends_sole_requests: bool,
+    /// The fix that is being tried.
+    pub(super) rewriter: Option<Arc<dyn Rewriter>>,
 }
 
 pub(super) struct Execution<'a> {
@@ -131,6 +135,8 @@ pub(super) struct Execution<'a> {
     /// The accesses of the steps, if they are recorded.
     pub(super) tracker: Option<Tracker>,
     pub(super) activity: Activity,
+    /// The observations that explain a violation, if they are made.
+    pub(super) witness: Option<Witness>,
 }
 
 impl<'a> Execution<'a> {
@@ -163,6 +169,7 @@ impl<'a> Execution<'a> {
             commits: None,
             tracker: None,
             activity: Activity::default(),
+            witness: None,
         })
     }
 
@@ -245,6 +252,7 @@ impl<'a> Execution<'a> {
             event
         });
         self.track_request(at, &request);
+        self.witness_request(at, &request, event);
         self.connections[at].start(request, event);
     }
 
@@ -266,6 +274,7 @@ impl<'a> Execution<'a> {
             Loss::NotArrived => {}
             Loss::ReplyLost => {
                 self.track_request(at, &request);
+                self.witness_request(at, &request, Some(event));
                 self.connections[at].start(request, None);
             }
             Loss::StillRunning => (connection.held, connection.is_late) = (Some(request), true),
@@ -392,7 +401,9 @@ impl<'a> Execution<'a> {
         if self.connections[at].running.is_some() {
             return Ok(false);
         }
-        let has_read = self.connections[at].held.is_none() && self.read_request(at)?;
+        let Connection { held, queued, .. } = &self.connections[at];
+        let has_read = held.is_none() && queued.is_empty() && self.read_request(at)?;
+        self.rewrite_held(at)?;
         let connection = &self.connections[at];
         if let Some(request) = &connection.held {
             let is_program = self.members[connection.process].is_program();
@@ -532,13 +543,16 @@ impl<'a> Execution<'a> {
             self.record_completion(*at, running);
             self.track_completion(*at, running);
             self.note_activity(*at, running);
+            self.complete_rewritten(*at, running)?;
         }
         self.transcribe(&completed);
         self.log_requests(&completed);
+        self.witness_completions(&completed);
         let mut has_delivered = !completed.is_empty();
         if has_delivered {
             (self.connections.iter_mut()).for_each(Connection::fetch_notifications);
         }
+        completed.retain(|(_, running)| !running.request.is_added);
         for (at, running) in completed {
             let connection = &mut self.connections[at];
             connection.withholds_output =

@@ -24,20 +24,27 @@ mod reduction;
 mod reports;
 mod request;
 mod restore;
+mod rewriting;
 mod runner;
 mod search;
 mod serializable;
 mod stacks;
 mod tables;
 mod transcript;
+mod witness;
 
+use std::collections::BTreeMap;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::observed::Observed;
+use rowlock_model::rewrite::Rewriter;
 use rowlock_model::scope::Scope;
 use rowlock_model::server_id::ServerIdKind;
 use rowlock_model::verdict::{Bounds, Counts, Exploration, Violation};
-use rowlock_model::{DbError, Guarantee};
+use rowlock_model::{DbError, ErrorClass, Guarantee};
+use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::harness::HarnessError;
 
@@ -84,6 +91,15 @@ impl Halt {
         Halt::Error(ProxyError::Invalid(message.to_string()))
     }
 
+    /// Converts the reason that a serial run has stopped. A limit counts as unsupported.
+    fn into_error(self) -> ProxyError {
+        match self {
+            Halt::Error(error) => error,
+            Halt::Limit(reason) => ProxyError::Unsupported(reason),
+            Halt::Restart => unreachable!("a serial run reuses no reactions"),
+        }
+    }
+
     /// Returns a function that converts an error of the proxy's own statements, adding `context`.
     fn server(context: &str) -> impl Fn(DbError) -> Halt {
         move |error| Halt::Error(ProxyError::Server(format!("{context}: {error}")))
@@ -113,8 +129,10 @@ pub struct SearchLimits {
     pub states: u64,
     /// The maximum number of choices in one run. More than 1,000 are never made.
     pub depth: u32,
-    /// How long a program may sleep. One run may take three times as long.
+    /// How long a program may sleep. A run may outlast the earlier ones by three times as much.
     pub program_timeout: Duration,
+    /// Returns whether the user has asked to stop. Only that ends the run that finds source lines.
+    pub is_interrupted: fn() -> bool,
 }
 
 /// The result of [`Proxy::explore`].
@@ -130,16 +148,33 @@ pub enum Search {
         counts: Counts,
         /// The remarks of the checks.
         notes: Vec<String>,
+        /// Describes a statement whose result may depend on what another process does while it runs.
+        inner_race: Option<String>,
     },
-    /// The verdict is `violated`, `incomplete` or `vacuous`.
-    Other(Box<Exploration>),
+    /// The verdict is `violated`, `incomplete` or `vacuous`. If the violation could be repeated, it has a
+    /// trace without a cause, and comes with what that can be derived from.
+    Other(Box<Exploration>, Option<Box<Observed>>),
 }
+
+/// A change to the case of the last [search](Proxy::explore), in order to try a fix.
+#[derive(Clone, Debug)]
+pub struct Trial<'a> {
+    /// Changes the statements of the processes.
+    pub rewriter: Arc<dyn Rewriter>,
+    /// A statement to run after the setup.
+    pub setup: Option<&'a str>,
+}
+
+/// The class of each error that the server has sent to a process, by its code.
+pub type Errors = BTreeMap<Arc<str>, ErrorClass>;
 
 /// A database that programs can be run against. Dropping it stops everything that it
 /// started.
 #[derive(Debug)]
 pub struct Proxy {
     database: Database,
+    /// The serial outcomes of the last search and their errors, if it has needed them.
+    serial: Option<(SerialOutcomes, Errors)>,
 }
 
 impl Proxy {
@@ -151,7 +186,10 @@ impl Proxy {
     /// if the database is not marked as disposable.
     pub fn open(target: &Target, sandbox: Sandbox) -> Result<Proxy, ProxyError> {
         let database = Database::open(target, sandbox)?;
-        Ok(Proxy { database })
+        Ok(Proxy {
+            database,
+            serial: None,
+        })
     }
 
     /// Returns the server's name and version, such as `PostgreSQL 18.1`.
@@ -255,11 +293,7 @@ impl Proxy {
     ) -> Result<Vec<Transcript>, ProxyError> {
         let runs = transcript::record(&mut self.database, case, options, interrupt);
         self.database.recording.take();
-        runs.map_err(|halt| match halt {
-            Halt::Error(error) => error,
-            Halt::Limit(reason) => ProxyError::Unsupported(reason),
-            Halt::Restart => unreachable!("a serial run reuses no reactions"),
-        })
+        runs.map_err(Halt::into_error)
     }
 
     /// Runs the processes of `case` in every order of their statements, until one order violates a
@@ -277,7 +311,63 @@ impl Proxy {
         on_run: &mut dyn FnMut(&Counts),
     ) -> Result<Search, ProxyError> {
         self.database.forget_setup()?;
-        search::explore(&mut self.database, case, limits, interrupt, on_run)
+        let found = search::explore(&mut self.database, case, None, limits, interrupt, on_run)?;
+        self.serial = found.serial;
+        Ok(found.search)
+    }
+
+    /// Searches as [`explore`](Self::explore) does, but with a change, and from the setup of the last
+    /// search. A violation is not explained.
+    ///
+    /// # Errors
+    /// See [`ProxyError`]. It also fails if a statement fails that the change has added.
+    pub fn try_change(
+        &mut self,
+        case: &Case,
+        trial: &Trial<'_>,
+        limits: &SearchLimits,
+        interrupt: Interrupt<'_>,
+        on_run: &mut dyn FnMut(&Counts),
+    ) -> Result<(Search, Errors), ProxyError> {
+        let found = self.with_setup(trial, |database| {
+            search::explore(database, case, Some(trial), limits, interrupt, on_run)
+        })?;
+        self.serial = found.serial;
+        Ok((found.search, found.errors))
+    }
+
+    /// Returns the outcomes of the processes when they run one after another. `case` and `trial` must
+    /// be those of the last search, which has succeeded, because its serial runs are not repeated.
+    ///
+    /// # Errors
+    /// As for [`try_change`](Self::try_change). A limit or an interrupt is reported as unsupported.
+    pub fn serial_outcomes(
+        &mut self,
+        case: &Case,
+        trial: &Trial<'_>,
+        limits: &SearchLimits,
+        interrupt: Interrupt<'_>,
+    ) -> Result<(SerialOutcomes, Errors), ProxyError> {
+        if let Some(known) = self.serial.take() {
+            return Ok(known);
+        }
+        let baseline = self.with_setup(trial, |database| {
+            let mut serial = outcome::SerialRuns {
+                database,
+                case,
+                policy: search::policy(case, limits, Some(trial)),
+                interrupt,
+            };
+            serial.baseline(true)
+        });
+        Ok(baseline.map_err(Halt::into_error)?.outcomes())
+    }
+
+    fn with_setup<T>(&mut self, trial: &Trial<'_>, work: impl FnOnce(&mut Database) -> T) -> T {
+        self.database.added_setup = trial.setup.map(str::to_owned);
+        let result = work(&mut self.database);
+        self.database.added_setup = None;
+        result
     }
 
     /// Searches as [`explore`](Self::explore) does, and describes the outcome of each run: the results

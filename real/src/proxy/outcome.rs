@@ -1,5 +1,6 @@
 //! Collects the outcome of a run, and the outcomes of the serial runs that it is compared with.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -7,7 +8,8 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
 use rowlock_oracle::{
-    Answer, AnswerKind, Judgment, Oracle, Participant, Run, SerialFailure, SerialRun, Table,
+    Answer, AnswerKind, Differences, Judgment, Oracle, Overwrite, Participant, Run, SerialFailure,
+    SerialOutcomes, SerialRun, Table,
 };
 use rowlock_scenarios::Case;
 
@@ -16,7 +18,7 @@ use super::execution::{Execution, Policy};
 use super::process::Phase;
 use super::runner::Histories;
 use super::search::Move;
-use super::{Halt, Interrupt, ProxyError};
+use super::{Errors, Halt, Interrupt, ProxyError};
 
 /// The maximum number of serial orders.
 const MAX_ORDERS: usize = 120;
@@ -24,7 +26,8 @@ const MAX_ORDERS: usize = 120;
 /// Up to this number of turns, the orders that only exchange identical processes are run too.
 const MAX_EXCHANGED_TURNS: usize = 3;
 
-/// How often an order is repeated after the probe if a number with a fraction varies.
+/// How often an order is repeated after the probe if that has another outcome, or if a number with a
+/// fraction varies.
 const EXTRA_REPETITIONS: usize = 6;
 
 /// The maximum number of orders of which all are recorded for a cross-check.
@@ -86,6 +89,11 @@ impl Execution<'_> {
             tables: self.tables()?.into(),
             micros: now_micros(),
         })
+    }
+
+    fn has_fault(&self) -> bool {
+        let is_fault = |choice| matches!(choice, Choice::Crash(_) | Choice::LoseConnection(..));
+        self.has_killed || self.events.iter().any(|event| is_fault(event.choice))
     }
 
     /// Returns the answers that a process has given so far.
@@ -324,6 +332,7 @@ struct Ordered {
     waiter: Option<usize>,
     /// The groups of the processes that failed, each with an explanation.
     failures: Vec<(Arc<str>, String)>,
+    errors: Errors,
 }
 
 /// What the processes of a case do when they run one after another.
@@ -337,6 +346,15 @@ pub(super) struct Baseline {
     failing: Vec<(Arc<str>, String)>,
     /// The groups of which some process does not fail in some order.
     working: BTreeSet<Arc<str>>,
+    /// The tables after the setup, and the outcomes of the complete orders.
+    initial: Arc<[Table]>,
+    runs: Vec<Run>,
+    errors: Errors,
+    /// The first order that ends, and the outcomes of its repetitions since the oracle was made.
+    first_order: Vec<Turn>,
+    repetitions: Vec<Run>,
+    /// The last outcome that the oracle has rejected.
+    suspect: RefCell<Option<Run>>,
 }
 
 impl SerialRuns<'_> {
@@ -384,26 +402,54 @@ impl SerialRuns<'_> {
             prefixes,
             waiter,
             failures,
+            errors: std::mem::take(&mut run.activity.errors),
         })
+    }
+
+    /// Returns the outcome of an order, if it ends.
+    fn complete(&mut self, order: &[Turn], is_probe: bool) -> Result<Option<Run>, Halt> {
+        let last = self.run(order, is_probe)?.prefixes.pop();
+        Ok(last.filter(|last| last.is_complete).map(|last| last.run))
+    }
+
+    fn repeat(&mut self, order: &[Turn]) -> Result<Run, Halt> {
+        (self.complete(order, false)?).ok_or_else(|| unstable("only one of them ended"))
+    }
+
+    /// Repeats a serial order if the outcome that `baseline` has just rejected may differ only in a
+    /// random choice. Returns whether that has changed the judgment.
+    pub(super) fn reconsider(&mut self, baseline: &mut Baseline) -> bool {
+        let (Some(suspect), Some(oracle)) = (baseline.suspect.take(), &baseline.oracle) else {
+            return false;
+        };
+        let (known, was_stable) = (baseline.repetitions.len(), oracle.instability().is_none());
+        // The judgment stands if the runs cannot be completed.
+        let runs = (known..oracle.repetitions_needed(&suspect))
+            .map_while(|_| self.repeat(&baseline.first_order).ok());
+        baseline.repetitions.extend(runs);
+        if baseline.repetitions.len() == known {
+            return false;
+        }
+        let learned = oracle.clone().with_repetitions(&baseline.repetitions);
+        let oracle = baseline.oracle.insert(learned);
+        oracle.instability().is_none() != was_stable
+            || !matches!(oracle.judge(&suspect), Judgment::Race(_))
     }
 
     /// Repeats the order of the first complete run in `serial`, to learn which values are generated.
     fn learn(&mut self, serial: &[SerialRun], order: &[Turn]) -> Result<Oracle, Halt> {
         let case = self.case;
-        let mut repeat = |is_probe: bool| -> Result<Run, Halt> {
-            let last = self.run(order, is_probe)?.prefixes.pop();
-            let complete = last.filter(|last| last.is_complete);
-            Ok(complete.ok_or_else(unstable)?.run)
-        };
         let oracle = |runs: &[Run]| Oracle::new(serial, runs, &case.ignore).map_err(Halt::invalid);
-        let mut repetitions = vec![repeat(true)?];
+        // With other keys, a process may wait for a row that does not exist.
+        let probe = self.complete(order, true)?;
+        let mut repetitions = vec![probe.map_or_else(|| self.repeat(order), Ok)?];
         let first = oracle(&repetitions)?;
-        if !first.has_varying_fractions() {
+        if !first.has_varying_fractions() && first.instability().is_none() {
             return Ok(first);
         }
         // Unlike the simulator, a server draws new random numbers in every run.
         for _ in 0..EXTRA_REPETITIONS {
-            repetitions.push(repeat(false)?);
+            repetitions.push(self.repeat(order)?);
         }
         oracle(&repetitions)
     }
@@ -414,6 +460,7 @@ impl SerialRuns<'_> {
         for order in orders(self.case)? {
             let mut ordered = self.run(&order, false)?;
             serial.append(&mut ordered.prefixes);
+            baseline.errors.append(&mut ordered.errors);
             if let Some(process) = ordered.waiter {
                 baseline.endless = Some(Arc::clone(&self.case.processes[process].label));
             } else if first.is_none() {
@@ -433,20 +480,71 @@ impl SerialRuns<'_> {
         }
         if let Some(order) = first.filter(|_| has_oracle) {
             baseline.oracle = Some(self.learn(&serial, &order)?);
-            baseline.endless = None;
+            (baseline.endless, baseline.first_order) = (None, order);
+        }
+        for SerialRun {
+            run, is_complete, ..
+        } in serial
+        {
+            baseline.initial = Arc::clone(&run.initial);
+            baseline.runs.extend(is_complete.then_some(run));
         }
         Ok(baseline)
     }
 }
 
-fn unstable() -> Halt {
-    Halt::Limit("the same serial order had different outcomes in two runs".to_owned())
+fn unstable(difference: &str) -> Halt {
+    Halt::Limit(format!(
+        "the same serial order had different outcomes in two runs ({difference})"
+    ))
 }
 
 impl Baseline {
-    /// Returns whether outcomes can be compared with it.
-    pub(super) fn has_oracle(&self) -> bool {
-        self.oracle.is_some()
+    /// Starts to record what [`judge`](Self::judge) needs, if there is an oracle.
+    pub(super) fn record(&self, run: &mut Execution<'_>) -> Result<Option<Start>, Halt> {
+        let Some(oracle) = &self.oracle else {
+            return Ok(None);
+        };
+        let start = run.record_outcome()?;
+        if let Some(log) = &mut run.commits {
+            log.watched.extend(oracle.watches().cloned());
+        }
+        Ok(Some(start))
+    }
+
+    /// Returns the outcomes, and the errors that the processes have got.
+    pub(super) fn outcomes(&self) -> (SerialOutcomes, Errors) {
+        let outcomes = SerialOutcomes {
+            tables: Arc::clone(&self.initial),
+            runs: (self.oracle.clone()).map(|oracle| (self.runs.clone(), oracle)),
+            is_endless: self.endless.is_some(),
+        };
+        (outcomes, self.errors.clone())
+    }
+
+    /// Returns the parts of a finished run's outcome that differ from the closest serial one.
+    pub(super) fn differences(
+        &self,
+        run: &mut Execution<'_>,
+        case: &Case,
+        start: &Start,
+    ) -> Option<Differences> {
+        let (oracle, outcome) = (
+            self.oracle.as_ref()?,
+            run.outcome(case, start, |_| true).ok()?,
+        );
+        let mut differences = oracle.differences(&outcome);
+        let accesses = run.commits.as_ref().map_or(&[][..], |log| &log.accesses);
+        if let Some(Overwrite::Lost { table, .. }) =
+            oracle.overwrite(&outcome, accesses, case.database)
+        {
+            differences.tables.push(table);
+        }
+        // After a fault, only the calls are compared.
+        if run.has_fault() {
+            differences.tables.clear();
+        }
+        Some(differences)
     }
 
     /// Explains that a run shows no race. The runs on a server take time, which can hide a difference
@@ -487,25 +585,33 @@ impl Baseline {
         }
     }
 
-    /// Compares a finished run with the serial ones.
+    /// Compares a finished run with the serial ones. Sets `doubt` if an update may have been lost.
     pub(super) fn judge(
         &self,
         run: &mut Execution<'_>,
         case: &Case,
         start: &Start,
+        doubt: &mut Option<String>,
     ) -> Result<Judgment, Halt> {
         let Some(oracle) = &self.oracle else {
             return Ok(Judgment::Serial);
         };
-        let is_fault = |choice| matches!(choice, Choice::Crash(_) | Choice::LoseConnection(..));
         let outcome = run.outcome(case, start, |_| true)?;
-        if run.has_killed || run.events.iter().any(|event| is_fault(event.choice)) {
+        if run.has_fault() {
             return Ok((oracle.repeated_call(&outcome)).map_or(Judgment::Serial, Judgment::Race));
         }
-        match oracle.judge(&outcome) {
-            Judgment::Race(_) if !oracle.is_stable() => Err(unstable()),
-            judgment => Ok(judgment),
+        let judgment = oracle.judge(&outcome);
+        if matches!(judgment, Judgment::Race(_)) {
+            self.suspect.replace(Some(outcome));
+            return (oracle.instability()).map_or(Ok(judgment), |how| Err(unstable(how)));
         }
+        let accesses = run.commits.as_ref().map_or(&[][..], |log| &log.accesses);
+        match oracle.overwrite(&outcome, accesses, case.database) {
+            Some(Overwrite::Lost { detail, .. }) => return Ok(Judgment::Race(detail)),
+            Some(Overwrite::Undecided(text)) => *doubt = Some(text),
+            None => {}
+        }
+        Ok(judgment)
     }
 }
 

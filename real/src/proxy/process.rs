@@ -60,6 +60,8 @@ enum Client {
 #[derive(Debug)]
 pub(super) struct Member {
     pub(super) label: Arc<str>,
+    /// The name that it shares with the processes that are identical to it.
+    pub(super) group: Arc<str>,
     pub(super) phase: Phase,
     /// The number of requests that have been recorded as events.
     pub(super) requests: u32,
@@ -196,6 +198,7 @@ impl Execution<'_> {
                 }
             };
             self.members.push(Member {
+                group: Arc::clone(&process.group),
                 label,
                 phase: Phase::Running,
                 requests: 0,
@@ -230,6 +233,7 @@ impl Execution<'_> {
         let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
         (runner.allows_network, runner.is_setup) = (case.setup_allows_network(), true);
         run.members.push(Member {
+            group: Arc::clone(&label),
             label,
             phase: Phase::Running,
             requests: 0,
@@ -294,7 +298,10 @@ impl Execution<'_> {
     pub(super) fn has_outstanding(&self, process: usize) -> bool {
         let mut own = self.connections_of(process).map(|at| &self.connections[at]);
         own.any(|c| {
-            let has_request = c.held.is_some() || c.running.is_some() || c.withholds_output;
+            let has_request = c.held.is_some()
+                || !c.queued.is_empty()
+                || c.running.is_some()
+                || c.withholds_output;
             !c.is_orphan && (has_request || !c.output.is_empty() || !c.frontend.buffer.is_empty())
         })
     }
@@ -377,6 +384,7 @@ impl Execution<'_> {
         }
         for at in self.connections_of(process) {
             let connection = &mut self.connections[at];
+            connection.has_finished |= !reaction.responses.is_empty();
             connection.is_left_open |= reaction.exit.is_some() && !connection.is_orphan;
             connection.is_orphan |=
                 reaction.exit.is_some() || reaction.closed.contains(&connection.peer);
@@ -734,6 +742,8 @@ impl Execution<'_> {
         for at in self.connections_of(process) {
             if closes_sessions {
                 self.connections[at].abandon();
+            } else if self.connections[at].transaction.is_added() {
+                self.connections[at].has_finished = true;
             } else if !self.connections[at].is_orphan
                 && let Some(resource) = self.held_resource(at)?
             {

@@ -76,6 +76,9 @@ pub(super) struct Request {
     pub(super) columns: Vec<FieldDescription>,
     /// The format codes of the result columns.
     pub(super) formats: Vec<u16>,
+    /// Whether the fix that is being tried has been applied to it, and whether that fix has added it.
+    pub(super) is_rewritten: bool,
+    pub(super) is_added: bool,
 }
 
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@
 //! with one preemption, with two, and with any number. A *preemption* is a switch away from a
 //! connection that could have continued.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -13,9 +13,11 @@ use std::time::{Duration, Instant};
 
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
 use rowlock_model::note::Note;
+use rowlock_model::observed::Observed;
 use rowlock_model::schedule::{Event, Loss, Schedule};
 use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
 use rowlock_model::{Guarantee, Outcome};
+use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
@@ -28,7 +30,8 @@ use super::process::Phase;
 use super::reduction::{Analysis, Footprint, Options, Step, Trace, Tracker, Unfolding};
 use super::restore::SavedRows;
 use super::runner::Histories;
-use super::{Halt, Interrupt, Proxy, ProxyError, Search, SearchLimits, http};
+use super::witness::Witness;
+use super::{Errors, Halt, Interrupt, Proxy, ProxyError, Search, SearchLimits, Trial, http};
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,7 +39,7 @@ const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum number of choices in one run, which ends polling loops.
 const MAX_CHOICES: u32 = 1_000;
 
-/// The maximum duration of one run, as a multiple of the program timeout.
+/// How long a run may go on once it has more steps than any other, as a multiple of the program timeout.
 const RUN_TIMEOUT_FACTOR: u32 = 3;
 
 /// The preemption bounds that are completed, in this order, before the search of all orders.
@@ -135,6 +138,15 @@ struct Progress {
     invalid_sql: Option<String>,
     /// The first remark of `no race`.
     warning: Option<String>,
+    errors: Errors,
+    /// The moves of the last run.
+    moves: Vec<(usize, Move)>,
+    /// Describes the first lost update that `no race` has been unable to rule out.
+    doubt: Option<String>,
+    /// Describes the first statement that could race with another process while it runs.
+    inner_race: Option<String>,
+    /// The largest number of steps in a run that has ended.
+    longest_run: usize,
 }
 
 struct Explorer<'a> {
@@ -150,16 +162,35 @@ struct Explorer<'a> {
     has_started: bool,
     /// A description of the outcome of each run, if they are wanted.
     outcomes: Option<Vec<String>>,
+    /// The observations of the last run, if it had a witness and a violation.
+    witness: Option<Witness>,
+    /// See [`Searched::serial`].
+    serial: Option<(SerialOutcomes, Errors)>,
+}
+
+/// The result of a search, with what a fix is judged by.
+pub(super) struct Searched {
+    pub(super) search: Search,
+    pub(super) errors: Errors,
+    /// The serial outcomes and their errors, if the search has needed them.
+    pub(super) serial: Option<(SerialOutcomes, Errors)>,
 }
 
 pub(super) fn explore(
     database: &mut Database,
     case: &Case,
+    trial: Option<&Trial<'_>>,
     limits: &SearchLimits,
     interrupt: Interrupt<'_>,
     on_run: &mut dyn FnMut(&Counts),
-) -> Result<Search, ProxyError> {
-    Explorer::new(case, limits).search(database, interrupt, on_run)
+) -> Result<Searched, ProxyError> {
+    let mut explorer = Explorer::new(case, limits);
+    explorer.policy = policy(case, limits, trial);
+    Ok(Searched {
+        search: explorer.search(database, interrupt, on_run)?,
+        errors: explorer.progress.errors,
+        serial: explorer.serial,
+    })
 }
 
 pub(super) fn outcomes(
@@ -172,7 +203,7 @@ pub(super) fn outcomes(
     (explorer.reduces, explorer.outcomes) = (reduces, Some(Vec::new()));
     let interrupt = || ControlFlow::Continue(());
     match explorer.search(database, &interrupt, &mut |_| {})? {
-        Search::Other(other) if !matches!(other.verdict, Verdict::Vacuous(_)) => {
+        Search::Other(other, _) if !matches!(other.verdict, Verdict::Vacuous(_)) => {
             Err(ProxyError::Invalid(format!("{:?}", other.verdict)))
         }
         _ => Ok(explorer.outcomes.unwrap_or_default()),
@@ -195,12 +226,14 @@ fn search_orders(
         policy: explorer.policy.clone(),
         interrupt,
     };
-    let (baseline, mut stop) = match has_oracle.then(|| serial.baseline(true)) {
+    let (mut baseline, mut stop) = match has_oracle.then(|| serial.baseline(true)) {
         None => (Baseline::default(), None),
         Some(Ok(baseline)) => (baseline, None),
         Some(Err(halt)) => (Baseline::default(), Some(halt)),
     };
     baseline.check_setup()?;
+    explorer.serial = (has_oracle && stop.is_none()).then(|| baseline.outcomes());
+    let mut observed = None;
     let verdict = loop {
         if let Some(label) = &baseline.endless {
             break Verdict::Vacuous(VacuousReason::NoSerialEnd(label.to_string()));
@@ -226,14 +259,29 @@ fn search_orders(
                         orders,
                         counts,
                         notes,
+                        inner_race: explorer.progress.inner_race.take(),
                     });
                 }
             },
             Err(halt) => Err(halt),
         };
         on_run(&explorer.progress.counts);
+        let mut serial = SerialRuns {
+            database,
+            case,
+            policy: explorer.policy.clone(),
+            interrupt,
+        };
         match result {
-            Ok(Some(violation)) => break Verdict::Violated(Box::new(violation)),
+            _ if serial.reconsider(&mut baseline) => {
+                explorer.serial = Some(baseline.outcomes());
+                explorer.has_started = false;
+                explorer.restart();
+            }
+            Ok(Some(mut violation)) => {
+                observed = explorer.observe(database, &baseline, &mut violation, interrupt);
+                break Verdict::Violated(Box::new(violation));
+            }
             Ok(None) => {}
             Err(Halt::Restart) => explorer.restart(),
             Err(Halt::Limit(reason)) => break explorer.stopped(reason, histories.doubt.is_some()),
@@ -253,11 +301,12 @@ fn search_orders(
     }
     let scope = Proxy::scope(case, &database.version());
     let deployment = (case.deployment()).filter(|_| matches!(verdict, Verdict::Violated(_)));
-    Ok(Search::Other(Box::new(Exploration {
+    let exploration = Exploration {
         notes: Vec::from_iter(deployment.map(|text| Note::hint(format!("found with {text}")))),
         counts: explorer.progress.counts.clone(),
         ..Exploration::new(verdict, scope)
-    })))
+    };
+    Ok(Search::Other(Box::new(exploration), observed.map(Box::new)))
 }
 
 /// The longest sleep of a step, which takes that long in every run.
@@ -362,44 +411,53 @@ fn describe_outcome(run: &mut Execution<'_>) -> Result<String, Halt> {
         lines.push((event.actor.to_string(), result));
     }
     lines.sort_by(|a, b| a.0.cmp(&b.0));
-    for table in run.tables()? {
+    for mut table in run.tables()? {
+        if (run.tracker.as_ref()).is_some_and(|tracker| tracker.hides_order(&table.name)) {
+            table.rows.sort_by_cached_key(|row| format!("{row:?}"));
+        }
         lines.push((table.name.to_string(), format!("{:?}", table.rows)));
     }
     let lines = lines.iter().map(|(name, text)| format!("{name}: {text}\n"));
     Ok(lines.collect())
 }
 
+pub(super) fn policy(case: &Case, limits: &SearchLimits, trial: Option<&Trial<'_>>) -> Policy {
+    Policy {
+        unscheduled: Unscheduled {
+            // A connection can be lost during any statement.
+            local_statements: case.bounds.drops == 0,
+            parses: true,
+        },
+        patience: limits.program_timeout,
+        idle_timeout: Some(limits.program_timeout),
+        skips_waits: false,
+        avoids_hashing: false,
+        // Every waiter checks at once, so the victim is the statement that closes the cycle.
+        deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
+        awaits_deadlocks: true,
+        reuses_histories: true,
+        controls_timers: false,
+        late_starts: Vec::new(),
+        seeds: Vec::new(),
+        sends_sole_requests: true,
+        rewriter: trial.map(|trial| Arc::clone(&trial.rewriter)),
+    }
+}
+
 impl<'a> Explorer<'a> {
     fn new(case: &'a Case, limits: &'a SearchLimits) -> Explorer<'a> {
-        let policy = Policy {
-            unscheduled: Unscheduled {
-                // A connection can be lost during any statement.
-                local_statements: case.bounds.drops == 0,
-                parses: true,
-            },
-            patience: limits.program_timeout,
-            idle_timeout: Some(limits.program_timeout),
-            skips_waits: false,
-            avoids_hashing: false,
-            // Every waiter checks at once, so the victim is the statement that closes the cycle.
-            deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
-            awaits_deadlocks: true,
-            reuses_histories: true,
-            controls_timers: false,
-            late_starts: Vec::new(),
-            seeds: Vec::new(),
-            sends_sole_requests: true,
-        };
         let mut explorer = Explorer {
             case,
             limits,
-            policy,
+            policy: policy(case, limits, None),
             progress: Progress::default(),
             reduces: true,
             analysis: None,
             saved: None,
             has_started: false,
             outcomes: None,
+            witness: None,
+            serial: None,
         };
         explorer.restart();
         explorer
@@ -466,6 +524,50 @@ impl<'a> Explorer<'a> {
         Ok(())
     }
 
+    /// Repeats the last run with a [`Witness`]. If that takes the same course, it becomes the
+    /// counterexample, because the observations contain its generated values.
+    fn observe(
+        &mut self,
+        database: &mut Database,
+        baseline: &Baseline,
+        violation: &mut Violation,
+        interrupt: Interrupt<'_>,
+    ) -> Option<Observed> {
+        let analysis = self
+            .analysis
+            .clone()
+            .filter(|_| self.policy.rewriter.is_none())?;
+        self.reset(database, interrupt).ok()?;
+        let mut histories = Histories::default();
+        let mut run =
+            Execution::new(database, self.policy.clone(), &mut histories, interrupt).ok()?;
+        run.start_witness(analysis, self.case.database);
+        // This run is no part of the search.
+        let progress = std::mem::take(&mut self.progress);
+        self.restart();
+        let repeated = self.run(&mut run, baseline, &progress.moves);
+        self.progress = progress;
+        drop(run);
+        let (repeated, witness) = (repeated.ok()??, self.witness.take()?);
+        // Even a count of rows can differ, because the catalog lists the copies in `saved`.
+        let course = |violation: &Violation| {
+            let step = |e: &Event| (e.choice, e.outcome.as_ref().map(std::mem::discriminant));
+            let steps = Vec::from_iter(violation.schedule.events.iter().map(step));
+            (violation.property.clone(), steps)
+        };
+        if course(&repeated) != course(violation) {
+            return None;
+        }
+        self.reset(database, interrupt).ok()?;
+        let (trace, observed) = witness.conclude(database, &repeated.schedule.events, interrupt)?;
+        *violation = Violation {
+            stacks: std::mem::take(&mut violation.stacks),
+            trace: Some(Box::new(trace)),
+            ..repeated
+        };
+        Some(observed)
+    }
+
     /// Returns the verdict of a search that has reached a limit.
     fn stopped(&self, reason: String, has_doubt: bool) -> Verdict {
         let runs = SearchStage::AfterRuns(self.progress.counts.executions);
@@ -498,6 +600,9 @@ impl<'a> Explorer<'a> {
         let progress = &self.progress;
         if let Some(description) = &progress.invalid_sql {
             return Some(VacuousReason::NotExercised(description.clone()));
+        }
+        if let Some(description) = &progress.doubt {
+            return Some(VacuousReason::Uncompared(description.clone()));
         }
         if self.case.needs_contention && progress.active.len() < 2 {
             return Some(VacuousReason::TooFewActive);
@@ -537,11 +642,19 @@ impl<'a> Explorer<'a> {
         progress.counts.statements += sent.count() as u64;
         progress.counts.waits += run.waits;
         if let Some(Finding { property, detail }) = finding? {
+            let is_wanted = run.witness.is_none() && self.policy.rewriter.is_none();
+            let stacks = if is_wanted {
+                run.stacks(self.limits.is_interrupted)
+            } else {
+                BTreeMap::new()
+            };
+            self.witness = run.finish_witness(self.case, &checks, &property);
+            let output = run.outputs()?;
             return Ok(Some(Violation {
                 property,
                 detail,
-                output: run.outputs()?,
-                stacks: run.stacks(),
+                output,
+                stacks,
                 schedule: Schedule {
                     events: std::mem::take(&mut run.events),
                     ..Schedule::default()
@@ -554,8 +667,11 @@ impl<'a> Explorer<'a> {
             outcomes.push(describe_outcome(run)?);
         }
         let activity = std::mem::take(&mut run.activity);
+        progress.errors.extend(activity.errors);
         progress.invalid_sql = progress.invalid_sql.take().or(activity.invalid_sql);
         progress.warning = progress.warning.take().or(checks.warning.take());
+        progress.doubt = progress.doubt.take().or(checks.doubt.take());
+        progress.inner_race = progress.inner_race.take().or_else(|| run.inner_race());
         progress.has_sent_write |= activity.has_sent_write;
         progress.may_have_written |= activity.has_matched
             || initial_version.is_none()
@@ -598,14 +714,20 @@ impl<'a> Explorer<'a> {
             steps: Vec::new(),
         };
         run.take_step(None);
+        progress.moves.clear();
         let mut has_had_rivals = false;
-        let deadline = Instant::now() + self.limits.program_timeout * RUN_TIMEOUT_FACTOR;
+        let mut since = Instant::now();
+        let timeout = self.limits.program_timeout * RUN_TIMEOUT_FACTOR;
         let max_choices = self.limits.depth.min(MAX_CHOICES) as usize;
         loop {
             if let Some(finding) = checks.after_step(run)? {
                 return Ok(Some(finding));
             }
-            if trace.steps.len() > max_choices || Instant::now() > deadline {
+            // A run that is no longer than an earlier one is slow at worst, as on a busy machine.
+            if trace.steps.len() <= progress.longest_run {
+                since = Instant::now();
+            }
+            if trace.steps.len() > max_choices || since.elapsed() > timeout {
                 let reason = "a run did not end; a program may be polling forever";
                 return Err(Halt::Limit(reason.to_owned()));
             }
@@ -641,6 +763,7 @@ impl<'a> Explorer<'a> {
             let chosen = chosen.expect("the options of a process name its own connections");
             let first_event = run.events.len();
             progress.counts.transitions += 1;
+            progress.moves.push(choice);
             let waiters = run.connections.iter().filter(|c| c.is_busy());
             let mut waiters = Vec::from_iter(waiters.map(|connection| connection.process));
             run.perform(chosen)?;
@@ -676,6 +799,7 @@ impl Progress {
     fn add(&mut self, trace: Trace) {
         let size = |known: &Unfolding| (known.event_count(), known.order_count());
         let before = size(&self.unfolding);
+        self.longest_run = self.longest_run.max(trace.steps.len());
         if !self.unfolding.add(trace) {
             let reason = "the same order of statements had different results in two runs";
             self.gap.get_or_insert(reason.to_owned());

@@ -4,11 +4,13 @@
 //! server takes no part in that, so it cannot change a result.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::schedule::Event;
 use rowlock_program::ConnectionId;
 
+use super::Interrupt;
 use super::execution::Execution;
 use super::runner::Reaction;
 
@@ -47,15 +49,22 @@ impl Execution<'_> {
         }
     }
 
-    /// Returns the call stack of each event that has one.
-    pub(super) fn stacks(&self) -> BTreeMap<usize, CallStack> {
+    /// Returns the call stack of each event that has one. The time limit of the search does not apply.
+    pub(super) fn stacks(&self, is_interrupted: fn() -> bool) -> BTreeMap<usize, CallStack> {
+        let interrupt = || match is_interrupted() {
+            true => ControlFlow::Break("interrupted".to_owned()),
+            false => ControlFlow::Continue(()),
+        };
         let mut all = BTreeMap::new();
         for (process, member) in self.members.iter().enumerate() {
             let Some(runner) = member.runner() else {
                 continue;
             };
             let own = Vec::from_iter(self.origins.iter().filter(|o| o.process == process));
-            let mut probed = self.probe(process, &own).unwrap_or_default().into_iter();
+            let mut probed = self
+                .probe(process, &own, &interrupt)
+                .unwrap_or_default()
+                .into_iter();
             for origin in own {
                 let stack = (probed.next().filter(|stack| !stack.is_empty()))
                     .unwrap_or_else(|| runner.program.stack_in_comment(self.sql_of(origin)));
@@ -71,14 +80,19 @@ impl Execution<'_> {
     }
 
     /// Returns the stack for each of a program's `origins`, or `None` if it departs from its run.
-    fn probe(&self, process: usize, origins: &[&Origin]) -> Option<Vec<CallStack>> {
+    fn probe(
+        &self,
+        process: usize,
+        origins: &[&Origin],
+        interrupt: Interrupt<'_>,
+    ) -> Option<Vec<CallStack>> {
         let original = self.members[process].runner()?;
         let mut runner = original.probed().filter(|_| !origins.is_empty())?;
         let mut sent = BTreeMap::<ConnectionId, String>::new();
         let (mut stacks, mut inputs) = (Vec::new(), 0);
         for origin in origins {
             for exchange in original.history.get(inputs..origin.inputs)? {
-                let reaction = runner.repeat(exchange, self.interrupt).ok()?;
+                let reaction = runner.repeat(exchange, interrupt).ok()?;
                 if !have_same_shape(&reaction, &exchange.reaction) {
                     return None;
                 }
@@ -88,9 +102,13 @@ impl Execution<'_> {
             }
             inputs = origin.inputs;
             let sql = self.sql_of(origin);
-            // The text of a prepared statement was sent earlier.
-            let is_sent = (sent.get(&origin.peer))
-                .is_some_and(|sent| sent.contains(&without_digits(sql.as_bytes())));
+            // The text of a prepared statement was sent earlier, and a string may be a random token.
+            let mut parts = sql
+                .split('\'')
+                .step_by(2)
+                .map(|part| without_digits(part.as_bytes()));
+            let is_sent =
+                (sent.get(&origin.peer)).is_some_and(|sent| parts.all(|part| sent.contains(&part)));
             stacks.push(match is_sent {
                 true => runner.stack(origin.peer, sql),
                 false => CallStack::new(),

@@ -35,7 +35,7 @@ fn unreadable(error: DbError) -> Halt {
 
 impl Execution<'_> {
     /// Returns the name and the `FROM` item of each table.
-    fn list_tables(&mut self) -> Result<Vec<(String, String)>, DbError> {
+    pub(super) fn list_tables(&mut self) -> Result<Vec<(String, String)>, DbError> {
         let sql = match self.database.mysql() {
             Some(_) => MYSQL_TABLES,
             None => POSTGRES_TABLES,
@@ -49,8 +49,17 @@ impl Execution<'_> {
 
     /// Returns all tables, sorted by name.
     pub(super) fn tables(&mut self) -> Result<Vec<Table>, Halt> {
+        self.tables_named(|_| true)
+    }
+
+    /// Returns the tables whose names satisfy `is_wanted`.
+    pub(super) fn tables_named(
+        &mut self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<Table>, Halt> {
         let mut tables = Vec::new();
-        for (name, item) in self.list_tables().map_err(unreadable)? {
+        let listed = self.list_tables().map_err(unreadable)?.into_iter();
+        for (name, item) in listed.filter(|(name, _)| is_wanted(name)) {
             let result = self.observer.query(&format!("SELECT * FROM {item}"), &[]);
             let result = result.map_err(unreadable)?;
             tables.push(Table {

@@ -235,7 +235,9 @@ fn save_template(data: &Path, template: &Path) -> io::Result<()> {
         return Ok(());
     };
     std::fs::create_dir_all(parent)?;
-    let partial = template.with_extension(std::process::id().to_string());
+    // Several threads can start their first servers at once.
+    let owner = (std::process::id(), std::thread::current().id());
+    let partial = template.with_extension(template_name("partial", &owner));
     let guard = CleanupGuard::new(&partial)?;
     copy_tree(data, &partial, &User::CURRENT)?;
     std::fs::rename(&partial, template)?;

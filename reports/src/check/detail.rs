@@ -17,6 +17,9 @@ use crate::terminal::{self, Case, RenderOptions};
 /// them, a report of one finding has at most 40 lines.
 const FINDING_LINES: usize = 33;
 
+/// The lines that are set aside for fixes, because the counterexample is printed before they are known.
+const FIXES_LINES: usize = 7;
+
 /// Which schedules of a case are drawn. A pinned schedule that does not match always is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Drawing<'a> {
@@ -36,9 +39,9 @@ pub fn heading(text: &str, options: &RenderOptions) -> String {
     paragraph(text, options.palette.strong, options)
 }
 
-/// Renders a case, with its [label](Case::label) padded to `label_width`. The result ends with a
-/// newline, and with an empty line if a schedule is drawn. Problems are not included.
-pub fn case(
+/// Renders the lines with which [`case`] starts, and which do not depend on what the search for fixes
+/// finds: the verdict, the counterexample and its confirmation.
+pub fn before_fixes(
     report: &CaseReport,
     label_width: usize,
     drawing: Drawing<'_>,
@@ -57,20 +60,44 @@ pub fn case(
         head.push_str(&continuation(&violation.detail, Style::new(), options));
     }
     head.push_str(&remarks(report, options));
+    let Some(violation) = report.violation() else {
+        return head + "\n";
+    };
+    if !is_drawn {
+        return head + &undrawn_counterexample(report, drawing, options) + "\n";
+    }
+    let confirmation = (report.confirmation.as_ref()).map(|confirmation| {
+        let style = confirmation.status().style(&options.palette);
+        paragraph(&confirmation.text(), style, options)
+    });
+    let taken = head.lines().count()
+        + confirmation.as_ref().map_or(0, |text| text.lines().count())
+        + report.fixes.as_ref().map_or(0, |_| FIXES_LINES)
+        + usize::from(report.replay_hint.is_some());
+    let steps = match drawing {
+        Drawing::Everything => terminal::counterexample(violation, options),
+        _ => brief::counterexample(violation, FINDING_LINES.saturating_sub(taken), options),
+    };
+    let confirmation = confirmation.map_or_else(String::new, |text| format!("\n{text}\n"));
+    let gap = if steps.is_empty() { "" } else { "\n" };
+    format!("{head}\n{gap}{steps}{confirmation}")
+}
 
+/// Renders a case, with its [label](Case::label) padded to `label_width`. The result ends with a
+/// newline, and with an empty line if a schedule is drawn. Problems are not included.
+pub fn case(
+    report: &CaseReport,
+    label_width: usize,
+    drawing: Drawing<'_>,
+    options: &RenderOptions,
+) -> String {
+    let mut out = before_fixes(report, label_width, drawing, options);
+    let is_drawn = matches!(drawing, Drawing::Counterexample | Drawing::Everything);
     let mut blocks = Vec::new();
     match report.violation() {
-        Some(violation) if is_drawn => {
-            let follow_up = follow_up(report, options);
-            let taken = head.lines().count() + follow_up.lines().count();
-            let room = FINDING_LINES.saturating_sub(taken);
-            blocks.push(match drawing {
-                Drawing::Everything => terminal::counterexample(violation, options),
-                _ => brief::counterexample(violation, room, options),
-            });
-            blocks.push(follow_up);
-        }
-        Some(_) => head.push_str(&undrawn_counterexample(report, drawing, options)),
+        Some(_) if !is_drawn => out.push_str(&undrawn_follow_up(report, options)),
+        Some(_) if report.confirmation.is_some() => out.push_str(&follow_up(report, options)),
+        Some(_) => blocks.push(follow_up(report, options)),
         None => {}
     }
     if drawing == Drawing::Everything {
@@ -91,10 +118,11 @@ pub fn case(
         }
     }
     blocks.retain(|block| !block.is_empty());
-    match blocks.is_empty() {
-        true => format!("{head}\n"),
-        false => format!("{head}\n\n{}\n", blocks.join("\n")),
+    out.extend(blocks.iter().map(|block| format!("\n{block}")));
+    if !blocks.is_empty() || (is_drawn && report.violation().is_some()) {
+        out.push('\n');
     }
+    out
 }
 
 /// Renders a case in full and without color, for embedding in another format.
@@ -231,15 +259,9 @@ pub(super) fn plan_warnings(report: &CaseReport) -> Vec<String> {
     }
 }
 
-/// Renders what follows a drawn counterexample: its confirmation, and how to replay it.
+/// Renders what follows a drawn counterexample and its confirmation: its fixes, and how to replay it.
 fn follow_up(report: &CaseReport, options: &RenderOptions) -> String {
-    let mut out = String::new();
-    if let Some(confirmation) = &report.confirmation {
-        let style = confirmation.status().style(&options.palette);
-        out.push_str(&paragraph(&confirmation.text(), style, options));
-        out.push('\n');
-    }
-    out.extend(report.fixes.iter().map(|fixes| fixes.text(options)));
+    let mut out = String::from_iter(report.fixes.iter().map(|fixes| fixes.text(options)));
     if let Some(hint) = &report.replay_hint {
         // A command is never wrapped, so that it can be copied.
         let hint = paint(options.palette.strong, hint);
@@ -264,15 +286,18 @@ fn undrawn_counterexample(
         let style = confirmation.status().style(palette);
         out.push_str(&continuation(&confirmation.message(), style, options));
     }
-    for advice in report.fixes.iter().flat_map(|fixes| fixes.advice()) {
-        let text = format!("{}: {}", advice.label(), advice.sentence);
-        out.push_str(&continuation(&text, Style::new(), options));
-    }
-    if let Some(file) = report.result().and_then(|r| r.schedule_file.as_ref()) {
-        let text = format!("schedule: {file}");
-        out.push_str(&continuation(&text, Style::new(), options));
-    }
     out
+}
+
+/// Renders the fixes and the schedule file of a counterexample that is not drawn. Each line ends with
+/// a newline.
+fn undrawn_follow_up(report: &CaseReport, options: &RenderOptions) -> String {
+    let advice = report.fixes.iter().flat_map(|fixes| fixes.advice());
+    let file = report.result().and_then(|r| r.schedule_file.as_ref());
+    let texts = (advice.map(|advice| format!("{}: {}", advice.label(), advice.sentence)))
+        .chain(file.map(|file| format!("schedule: {file}")));
+    let lines = String::from_iter(texts.map(|text| continuation(&text, Style::new(), options)));
+    (lines.strip_prefix('\n')).map_or_else(String::new, |lines| format!("{lines}\n"))
 }
 
 /// Wraps `text` to the full width. The result has no final newline.

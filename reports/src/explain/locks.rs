@@ -121,12 +121,8 @@ fn target(state: &ServerState, lock: &LockEntry) -> Phrase {
 
 fn index_range(state: &ServerState, range: &IndexRange) -> Option<Phrase> {
     let table = state.tables.iter().find(|t| t.name == range.table)?;
-    let records = &table
-        .indexes
-        .iter()
-        .find(|i| i.name == range.index)?
-        .records;
-    let key = |at: usize| records.get(at).map(|(key, _)| code(key));
+    let index = table.indexes.iter().find(|i| i.name == range.index)?;
+    let key = |at: usize| index.conditions.get(at).map(|key| code(key));
     let is_record = range.covers_record && !range.is_insert_intention;
     let part = match (range.record.checked_sub(1).and_then(key), key(range.record)) {
         (_, Some(key)) if is_record && range.covers_gap => {

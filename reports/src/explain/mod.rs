@@ -14,7 +14,7 @@ use rowlock_model::verdict::Violation;
 use crate::frame::{EventKind, Frame, OutcomeDetail};
 use crate::html::Run;
 use crate::layout::duration;
-use sentence::{code, list, phrase, session};
+use sentence::{code, error, list, phrase, session};
 
 pub use locks::describe_locks;
 pub(crate) use locks::{is_routine, wait_cycle};
@@ -126,7 +126,9 @@ impl Narrator<'_> {
         let pattern = cause.pattern?;
         // Who missed something, lost a lease or failed.
         let first = cause.facts.iter().find_map(|fact| match fact {
-            Fact::Missed { read: step, .. } | Fact::Fault(step) => Some(*step),
+            Fact::Missed { read: step, .. }
+            | Fact::Preceded { read: step, .. }
+            | Fact::Fault(step) => Some(*step),
             Fact::Expired { claim, .. } => Some(claim.step),
             _ => None,
         });
@@ -136,7 +138,13 @@ impl Narrator<'_> {
             Pattern::CheckThenInsert => about(" checked for rows and missed a concurrent write")?,
             Pattern::WriteSkew => "each one changed what another had read".into(),
             Pattern::ReadSkew => about(" saw only a part of the changes of another")?,
+            Pattern::CheckThenAct if matches!(cause.facts[..], [Fact::Preceded { .. }, ..]) => {
+                about(" relied on data that another was about to change")?
+            }
             Pattern::CheckThenAct => about(" went on with data that was out of date")?,
+            Pattern::SerializationFailure => {
+                about(" was stopped by a conflict with a concurrent transaction")?
+            }
             Pattern::DirtyRead => "a change was read before it was committed".into(),
             Pattern::LockOrder => "each one holds a lock that another waits for".into(),
             Pattern::LockUpgrade => "a lock that is already held cannot be made stronger".into(),
@@ -151,30 +159,65 @@ impl Narrator<'_> {
         Some(phrase![name.as_str(), meaning, anomaly.as_str()])
     }
 
+    /// Says that a session read the table of `change` in the steps `reads`.
+    fn reading(&self, reads: &[usize], change: &Change) -> Option<Phrase> {
+        let steps = list(reads.iter().map(|read| step(*read)));
+        Some(phrase![
+            self.actor(*reads.last()?),
+            " read ",
+            code(&change.table),
+            " ",
+            steps
+        ])
+    }
+
     fn sentence(&self, fact: &Fact) -> Option<Phrase> {
-        let reading = |read: usize, change: &Change| {
-            phrase![
-                self.actor(read),
-                " read ",
-                code(&change.table),
-                " ",
-                step(read)
-            ]
-        };
         let by_author = |change: &Change| phrase![self.actor(change.step), " ", changed(change)];
         let clause = match fact {
-            Fact::Missed { read, change } if *read < change.step => {
-                phrase![reading(*read, change), ", before ", by_author(change)]
+            Fact::Missed {
+                read,
+                earlier_reads,
+                change,
+            } => {
+                let relation = match *read < change.step {
+                    true => ", before ",
+                    false => " and did not see that ",
+                };
+                let reads = [&earlier_reads[..], &[*read]].concat();
+                phrase![self.reading(&reads, change)?, relation, by_author(change)]
             }
-            Fact::Missed { read, change } => {
+            Fact::Preceded {
+                read,
+                other_read,
+                change,
+            } => {
+                let (reader, writer) = (self.actor(*read), self.actor(change.step));
+                let too = other_read.map(|at| phrase![", as ", writer.clone(), " did ", step(at)]);
+                let verb = match change.kind {
+                    ChangeKind::Insert => " inserts ",
+                    ChangeKind::Update => " updates ",
+                    ChangeKind::Delete => " deletes ",
+                };
+                let later = phrase![writer, verb, row(&change.table, &change.key), " only later"];
+                let remedy = phrase![
+                    ". If ",
+                    reader,
+                    " reads after that, the check does not fail"
+                ];
                 phrase![
-                    reading(*read, change),
-                    " and did not see that ",
-                    by_author(change)
+                    self.reading(&[*read], change)?,
+                    too.unwrap_or_default(),
+                    ". ",
+                    later,
+                    remedy
                 ]
             }
             Fact::Saw { read, change } => {
-                phrase![reading(*read, change), " and saw that ", by_author(change)]
+                phrase![
+                    self.reading(&[*read], change)?,
+                    " and saw that ",
+                    by_author(change)
+                ]
             }
             Fact::Overwrote {
                 earlier,
@@ -195,7 +238,7 @@ impl Narrator<'_> {
                 let outcome = self.frames[*at].outcome.as_ref()?;
                 let what = match outcome.detail {
                     OutcomeDetail::Deadlock => " was chosen as the deadlock victim ".into(),
-                    _ => phrase![" got ", code(&outcome.text), " "],
+                    _ => phrase![" got ", error(&outcome.text), " "],
                 };
                 phrase![self.actor(*at), what, step(*at)]
             }

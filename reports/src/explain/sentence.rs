@@ -32,6 +32,11 @@ pub(super) fn code(text: &str) -> Piece {
     Piece::Code(crate::layout::truncate(text, 60))
 }
 
+/// Like [`code`], but leaves room for the name of a constraint at the end of an error message.
+pub(super) fn error(text: &str) -> Piece {
+    Piece::Code(crate::layout::truncate(text, 240))
+}
+
 pub(super) fn session(label: &str) -> Piece {
     Piece::Session(label.to_owned())
 }

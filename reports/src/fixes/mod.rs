@@ -6,6 +6,8 @@ use anstyle::Style;
 use rowlock_model::{ErrorClass, Isolation};
 use serde::Serialize;
 
+pub use rowlock_model::call_stack::Orm;
+
 use crate::json::{CaseKeys, SCHEMA, line};
 use crate::layout::{pluralize, wrap};
 use crate::shorten::{one_line, shorten};
@@ -25,18 +27,12 @@ pub struct Fixes {
     pub tried: u32,
     /// Whether a limit has kept some change from being searched completely.
     pub is_cut_short: bool,
-    /// The language of the programs, if it is known.
-    pub language: Option<Language>,
-}
-
-/// A language for whose ORMs the spelling of a change is given.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Language {
-    /// Python.
-    Python,
-    /// JavaScript or TypeScript.
-    Node,
+    /// Whether the time limit has done so.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_out_of_time: bool,
+    /// The ORMs that have sent the statements on which the violation depends. If no call stack is
+    /// known, the common ones of the programs' language.
+    pub orms: Vec<Orm>,
 }
 
 /// A change with which a complete search finds no violation, and which keeps the serial outcomes.
@@ -51,6 +47,9 @@ pub struct Fix {
     pub new_errors: Vec<(String, ErrorClass)>,
     /// The number of states of the search.
     pub states: u64,
+    /// The number of its runs, if it was made on a real server. Its result is then weaker than `holds`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub runs: Option<u64>,
 }
 
 /// The kinds of [`Fix`].
@@ -98,6 +97,11 @@ pub struct ChangedStatement {
     pub step: Option<String>,
     /// The places in the program that send it in the counterexample, each as `path:line`.
     pub locations: Vec<String>,
+    /// The ORM through which the program sends it, if its call stack shows one.
+    pub orm: Option<Orm>,
+    /// Whether it is a query for rows, as opposed to an aggregate or a write.
+    #[serde(skip)]
+    pub is_row_query: bool,
     /// Its text, as written in a scenario file or sent by a program.
     pub sql: String,
     /// Its new text, if that differs.
@@ -158,7 +162,7 @@ impl Fix {
             }
             Change::BeginImmediate { .. } => format!("with BEGIN IMMEDIATE in place of {place}"),
             Change::ParentLock { table } => {
-                format!("with a lock on the row of `{table}` before {place}")
+                format!("with a new query that locks the row of `{table}` before {place}")
             }
             Change::Order { column } => format!("with ORDER BY {column} in {place}"),
             Change::UniqueIndex { .. } => "with a unique index".to_owned(),
@@ -176,8 +180,8 @@ impl Fix {
         change
     }
 
-    /// Describes the change for a program in `language`.
-    pub fn advice(&self, language: Option<Language>) -> Advice {
+    /// Describes the change. `orms` applies unless the call stacks of its statements are known.
+    pub fn advice(&self, orms: &[Orm]) -> Advice {
         let duty = |(code, class): &(String, ErrorClass)| match class {
             ErrorClass::Unique => format!("handle error {code} (duplicate key)"),
             ErrorClass::Deadlock => format!("retry after error {code} (deadlock)"),
@@ -188,6 +192,11 @@ impl Fix {
         };
         let duties = Vec::from_iter(self.new_errors.iter().map(duty)).join(" and ");
         let (condition, states) = (self.condition(), pluralize(self.states, "state"));
+        let result = match self.runs {
+            Some(runs) => format!("there is no violation in {}", pluralize(runs, "run")),
+            None if duties.is_empty() => format!("the check holds ({states})"),
+            None => format!("the data is safe ({states})"),
+        };
         let mut details = match &self.change {
             Change::UniqueIndex { sql } => vec![sql.clone()],
             Change::ParentLock { .. } | Change::Order { .. } => (self.statements.iter())
@@ -197,14 +206,12 @@ impl Fix {
             _ => Vec::new(),
         };
         details.dedup();
-        details.extend(language.map_or_else(Vec::new, |language| spelling::lines(self, language)));
+        details.extend(spelling::line(self, orms));
         Advice {
             is_fix: duties.is_empty(),
             sentence: match duties.is_empty() {
-                true => format!("{condition}, the check holds ({states})"),
-                false => {
-                    format!("{condition}, the data is safe ({states}), but the code must {duties}")
-                }
+                true => format!("{condition}, {result}"),
+                false => format!("{condition}, {result}, but the code must {duties}"),
             },
             details,
         }
@@ -214,7 +221,7 @@ impl Fix {
 impl Fixes {
     /// Describes each change that was found.
     pub fn advice(&self) -> Vec<Advice> {
-        (self.found.iter().map(|fix| fix.advice(self.language))).collect()
+        (self.found.iter().map(|fix| fix.advice(&self.orms))).collect()
     }
 
     /// Returns a sentence that says that no fix was found, if any change was tried in vain.
@@ -223,6 +230,9 @@ impl Fixes {
         let tried = pluralize(self.tried.into(), "change");
         match self.is_cut_short {
             _ if has_fix => None,
+            true if self.is_out_of_time => Some(format!(
+                "the time limit ended the search for a fix after trying {tried}"
+            )),
             true => Some(format!(
                 "the search for a fix reached its limit after trying {tried}"
             )),

@@ -1,96 +1,166 @@
-//! How the common ORMs spell a change. A connection does not tell which ORM has opened it, so all
-//! those of the program's language are listed.
+//! How the common ORMs spell a change.
+
+use std::collections::BTreeSet;
 
 use rowlock_model::Isolation;
 
-use super::{Change, Fix, Language};
+use super::{Change, Fix, Orm};
 
-/// Returns one line for each ORM of Python, or one line for all those of Node.js.
-pub(super) fn lines(fix: &Fix, language: Language) -> Vec<String> {
-    let spellings = match language {
-        Language::Python => python(fix),
-        Language::Node => node(&fix.change),
-    };
-    let each = spellings.iter().map(|(orm, text)| format!("{orm}: {text}"));
-    match language {
-        Language::Node if !spellings.is_empty() => vec![Vec::from_iter(each).join("; ")],
-        _ => each.collect(),
-    }
+/// What an ORM calls the parts of a change. `COLUMN` stands for the name of a column.
+struct Spelling {
+    name: &'static str,
+    /// What makes a query `FOR UPDATE`, and `FOR UPDATE OF` its first table, unless that takes raw SQL.
+    lock: Option<(&'static str, &'static str)>,
+    /// A query that locks one row, in a form that runs at once.
+    parent: &'static str,
+    /// Where statements run in one transaction.
+    transaction: &'static str,
+    order: &'static str,
+    unique: &'static str,
 }
 
-/// Returns whether a change adds a plain `FOR UPDATE`.
-fn is_plain_lock(change: &Change) -> bool {
-    match change {
-        Change::Lock { clause } => clause == "FOR UPDATE",
-        change => matches!(change, Change::ParentLock { .. }),
-    }
-}
-
-fn python(fix: &Fix) -> Vec<(&'static str, String)> {
-    let (django, sqlalchemy) = match &fix.change {
-        change if is_plain_lock(change) => match fix.adds_transaction() {
-            true => (
-                ".select_for_update() inside transaction.atomic()".to_owned(),
-                ".with_for_update() inside begin(), without AUTOCOMMIT".to_owned(),
-            ),
-            false => (
-                ".select_for_update()".to_owned(),
-                ".with_for_update()".to_owned(),
-            ),
+fn spelling(orm: Orm) -> Spelling {
+    match orm {
+        Orm::Django => Spelling {
+            name: "Django",
+            lock: Some((".select_for_update()", ".select_for_update(of=[\"self\"])")),
+            parent: "Parent.objects.select_for_update().get(pk=id)",
+            transaction: "transaction.atomic()",
+            order: ".order_by(\"COLUMN\")",
+            unique: "UniqueConstraint(fields=[...], name=...) in Meta.constraints",
         },
-        Change::Lock { .. } => (
-            ".select_for_update(of=(\"self\",))".to_owned(),
-            ".with_for_update(of=Model)".to_owned(),
-        ),
-        Change::UniqueIndex { .. } => (
-            "UniqueConstraint in Meta.constraints".to_owned(),
-            "UniqueConstraint in __table_args__".to_owned(),
-        ),
-        Change::Isolation { level } => (
-            "\"isolation_level\" in the OPTIONS of the database".to_owned(),
-            format!("isolation_level=\"{}\"", level.name().to_uppercase()),
-        ),
-        _ => return Vec::new(),
-    };
-    vec![("Django", django), ("SQLAlchemy", sqlalchemy)]
+        Orm::SqlAlchemy => Spelling {
+            name: "SQLAlchemy",
+            lock: Some((".with_for_update()", ".with_for_update(of=Model)")),
+            parent: "session.execute(select(Parent).filter_by(id=id).with_for_update())",
+            transaction: "begin(), without AUTOCOMMIT",
+            order: ".order_by(Model.COLUMN)",
+            unique: "UniqueConstraint(...) in __table_args__",
+        },
+        Orm::Sequelize => Spelling {
+            name: "Sequelize",
+            lock: Some((
+                "{ transaction, lock: true }",
+                "{ transaction, lock: { level: 'UPDATE', of: Model } }",
+            )),
+            parent: "await Parent.findByPk(id, { transaction, lock: true })",
+            transaction: "sequelize.transaction(), and pass { transaction } to each",
+            order: "{ order: ['COLUMN'] }",
+            unique: "indexes: [{ unique: true, fields: [...] }]",
+        },
+        Orm::TypeOrm => Spelling {
+            name: "TypeORM",
+            lock: Some((
+                "{ where, lock: { mode: 'pessimistic_write' } } in find() or findOne()",
+                ".setLock('pessimistic_write', undefined, ['\"alias\"'])",
+            )),
+            parent: "await manager.findOne(Parent, { where: { id }, lock: { mode: \
+                     'pessimistic_write' } })",
+            transaction: "dataSource.transaction(), through its manager",
+            order: "{ order: { COLUMN: 'ASC' } }",
+            unique: "@Unique([...])",
+        },
+        Orm::Drizzle => Spelling {
+            name: "Drizzle",
+            // The queries of `db.query` cannot lock.
+            lock: Some((
+                ".select().from(table).where(...).for('update')",
+                ".select().from(table).where(...).for('update', { of: table })",
+            )),
+            parent: "await tx.select().from(parent).where(eq(parent.id, id)).for('update')",
+            transaction: "db.transaction(), through its tx",
+            order: ".orderBy(table.COLUMN)",
+            unique: "unique().on(...)",
+        },
+        Orm::Knex => Spelling {
+            name: "Knex",
+            lock: Some((".forUpdate()", ".forUpdate('table')")),
+            parent: "await trx('parent').where({ id }).forUpdate()",
+            transaction: "knex.transaction(), through its trx",
+            order: ".orderBy('COLUMN')",
+            unique: "table.unique([...])",
+        },
+        Orm::MikroOrm => Spelling {
+            name: "MikroORM",
+            lock: Some((
+                "{ lockMode: LockMode.PESSIMISTIC_WRITE }",
+                "{ lockMode: LockMode.PESSIMISTIC_WRITE, lockTableAliases: [alias] }",
+            )),
+            parent: "await em.findOne(Parent, id, { lockMode: LockMode.PESSIMISTIC_WRITE })",
+            transaction: "em.transactional()",
+            order: "{ orderBy: { COLUMN: 'asc' } }",
+            unique: "@Unique({ properties: [...] })",
+        },
+        Orm::Prisma => Spelling {
+            name: "Prisma",
+            lock: None,
+            parent: "await tx.$queryRaw`SELECT 1 FROM parent WHERE id = ${id} FOR UPDATE`",
+            transaction: "prisma.$transaction(), through its tx",
+            order: "ORDER BY COLUMN in $queryRaw",
+            unique: "@@unique([...])",
+        },
+    }
 }
 
-fn node(change: &Change) -> Vec<(&'static str, String)> {
-    let spellings = match change {
-        change if is_plain_lock(change) => [
-            "{ transaction, lock: true }",
-            "{ lock: { mode: 'pessimistic_write' } }",
-            ".for('update')",
-            ".forUpdate()",
-            "only with $queryRaw",
-        ]
-        .map(str::to_owned),
-        Change::UniqueIndex { .. } => [
-            "indexes: [{ unique: true, fields }]",
-            "@Unique([...])",
-            "unique().on(...)",
-            "table.unique([...])",
-            "@@unique([...])",
-        ]
-        .map(str::to_owned),
-        Change::Isolation { level } => {
-            let (lower, upper) = (level.name(), level.name().to_uppercase());
-            let prisma = match level {
-                Isolation::ReadUncommitted => "ReadUncommitted",
-                Isolation::ReadCommitted => "ReadCommitted",
-                Isolation::RepeatableRead => "RepeatableRead",
-                Isolation::Serializable => "Serializable",
-            };
-            [
-                format!("{{ isolationLevel: '{upper}' }}"),
-                format!("transaction('{upper}', ...)"),
-                format!("{{ isolationLevel: '{lower}' }}"),
-                format!("{{ isolationLevel: '{lower}' }}"),
-                format!("{{ isolationLevel: '{prisma}' }}"),
-            ]
+fn isolation(orm: Orm, level: Isolation) -> String {
+    let (lower, upper) = (level.name(), level.name().to_uppercase());
+    let constant = upper.replace(' ', "_");
+    match orm {
+        Orm::Django => format!(
+            "\"isolation_level\": IsolationLevel.{constant} (\"{lower}\" on MySQL) in the OPTIONS \
+             of the database"
+        ),
+        Orm::SqlAlchemy => format!("create_engine(..., isolation_level=\"{upper}\")"),
+        Orm::Sequelize => format!("transaction({{ isolationLevel: '{upper}' }}, ...)"),
+        Orm::TypeOrm => format!("transaction('{upper}', ...)"),
+        Orm::Drizzle | Orm::Knex => format!("transaction(..., {{ isolationLevel: '{lower}' }})"),
+        Orm::MikroOrm => {
+            format!("transactional(..., {{ isolationLevel: IsolationLevel.{constant} }})")
         }
-        _ => return Vec::new(),
+        Orm::Prisma => format!("$transaction(..., {{ isolationLevel: '{level:?}' }})"),
+    }
+}
+
+/// Returns one line with the edit in the ORM of a fix. If there may be several ORMs, the line has
+/// only the essential part for each. Raw SQL needs no line.
+pub(super) fn line(fix: &Fix, orms: &[Orm]) -> Option<String> {
+    let orms = match fix.statements.iter().any(|s| !s.locations.is_empty()) {
+        true => BTreeSet::from_iter(fix.statements.iter().filter_map(|s| s.orm)),
+        false => BTreeSet::from_iter(orms.iter().copied()),
     };
-    let orms = ["Sequelize", "TypeORM", "Drizzle", "Knex", "Prisma"];
-    orms.into_iter().zip(spellings).collect()
+    let each = orms.iter().filter_map(|orm| {
+        let text = edit(fix, *orm, orms.len() == 1)?;
+        Some(format!("{}: {text}", spelling(*orm).name))
+    });
+    each.reduce(|all, next| format!("{all}; {next}"))
+}
+
+fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
+    let spelling = spelling(orm);
+    let are_row_queries = fix.statements.iter().all(|s| s.is_row_query);
+    let lock = |has_table: bool| match spelling.lock {
+        Some((_, of_table)) if has_table => of_table,
+        Some((plain, _)) => plain,
+        None => "FOR UPDATE in $queryRaw",
+    };
+    let mut text = match &fix.change {
+        // Django, for one, silently drops the lock from `count()` and `aggregate()`.
+        Change::Lock { .. } | Change::Order { .. } if !are_row_queries => {
+            is_in_full.then(|| "send the changed statement as raw SQL".to_owned())?
+        }
+        Change::Lock { clause } => lock(clause != "FOR UPDATE").to_owned(),
+        Change::ParentLock { .. } if is_in_full => format!("first run {}", spelling.parent),
+        Change::ParentLock { .. } => lock(false).to_owned(),
+        Change::Order { column } => {
+            (spelling.order).replace("COLUMN", column.trim_matches(['"', '`']))
+        }
+        Change::UniqueIndex { .. } if is_in_full => format!("{}, and migrate", spelling.unique),
+        Change::UniqueIndex { .. } => spelling.unique.to_owned(),
+        Change::Isolation { level } => isolation(orm, *level),
+        Change::BeginImmediate { .. } => return None,
+    };
+    if is_in_full && fix.adds_transaction() {
+        text += &format!(", with all these statements in {}", spelling.transaction);
+    }
+    Some(text)
 }

@@ -47,6 +47,8 @@ pub(crate) struct Checker<'a> {
     pub(crate) config: &'a CheckOptions,
     pub(crate) progress: &'a dyn Observer,
     pub(crate) servers: real::Servers,
+    /// Receives the report of a case that lacks only its fixes, before they are searched for.
+    pub(crate) on_finding: &'a dyn Fn(&CaseReport) -> Result<(), Failure>,
     /// Whether a counterexample is shown even if the file expects it.
     shows_expected: bool,
 }
@@ -62,6 +64,7 @@ impl<'a> Checker<'a> {
             config,
             progress,
             servers: real::Servers::default(),
+            on_finding: &|_| Ok(()),
             shows_expected: file_count == 1 || config.replay_hints == ReplayHints::Always,
         }
     }
@@ -76,7 +79,12 @@ impl<'a> Checker<'a> {
             (None, Some(search)) => self.add_attempt(selected, search, &mut report),
             (Some(_), _) => self.explore_on_server(selected, &mut report),
         });
-        if let Err(failure) = completed.flatten() {
+        let search = self.servers.last_search.take();
+        let completed = completed.flatten().and_then(|()| match search {
+            Some(search) => self.add_server_fixes(selected, &search, &mut report),
+            None => Ok(()),
+        });
+        if let Err(failure) = completed {
             add_failure(&mut report, failure);
         }
         self.config.html.finish_case(&report);
@@ -109,13 +117,11 @@ impl<'a> Checker<'a> {
                 Err(failure) => add_failure(report, failure),
             }
         }
-        let start = Instant::now();
-        if let Err(failure) = self.add_fixes(selected, elapsed, report) {
-            add_failure(report, failure);
-        }
-        let elapsed = elapsed + start.elapsed();
         report.replay_hint = self.replay_hint(selected, report);
-        self.add_all_pinned(selected, elapsed, report)
+        let start = Instant::now();
+        self.add_all_pinned(selected, elapsed, report)?;
+        // The fixes come last, because everything else is printed before they are searched for.
+        self.add_fixes(selected, elapsed + start.elapsed(), None, report)
     }
 
     /// Runs the pinned schedules of a case whose search took `elapsed`.

@@ -19,13 +19,16 @@ use rowlock_scenarios::replay::{
 use rowlock_scenarios::scenario::{Body, Expectation, Process, StepAction, Test};
 
 use super::check::Checker;
+use super::fixes::Server;
 use super::suite::SelectedCase;
 use crate::live::{LiveHarness, Sandbox, Target as LiveTarget, resolve_target};
 use crate::replay::replay_with_retries;
 use crate::report::Diagnostic;
 use crate::run::permission::refuse_programs;
 use crate::run::{Case, CaseOutcome, Failure, coverage, schedule_file};
-use crate::{Counts, Exploration, Note, Progress, Verdict, Violation, database, supervise};
+use crate::{
+    Counts, Exploration, Granularity, Note, Progress, Verdict, Violation, database, supervise,
+};
 
 /// The number of tries and of free rounds for a schedule, which are the defaults of `replay`.
 const MAX_TRIES: u32 = 200;
@@ -36,6 +39,8 @@ const MAX_TRIES: u32 = 200;
 pub(crate) struct Servers {
     proxies: BTreeMap<String, Result<Proxy, String>>,
     harnesses: BTreeMap<String, Result<LiveHarness, String>>,
+    /// The search that has found the violation of the current case, and when it started.
+    pub(super) last_search: Option<(ServerSearch, Instant)>,
 }
 
 fn get_or_open<'a, T, E: ToString>(
@@ -108,6 +113,15 @@ pub(super) fn program_timeout(options: &super::ExploreOptions) -> Duration {
     Duration::from_secs(10)
 }
 
+fn search_limits(options: &super::ExploreOptions) -> SearchLimits {
+    SearchLimits {
+        states: options.limits.states,
+        depth: options.limits.depth,
+        program_timeout: program_timeout(options),
+        is_interrupted: supervise::is_interrupted,
+    }
+}
+
 impl Checker<'_> {
     /// Explores the orders of a case's statements on a real server, and adds the result to `report`.
     pub(crate) fn explore_on_server(
@@ -164,11 +178,7 @@ impl Checker<'_> {
         let case = &search.case;
         let proxy = self.proxy(&search.target);
         let proxy = proxy.map_err(|failure| ProxyError::Server(failure.to_string()))?;
-        let limits = SearchLimits {
-            states: config.explore.limits.states,
-            depth: config.explore.limits.depth,
-            program_timeout: program_timeout(&config.explore),
-        };
+        let limits = search_limits(&config.explore);
         let mut on_run = |counts: &Counts| {
             let progress = Progress {
                 states: counts.states,
@@ -179,11 +189,24 @@ impl Checker<'_> {
             observer.update(&selected.named, &progress, start.elapsed());
         };
         let stop = interruption(search.time_limit);
-        let result = proxy.explore(case, &limits, &stop, &mut on_run)?;
+        let mut result = proxy.explore(case, &limits, &stop, &mut on_run)?;
         let server = proxy.version();
         let mut steps = case.processes.iter().flat_map(Process::steps);
         if steps.any(|step| matches!(step.action, StepAction::Sleep(time) if !time.is_zero())) {
             search.left_out.push("the timing of sleeps".to_owned());
+        }
+        if let Search::NoViolation {
+            inner_race, notes, ..
+        } = &mut result
+            && config.explore.granularity != Some(Granularity::Statement)
+            && case.bounds.preemptions > 0
+            && let Some(race) = inner_race.take()
+        {
+            // Whoever asks for a server gets its weaker verdict, but the simulator would preempt.
+            match search.note {
+                Some(_) => search.left_out.push(race),
+                None => notes.push(format!("a real server cannot explore {race}")),
+            }
         }
         let left_out = (!search.left_out.is_empty()).then(|| {
             format!(
@@ -197,6 +220,7 @@ impl Checker<'_> {
                     orders,
                     counts,
                     notes,
+                    ..
                 },
                 None,
             ) => {
@@ -226,7 +250,12 @@ impl Checker<'_> {
                     ..Exploration::new(Verdict::stopped(reason), scope)
                 }
             }
-            (Search::Other(mut exploration), left_out) => {
+            (Search::Other(mut exploration, observed), left_out) => {
+                if let (Verdict::Violated(violation), Some(observed)) =
+                    (&mut exploration.verdict, observed)
+                {
+                    rowlock_explorer::explain_observed(violation, &observed);
+                }
                 if let Verdict::Vacuous(reason) = &exploration.verdict {
                     let hint = coverage::vacuous_hint(case, reason);
                     exploration.notes.extend(hint);
@@ -238,14 +267,40 @@ impl Checker<'_> {
             }
         };
         let mut notes = exploration.notes.clone();
-        notes.push(Note::hint(match search.note {
+        notes.push(Note::hint(match search.note.take() {
             Some(note) => note,
             None if case.has_programs() => format!("the programs ran on {server}"),
             None => format!("the steps ran on {server}"),
         }));
         let outcome = CaseOutcome::Done(exploration, notes);
         self.add_outcome(selected, outcome, None, start.elapsed(), report);
+        self.servers.last_search = report.violation().map(|_| (search, start));
         Ok(())
+    }
+
+    /// Adds the fixes for the violation that a search on a real server has found, if they are wanted.
+    pub(super) fn add_server_fixes(
+        &mut self,
+        selected: &SelectedCase<'_>,
+        (search, start): &(ServerSearch, Instant),
+        report: &mut CaseReport,
+    ) -> Result<(), Failure> {
+        let stop = interruption(match search.time_limit {
+            Duration::ZERO => Duration::ZERO,
+            limit => (limit.saturating_sub(start.elapsed())).max(Duration::from_nanos(1)),
+        });
+        let runs = report
+            .exploration()
+            .map_or(0, |found| found.counts.executions);
+        let limits = search_limits(&self.config.explore);
+        let mut proxies = std::mem::take(&mut self.servers.proxies);
+        let proxy = proxies.get_mut(&format!("{:?}", search.target));
+        let result = proxy.and_then(|proxy| proxy.as_mut().ok()).map(|proxy| {
+            let server = Server::new(proxy, &search.case, limits, &stop, runs);
+            self.add_fixes(selected, start.elapsed(), Some(server), report)
+        });
+        self.servers.proxies = proxies;
+        result.unwrap_or(Ok(()))
     }
 
     /// Reruns a counterexample of the simulator on a real server.
@@ -254,7 +309,17 @@ impl Checker<'_> {
         selected: &SelectedCase<'_>,
         violation: &Violation,
     ) -> Result<ConfirmationReport, Failure> {
-        (self.progress).announce(&format!("confirming on {}", selected.case.database));
+        let mut activity = format!("confirming a violation on {}", selected.case.database);
+        let events = violation.schedule.events.iter();
+        let waits = events.filter_map(|event| match event.choice {
+            rowlock_model::schedule::Choice::Advance(micros) => Some(micros),
+            _ => None,
+        });
+        let seconds = waits.fold(0, i64::saturating_add) / 1_000_000;
+        if seconds > 0 && selected.case.has_programs() {
+            activity += &format!(", which waits for up to {seconds} s of real time");
+        }
+        self.progress.announce(&activity);
         let mut case = selected.case.clone();
         case.guarantees.extend(&self.config.explore.guarantees);
         let selected = SelectedCase {

@@ -3,6 +3,7 @@
 //! This module selects the cases and runs their searches, and a [`Checker`] completes the report of
 //! each case. A swarm and a shard divide the searches into [`tasks`].
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -32,6 +33,15 @@ pub struct Suite<'a> {
 /// A result of [`Suite::run`]. The results arrive in the order of the files and their cases.
 #[derive(Clone, Copy, Debug)]
 pub enum SuiteEvent<'a> {
+    /// A case has a violation, for which fixes are about to be tried. Its [`Case`](Self::Case) follows.
+    Finding {
+        /// The file of the case.
+        file: &'a SelectedFile<'a>,
+        /// The reports of the file's previous cases.
+        earlier: &'a [CaseReport],
+        /// The report of the case, whose fixes are still empty.
+        report: &'a CaseReport,
+    },
     /// A case has been checked.
     Case {
         /// The file of the case.
@@ -111,9 +121,17 @@ impl<'a> Suite<'a> {
         self.validate()?;
         let merged = self.merged.take();
         let (files, cases, config) = (&self.files, self.cases(), self.config);
-        let mut run = Run {
-            checker: Checker::new(config, progress, files.len()),
+        let listener = RefCell::new(Listener {
             on_event,
+            file: None,
+            cases: Vec::new(),
+        });
+        let on_finding = |report: &CaseReport| listener.borrow_mut().finding(report);
+        let mut checker = Checker::new(config, progress, files.len());
+        checker.on_finding = &on_finding;
+        let mut run = Run {
+            checker,
+            listener: &listener,
             progress,
             report: RunReport::default(),
         };
@@ -302,20 +320,40 @@ fn search(config: &CheckOptions, selected: &SelectedCase<'_>, bar: &dyn Observer
     Some((attempt, start.elapsed()))
 }
 
+/// The receiver of the results of a suite, and the file that is being checked.
+struct Listener<'e> {
+    on_event: &'e mut dyn FnMut(SuiteEvent<'_>) -> Result<(), Failure>,
+    file: Option<&'e SelectedFile<'e>>,
+    /// The reports of its cases so far.
+    cases: Vec<CaseReport>,
+}
+
+impl Listener<'_> {
+    fn finding(&mut self, report: &CaseReport) -> Result<(), Failure> {
+        self.file.map_or(Ok(()), |file| {
+            (self.on_event)(SuiteEvent::Finding {
+                file,
+                earlier: &self.cases,
+                report,
+            })
+        })
+    }
+}
+
 /// The state of a running suite.
 struct Run<'a, 'e> {
     checker: Checker<'a>,
-    on_event: &'e mut dyn FnMut(SuiteEvent<'_>) -> Result<(), Failure>,
+    listener: &'a RefCell<Listener<'e>>,
     progress: &'a dyn Observer,
     report: RunReport,
 }
 
-impl Run<'_, '_> {
+impl<'e> Run<'_, 'e> {
     /// Checks and reports the files in order. `next_search` is called once per case, and returns
     /// `None` for every case after an interrupt.
     fn check_files(
         &mut self,
-        files: &[SelectedFile<'_>],
+        files: &'e [SelectedFile<'e>],
         mut next_search: impl FnMut(&SelectedCase<'_>) -> Option<Search>,
     ) -> Result<(), Failure> {
         for file in files {
@@ -328,23 +366,27 @@ impl Run<'_, '_> {
                 let failure = Failure::Files(report.errors.clone());
                 self.checker.config.html.add_failure(&failure);
             }
+            self.listener.borrow_mut().file = Some(file);
             for selected in &file.cases {
                 let Some(search) = next_search(selected) else {
                     break;
                 };
                 let case = self.checker.complete(selected, search);
-                (self.on_event)(SuiteEvent::Case {
+                let listener = &mut *self.listener.borrow_mut();
+                (listener.on_event)(SuiteEvent::Case {
                     file,
-                    earlier: &report.cases,
+                    earlier: &listener.cases,
                     report: &case,
                 })?;
                 self.progress.advance();
-                report.cases.push(case);
+                listener.cases.push(case);
             }
+            let listener = &mut *self.listener.borrow_mut();
+            report.cases = std::mem::take(&mut listener.cases);
             report.unchecked = file.cases.len() - report.cases.len();
             self.report.unchecked += report.unchecked;
             if !report.cases.is_empty() || !report.errors.is_empty() {
-                (self.on_event)(SuiteEvent::File(&report))?;
+                (listener.on_event)(SuiteEvent::File(&report))?;
                 self.report.files.push(report);
             }
         }
@@ -354,7 +396,7 @@ impl Run<'_, '_> {
     /// Like [`check_files`](Self::check_files), with the searches running ahead on other threads.
     fn check_in_parallel(
         &mut self,
-        files: &[SelectedFile<'_>],
+        files: &'e [SelectedFile<'e>],
         cases: &[&SelectedCase<'_>],
         config: &CheckOptions,
     ) -> Result<(), Failure> {

@@ -6,12 +6,16 @@ use std::path::Path;
 
 use rowlock::internals::model::call_stack::StackFrame;
 use rowlock::internals::model::inspection::wait_cycle_through;
-use rowlock::internals::model::sql_text::{statements_verbatim, words};
+use rowlock::internals::model::sql_text::statements_verbatim;
 use rowlock::internals::reports::explain::{Explanation, Piece};
+use rowlock::internals::scenarios::scenario::StepAction;
+use rowlock::internals::scenarios::source::source_frame;
 use rowlock::report::detail::{self, Drawing};
+use rowlock::report::fixes::Orm;
 use rowlock::report::{CaseReport, Finding, Palette, RenderOptions, json};
 use rowlock::run::{
-    Case, CaseOutcome, CheckOptions, ExploreOptions, Scenario, Source, check, check_case,
+    Case, CaseOutcome, CheckOptions, ExploreOptions, RealServer, Scenario, Source, TryFixes, check,
+    check_case,
 };
 use rowlock::{Verdict, Violation};
 
@@ -23,6 +27,9 @@ CREATE TABLE decoy (id int PRIMARY KEY, n int);
 INSERT INTO wallet VALUES ('x', 1, 100), ('y', 2, 100);
 INSERT INTO seat VALUES (1), (20);
 INSERT INTO decoy VALUES (1, 0);
+CREATE TABLE slot (id int PRIMARY KEY, day date, room varchar(9));
+CREATE INDEX place ON slot (room, day);
+INSERT INTO slot VALUES (1, '2030-01-01', 'a'), (2, '2030-01-01', 'z'), (3, '2030-01-01', 'z');
 ";
 
 /// Returns a scenario in which `ann` and `bob` run `steps`, with `ME` and `OTHER` replaced by 1 and 2
@@ -69,6 +76,12 @@ fn pattern(violation: &Violation) -> Option<&'static str> {
     Some(violation.trace.as_ref()?.cause.pattern?.name())
 }
 
+fn relevant_sql(violation: &Violation) -> Vec<&str> {
+    let relevant = violation.relevant_events.iter();
+    let sent = relevant.filter_map(|at| violation.schedule.events[*at].statement.as_ref());
+    sent.map(|statement| &*statement.sql).collect()
+}
+
 const BALANCE: &str =
     "at_end = [{ name = 'p', sql = 'SELECT id FROM wallet WHERE id = 1 AND balance <> 40' }]";
 const ONE_BOOKING: &str =
@@ -113,9 +126,7 @@ fn races_get_their_patterns_and_an_unrelated_race_is_not_blamed() {
             let text = text(&found);
             assert_eq!(pattern(&found), Some(expected), "{database}: {text}");
             assert!(!text.contains("decoy"), "{database}: {text}");
-            let relevant = found.relevant_events.iter();
-            let sent = relevant.filter_map(|at| found.schedule.events[*at].statement.as_ref());
-            let sent: Vec<&str> = sent.map(|statement| &*statement.sql).collect();
+            let sent = relevant_sql(&found);
             assert_eq!(sent.len(), 4, "{database}: {sent:?}");
             assert!(!sent.concat().contains("decoy"), "{database}: {sent:?}");
         }
@@ -139,6 +150,129 @@ fn a_guard_on_another_table_is_named_only_if_it_is_the_only_stale_read() {
     let found = violation("postgres", ONE_BOOKING, ambiguous);
     assert_eq!(pattern(&found), None);
     assert!(!text(&found).contains("decoy"));
+}
+
+#[test]
+fn a_lost_update_shows_every_read_of_the_overwritten_column() {
+    let steps = "{ sql = 'SELECT owner, balance FROM wallet WHERE id = 1' },
+        { name = 'r', sql = 'SELECT balance AS b FROM wallet WHERE id = 1' },
+        { sql = 'SELECT owner FROM wallet WHERE id = 1' },
+        { sql = 'UPDATE wallet SET balance = :r.b - 30 WHERE id = 1' }";
+    let transaction = format!("{{ sql = 'BEGIN' }}, {steps}, {{ sql = 'COMMIT' }}");
+    for (database, property, steps) in [
+        ("postgres", BALANCE, steps),
+        ("postgres", BALANCE, &transaction),
+        ("mysql", BALANCE, &transaction),
+        ("postgres", "guarantees = ['anomalies']", &transaction),
+    ] {
+        let found = violation(database, property, steps);
+        assert_eq!(pattern(&found), Some("lost update"), "{}", text(&found));
+        let mut queries = relevant_sql(&found);
+        queries.retain(|sql| sql.starts_with("SELECT"));
+        let expected = [
+            "SELECT owner, balance FROM wallet WHERE id = 1",
+            "SELECT balance AS b FROM wallet WHERE id = 1",
+        ];
+        assert_eq!(queries, expected.repeat(2), "{database} {property}");
+        assert!(text(&found).contains(" and in step "), "{}", text(&found));
+    }
+}
+
+#[test]
+fn saving_a_row_does_not_refresh_what_was_read_from_it() {
+    let source = format!(
+        "title = 't'
+         databases = ['postgres']
+         setup = '''{SETUP} ALTER TABLE wallet ADD gone int; ALTER TABLE wallet DROP gone;'''
+         at_end = [{{ name = 'p', sql = 'SELECT id FROM wallet WHERE owner = $$b$$ AND balance = 100' }}]
+         [[process]]
+         name = 'ann'
+         step = [{{ name = 'r', sql = 'SELECT balance FROM wallet WHERE id = 1' }},
+           {{ sql = 'UPDATE wallet SET owner = NULL WHERE id = 1' }},
+           {{ sql = 'UPDATE wallet SET balance = :r.balance WHERE id = 1' }}]
+         [[process]]
+         name = 'bob'
+         step = [{{ name = 'r', sql = 'SELECT id FROM wallet WHERE owner IS NULL' }},
+           {{ when = 'r.rows > 0', sql = 'UPDATE wallet SET balance = 7 WHERE id = 1' }},
+           {{ when = 'r.rows > 0', sql = 'UPDATE wallet SET owner = $$b$$ WHERE id = 1' }}]"
+    );
+    let scenario = Scenario::parse(Source::new("test.toml", source)).unwrap();
+    let found = explore(&scenario, &scenario.cases[0]).unwrap();
+    let text = text(&found);
+    assert_eq!(pattern(&found), Some("lost update"), "{text}");
+    // A dropped column does not hide the names of the others.
+    assert!(text.contains("overwriting the `balance`"), "{text}");
+}
+
+#[test]
+fn a_row_that_is_used_twice_before_it_is_consumed_is_named() {
+    let redeem = |consume: &str| {
+        format!(
+            "{{ name = 'r', sql = 'SELECT id FROM wallet WHERE id = 1 AND balance > 0' }},
+             {{ sql = 'SELECT n, balance FROM decoy, wallet' }},
+             {{ when = 'r.rows > 0', sql = 'INSERT INTO booking VALUES (NULL)' }},
+             {{ sql = '{consume} WHERE id = 1' }}"
+        )
+    };
+    for database in ["postgres", "mysql", "sqlite"] {
+        for consume in ["DELETE FROM wallet", "UPDATE wallet SET balance = 0"] {
+            let found = violation(database, ONE_BOOKING, &with_decoy(&redeem(consume)));
+            let text = text(&found);
+            assert_eq!(
+                pattern(&found),
+                Some("check then act"),
+                "{database}: {text}"
+            );
+            assert!(
+                text.contains("the `wallet` row with `id = 1` only later"),
+                "{database}: {text}"
+            );
+            let sent = relevant_sql(&found);
+            assert_eq!(sent.len(), 4, "{database}: {sent:?}");
+            assert!(
+                !(sent.concat() + &text).contains("decoy"),
+                "{database}: {text}"
+            );
+        }
+    }
+    let unguarded = redeem("DELETE FROM wallet").replace("when = 'r.rows > 0',", "");
+    assert_eq!(
+        pattern(&violation("postgres", ONE_BOOKING, &unguarded)),
+        None
+    );
+}
+
+#[test]
+fn a_conditional_write_is_not_called_a_check() {
+    let source = include_str!("../../../scenarios/claims/a01-same-second-token.toml");
+    let scenario = Scenario::parse(Source::new("test.toml", source)).unwrap();
+    let text = text(&explore(&scenario, &scenario.cases[0]).unwrap());
+    assert!(!text.contains("only later"), "{text}");
+}
+
+#[test]
+fn a_read_of_other_columns_can_cause_a_serialization_failure() {
+    let source = include_str!("../../../scenarios/bugs/savepoint-retry-keeps-snapshot.toml");
+    let scenario = Scenario::parse(Source::new("test.toml", source)).unwrap();
+    let mut cases = scenario.cases.iter();
+    let found = cases.find_map(|case| explore(&scenario, case)).unwrap();
+    assert_eq!(
+        pattern(&found),
+        Some("serialization failure"),
+        "{}",
+        text(&found)
+    );
+}
+
+#[test]
+fn a_gap_is_given_by_the_columns_of_its_index() {
+    let steps = r#"{ sql = 'BEGIN' },
+        { sql = "SELECT id FROM slot WHERE room = 'mME' FOR UPDATE" },
+        { sql = "INSERT INTO slot VALUES (1ME, NULL, 'mME')" }, { sql = 'COMMIT' }"#;
+    let text = text(&violation("mysql", "guarantees = ['no deadlock']", steps));
+    let gap = "between `(room, day) = ('a', '2030-01-01')` and \
+               `(room, day, id) = ('z', '2030-01-01', 2)` in `slot.place`";
+    assert!(text.contains(gap), "{text}");
 }
 
 #[test]
@@ -167,12 +301,12 @@ fn deadlocks_have_their_whole_cycle_and_the_steps_that_took_the_locks() {
     }
     let expected = "\
 Gap lock: an insert deadlocks on a locked gap between rows
-bob waited in step 5 to insert into the gap between `1` and `20` in `seat.PRIMARY`, which ann had locked in step 2 with a query that matched no row.
-ann waited in step 6 to insert into the gap between `1` and `20` in `seat.PRIMARY`, which bob had locked in step 4 with a query that matched no row.
+bob waited in step 5 to insert into the gap between `id = 1` and `id = 20` in `seat.PRIMARY`, which ann had locked in step 2 with a query that matched no row.
+ann waited in step 6 to insert into the gap between `id = 1` and `id = 20` in `seat.PRIMARY`, which bob had locked in step 4 with a query that matched no row.
 ann was chosen as the deadlock victim in step 6.
 Lock order: each one holds a lock that another waits for
-bob waited in step 5 for the record `1` in `wallet.PRIMARY`, which ann had locked in step 2.
-ann waited in step 6 for the record `2` in `wallet.PRIMARY`, which bob had locked in step 4.
+bob waited in step 5 for the record `id = 1` in `wallet.PRIMARY`, which ann had locked in step 2.
+ann waited in step 6 for the record `id = 2` in `wallet.PRIMARY`, which bob had locked in step 4.
 ann was chosen as the deadlock victim in step 6.
 Lock order: each one holds a lock that another waits for
 bob waited in step 5 for the `wallet` row with `id = 1`, which ann had locked in step 2.
@@ -184,6 +318,17 @@ ann waited in step 6 for the `wallet` row with `id = 1`, which bob had locked in
 ann was chosen as the deadlock victim in step 7.
 ";
     assert_eq!(all, expected);
+}
+
+#[test]
+fn a_weaker_lock_that_blocks_nobody_is_not_blamed() {
+    let steps = "{ sql = 'BEGIN' }, { sql = 'SELECT id FROM wallet WHERE id = ME FOR KEY SHARE' },
+        { sql = 'UPDATE wallet SET balance = 0 WHERE id = ME' },
+        { sql = 'UPDATE wallet SET balance = 1 WHERE id = OTHER' }, { sql = 'COMMIT' }";
+    let found = violation("postgres", "guarantees = ['no deadlock']", steps);
+    let sent = relevant_sql(&found);
+    assert_eq!(sent.len(), 4, "{sent:?}");
+    assert!(sent.iter().all(|sql| sql.starts_with("UPDATE")), "{sent:?}");
 }
 
 #[test]
@@ -257,7 +402,8 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
     let long = r#"{ name = 'r', sql = '''SELECT "wallet"."id", "wallet"."owner", "wallet"."balance"
             FROM "wallet" WHERE "wallet"."id" = 1 LIMIT 21''' },
         { sql = 'UPDATE "wallet" SET "balance" = :r.balance - 30 WHERE "wallet"."id" = 1' }"#;
-    let mut report = report(BALANCE, &with_decoy(long));
+    let greeting = "{ sql = 'SELECT version()' }";
+    let mut report = report(BALANCE, &format!("{greeting}, {}", with_decoy(long)));
     let Some(Finding::Verdict(result)) = &mut report.finding else {
         panic!("no verdict");
     };
@@ -275,6 +421,8 @@ fn the_short_report_shows_the_relevant_steps_with_their_source_lines() {
             },
             function: None,
             excerpt: Vec::new(),
+            orm: None,
+            library: None,
         };
         violation.stacks.insert(at, vec![frame]);
     }
@@ -283,22 +431,97 @@ FAIL   postgres/read committed  violated: p
        1 row: (1)
 
 Lost update: ann overwrote a change that it had not seen
-  ann read `wallet` in step 2, before bob updated the `wallet` row with `id = 1` in step 5.
-  ann updated the `wallet` row with `id = 1` in step 7, overwriting the `balance` that bob set in
-    step 5.
+  ann read `wallet` in step 3, before bob updated the `wallet` row with `id = 1` in step 7.
+  ann updated the `wallet` row with `id = 1` in step 9, overwriting the `balance` that bob set in
+    step 7.
 
-   2  wallet/service.py:20  ann  SELECT id, owner, balance FROM wallet WHERE id = 1 LIMIT 21
+   3  wallet/service.py:20  ann  SELECT id, owner, balance FROM wallet WHERE id = 1 LIMIT 21
                                  → 1 row (1, x, 100)
-   4  wallet/service.py:20  bob  SELECT id, owner, balance FROM wallet WHERE id = 1 LIMIT 21
+   6  wallet/service.py:20  bob  SELECT id, owner, balance FROM wallet WHERE id = 1 LIMIT 21
                                  → 1 row (1, x, 100)
-   5  wallet/service.py:23  bob  UPDATE wallet SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
-   7  wallet/service.py:23  ann  UPDATE wallet SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
+   7  wallet/service.py:23  bob  UPDATE wallet SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
+   9  wallet/service.py:23  ann  UPDATE wallet SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
 
-  4 other steps are not shown; -v shows all
+  6 other steps are not shown; -v shows all
 
 ";
     assert_eq!(render(&report, false), expected);
     assert!(render(&report, true).contains("SELECT n FROM decoy"));
+}
+
+#[test]
+fn a_short_script_is_not_folded_and_a_long_one_keeps_its_settings_and_its_error() {
+    let text = render(&report(BALANCE, &with_decoy(WITHDRAW)), false);
+    assert!(text.contains("SELECT n FROM decoy"), "{text}");
+    assert_eq!(text.matches("\n● ").count(), 4, "{text}");
+
+    let steps = format!(
+        "{{ sql = 'SELECT version()' }}, {{ sql = 'BEGIN ISOLATION LEVEL READ COMMITTED' }},
+         {{ sql = 'SAVEPOINT s' }}, {{ sql = 'ROLLBACK TO SAVEPOINT s' }}, {WITHDRAW},
+         {{ sql = 'COMMIT' }}"
+    );
+    let text = render(&report(BALANCE, &steps), false);
+    assert!(text.contains("other steps are not shown"), "{text}");
+    assert!(
+        text.contains("BEGIN ISOLATION LEVEL READ COMMITTED"),
+        "{text}"
+    );
+    assert!(text.contains("ROLLBACK TO SAVEPOINT s"), "{text}");
+
+    let source = include_str!("../../../scenarios/bugs/partial-unique-blocks-retry.toml");
+    let scenario =
+        Scenario::parse(Source::new("partial-unique-blocks-retry.toml", source)).unwrap();
+    let options = CheckOptions::default();
+    let text = render(&check(&scenario, &scenario.cases[0], &options), false);
+    assert_eq!(text.matches("\"one_todo\"").count(), 2, "{text}");
+}
+
+#[test]
+fn a_report_with_fixes_has_at_most_40_lines_and_keeps_the_decisive_assignment() {
+    let save = r#"{ name = 'r', sql = 'SELECT "wallet"."balance" FROM "wallet" WHERE "wallet"."id" = 1' },
+        { sql = """UPDATE "wallet" SET "owner" = coalesce("wallet"."owner", 'nobody at all'),
+            "balance" = :r.balance - 30, "id" = 1 WHERE "wallet"."id" = 1""" }"#;
+    let scenario = scenario("postgres", BALANCE, save);
+    let options = CheckOptions {
+        fixes: TryFixes::Always,
+        real_server: RealServer::Never,
+        ..CheckOptions::default()
+    };
+    let mut report = check(&scenario, &scenario.cases[0], &options);
+    report.replay_hint = Some("rowlock replay test.schedule".into());
+    let fixes = report.fixes.as_mut().unwrap();
+    // At most two are printed.
+    fixes.found = vec![fixes.found[0].clone(); 2];
+    fixes.orms = vec![Orm::Sequelize];
+    let Some(Finding::Verdict(result)) = &mut report.finding else {
+        panic!("no verdict");
+    };
+    let Verdict::Violated(violation) = &mut result.exploration.as_mut().unwrap().verdict else {
+        panic!("no violation");
+    };
+    violation.output.push(("ann".into(), "a line\n".repeat(50)));
+    let frame = source_frame(
+        "src/shop/checkout/services/wallet.js".into(),
+        "save()",
+        1,
+        None,
+    );
+    let stacks = (0..violation.schedule.events.len()).map(|at| (at, Vec::from_iter(frame.clone())));
+    violation.stacks = stacks.collect();
+    let text = render(&report, false);
+    // The command adds the heading of the file, an empty line and the summary.
+    assert!(text.lines().count() + 3 <= 40, "{text}");
+    assert!(text.contains("\nfix: "), "{text}");
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    let update = "UPDATE wallet SET …, balance = $1 - 30, … WHERE id = 1 [100] → 1 affected";
+    assert_eq!(words.matches(update).count(), 2, "{text}");
+}
+
+#[test]
+fn an_excerpt_has_no_password_even_if_its_call_begins_earlier() {
+    let source = "new Sequelize(\n  'db',\n  'me',\n  'hunter',\n)\n\nsave()";
+    let frame = source_frame("a.js".into(), source, 7, None).unwrap();
+    assert_eq!(frame.excerpt[0], (4, "  '***',".to_owned()));
 }
 
 #[test]
@@ -313,8 +536,11 @@ fn a_long_run_without_a_pattern_fits_on_a_screen() {
 /// Returns whether a violation can depend on a table, judging only by the text of the SQL: either the
 /// property names it, or two sessions use it and one of them does more than read it.
 fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Violation) -> bool {
-    let has =
-        |sql: &str, word: &str| words(sql, case.database).any(|w| w.eq_ignore_ascii_case(word));
+    // A name may be quoted or qualified.
+    let has = |sql: &str, word: &str| {
+        (sql.split(|c: char| !c.is_alphanumeric() && c != '_'))
+            .any(|w| w.eq_ignore_ascii_case(word))
+    };
     let table = table.rsplit('.').next().unwrap_or(table);
     // A routine, a view, a partition or a foreign key uses a table that the statement does not name.
     let setup = case.setup.as_ref().map_or("", |setup| &*setup.text);
@@ -341,7 +567,13 @@ fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Viol
                 .iter()
                 .any(|w| has(sql, w))
     };
-    let is_written = uses.clone().any(|(_, sql)| !is_plain_read(sql));
+    // The run can end before the write that a read should have seen.
+    let mut steps = case.processes.iter().flat_map(|process| process.steps());
+    let is_written = uses.clone().any(|(_, sql)| !is_plain_read(sql))
+        || steps.any(|step| {
+            matches!(&step.action, StepAction::Sql(later)
+                if has(&later.sql, table) && !is_plain_read(&later.sql))
+        });
     is_indirect || is_checked || (sessions.len() > 1 && is_written)
 }
 

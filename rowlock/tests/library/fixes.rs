@@ -5,8 +5,10 @@ use std::path::{Path, PathBuf};
 
 use rowlock::Verdict;
 use rowlock::internals::scenarios::scenario::{Expectation, StepAction};
-use rowlock::report::fixes::{Change, ChangedStatement, Fix, Fixes};
-use rowlock::run::{Case, CheckOptions, RealServer, Scenario, Source, TryFixes, check};
+use rowlock::report::fixes::{Change, ChangedStatement, Fix, Fixes, Orm};
+use rowlock::run::{
+    Case, CheckOptions, RealServer, Scenario, Source, Suite, SuiteEvent, TryFixes, check,
+};
 use toml::{Table, Value};
 
 fn options(fixes: TryFixes) -> CheckOptions {
@@ -150,8 +152,8 @@ fn checked_fixes(scenario: &Scenario, case: &Case) -> (Fixes, Vec<String>) {
     (fixes, failures)
 }
 
-/// Returns the advice for two workers that run `steps`, without the numbers of states.
-fn advice(database: &str, check: &str, steps: &str) -> Vec<String> {
+/// Returns the fixes for two workers that run `steps`.
+fn fixes(database: &str, check: &str, steps: &str) -> Fixes {
     let text = format!(
         r#"title = "t"
         databases = ["{database}"]
@@ -164,8 +166,14 @@ fn advice(database: &str, check: &str, steps: &str) -> Vec<String> {
     let scenario = Scenario::parse(Source::new("t.toml", text)).unwrap();
     let (fixes, failures) = checked_fixes(&scenario, &scenario.cases[0]);
     assert_eq!(failures, [""; 0]);
+    fixes
+}
+
+/// Returns the advice for those fixes, without the numbers of states.
+fn advice(database: &str, check: &str, steps: &str) -> Vec<String> {
+    let fixes = fixes(database, check, steps);
     let line = |fix: &Fix| {
-        let advice = fix.advice(None);
+        let advice = fix.advice(&[]);
         let sentence = (advice.sentence).replace(&format!(" ({} states)", fix.states), "");
         format!("{}: {sentence} {:?}", advice.label(), advice.details)
     };
@@ -226,13 +234,90 @@ fn check_then_insert_gets_a_lock_on_the_parent_and_an_index() {
     assert_eq!(
         advice("postgres", NO_RACE, &JOIN.replace("LIMIT", "1")),
         [
-            "fix: with a lock on the row of `team` before step `count` of `w`, in one transaction \
-             with the statements after it, the check holds \
+            "fix: with a new query that locks the row of `team` before step `count` of `w`, in one \
+             transaction with the statements after it, the check holds \
              [\"SELECT 1 FROM team WHERE id = 1 FOR UPDATE\"]",
             "remedy: with a unique index, the data is safe, but the code must handle error 23505 \
              (duplicate key) [\"CREATE UNIQUE INDEX member_team_id_unique ON member (team_id)\"]"
         ]
     );
+}
+
+#[test]
+fn only_the_rows_of_the_cause_and_their_parent_are_locked() {
+    let first = |join: &str| {
+        let steps =
+            format!("{{ name = 'team', sql = 'SELECT size FROM team WHERE id = 1' }}, {join}");
+        let steps = format!("{{ sql = 'BEGIN' }}, {steps}, {{ sql = 'COMMIT' }}");
+        advice("postgres", NO_RACE, &steps.replace("LIMIT", "1")).remove(0)
+    };
+    assert!(first(JOIN).starts_with("fix: with FOR UPDATE on step `team`"));
+    // The same lock would hold here, but the count has nothing to do with that team.
+    let found = first(&JOIN.replace(" WHERE team_id = 1", ""));
+    assert!(found.starts_with("remedy: with every"), "{found}");
+}
+
+#[test]
+fn a_change_is_spelled_in_the_orm_that_sent_its_statement() {
+    let mut fix = (fixes("postgres", NO_RACE, &JOIN.replace("LIMIT", "1")).found).remove(0);
+    let hints = |fix: &Fix| fix.advice(&[Orm::Django, Orm::Knex]).details.split_off(1);
+    assert_eq!(hints(&fix), [""; 0]);
+    fix.statements[0].orm = Some(Orm::Django);
+    assert_eq!(
+        hints(&fix),
+        [
+            "Django: first run Parent.objects.select_for_update().get(pk=id), with all these \
+          statements in transaction.atomic()"
+        ]
+    );
+    let mut without_stack = fix.clone();
+    without_stack.statements[0].locations.clear();
+    assert_eq!(
+        hints(&without_stack),
+        ["Django: .select_for_update(); Knex: .forUpdate()"]
+    );
+    // InnoDB can lock what it counts, but Django would drop the clause.
+    let clause = "FOR UPDATE".to_owned();
+    fix.change = Change::Lock { clause };
+    assert!(fix.advice(&[]).details[0].contains("as raw SQL"));
+}
+
+#[test]
+fn nothing_is_tried_if_the_serial_outcomes_are_unknown() {
+    // The serial runs stop at this violation.
+    let never = r#"never = [{ name = 'n', event = "step.name == 'read'", at_most = 1 }]"#;
+    assert_eq!(fixes("postgres", never, INCREMENT), Fixes::default());
+}
+
+#[test]
+fn processes_that_cannot_run_in_turn_get_a_lock_but_no_index() {
+    let steps = r#"{ when = "process == 'w-1'", signal = 'a' }, { when = "process == 'w-2'", signal = 'b' },
+        { when = "process == 'w-1'", wait_for = 'b' }, { when = "process == 'w-2'", wait_for = 'a' },"#;
+    let never = "never = [{ name = 'n', sql = 'SELECT 1 FROM member HAVING count(*) > 1' }]";
+    let found = advice(
+        "postgres",
+        never,
+        &(steps.to_owned() + &JOIN.replace("LIMIT", "1")),
+    );
+    assert!(
+        found.len() == 1 && found[0].starts_with("fix: with a new query that locks"),
+        "{found:?}"
+    );
+}
+
+#[test]
+fn the_finding_is_reported_before_its_fixes() {
+    let text = include_str!("../../../examples/double-claim.toml");
+    let files = [Ok(Scenario::parse(Source::new("t.toml", text)).unwrap())];
+    let (options, mut events) = (options(TryFixes::Always), Vec::new());
+    let run = Suite::select(&files, &options).run(&(), &mut |event| {
+        if let SuiteEvent::Finding { report, .. } | SuiteEvent::Case { report, .. } = event {
+            events.extend(report.fixes.as_ref().map(|fixes| fixes.found.len()));
+        }
+        Ok(())
+    });
+    assert!(run.is_ok());
+    assert_eq!(events, [0, 1]);
 }
 
 #[test]
@@ -243,7 +328,7 @@ fn an_index_that_changes_a_serial_outcome_is_not_offered() {
         "never = [{ name = 'n', sql = 'SELECT 1 FROM member GROUP BY name HAVING count(*) > 1' }]";
     let found = advice("postgres", never, &steps);
     assert!(
-        found.len() == 1 && found[0].starts_with("fix: with a lock on the row"),
+        found.len() == 1 && found[0].starts_with("fix: with a new query that locks"),
         "{found:?}"
     );
 }

@@ -60,10 +60,9 @@ pub use program::{
 pub use property::monitor::{
     CommittedState, FnMonitor, Monitor, MonitorResult, NoDeadlock, Observation, ObservationKind,
 };
-pub use property::race::SerialOutcomes;
-pub use recorder::Recorder;
+pub use recorder::{Recorder, explain_observed};
 pub use reduction::reduce::Reductions;
-pub use rowlock_oracle::output_tail;
+pub use rowlock_oracle::{SerialOutcomes, output_tail};
 pub use search::dfs::{OnProgress, Progress};
 pub use search::levels::LongestPause;
 pub use search::parallel::Spawner;

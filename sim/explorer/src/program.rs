@@ -161,6 +161,20 @@ pub trait ExternalProgram {
     /// Returns whether it has sent a time of its clock, or has read its clock on receiving one.
     fn uses_times(&self) -> bool;
 
+    /// Returns whether it acts differently if its inputs come this much later. The first call may
+    /// start the program again, which is not counted.
+    fn measures_time(&self, delay_micros: i64) -> bool;
+
+    /// Looks for its [`time_limits`](Self::time_limits) in the runs in which it has been paused, which
+    /// may start it again. Returns whether the search must be repeated.
+    fn find_time_limits(&self, max_delay_micros: i64) -> bool;
+
+    /// Returns the known lengths of a pause beyond which it acts differently, in microseconds.
+    fn time_limits(&self) -> Vec<i64>;
+
+    /// Returns why the state in which it was taken to be idle may not be final, if that is known.
+    fn premature_end(&self) -> Option<Cutoff>;
+
     /// Returns the distances between its clock and the times that it has sent, in microseconds.
     fn durations_sent(&self) -> Vec<i64>;
 

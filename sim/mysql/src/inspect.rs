@@ -7,12 +7,12 @@ use rowlock_engine::database::{Database, Wait};
 use rowlock_engine::inspection::wait_edges;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::world::Digest;
-use rowlock_model::Dialect;
 use rowlock_model::inspection::{
     IndexRange, IndexState, LockEntry, OpenTransaction, RowVersion, ServerState, TableState,
     TransactionRef, VersionStatus,
 };
 use rowlock_model::schedule::SessionId;
+use rowlock_model::{Dialect, Value};
 use rowlock_sql_mysql_sqlite::value::display_text;
 
 use crate::lock::mdl::kind_and_name;
@@ -90,17 +90,70 @@ fn table(store: &Store, layout: &TableLayout) -> TableState {
         IndexState {
             name: index.name.to_string(),
             records: data.collect(),
+            conditions: conditions(store, layout, index),
         }
     };
     let columns = &layout.table.columns;
     let records = store.records(layout.clustered().id).iter();
     let versions = records.flat_map(|(key, record)| versions(key, record, columns.len()));
     TableState {
+        dropped: Vec::new(),
         name: layout.table.name.to_string(),
         columns: columns.iter().map(|c| c.name.to_string()).collect(),
         key: layout.table.primary_key_names(),
         versions: versions.collect(),
         indexes: layout.indexes.iter().map(index).collect(),
+    }
+}
+
+/// Describes each record of an index by the values of the declared columns. Those of the primary key
+/// are added if a neighbor has the same. A hidden index has no columns, so the whole row is given.
+fn conditions(store: &Store, layout: &TableLayout, index: &IndexLayout) -> Vec<String> {
+    let columns = &layout.table.columns;
+    let fields = |record: &Record| {
+        let row = &record.newest.row;
+        let (positions, values) = match (index.declared, layout.is_clustered(index)) {
+            (None, _) => (Vec::from_iter(0..columns.len()), row.to_vec()),
+            (_, true) => (index.columns.clone(), layout.index_values(index, row)),
+            (_, false) => (index.columns.clone(), row.to_vec()),
+        };
+        let field = |(at, value): (usize, Value)| Some((&*columns.get(at)?.name, literal(&value)));
+        Vec::from_iter(positions.into_iter().zip(values).filter_map(field))
+    };
+    let records = Vec::from_iter(
+        store
+            .records(index.id)
+            .iter()
+            .map(|(_, record)| fields(record)),
+    );
+    let count = index
+        .declared
+        .map_or(columns.len(), |_| index.declared_columns);
+    let declared = |at: usize| records.get(at)?.get(..count);
+    let condition = |at: usize| {
+        let is_tied = [at.wrapping_sub(1), at + 1]
+            .map(declared)
+            .contains(&declared(at));
+        let shown = declared(at).filter(|_| !is_tied).unwrap_or(&records[at]);
+        let (names, values): (Vec<&str>, Vec<&str>) =
+            shown.iter().map(|(name, value)| (*name, &**value)).unzip();
+        match (&names[..], &values[..]) {
+            ([name], ["NULL"]) => format!("{name} IS NULL"),
+            ([name], [value]) => format!("{name} = {value}"),
+            _ => format!("({}) = ({})", names.join(", "), values.join(", ")),
+        }
+    };
+    (0..records.len()).map(condition).collect()
+}
+
+fn literal(value: &Value) -> String {
+    match (value, display_text(value, Dialect::MySql)) {
+        (_, None) => "NULL".to_owned(),
+        (
+            Value::Bool(_) | Value::Int(_) | Value::Float(_) | Value::Decimal(_) | Value::Bytes(_),
+            Some(text),
+        ) => text,
+        (_, Some(text)) => format!("'{}'", text.replace('\\', r"\\").replace('\'', "''")),
     }
 }
 

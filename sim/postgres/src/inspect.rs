@@ -111,7 +111,9 @@ impl<'a> Inspector<'a> {
         let primary = table.indexes.iter().filter(|index| index.primary);
         let key = primary.flat_map(|index| &index.keys);
         let key = key.filter_map(|part| table.columns.get(part.column?));
+        let dropped = (0..table.columns.len()).filter(|at| table.columns[*at].dropped);
         TableState {
+            dropped: dropped.collect(),
             name: self.name(table.id),
             key: key.map(|column| column.name.to_string()).collect(),
             columns: columns.map(|column| column.name.to_string()).collect(),

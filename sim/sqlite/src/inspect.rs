@@ -89,6 +89,7 @@ impl Sqlite {
             xmax: Vec::new(),
         };
         TableState {
+            dropped: Vec::new(),
             name: table.name.to_string(),
             columns: table.columns.iter().map(|c| c.name.to_string()).collect(),
             key: table.primary_key_names(),

@@ -12,7 +12,7 @@ use rowlock_model::{Dialect, QueryResult, Value, sql_text};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
-use super::tokens::SECOND;
+use super::tokens::{SECOND, Token, Tokens};
 
 /// The functions that turn a time or an interval into a number.
 const CONVERSIONS: [&str; 5] = [
@@ -147,6 +147,112 @@ pub(super) fn rounded(sql: &str, dialect: Dialect, reply: &ClientReply) -> Optio
     all.dedup();
     let keeps_order = all.windows(2).all(|pair| round(pair[0]) != round(pair[1]));
     keeps_order.then_some(reply)
+}
+
+/// Returns a duration in its own unit, which is the second for an interval.
+fn amount(value: &Value) -> Option<f64> {
+    match value {
+        Value::Interval { days, micros, .. } => {
+            Some(f64::from(*days) * 86_400.0 + *micros as f64 / 1e6)
+        }
+        Value::Int(number) => Some(*number as f64),
+        Value::Float(number) => Some(*number),
+        Value::Decimal(number) => number.to_f64(),
+        _ => None,
+    }
+}
+
+/// Returns the change per second of a duration that has kept pace with the clock in some unit, or 0.
+fn rate(change: f64, seconds: f64) -> f64 {
+    // A whole number may be off by one.
+    let fits = |rate: &f64| (change.abs() - rate * seconds).abs() < 1.0 + rate * seconds / 10.0;
+    let rate = [1.0, 1e3, 1e6, 1.0 / 60.0].into_iter().find(fits);
+    (rate.filter(|_| change.abs() > 0.5)).map_or(0.0, |rate| rate.copysign(change))
+}
+
+/// The parts of a reply that move with the clock, such as the age of a row that nobody renews.
+pub(super) struct Trend {
+    /// Each duration with its change per second.
+    durations: Vec<(f64, f64)>,
+    /// The timestamps that show the current time.
+    clocks: Vec<i64>,
+}
+
+impl Trend {
+    /// Compares two replies to `sql`, each given with its time. Returns `None` if nothing moves.
+    pub(super) fn between(
+        sql: &str,
+        dialect: Dialect,
+        [(earlier, then), (latest, now)]: [(&ClientReply, i64); 2],
+    ) -> Option<Trend> {
+        let seconds = Some((now - then) as f64 / 1e6).filter(|seconds| *seconds > 0.0)?;
+        let [old, new] = [earlier, latest].map(|reply| {
+            let mut amounts = Vec::new();
+            map_durations(sql, dialect, reply, &mut |value| {
+                amounts.push(amount(value).unwrap_or(0.0));
+                None
+            });
+            amounts
+        });
+        let pairs = old.into_iter().zip(new);
+        let durations = Vec::from_iter(pairs.map(|(old, new)| (new, rate(new - old, seconds))));
+        let pairs = earlier.tokens().into_iter().zip(latest.tokens());
+        let clocks = Vec::from_iter(pairs.filter_map(|pair| match pair {
+            // A placeholder is far from the clock.
+            (Token::Timestamp(old), Token::Timestamp(new))
+                if new.abs_diff(now) < DURATION_MAX
+                    && rate(new.saturating_sub(old) as f64 / 1e6, seconds) == 1.0 =>
+            {
+                Some(new)
+            }
+            _ => None,
+        }));
+        let moves = !clocks.is_empty() || durations.iter().any(|(_, rate)| *rate != 0.0);
+        moves.then_some(Trend { durations, clocks })
+    }
+
+    /// Returns for how many microseconds the longest of the moving durations has run.
+    pub(super) fn age(&self) -> u64 {
+        let moving = self.durations.iter().filter(|(_, rate)| *rate != 0.0);
+        let ages = moving.map(|(amount, rate)| (amount / rate * 1e6).abs() as u64);
+        ages.filter(|age| *age < DURATION_MAX).max().unwrap_or(0)
+    }
+
+    /// Returns what the latest reply would be this many microseconds later.
+    pub(super) fn extend(
+        &self,
+        sql: &str,
+        dialect: Dialect,
+        latest: &ClientReply,
+        later: i64,
+    ) -> ClientReply {
+        let mut durations = self.durations.iter();
+        let extended = map_durations(sql, dialect, latest, &mut |value| {
+            let (_, rate) = durations.next()?;
+            let change = rate * later as f64 / 1e6;
+            Some(match *value {
+                Value::Interval {
+                    months,
+                    days,
+                    micros,
+                } => Value::Interval {
+                    months,
+                    days,
+                    micros: micros.checked_add((change * 1e6) as i64)?,
+                },
+                Value::Int(number) => Value::Int(number.checked_add(change as i64)?),
+                Value::Float(number) => Value::Float(number + change),
+                Value::Decimal(number) => {
+                    Value::Decimal(number.checked_add((change as i64).into())?)
+                }
+                _ => return None,
+            })
+        });
+        (extended.as_ref().unwrap_or(latest)).map_tokens(&mut |token| match token {
+            Token::Timestamp(at) if self.clocks.contains(&at) => Token::Timestamp(at + later),
+            other => other,
+        })
+    }
 }
 
 #[cfg(test)]

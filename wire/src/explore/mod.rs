@@ -279,6 +279,24 @@ impl ExternalProgram for SharedRecording {
         self.recording.borrow().uses_times()
     }
 
+    fn measures_time(&self, delay_micros: i64) -> bool {
+        self.recording.borrow_mut().measures_time(delay_micros)
+    }
+
+    fn find_time_limits(&self, max_delay_micros: i64) -> bool {
+        (self.recording.borrow_mut()).find_time_limits(max_delay_micros)
+    }
+
+    fn time_limits(&self) -> Vec<i64> {
+        let recording = self.recording.borrow();
+        let seconds = recording.time_limits.seconds.iter();
+        seconds.map(|limit| limit * tokens::SECOND).collect()
+    }
+
+    fn premature_end(&self) -> Option<Cutoff> {
+        supervision::premature_end(&self.name, &self.recording.borrow())
+    }
+
     fn durations_sent(&self) -> Vec<i64> {
         self.recording.borrow().durations_sent()
     }

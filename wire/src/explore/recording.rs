@@ -11,9 +11,11 @@
 mod branches;
 mod measurements;
 mod pair;
+mod rehearsal;
 mod repetition;
 mod stacks;
 mod survey;
+mod time_limits;
 
 use std::cell::Cell;
 use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
@@ -30,8 +32,11 @@ use rowlock_model::program::Supervision;
 use rowlock_program::{Exit, Program};
 
 use self::measurements::Measurements;
+pub(super) use self::rehearsal::Evidence;
+use self::rehearsal::Rehearsals;
 use self::repetition::{Action, Repetition};
 pub(super) use self::survey::Survey;
+use self::time_limits::TimeLimits;
 use super::calls::{Exchange, Exchanges, RecordedCall};
 use super::outline::{self, Outline};
 use super::run::{Behavior, Run, Waking};
@@ -143,6 +148,8 @@ struct Node {
     sharing: Sharing,
     /// See [`signature`].
     signature: u64,
+    /// For how many microseconds the program's repetition is part of a job, if that outlasts `idle_after`.
+    busy_for: i64,
 }
 
 /// All known histories of one program.
@@ -177,6 +184,8 @@ pub(super) struct Recording {
     /// Whether a reply has been given to it with rounded durations.
     pub(super) has_rounded_durations: bool,
     pub(super) measurements: Measurements,
+    pub(super) rehearsals: Rehearsals,
+    pub(super) time_limits: TimeLimits,
     pub(super) seeds: ProgramSeeds,
     /// The number of the seed of the second run of the latest shared pair.
     companion: u64,
@@ -217,6 +226,8 @@ impl Recording {
             has_idled_busy: false,
             has_rounded_durations: false,
             measurements: Measurements::default(),
+            rehearsals: Rehearsals::default(),
+            time_limits: TimeLimits::default(),
             seeds: ProgramSeeds::default(),
             companion: 0,
             is_sharing_refuted: Cell::new(false),
@@ -327,6 +338,7 @@ impl Recording {
             companion: self.companion,
             ..Node::default()
         });
+        self.nodes[id].busy_for = self.length_of_job(id);
         Some(id)
     }
 

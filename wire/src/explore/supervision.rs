@@ -5,9 +5,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rowlock_explorer::Cutoff;
 use rowlock_model::note::{Note, Setting};
+use rowlock_model::scope::duration_text;
 use rowlock_program::{Denial, Instance};
 
-use super::recording::{Recording, Sharing};
+use super::recording::{Evidence, Recording, Sharing};
 
 /// The use of the network by all runs of a program that Rowlock has denied or not scheduled.
 #[derive(Clone, Default)]
@@ -86,6 +87,37 @@ fn advise(start: &str, denial: &Denial) -> Note {
     }
 }
 
+/// Describes the work that the search has not waited for, if there is any.
+fn pending_work_note(name: &str, recording: &Recording) -> Option<Note> {
+    let work = recording.rehearsals.dropped.as_ref()?;
+    let minutes = work.within.unsigned_abs().div_ceil(60_000_000).max(1);
+    let (action, wait) = (&work.action, duration_text(minutes * 60_000));
+    let prospect = match work.evidence {
+        Evidence::SameReplies => {
+            format!("if its replies stay the same, it will {action} within {wait}")
+        }
+        Evidence::MovingReplies => {
+            format!("if its replies go on following the clock, it will {action} within {wait}")
+        }
+        Evidence::NumericDeadline => {
+            format!("the time that it sent in `{action}` was still about {wait} away")
+        }
+    };
+    let text = format!(
+        "`{name}` was taken to be finished because it only repeated itself, but {prospect}; to \
+         check what follows, "
+    );
+    Some(Note::assumption(text).setting(Setting::IdleAfter, " with a longer time"))
+}
+
+/// Explains why a final state proves nothing, if the program was still watching the clock.
+pub(super) fn premature_end(name: &str, recording: &Recording) -> Option<Cutoff> {
+    let work = recording.rehearsals.dropped.as_ref()?;
+    let reason = format!("runs end while `{name}` is still waiting for time to pass");
+    (work.evidence == Evidence::MovingReplies)
+        .then(|| Cutoff::new(&reason).notes(pending_work_note(name, recording)))
+}
+
 /// Returns the notes for a verdict without a violation.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let mut notes = Vec::from_iter(recording.denials.note(name));
@@ -96,7 +128,16 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
          rounds, ",
         recording.supervision.idle_after
     );
+    notes.extend(pending_work_note(name, recording));
+    let limits = recording.time_limits.seconds.iter();
+    let lengths = limits.map(|limit| duration_text((limit.unsigned_abs() + 1) * 1_000) + ", ");
+    let untried = format!(
+        "reacts to the length of a pause in more ways than were tried; its pauses ended only after \
+         {}a deadline, a step of another process or the longest delay",
+        String::from_iter(lengths)
+    );
     let assumptions = [
+        (recording.time_limits.has_more, note(&untried)),
         (
             recording.has_idled_busy,
             note(&busy).setting(Setting::IdleAfter, ""),

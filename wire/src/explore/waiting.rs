@@ -64,9 +64,10 @@ pub(super) async fn timer(
     }
     let idle_after = recording.borrow().supervision.idle_after.as_micros() as i64;
     let has_work = awaits_reply || !step.behavior.arrivals.is_empty();
-    let is_idle = step.repetition.slept_micros >= idle_after;
+    let is_idle = step.repetition.slept_micros >= recording.borrow().idle_after_at(node);
     let wait_until = async |name, due, is_optional| {
         let activity = match (is_optional, step.repetition.is_busy) {
+            (false, _) if step.repetition.slept_micros >= idle_after => Activity::LongJob,
             (false, _) => Activity::Working,
             (true, true) => Activity::Upkeep,
             (true, false) => Activity::Polling,

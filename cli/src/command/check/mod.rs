@@ -72,6 +72,11 @@ pub(super) fn report(
     reporter.start()?;
     let report = suite.run(&progress, &mut |event| {
         progress.suspend(|| match event {
+            SuiteEvent::Finding {
+                file,
+                earlier,
+                report,
+            } => reporter.finding(file, earlier, report),
             SuiteEvent::Case {
                 file,
                 earlier,

@@ -38,6 +38,8 @@ pub(in crate::proxy) struct Session {
     statements: BTreeMap<u32, (Arc<str>, Parameters)>,
     /// The reply to the held or running request, if it has one.
     reply: Option<Reply>,
+    /// The reply to a statement that a fix has added before that request.
+    added_reply: Option<Reply>,
     /// Whether it may hold table locks, which `BEGIN` releases.
     pub(super) may_lock_tables: bool,
 }
@@ -170,6 +172,11 @@ impl Session {
         Some(Incoming::Request(request))
     }
 
+    /// Keeps the next reply from the client.
+    pub(in crate::proxy) fn expect_added_reply(&mut self) {
+        self.added_reply = Some(Reply::new(Form::Results(Format::Text)));
+    }
+
     /// Returns whether a request is released at once.
     pub(in crate::proxy) fn is_unscheduled(
         &self,
@@ -212,14 +219,20 @@ impl Connection {
             return;
         };
         while let Some(packet) = backend.receive_packet() {
-            session.outbox.packet(&packet.body);
-            self.output.extend(session.outbox.take());
+            if session.added_reply.is_none() {
+                session.outbox.packet(&packet.body);
+                self.output.extend(session.outbox.take());
+            }
             let Some(running) = self.running.as_mut().filter(|r| !r.is_complete) else {
                 continue;
             };
             let mut packet = Some(packet);
             let ends = |reply: &mut Reply| packet.take().is_some_and(|packet| reply.push(packet));
-            let Some(reply) = session.reply.take_if(ends) else {
+            let expected = match session.added_reply {
+                Some(_) => &mut session.added_reply,
+                None => &mut session.reply,
+            };
+            let Some(reply) = expected.take_if(ends) else {
                 continue;
             };
             let request = &running.request;

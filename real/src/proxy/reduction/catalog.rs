@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use rowlock_model::{DbError, Dialect, Value};
 
-use super::filter::{KeyType, rows_read};
-use super::footprint::{Footprint, Object};
+use super::filter::{KeyType, conditions, rows_read, split_update};
+use super::footprint::{Footprint, Object, Pattern};
+use super::roles::Roles;
 use super::token::Token::{self, Quoted, Symbol, Text, Word};
 use super::token::{fold, tokenize};
 use crate::client::Backend;
@@ -70,7 +71,7 @@ fn has_value(tokens: &[Token], list: &str) -> bool {
 
 /// What a statement may do to the tables that it names. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Level {
+pub(super) enum Level {
     Read,
     Insert,
     /// It updates, deletes or locks existing rows.
@@ -97,20 +98,23 @@ type Definition = (Vec<Token>, Level);
 /// All objects that have the same folded name.
 #[derive(Debug, Default)]
 pub(super) struct Entry {
-    tables: u32,
+    pub(super) tables: u32,
     /// The `FROM` item of the table, if its rows can be told apart.
     pub(super) item: Option<String>,
     pub(super) columns: BTreeMap<Arc<str>, KeyType>,
+    /// The columns on which a unique or exclusion constraint depends, and those that identify a row.
+    keys: BTreeSet<Arc<str>>,
+    identifiers: BTreeSet<Arc<str>>,
     is_sequence: bool,
     is_opaque: bool,
     is_opaque_call: bool,
     /// The definitions to which a write passes through, as it does for a view.
-    views: Vec<Definition>,
-    on_use: Vec<Definition>,
-    on_write: Vec<Definition>,
+    pub(super) views: Vec<Definition>,
+    pub(super) on_use: Vec<Definition>,
+    pub(super) on_write: Vec<Definition>,
     parents: Vec<Arc<str>>,
     /// The tables that refer to it, each with whether a change cascades to it.
-    children: Vec<(Arc<str>, bool)>,
+    pub(super) children: Vec<(Arc<str>, bool)>,
 }
 
 /// What a request can do.
@@ -129,6 +133,9 @@ pub(super) struct Effects {
     pub(super) may_take_snapshot: bool,
     /// Whether it is one query, which on MySQL returns a row only if it has read a table.
     pub(super) shows_snapshot: bool,
+    pub(super) roles: Roles,
+    /// The tables of which it uses only the row with a given key, whose order is then of no concern.
+    pub(super) pinned: BTreeSet<Arc<str>>,
     visited: BTreeSet<(Arc<str>, Level)>,
 }
 
@@ -193,6 +200,10 @@ impl Catalog {
             "text" => column(KeyType::Text),
             "uuid" => column(KeyType::Uuid),
             "table" => (entry.tables, entry.item) = (entry.tables + 1, Some(text.to_owned())),
+            "key" | "identifier" => {
+                entry.keys.insert(text.into());
+                (entry.identifiers).extend((kind == "identifier").then(|| text.into()));
+            }
             "sequence" => entry.is_sequence = true,
             "opaque" => entry.is_opaque = true,
             "opaque call" => entry.is_opaque_call = true,
@@ -235,8 +246,14 @@ impl Catalog {
         };
         let statements = tokens.split(|token| *token == Symbol(';'));
         let statements = Vec::from_iter(statements.filter(|tokens| !tokens.is_empty()));
+        if let [statement] = statements[..]
+            && let Some(effects) = self.row_update(statement, args)
+        {
+            return effects;
+        }
         for statement in &statements {
             self.add_statement(statement, &mut effects);
+            self.add_roles(statement, &mut effects.roles);
         }
         effects.takes_locks |= reads_lock || !effects.written.is_empty();
         effects.takes_locks &=
@@ -255,14 +272,66 @@ impl Catalog {
             let entry = &self.entries[table];
             let rows = (has_filters && entry.item.is_some())
                 .then(|| rows_read(statements[0], args, table, &entry.columns));
-            let object = Object::Data(Arc::clone(table));
-            (effects.footprint).add(object, false, rows.flatten().unwrap_or_default());
+            let rows = rows.flatten().unwrap_or_default();
+            if rows.keys().any(|column| entry.identifiers.contains(column)) {
+                effects.pinned.insert(Arc::clone(table));
+            }
+            (effects.footprint).add(Object::Data(Arc::clone(table)), false, rows);
             // InnoDB locks the rows and gaps that a locking statement only reads.
             if effects.takes_locks && !self.is_postgres() {
                 effects.footprint.write(Object::Rows(Arc::clone(table)));
             }
         }
         effects
+    }
+
+    /// Returns the effects of an `UPDATE` that finds one row by its key, changes no key and runs no
+    /// code that uses a table. It takes the lock `FOR NO KEY UPDATE` on that row, for which the check
+    /// of a foreign key does not wait (PostgreSQL manual, "Row-Level Locks").
+    fn row_update(&self, tokens: &[Token], args: &[Value]) -> Option<Effects> {
+        let (name, assignments, filter) = split_update(tokens)?;
+        let (table, entry) = self.entries.get_key_value(&*fold(name))?;
+        let mut conditions = conditions(filter, name, true, args, &entry.columns).into_iter();
+        let row =
+            Pattern::from([conditions.find(|(column, _)| entry.identifiers.contains(column))?]);
+        let (mut effects, mut implicit) = (Effects::default(), Effects::default());
+        let others = tokens[3..]
+            .iter()
+            .filter(|token| token.name() != Some(name));
+        self.add_names(&Vec::from_iter(others.cloned()), Level::Read, &mut effects);
+        // An update evaluates no default, and the definition of a trigger names its table.
+        for (tokens, level) in &entry.on_write {
+            self.add_names(tokens, *level, &mut implicit);
+        }
+        let is_plain = |e: &Effects| e.read.is_empty() && !e.takes_locks && !e.footprint.is_global;
+        let mut assigned = assignments.iter().filter_map(Token::name);
+        if entry.item.is_none()
+            || entry.is_opaque
+            || !(is_plain(&effects) && is_plain(&implicit))
+            || mentions(tokens, "xmax ctid")
+            || assigned.any(|column| entry.keys.contains(column))
+        {
+            return None;
+        }
+        for parent in &entry.parents {
+            effects.footprint.read(Object::Keys(Arc::clone(parent)));
+            self.add_object(parent, Level::Read, &mut effects);
+        }
+        for parent in &effects.read {
+            effects.footprint.read(Object::Data(Arc::clone(parent)));
+        }
+        (effects.footprint).add(Object::Data(Arc::clone(table)), false, row.clone());
+        (effects.footprint).add(Object::Rows(Arc::clone(table)), true, row);
+        for tables in [&mut effects.read, &mut effects.written, &mut effects.pinned] {
+            tables.insert(Arc::clone(table));
+        }
+        self.add_roles(tokens, &mut effects.roles);
+        (
+            effects.takes_locks,
+            effects.may_take_snapshot,
+            effects.shows_snapshot,
+        ) = (true, true, true);
+        Some(effects)
     }
 
     fn add_statement(&self, tokens: &[Token], effects: &mut Effects) {

@@ -38,8 +38,15 @@ impl KeyType {
 }
 
 /// The keywords that end a `WHERE` clause.
-const LATER_CLAUSES: [&str; 7] = [
-    "group", "having", "window", "order", "limit", "offset", "fetch",
+const LATER_CLAUSES: [&str; 8] = [
+    "group",
+    "having",
+    "window",
+    "order",
+    "limit",
+    "offset",
+    "fetch",
+    "returning",
 ];
 
 /// Returns the rows of `table` that can affect the result of a query.
@@ -84,7 +91,42 @@ pub(super) fn rows_read(
         tokens[alias].name()?,
         item == from + 1 && alias + 1 == start,
     );
-    let rest = &tokens[start + 1..];
+    Some(conditions(
+        &tokens[start + 1..],
+        qualifier,
+        is_alone,
+        args,
+        columns,
+    ))
+}
+
+/// Divides an `UPDATE` of one table without subqueries into the table, the `SET` clause and the rest
+/// after `WHERE`.
+pub(super) fn split_update(tokens: &[Token]) -> Option<(&str, &[Token], &[Token])> {
+    let [command, table, set, rest @ ..] = tokens else {
+        return None;
+    };
+    let is_complex = |t: &Token| {
+        ["select", "table", "from", "default"]
+            .iter()
+            .any(|word| t.is(word))
+    };
+    if !command.is("update") || !set.is("set") || rest.iter().any(is_complex) {
+        return None;
+    }
+    let (start, _) = top_level(rest).find(|(_, token)| token.is("where"))?;
+    let filter = &rest[start + 1..];
+    (!filter.contains(&Symbol('/'))).then_some((table.name()?, &rest[..start], filter))
+}
+
+/// Returns the conditions on the table `qualifier` in `rest`, which follows `WHERE`.
+pub(super) fn conditions(
+    rest: &[Token],
+    qualifier: &str,
+    is_alone: bool,
+    args: &[Value],
+    columns: &BTreeMap<Arc<str>, KeyType>,
+) -> Pattern {
     let ends = |t: &Token| t.word().is_some_and(|word| LATER_CLAUSES.contains(&word));
     let end = top_level(rest).find(|(at, t)| ends(t) && (*at == 0 || rest[at - 1] != Symbol('.')));
     let mut pattern = Pattern::new();
@@ -96,7 +138,7 @@ pub(super) fn rows_read(
         };
         pattern.extend(equality(condition, args, columns));
     }
-    Some(pattern)
+    pattern
 }
 
 /// Returns some conditions that follow from `condition`.

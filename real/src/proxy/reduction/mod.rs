@@ -7,11 +7,12 @@
 mod catalog;
 mod filter;
 mod footprint;
+mod roles;
 mod token;
 mod tracker;
 mod unfolding;
 
 pub(super) use footprint::Footprint;
 pub(super) use token::fold;
-pub(super) use tracker::{Analysis, Tracker};
+pub(super) use tracker::{Analysis, Reach, Tracker};
 pub(super) use unfolding::{Options, Step, Trace, Unfolding};

@@ -17,6 +17,15 @@ UNION ALL SELECT CASE atttypid WHEN 2950 THEN 'uuid' WHEN 25 THEN 'text' WHEN 10
     FROM rel JOIN pg_attribute ON attrelid = rel.oid LEFT JOIN pg_collation c ON c.oid = attcollation
     WHERE is_plain AND attnum > 0 AND atttypid IN (20, 21, 23, 25, 1043, 2950)
         AND collisdeterministic IS NOT false
+UNION ALL SELECT CASE WHEN indisunique AND indisvalid AND indimmediate AND indnkeyatts = 1
+            AND indkey[0] = attnum AND indpred IS NULL THEN 'identifier' ELSE 'key' END,
+        name, attname::text
+    FROM rel JOIN pg_index ON indrelid = rel.oid AND (indisunique OR indisexclusion)
+        JOIN pg_attribute a ON attrelid = rel.oid AND attnum > 0
+    -- Any column may be an input of an expression.
+    WHERE attnum = ANY (indkey) OR indexprs IS NOT NULL OR indpred IS NOT NULL OR EXISTS (
+        SELECT FROM pg_attribute g
+        WHERE g.attrelid = rel.oid AND g.attnum = ANY (indkey) AND g.attgenerated <> '')
 UNION ALL SELECT 'sequence', name, '' FROM rel WHERE relkind = 'S'
 UNION ALL SELECT 'view', name, pg_get_viewdef(oid) FROM rel WHERE relkind = 'v'
 UNION ALL SELECT 'view', a.name, quote_ident(b.name)

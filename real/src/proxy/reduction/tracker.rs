@@ -9,6 +9,7 @@ use rowlock_scenarios::scenario::{Test, When};
 
 use super::catalog::Catalog;
 use super::footprint::{Footprint, Object, Pattern};
+use super::roles::Roles;
 use super::unfolding::Step;
 use crate::client::Backend;
 use crate::postgres::message::Reader;
@@ -32,6 +33,8 @@ pub(in crate::proxy) struct Analysis {
     watched: Footprint,
     /// Whether a property depends on when a process ends.
     watches_exits: bool,
+    /// The tables that any property reads.
+    checked: BTreeSet<Arc<str>>,
 }
 
 impl Analysis {
@@ -39,16 +42,24 @@ impl Analysis {
     pub(in crate::proxy) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
         let catalog = Catalog::load(session, case.database).ok()?;
         let (mut watched, mut watches_exits) = (Footprint::default(), false);
+        let mut checked = BTreeSet::new();
         for property in &case.properties {
             let query = match &property.test {
-                Test::Sql(sql) => Some(sql).filter(|_| property.when != When::AtEnd),
+                Test::Sql(sql) => Some(sql),
                 Test::Event(test) => {
                     watches_exits |= test.has_end;
                     test.query.as_ref()
                 }
             };
             if let Some(query) = query {
-                watched.merge(&catalog.effects(&query.text, &[], false).footprint);
+                let mut effects = catalog.effects(&query.text, &[], false);
+                if effects.footprint.is_global {
+                    checked.extend(catalog.entries.keys().cloned());
+                }
+                checked.append(&mut effects.read);
+                if property.when != When::AtEnd || matches!(property.test, Test::Event(_)) {
+                    watched.merge(&effects.footprint);
+                }
             }
         }
         let mut scripts = case.processes.iter().filter_map(|p| p.connect.as_ref());
@@ -59,8 +70,29 @@ impl Analysis {
             catalog,
             watched,
             watches_exits,
+            checked,
         })
     }
+
+    /// Returns what the statements in `sql` can access.
+    pub(in crate::proxy) fn reach(&self, sql: &str) -> Reach {
+        let effects = self.catalog.effects(sql, &[], false);
+        Reach {
+            is_opaque: effects.footprint.is_global || effects.footprint.has(&Object::NamedLocks),
+            read: effects.read,
+            written: effects.written,
+        }
+    }
+}
+
+/// The tables that a statement can access, by their folded names.
+#[derive(Debug)]
+pub(in crate::proxy) struct Reach {
+    pub(in crate::proxy) read: BTreeSet<Arc<str>>,
+    /// Those among them that it can write or lock.
+    pub(in crate::proxy) written: BTreeSet<Arc<str>>,
+    /// Whether it can take a named lock, or do something unknown.
+    pub(in crate::proxy) is_opaque: bool,
 }
 
 /// The state of a connection's transaction.
@@ -82,6 +114,8 @@ struct Session {
     has_named_lock: bool,
     /// The numbers of the steps in which it may have started.
     starts: Vec<usize>,
+    /// The roles of the running request, if it has started outside a transaction.
+    roles: Option<Roles>,
 }
 
 /// The committed row versions of a table, by their physical identities.
@@ -109,6 +143,14 @@ pub(in crate::proxy) struct Tracker {
     timed_steps: BTreeSet<usize>,
     /// The accesses of all statements of each process.
     totals: BTreeMap<usize, Footprint>,
+    /// The roles of all statements of each process.
+    roles: BTreeMap<usize, Roles>,
+    /// The process and the roles of each request that was a whole transaction.
+    autocommits: Vec<(usize, Roles)>,
+    /// The processes that have updated single rows of each table.
+    updaters: BTreeMap<Arc<str>, BTreeSet<usize>>,
+    /// The tables that were scanned after several had, which can show the order of the updates.
+    scanned: BTreeSet<Arc<str>>,
 }
 
 impl Tracker {
@@ -125,6 +167,10 @@ impl Tracker {
             number: 0,
             timed_steps: BTreeSet::new(),
             totals: BTreeMap::new(),
+            roles: BTreeMap::new(),
+            autocommits: Vec::new(),
+            updaters: BTreeMap::new(),
+            scanned: BTreeSet::new(),
         }
     }
 
@@ -143,11 +189,26 @@ impl Tracker {
         self.is_lost || self.totals.iter().any(contends)
     }
 
+    fn shows_order(&self, table: &str) -> bool {
+        self.is_lost || self.scanned.contains(table) || self.analysis.checked.contains(table)
+    }
+
+    /// Returns whether several processes have updated rows of a table, whose order nothing has seen.
+    pub(in crate::proxy) fn hides_order(&self, table: &str) -> bool {
+        self.updaters.get(table).is_some_and(|all| all.len() > 1) && !self.shows_order(table)
+    }
+
     /// Adds the accesses that were not known until a later step of the run.
     pub(in crate::proxy) fn complete(&self, steps: &mut [Step]) {
         for (number, step) in (1..).zip(steps) {
             if self.timed_steps.contains(&number) {
                 step.footprint.write(Object::Clock);
+            }
+            for table in self.updaters.keys().filter(|table| self.shows_order(table)) {
+                let rows = Object::Rows(Arc::clone(table));
+                if step.footprint.has(&rows) {
+                    step.footprint.write(rows);
+                }
             }
         }
     }
@@ -274,6 +335,19 @@ impl Execution<'_> {
         if effects.takes_locks {
             session.held.merge(&effects.footprint);
         }
+        (tracker.roles.entry(connection.process).or_default()).merge(&effects.roles);
+        let is_shared =
+            |table: &&Arc<str>| tracker.updaters.get(*table).is_some_and(|p| p.len() > 1);
+        let scanned = effects
+            .roles
+            .scanned()
+            .filter(|table| !effects.pinned.contains(*table));
+        tracker.scanned.extend(scanned.filter(is_shared).cloned());
+        for table in effects.pinned.intersection(&effects.written) {
+            (tracker.updaters.entry(Arc::clone(table)).or_default()).insert(connection.process);
+        }
+        let is_idle = connection.status == TransactionStatus::Idle && !connection.is_in_pipeline;
+        session.roles = is_idle.then_some(effects.roles);
         session.request = effects.footprint;
         if request.continues {
             session.request.merge(&session.accessed);
@@ -292,6 +366,22 @@ impl Execution<'_> {
         }
         tracker.step.merge(&session.request);
         tracker.processes.insert(connection.process);
+    }
+
+    /// Describes a statement of the run that could race with another while it runs, if there is one.
+    pub(in crate::proxy) fn inner_race(&self) -> Option<String> {
+        let tracker = self.tracker.as_ref()?;
+        tracker.autocommits.iter().find_map(|(process, own)| {
+            let member = &self.members[*process];
+            // The requests of an HTTP server race with each other.
+            let is_rival = |other: usize| other != *process || member.server.responses.len() > 1;
+            let mut others = tracker.roles.iter().filter(|(other, _)| is_rival(**other));
+            let table = others.find_map(|(_, other)| own.race_with(other))?;
+            Some(format!(
+                "a race inside the statement in which {} reads `{table}` and then writes",
+                member.label
+            ))
+        })
     }
 
     /// Returns whether the running request of a connection may take a snapshot for later statements.
@@ -316,6 +406,8 @@ impl Execution<'_> {
             tracker.step.write(Object::Waits);
         }
         let is_idle = connection.status == TransactionStatus::Idle && !connection.is_in_pipeline;
+        let roles = session.roles.take().filter(|_| is_idle);
+        (tracker.autocommits).extend(roles.map(|roles| (connection.process, roles)));
         if may_take_snapshot && !is_idle {
             tracker.step.read(Object::Snapshot);
             let has_rows = running.result.replies.iter().any(|r| !r.rows.is_empty());

@@ -23,6 +23,7 @@ const LIMITS: SearchLimits = SearchLimits {
     states: 1_000_000,
     depth: 100,
     program_timeout: Duration::from_secs(20),
+    is_interrupted: || false,
 };
 
 const TABLES: &str = "
@@ -108,10 +109,11 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
             trials.push(needs(resets, dialect, found));
         }
     }
-    let on_postgres: [(&str, Test); 5] = [
+    let on_postgres: [(&str, Test); 6] = [
         ("keeps_special_outcomes", keeps_special_outcomes),
         ("orders_transaction_times", orders_transaction_times),
         ("reports_its_bound", reports_its_bound),
+        ("tells_updated_rows_apart", tells_updated_rows_apart),
         ("causes_no_errors", causes_no_errors),
         ("restores_tables", restores_tables),
     ];
@@ -194,7 +196,7 @@ fn verdict(text: &str, max_runs: u64) -> Result<Option<Verdict>, String> {
     let search = open(Dialect::Postgres).explore(&parse(text)?, &LIMITS, &interrupt, &mut on_run);
     Ok(match search.map_err(|error| error.to_string())? {
         Search::NoViolation { .. } => None,
-        Search::Other(exploration) => Some(exploration.verdict),
+        Search::Other(exploration, _) => Some(exploration.verdict),
     })
 }
 
@@ -289,6 +291,30 @@ fn keeps_special_outcomes() -> TestResult {
     let mut proxy = open(Dialect::Postgres);
     for text in texts {
         compare(&mut proxy, &text)?;
+    }
+    Ok(())
+}
+
+/// Updates of different rows commute, unless they share a key or a scan shows their order.
+fn tells_updated_rows_apart() -> TestResult {
+    let setup = "CREATE TABLE cart (id serial PRIMARY KEY, n int, tag text UNIQUE); \
+        INSERT INTO cart (n) VALUES (0), (0);";
+    let update = |set: &str, id: u32| format!("UPDATE cart SET {set} WHERE id = {id}");
+    let (first, second) = (update("n = 1", 1), update("n = 1", 2));
+    let mut proxy = open(Dialect::Postgres);
+    assert_eq!(
+        compare(&mut proxy, &pair(setup, [&first, &second]))?,
+        [1, 2]
+    );
+    for processes in [
+        [
+            first.clone(),
+            format!("{second}|SELECT id FROM cart WHERE n = 1 LIMIT 1"),
+        ],
+        [1, 2].map(|id| update("tag = 'a'", id)),
+        [first, update("n = 2", 1)],
+    ] {
+        compare(&mut proxy, &pair(setup, [&processes[0], &processes[1]]))?;
     }
     Ok(())
 }

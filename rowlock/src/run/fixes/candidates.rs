@@ -1,14 +1,15 @@
 //! Derives the changes to try from the statements of a counterexample.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_explorer::SerialOutcomes;
 use rowlock_explorer::runtime::{Rewrite, TransactionState};
-use rowlock_model::schedule::{Choice, StatementKind};
+use rowlock_model::cause::Fact;
+use rowlock_model::schedule::{Choice, Event, StatementKind};
 use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{Dialect, Isolation, Outcome, Value};
-use rowlock_reports::fixes::{Change, ChangedStatement};
+use rowlock_reports::fixes::{Change, ChangedStatement, Orm};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction};
 
@@ -52,12 +53,14 @@ struct Site {
     /// The text in the file, or the first one that was sent.
     sql: Arc<str>,
     locations: Vec<String>,
+    orm: Option<Orm>,
     /// The index of its first table among the tables of the database.
     table: Option<usize>,
     is_in_transaction: bool,
     /// Whether a transaction that starts here has a clear end.
     may_begin: bool,
-    is_relevant: bool,
+    /// Whether the violation may depend on it. See [`suspects`].
+    is_suspect: bool,
     /// Whether it has waited for a lock, been preempted or failed.
     has_contended: bool,
     /// Whether the same process later writes its table, and whether it inserts into it.
@@ -132,11 +135,14 @@ impl Candidate {
     pub(super) fn statements(&self, dialect: Dialect) -> Vec<ChangedStatement> {
         let describe = |edit: &Edit| {
             let site = &edit.site;
-            let rewrite = edit.apply(&Statement::parse(&site.sql, dialect)?, &[], dialect)?;
+            let statement = Statement::parse(&site.sql, dialect)?;
+            let rewrite = edit.apply(&statement, &[], dialect)?;
             Some(ChangedStatement {
                 process: site.process.to_string(),
                 step: site.step.as_deref().map(str::to_owned),
                 locations: site.locations.clone(),
+                orm: site.orm,
+                is_row_query: statement.is_row_query(),
                 sql: site.sql.to_string(),
                 new_sql: rewrite.sql,
                 before: rewrite.before,
@@ -200,6 +206,30 @@ fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
     Some((Arc::clone(&text.text), step.for_each.is_some()))
 }
 
+/// Returns the events that the explanation names as the cause. Without one, returns those on which the
+/// violation is known to depend and all that did more than read, because a table that is only read
+/// has no part in a race.
+fn suspects(violation: &Violation, dialect: Dialect) -> BTreeSet<usize> {
+    let facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
+    let is_conflict =
+        |fact: &&Fact| !matches!(fact, Fact::Wrote(_) | Fact::Failed(_) | Fact::Fault(_));
+    let mut found = BTreeSet::from_iter(facts.filter(is_conflict).flat_map(Fact::steps));
+    if found.is_empty() {
+        found.extend(&violation.relevant_events);
+        for (at, event) in violation.schedule.events.iter().enumerate() {
+            let statement =
+                (event.statement.as_ref()).and_then(|s| Statement::parse(&s.sql, dialect));
+            let writes = statement.is_some_and(|s| !s.starts_with(&["SELECT"]));
+            found.extend((writes || has_contended(event)).then_some(at));
+        }
+    }
+    found
+}
+
+fn has_contended(event: &Event) -> bool {
+    !matches!(event.outcome, None | Some(Outcome::Done(_)))
+}
+
 /// Returns the places that send the statements of a counterexample, the most suspect first.
 fn sites(
     case: &Case,
@@ -207,6 +237,7 @@ fn sites(
     serial: &SerialOutcomes,
 ) -> Vec<Site> {
     let dialect = case.database;
+    let suspects = suspects(violation, dialect);
     let mut sites: Vec<Site> = Vec::new();
     let mut sessions: BTreeMap<&str, (TransactionState, Option<usize>)> = BTreeMap::new();
     let mut sent: Vec<(&str, usize)> = Vec::new();
@@ -259,6 +290,7 @@ fn sites(
                     step,
                     sql,
                     locations: Vec::new(),
+                    orm: None,
                     table,
                     is_in_transaction: true,
                     // A server's connections serve one request after another, and a worker that
@@ -267,7 +299,7 @@ fn sites(
                         && !process.is_single_server()
                         && exploration.scope.idle_after_ms.is_none()
                         && case.bounds.cancels == 0,
-                    is_relevant: false,
+                    is_suspect: false,
                     has_contended: false,
                     is_table_written: false,
                     is_table_inserted: false,
@@ -277,17 +309,18 @@ fn sites(
             let site = &mut sites[at];
             site.is_in_transaction &= is_in_transaction;
             let frame = violation.stacks.get(&index).and_then(|stack| stack.first());
+            site.orm = site.orm.or(frame.and_then(|frame| frame.orm));
             let location = frame.map(ToString::to_string);
             (site.locations).extend(location.filter(|new| !site.locations.contains(new)));
             sent.push((label, at));
             *current = Some(at);
         }
         if let Some(site) = current.map(|at| &mut sites[at]) {
-            site.is_relevant |= violation.relevant_events.contains(&index);
-            site.has_contended |= !matches!(event.outcome, None | Some(Outcome::Done(_)));
+            site.is_suspect |= suspects.contains(&index);
+            site.has_contended |= has_contended(event);
         }
     }
-    sites.sort_by_key(|site| (!site.is_table_written, !site.is_relevant));
+    sites.sort_by_key(|site| (!site.is_suspect, !site.is_table_written));
     sites
 }
 
@@ -336,9 +369,21 @@ impl<'a> Finder<'a> {
         }
     }
 
+    /// Returns whether the table of a site has a part in the cause. A lock on any other row that all
+    /// processes read would hold too, but only because they then take turns.
+    fn is_involved(&self, site: &Site) -> bool {
+        let shares_table = |other: &Site| other.is_suspect && other.table == site.table;
+        site.table.is_some() && self.sites.iter().any(shares_table)
+    }
+
     fn lock(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {
         let clause = site.table.and(statement.missing_lock())?;
-        Some((Change::Lock { clause }, Action::Lock))
+        let is_child = |other: &Site| {
+            let query = Statement::parse(&other.sql, self.dialect);
+            query.and_then(|query| Some(self.parent(other, &query)?.0)) == site.table
+        };
+        let applies = self.is_involved(site) || self.sites.iter().any(is_child);
+        applies.then_some((Change::Lock { clause }, Action::Lock))
     }
 
     fn begin_immediate(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {
@@ -347,7 +392,7 @@ impl<'a> Finder<'a> {
             true => !words.iter().any(|w| w == "IMMEDIATE" || w == "EXCLUSIVE"),
             false => {
                 statement.starts_with(&["SELECT"])
-                    && site.table.is_some()
+                    && self.is_involved(site)
                     && !site.is_in_transaction
             }
         };
@@ -356,30 +401,47 @@ impl<'a> Finder<'a> {
         applies.then_some((Change::BeginImmediate { connect }, Action::BeginImmediate))
     }
 
-    /// Takes a column such as `team_id` to refer to a table such as `app_teams`, because many schemas
-    /// declare no foreign key. A lock on another table would not hold in the search.
-    fn lock_parent(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {
-        let child = site.table.filter(|_| statement.starts_with(&["SELECT"]))?;
+    /// Returns the table of the row to which the rows of an involved query belong, and the column that
+    /// refers to it. Takes `team_id` to refer to a table such as `app_teams`, because many schemas
+    /// declare no foreign key.
+    fn parent<'s>(&self, site: &Site, statement: &Statement<'s>) -> Option<(usize, &'s str)> {
+        let applies = statement.starts_with(&["SELECT"]) && self.is_involved(site);
+        let child = site.table.filter(|_| applies)?;
         let tables = self.serial.tables().iter().enumerate();
         let tables = tables.filter(|(at, table)| *at != child && !table.rows.is_empty());
         statement.equalities().iter().find_map(|equality| {
             let column = plain(equality.column);
             let stem = column.strip_suffix("id").unwrap_or(&column);
             let stem = Some(stem.trim_end_matches('_')).filter(|stem| !stem.is_empty())?;
-            let (_, parent) = tables.clone().find(|(_, table)| {
-                let name = plain(&table.name);
-                (["", "s", "es"].iter()).any(|plural| name.ends_with(&format!("{stem}{plural}")))
-            })?;
-            let named = |name: &str| parent.columns.iter().find(|c| plain(c) == name);
-            let key = (named(&column).or(named("id")).or(parent.columns.first()))?;
-            let action = Action::LockParent {
-                table: quote(&parent.name, self.dialect),
-                key: quote(key, self.dialect),
-                column: equality.column.to_owned(),
-            };
-            let table = parent.name.to_string();
-            Some((Change::ParentLock { table }, action))
+            let parents = tables.clone().filter(|(_, table)| {
+                let name = format!("_{}", plain(&table.name));
+                // Django names the table of `LineItem` `shop_lineitem`.
+                let stems = [stem.to_owned(), stem.replace('_', "")];
+                let ends = |stem| ["", "s", "es"].map(|plural| format!("_{stem}{plural}"));
+                stems
+                    .into_iter()
+                    .flat_map(ends)
+                    .any(|end| name.ends_with(&end))
+            });
+            let (at, _) = parents.min_by_key(|(_, table)| table.name.len())?;
+            Some((at, equality.column))
         })
+    }
+
+    fn lock_parent(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {
+        let (at, column) = self.parent(site, statement)?;
+        let parent = &self.serial.tables()[at];
+        let named = |name: &str| parent.columns.iter().find(|c| plain(c) == name);
+        let key = (named(&plain(column))
+            .or(named("id"))
+            .or(parent.columns.first()))?;
+        let action = Action::LockParent {
+            table: quote(&parent.name, self.dialect),
+            key: quote(key, self.dialect),
+            column: column.to_owned(),
+        };
+        let table = parent.name.to_string();
+        Some((Change::ParentLock { table }, action))
     }
 
     fn order(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {

@@ -1,26 +1,30 @@
 //! Tries the usual remedies on a finding, and keeps those with which the case holds.
 //!
 //! `candidates` derives the changes from the counterexample, with the help of `statement`, and
-//! `trial` searches the case with each. The work is bounded by counts, so the result is as
+//! `trial` searches the case with each, on a simulator or with `server`. The work is bounded by counts, so the result is as
 //! reproducible as those of the finding.
 
 mod candidates;
+mod server;
 mod statement;
 mod trial;
 
+use std::collections::BTreeSet;
 use std::mem::discriminant;
 use std::path::Path;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rowlock_engine::{interrupt, limits};
 use rowlock_explorer::SerialOutcomes;
 use rowlock_model::{ErrorClass, Guarantee, Outcome};
+use rowlock_real::proxy::Errors;
 use rowlock_reports::check::CaseReport;
-use rowlock_reports::fixes::{Fix, Fixes, Language};
+use rowlock_reports::fixes::{Fix, Fixes, Orm};
 use rowlock_scenarios::scenario::{Body, Launch};
 
 use self::candidates::{Candidate, candidates};
-use self::trial::{Errors, Trials};
+pub(super) use self::server::Server;
+use self::trial::Trials;
 use super::check::Checker;
 use super::suite::SelectedCase;
 use super::{Case, Failure, TryFixes};
@@ -32,22 +36,22 @@ const STATES: (u64, u64) = (50_000, 4);
 const SEARCHES: u64 = 3;
 
 /// The same for the runs of programs, in all searches together.
-const RUNS: (u64, u64) = (64, 3);
+const RUNS: (u64, u64) = (128, 3);
 
 /// The number of changes that are reported.
 const FOUND_MAX: usize = 2;
 
 impl Checker<'_> {
-    /// Adds the fixes for the violation of a case, if they are wanted. Its search took `elapsed`.
+    /// Adds the fixes for the violation of a case, if they are wanted. Its search took `elapsed`,
+    /// on `server` if that is a real one.
     pub(super) fn add_fixes(
         &self,
         selected: &SelectedCase<'_>,
         elapsed: Duration,
+        server: Option<Server<'_>>,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        let (Some(result), Some(exploration), Some(violation)) =
-            (report.result(), report.exploration(), report.violation())
-        else {
+        let (Some(result), Some(_)) = (report.result(), report.violation()) else {
             return Ok(());
         };
         let is_wanted = match self.config.fixes {
@@ -60,37 +64,49 @@ impl Checker<'_> {
         if !is_wanted || (selected.case.has_programs() && !options.allow_programs) {
             return Ok(());
         }
+        report.fixes = Some(Fixes::default());
+        (self.on_finding)(report)?;
+        let (Some(exploration), Some(violation)) = (report.exploration(), report.violation())
+        else {
+            return Ok(());
+        };
         self.progress.announce("trying fixes");
         let counts = &exploration.counts;
         let limits = &mut options.limits;
         limits.states = limits.states.min(STATES.0 + STATES.1 * counts.states);
+        let mut deadline = None;
         if limits.time_ms > 0 {
             limits.time_ms = (limits.time_ms.saturating_sub(elapsed.as_millis() as u64)).max(1);
+            deadline = Instant::now().checked_add(Duration::from_millis(limits.time_ms));
             #[cfg(feature = "_programs")]
             {
-                let left = Duration::from_millis(limits.time_ms);
-                options.programs.deadline = Some(std::time::Instant::now() + left);
+                options.programs.deadline = deadline;
             }
         }
         let _ctrl_c = supervise::watch_ctrl_c();
         let _limits = limits::enforce(&options.limits);
-        let trials = Trials::new(selected, options, RUNS.0 + RUNS.1 * counts.program_runs);
-        let fixes = supervise::catch(|| find(selected.case, (exploration, violation), trials))?;
+        let runs_max = RUNS.0 + RUNS.1 * counts.program_runs;
+        let trials = Trials::new(selected, options, runs_max, server);
+        let mut fixes = supervise::catch(|| find(selected.case, (exploration, violation), trials))?;
+        fixes.is_out_of_time =
+            fixes.is_cut_short && deadline.is_some_and(|at| Instant::now() >= at);
         report.fixes = Some(fixes);
         Ok(())
     }
 }
 
-fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_>) -> Fixes {
+fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_, '_>) -> Fixes {
     let violation = finding.1;
     let mut fixes = Fixes {
-        language: language(case),
+        orms: orms(case, violation),
         ..Fixes::default()
     };
-    let is_stopped = |trials: &Trials<'_>| trials.is_exhausted() || interrupt::is_pending();
+    let is_stopped = |trials: &Trials<'_, '_>| trials.is_exhausted() || interrupt::is_pending();
     let serial = trials.serial_outcomes(None);
-    fixes.is_cut_short = is_stopped(&trials);
-    let Some((serial, errors)) = serial.filter(|_| !fixes.is_cut_short) else {
+    let is_unknown = serial.is_none() && trials.is_real();
+    fixes.is_cut_short = is_unknown || is_stopped(&trials);
+    let Some((serial, errors)) = serial.filter(|s| s.0.are_comparable() && !fixes.is_cut_short)
+    else {
         return fixes;
     };
     trials.known = errors;
@@ -101,15 +117,16 @@ fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_>
     }
     trials.excuses_deadlocks = violation.property != Guarantee::NoDeadlock.name()
         && !trials.known.values().any(|c| *c == ErrorClass::Deadlock);
+    // Each further search of a program takes seconds.
+    let wanted = if case.has_programs() { 1 } else { FOUND_MAX };
     let mut states_left = trials.options.limits.states * SEARCHES;
     for candidate in candidates(case, finding, &serial) {
         let complete = || fixes.found.iter().filter(|fix| fix.new_errors.is_empty());
-        // Each further search of a program takes seconds.
-        if complete().count() >= if case.has_programs() { 1 } else { FOUND_MAX } {
+        if complete().count() >= wanted {
             break;
         }
         let is_alike = |fix: &Fix| discriminant(&fix.change) == discriminant(&candidate.change);
-        if complete().any(is_alike) {
+        if complete().any(is_alike) || !trials.can_try(&candidate) {
             continue;
         }
         let searched = trials.search(&candidate);
@@ -140,7 +157,8 @@ fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_>
         }
     }
     fixes.found.sort_by_key(|fix| !fix.new_errors.is_empty());
-    fixes.found.truncate(FOUND_MAX);
+    let has_fix = fixes.found.iter().any(|fix| fix.new_errors.is_empty());
+    (fixes.found).truncate(if has_fix { wanted } else { FOUND_MAX });
     fixes
 }
 
@@ -156,7 +174,7 @@ fn judge(
     candidate: &Candidate,
     (found, mut errors): (Exploration, Errors),
     serial: &SerialOutcomes,
-    trials: &mut Trials<'_>,
+    trials: &mut Trials<'_, '_>,
 ) -> Option<Fix> {
     if found.verdict != Verdict::Holds {
         return None;
@@ -174,26 +192,39 @@ fn judge(
         statements: Vec::new(),
         new_errors: new_errors.collect(),
         states: found.counts.states,
+        runs: trials.is_real().then_some(found.counts.executions),
     })
 }
 
-/// Returns the language of the programs of a case, if they all have the same one.
-fn language(case: &Case) -> Option<Language> {
+/// Returns the ORMs in which to spell a change.
+fn orms(case: &Case, violation: &Violation) -> Vec<Orm> {
+    if violation.stacks.is_empty() {
+        return common_orms(case).unwrap_or_default().to_vec();
+    }
+    let relevant = &violation.relevant_events;
+    let stacks = violation.stacks.iter();
+    let stacks = stacks.filter(|(at, _)| relevant.is_empty() || relevant.contains(at));
+    let orms = stacks.filter_map(|(_, stack)| stack.first()?.orm);
+    Vec::from_iter(BTreeSet::from_iter(orms))
+}
+
+/// Returns the common ORMs in the language of the programs of a case, if they all have the same one.
+fn common_orms(case: &Case) -> Option<&'static [Orm]> {
+    const PYTHON: &[Orm] = &[Orm::Django, Orm::SqlAlchemy];
+    const NODE: &[Orm] = &[Orm::Sequelize, Orm::TypeOrm, Orm::Drizzle, Orm::Prisma];
     let of_word = |word: &String| {
         let path = Path::new(word);
         let stem = path.file_stem()?.to_str()?;
         match (stem, path.extension().and_then(|text| text.to_str())) {
-            (_, Some("py")) | ("python" | "python3", _) => Some(Language::Python),
-            (_, Some("js" | "mjs" | "cjs" | "ts")) | ("node" | "npm" | "npx", _) => {
-                Some(Language::Node)
-            }
+            (_, Some("py")) | ("python" | "python3", _) => Some(PYTHON),
+            (_, Some("js" | "mjs" | "cjs" | "ts")) | ("node" | "npm" | "npx", _) => Some(NODE),
             _ => None,
         }
     };
     let mut languages = case.processes.iter().filter_map(|p| match &p.body {
         Body::External(external) => Some(match &external.launch {
             Launch::Command(line) => line.argv.iter().find_map(of_word),
-            Launch::Fork { .. } => Some(Language::Python),
+            Launch::Fork { .. } => Some(PYTHON),
             Launch::Function(_) => None,
         }),
         Body::Steps(_) | Body::Actor { .. } => None,

@@ -236,6 +236,16 @@ impl<'a> Statement<'a> {
         format!("{} {new}{}", &self.sql[..start], &self.sql[end..])
     }
 
+    /// Returns whether it is a query for rows, as opposed to an aggregate or a write.
+    pub(super) fn is_row_query(&self) -> bool {
+        let aggregates = ["COUNT", "SUM", "MIN", "MAX", "AVG"];
+        let is_aggregate = |at: usize| self.is(at, &aggregates) && self.is(at + 1, &["("]);
+        self.starts_with(&["SELECT"])
+            && self
+                .table_position()
+                .is_some_and(|at| !(0..at).any(is_aggregate))
+    }
+
     /// Returns the clause with which a query would lock its rows exclusively, unless it does so
     /// already or cannot.
     pub(super) fn missing_lock(&self) -> Option<String> {
@@ -243,13 +253,11 @@ impl<'a> Statement<'a> {
         if !self.starts_with(&["SELECT"]) || !self.locking_clause().is_none_or(is_shared) {
             return None;
         }
-        let aggregates = ["COUNT", "SUM", "MIN", "MAX", "AVG"];
-        let is_aggregate = |at: usize| self.is(at, &aggregates) && self.is(at + 1, &["("]);
         match self.dialect {
             Dialect::Sqlite => None,
             Dialect::Postgres
                 if self.has(&["GROUP", "DISTINCT", "UNION", "INTERSECT", "EXCEPT"])
-                    || (0..self.table_position()?).any(is_aggregate) =>
+                    || !self.is_row_query() =>
             {
                 None
             }

@@ -2,7 +2,6 @@
 //! recording of the programs until a history is cut off, because no change shows in the replies.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -15,6 +14,7 @@ use rowlock_explorer::{
 };
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Value};
+use rowlock_real::proxy::{Errors, Trial};
 use rowlock_reports::fixes::Change;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Process;
@@ -23,13 +23,11 @@ use rowlock_scenarios::source::Text;
 use rowlock_wire::explore::Seeds;
 
 use super::candidates::Candidate;
+use super::server::Server;
 #[cfg(feature = "_programs")]
 use crate::run::programs;
 use crate::run::suite::SelectedCase;
 use crate::run::{ExploreOptions, simulator};
-
-/// The class of each error, by its code.
-pub(super) type Errors = BTreeMap<Arc<str>, ErrorClass>;
 
 /// Returns whether an error is one that correct code can meet, and must then retry or handle.
 fn is_transient(class: ErrorClass) -> bool {
@@ -42,6 +40,21 @@ struct Rules {
     candidate: Option<Candidate>,
     dialect: Dialect,
     known: Errors,
+}
+
+impl Rules {
+    /// Returns whether a change that raises a new error of this class can still be a remedy.
+    fn accepts(&self, class: ErrorClass) -> bool {
+        is_transient(class) || class == ErrorClass::TransactionAborted || self.candidate.is_none()
+    }
+}
+
+/// Returns the statement that a change adds to the setup.
+fn added_setup(candidate: Option<&Candidate>) -> Option<&str> {
+    match &candidate?.change {
+        Change::UniqueIndex { sql } => Some(sql),
+        _ => None,
+    }
 }
 
 impl Rewriter for Rules {
@@ -92,10 +105,7 @@ impl Monitor for NewErrors {
             return MonitorResult::Ok;
         };
         (self.found.borrow_mut()).insert(Arc::clone(&error.code), error.class);
-        let is_acceptable = is_transient(error.class)
-            || error.class == ErrorClass::TransactionAborted
-            || self.rules.candidate.is_none();
-        match is_acceptable {
+        match self.rules.accepts(error.class) {
             true => MonitorResult::Ok,
             false => MonitorResult::Violated(error.to_string()),
         }
@@ -111,7 +121,7 @@ impl Monitor for NewErrors {
 }
 
 /// The searches of one case.
-pub(super) struct Trials<'a> {
+pub(super) struct Trials<'a, 'b> {
     selected: &'a SelectedCase<'a>,
     pub(super) options: ExploreOptions,
     /// The errors that occur without any change.
@@ -125,14 +135,17 @@ pub(super) struct Trials<'a> {
     seeds: Seeds,
     /// How often the programs may be started in all.
     runs_max: u64,
+    /// The real server that takes the place of the simulator.
+    server: Option<Server<'b>>,
 }
 
-impl<'a> Trials<'a> {
+impl<'a, 'b> Trials<'a, 'b> {
     pub(super) fn new(
         selected: &'a SelectedCase<'a>,
         options: ExploreOptions,
         runs_max: u64,
-    ) -> Trials<'a> {
+        server: Option<Server<'b>>,
+    ) -> Trials<'a, 'b> {
         Trials {
             selected,
             #[cfg(feature = "_programs")]
@@ -142,16 +155,31 @@ impl<'a> Trials<'a> {
             excuses_deadlocks: false,
             loaded: None,
             runs_max,
+            server,
         }
+    }
+
+    pub(super) fn is_real(&self) -> bool {
+        self.server.is_some()
+    }
+
+    /// Returns whether the search of a change would be as thorough as that of the edited program. The
+    /// proxy commits an added transaction when its program can no longer crash or lose the connection.
+    pub(super) fn can_try(&self, candidate: &Candidate) -> bool {
+        let case = self.selected.case;
+        let mut statements = candidate.statements(case.database).into_iter();
+        !self.is_real()
+            || (case.bounds.crashes == 0 && case.bounds.drops == 0)
+            || !statements.any(|statement| statement.adds_transaction)
     }
 
     /// Returns whether the programs may not run anymore. The last result is then meaningless.
     pub(super) fn is_exhausted(&self) -> bool {
         #[cfg(feature = "_programs")]
-        let runs = self.seeds.runs();
+        let (runs, must_stop) = (self.seeds.runs(), self.options.programs.must_stop());
         #[cfg(not(feature = "_programs"))]
-        let runs = 0;
-        runs >= self.runs_max
+        let (runs, must_stop) = (0, false);
+        must_stop || runs >= self.runs_max || self.server.as_ref().is_some_and(Server::is_exhausted)
     }
 
     fn load(&mut self) -> Option<(BoxedEngine, Vec<ProcessSpec>)> {
@@ -172,15 +200,8 @@ impl<'a> Trials<'a> {
         Some((simulator(case)?, Vec::new()))
     }
 
-    /// Returns the explorer of the case with a change, which adds the new errors to `found`.
-    fn explorer(
-        &mut self,
-        candidate: Option<&Candidate>,
-        found: &Rc<RefCell<Errors>>,
-    ) -> Option<Explorer> {
-        let (db, specs) = self.load()?;
-        let mut case: Case = self.selected.case.clone();
-        case.guarantees.extend(&self.options.guarantees);
+    /// Returns a case with a change to its processes, and the rules for its statements.
+    fn changed(&self, mut case: Case, candidate: Option<&Candidate>) -> (Case, Arc<Rules>) {
         (case.guarantees).retain(|g| *g != Guarantee::NoDeadlock || !self.excuses_deadlocks);
         case.granularity = self.options.granularity.unwrap_or(case.granularity);
         let change = candidate.map(|candidate| &candidate.change);
@@ -202,6 +223,35 @@ impl<'a> Trials<'a> {
             dialect: case.database,
             known: self.known.clone(),
         });
+        (case, rules)
+    }
+
+    /// Does `work` with a change on the real server. Returns its result and the new errors.
+    fn on_server<T>(
+        &mut self,
+        candidate: Option<&Candidate>,
+        work: impl FnOnce(&mut Server<'b>, &Case, &Trial<'_>) -> Option<(T, Errors)>,
+    ) -> Option<(T, Errors)> {
+        let (case, rules) = self.changed(self.server.as_ref()?.case.clone(), candidate);
+        let trial = Trial {
+            rewriter: rules.clone(),
+            setup: added_setup(candidate),
+        };
+        let (result, mut errors) = work(self.server.as_mut()?, &case, &trial)?;
+        errors.retain(|code, _| !self.known.contains_key(code));
+        (errors.values().all(|class| rules.accepts(*class))).then_some((result, errors))
+    }
+
+    /// Returns the explorer of the case with a change, which adds the new errors to `found`.
+    fn explorer(
+        &mut self,
+        candidate: Option<&Candidate>,
+        found: &Rc<RefCell<Errors>>,
+    ) -> Option<Explorer> {
+        let (db, specs) = self.load()?;
+        let mut case: Case = self.selected.case.clone();
+        case.guarantees.extend(&self.options.guarantees);
+        let (case, rules) = self.changed(case, candidate);
         let rewriter: Arc<dyn Rewriter> = rules.clone();
         #[cfg(feature = "_programs")]
         self.seeds.rewrite_with(&rewriter);
@@ -211,7 +261,7 @@ impl<'a> Trials<'a> {
         };
         let mut explorer =
             rowlock_sim::scenario::rewriting_explorer(&case, db, &actors, Some(&rewriter)).ok()?;
-        if let Some(Change::UniqueIndex { sql }) = change {
+        if let Some(sql) = added_setup(candidate) {
             explorer = explorer.setup(sql);
         }
         let explorer = match self.options.plans {
@@ -228,6 +278,9 @@ impl<'a> Trials<'a> {
         &mut self,
         candidate: Option<&Candidate>,
     ) -> Option<(SerialOutcomes, Errors)> {
+        if self.is_real() {
+            return self.on_server(candidate, Server::serial_outcomes);
+        }
         let errors = Rc::default();
         let outcomes = self.explorer(candidate, &errors)?.serial_outcomes()?;
         Some((outcomes, errors.take()))
@@ -235,6 +288,9 @@ impl<'a> Trials<'a> {
 
     /// Searches the case with a change. Returns the result and the new errors, unless it cannot run.
     pub(super) fn search(&mut self, candidate: &Candidate) -> Option<(Exploration, Errors)> {
+        if self.is_real() {
+            return self.on_server(Some(candidate), Server::search);
+        }
         loop {
             let errors = Rc::default();
             let explorer = self.explorer(Some(candidate), &errors)?;

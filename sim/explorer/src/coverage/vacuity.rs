@@ -11,7 +11,7 @@ impl ActiveExploration {
         if let Some(reason) = self.coverage_gap() {
             return Some(VacuousReason::NotExercised(reason));
         }
-        if let Some(reason) = self.global.race.as_ref().and_then(|r| r.shortfall.clone()) {
+        if let Some(reason) = self.race_shortfall() {
             return Some(reason);
         }
         for (at, property) in self.checks.properties.iter().enumerate() {

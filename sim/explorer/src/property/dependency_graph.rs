@@ -49,6 +49,8 @@ pub(crate) struct Transaction {
     pub(crate) status: TransactionStatus,
     /// Maps each (chain, version) that it read to the event of the read.
     pub(crate) reads: BTreeMap<(usize, usize), u32>,
+    /// The later reads of those versions. They add no dependency, and only serve explanations.
+    pub(crate) rereads: Vec<((usize, usize), u32)>,
     pub(crate) scans: Vec<Scan>,
 }
 
@@ -222,6 +224,7 @@ impl HistoryState {
             number,
             status: TransactionStatus::Open,
             reads: BTreeMap::new(),
+            rereads: Vec::new(),
             scans: Vec::new(),
         });
         at
@@ -292,8 +295,10 @@ impl HistoryState {
             TraceEvent::Read { table, row } => {
                 let position = self.find(table, &row, context);
                 let at = self.open(conn);
-                let reads = &mut self.transactions[at].reads;
-                reads.entry(position).or_insert(event);
+                let transaction = &mut self.transactions[at];
+                if *transaction.reads.entry(position).or_insert(event) != event {
+                    transaction.rereads.push((position, event));
+                }
             }
             TraceEvent::Skipped { table, row } => {
                 let (chain, _) = self.find(table, &row, context);

@@ -6,7 +6,8 @@ use rowlock_model::Guarantee;
 use rowlock_model::cause::Cause;
 use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
-use super::{Recorder, Subject};
+use super::tables::without_sessions;
+use super::{Recorder, Rerun, Subject};
 use crate::explorer::{ActiveExploration, Explorer};
 use crate::property::check::PropertyChecker;
 use crate::search::replay::ReplayResult;
@@ -15,8 +16,9 @@ use crate::state::global::GlobalState;
 
 impl Explorer {
     /// Records the server's rows and locks at each step of a counterexample in
-    /// [`Violation::trace`], and derives its cause and its relevant events. This takes one replay of
-    /// each counterexample after the search, and has no effect on the verdict or the counts.
+    /// [`Violation::trace`], and derives its cause and its relevant events. This replays each
+    /// counterexample and a few variations of it after the search, and has no effect on the verdict or
+    /// the counts.
     #[must_use]
     pub fn record_traces(mut self) -> Explorer {
         self.records_traces = true;
@@ -90,19 +92,27 @@ impl GlobalState {
     }
 
     /// Adds the trace of the run that led to the current state, and the events on which its violation
-    /// depends, to `replayed`.
+    /// depends, to `replayed`. The caller must then undo the run.
     pub(crate) fn finish_recording(
         &mut self,
-        recorder: Recorder,
-        checks: &PropertyChecker,
+        mut recorder: Recorder,
+        checks: &mut PropertyChecker,
         replayed: &mut ReplayResult,
     ) {
         let subject = (replayed.violation.as_ref())
             .map(|(property, _)| self.subject(property, checks, &replayed.relevant_events));
         let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
-        let sessions = (0..self.state.connections.len()).map(label).collect();
-        let events = &replayed.schedule.events;
-        let (trace, steps) = recorder.explain(&self.db, sessions, events, subject.as_ref());
+        let sessions = Vec::from_iter((0..self.state.connections.len()).map(label));
+        let last = without_sessions(&self.db, &sessions);
+        let marks = std::mem::take(&mut recorder.marks);
+        let rerun = replayed.violation.as_ref().map(|(property, _)| Rerun {
+            global: self,
+            checks,
+            property,
+            events: &replayed.schedule.events,
+            marks: &marks,
+        });
+        let (trace, steps) = recorder.explain(last, sessions, subject.zip(rerun));
         replayed.trace = Some(Box::new(trace));
         if !steps.is_empty() {
             replayed.relevant_events = steps;

@@ -6,6 +6,8 @@
 mod cause;
 mod counterexample;
 mod cycle;
+mod observed;
+mod reorder;
 mod stacks;
 mod tables;
 
@@ -15,11 +17,14 @@ use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_model::Guarantee;
 use rowlock_model::inspection::{ServerState, Trace};
-use rowlock_model::schedule::{Event, SessionId};
+use rowlock_model::schedule::SessionId;
 
-use self::cause::{Accesses, Subject};
+use self::cause::{Accesses, Server, Subject};
+pub use self::observed::explain_observed;
+use self::reorder::Rerun;
 use self::tables::{Tables, join_updates, without_sessions};
 use crate::property::dependency_graph::History;
+use crate::state::global::GlobalMark;
 
 /// Builds the [`Trace`] of one run, whose steps the caller executes.
 #[derive(Debug, Default)]
@@ -41,6 +46,8 @@ pub struct Recorder {
     anomaly: Option<Guarantee>,
     /// See [`Trace::local_steps`].
     local_steps: Vec<usize>,
+    /// The explorer's state before each step, if a violation is to be explained.
+    pub(crate) marks: Vec<GlobalMark>,
 }
 
 impl Recorder {
@@ -62,11 +69,20 @@ impl Recorder {
     }
 
     /// Records whether the step with index `number`, which has just started a statement on `db`, is
-    /// [local](Trace::local_steps).
-    pub(crate) fn classify_step(&mut self, number: usize, db: &mut BoxedEngine) {
-        if db
-            .tracer()
-            .is_some_and(|tracer| !tracer.has_shared_access())
+    /// [local](Trace::local_steps). `events` are its reads and writes.
+    pub(crate) fn classify_step(
+        &mut self,
+        number: usize,
+        db: &mut BoxedEngine,
+        events: &[(SessionId, TraceEvent)],
+    ) {
+        // SQLite has no table locks that would show the use of a table.
+        let uses_table = (events.iter())
+            .any(|(_, event)| matches!(event, TraceEvent::Scan(_) | TraceEvent::Write { .. }));
+        if !uses_table
+            && db
+                .tracer()
+                .is_some_and(|tracer| !tracer.has_shared_access())
         {
             self.local_steps.push(number);
         }
@@ -81,19 +97,18 @@ impl Recorder {
     /// Returns the trace. `db` is the server at the end of the run, and `sessions` has the label of
     /// each of the run's sessions, in ascending order.
     pub fn finish(self, db: &BoxedEngine, sessions: Vec<(SessionId, String)>) -> Trace {
-        self.explain(db, sessions, &[], None).0
+        self.explain(without_sessions(db, &sessions), sessions, None)
+            .0
     }
 
-    /// Like [`finish`](Self::finish), but also derives why `events` violate a property, and returns
-    /// the steps on which that depends.
+    /// Like [`finish`](Self::finish), but also derives why the run violates a property, and returns
+    /// the steps on which that depends. `last` is the server at the end, without sessions.
     fn explain(
         self,
-        db: &BoxedEngine,
+        mut last: BoxedEngine,
         sessions: Vec<(SessionId, String)>,
-        events: &[Event],
-        subject: Option<&Subject>,
+        violation: Option<(Subject, Rerun<'_>)>,
     ) -> (Trace, Vec<usize>) {
-        let mut last = without_sessions(db, &sessions);
         let tables = Tables::identify(&mut last, self.states.last());
         let mut trace = Trace {
             sessions,
@@ -107,11 +122,12 @@ impl Recorder {
             true => empty.state(),
             false => self.history.state(),
         };
-        let found = subject
+        let found = violation
             .zip(self.initial.as_ref())
-            .map(|(subject, initial)| {
-                let log = Accesses::new(events, history, &tables, &self.times, [initial, &last]);
-                cause::derive(subject, &trace, &log)
+            .map(|((subject, mut rerun), initial)| {
+                let server = Server::Simulated([initial, &last]);
+                let log = Accesses::new(rerun.events, history, &tables, &self.times, server);
+                cause::derive(&subject, &trace, &log, Some(&mut rerun))
             });
         let involved = found.as_ref().map(|found| &found.tables);
         trace.cycle = cycle::describe(history, self.anomaly, &trace.sessions, &tables, involved);

@@ -6,7 +6,7 @@ use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
 use rowlock_engine::protocol::{ClientRequest, ExtendedAction, ExtendedStatement};
 use rowlock_engine::trace::{TraceEvent, TraceLevel};
 use rowlock_model::inspection::{ServerState, TableState};
-use rowlock_model::schedule::SessionId;
+use rowlock_model::schedule::{SessionId, Statement};
 use rowlock_model::{QueryResult, Row, Value};
 
 /// The largest number of tables that a trace includes whether or not the run touches them.
@@ -17,6 +17,7 @@ pub(super) struct Tables(BTreeMap<u32, Table>);
 
 struct Table {
     name: String,
+    /// The name of each column of a stored row. That of a dropped column is empty.
     columns: Vec<String>,
     /// The names of the columns of the primary key.
     key: Vec<String>,
@@ -32,15 +33,28 @@ impl Tables {
             let mut states = last.iter().flat_map(|state| &state.tables);
             let state = states.find(|state| state.name == table.name);
             table.key = state.map(|state| state.key.clone()).unwrap_or_default();
+            for &at in state.iter().flat_map(|state| &state.dropped) {
+                (table.columns).insert(at.min(table.columns.len()), String::new());
+            }
         }
         Tables(tables)
+    }
+
+    /// Gives each of `tables` its index as its ID.
+    pub(super) fn numbered(tables: &[TableState]) -> Tables {
+        let table = |state: &TableState| Table {
+            name: state.name.clone(),
+            columns: state.columns.clone(),
+            key: state.key.clone(),
+        };
+        Tables((0..).zip(tables.iter().map(table)).collect())
     }
 
     pub(super) fn name(&self, table: u32) -> Option<&str> {
         Some(&self.0.get(&table)?.name)
     }
 
-    /// Returns a table unless the stored `row` has further columns, such as dropped ones.
+    /// Returns a table unless the stored `row` has other columns, as before an `ALTER TABLE`.
     fn with_layout_of(&self, table: u32, row: &Row) -> Option<&Table> {
         (self.0.get(&table)).filter(|table| table.columns.len() == row.len())
     }
@@ -49,7 +63,7 @@ impl Tables {
     pub(super) fn column_names(&self, table: u32, row: Option<&Row>, at: &[usize]) -> Vec<String> {
         let table = row.and_then(|row| self.with_layout_of(table, row));
         let names = at.iter().filter_map(|at| table?.columns.get(*at));
-        names.cloned().collect()
+        names.filter(|name| !name.is_empty()).cloned().collect()
     }
 
     /// Returns the columns and values of a row's primary key, or none if they are unknown.
@@ -139,15 +153,24 @@ pub(super) fn trace_statement(
     args: &[Value],
 ) -> Option<(QueryResult, Vec<TraceEvent>)> {
     let statement = db.prepare(sql);
-    trace_request(db, &Request::Exec(statement, args.into()))
+    let mark = db.mark();
+    let traced = trace_request(db, &Request::Exec(statement, args.into()));
+    db.undo_to(mark);
+    traced
 }
 
-/// Like [`trace_statement`], but converts text arguments as the wire protocol does.
-pub(super) fn trace_client_statement(
+/// Like [`trace_statement`], but keeps the effects. If the statement fails, it is tried again with its
+/// text arguments converted as the wire protocol does.
+pub(super) fn trace_and_commit(
     db: &mut BoxedEngine,
-    sql: &str,
-    args: &[Value],
+    statement: &Statement,
 ) -> Option<(QueryResult, Vec<TraceEvent>)> {
+    let (sql, args) = (&*statement.sql, &statement.args[..]);
+    let (prepared, mark) = (db.prepare(sql), db.mark());
+    if let Some(traced) = trace_request(db, &Request::Exec(prepared, args.into())) {
+        return Some(traced);
+    }
+    db.undo_to(mark);
     let statement = ExtendedStatement {
         sql: sql.into(),
         parameter_types: [].into(),
@@ -164,10 +187,8 @@ fn trace_request(
     request: &Request,
 ) -> Option<(QueryResult, Vec<TraceEvent>)> {
     db.tracer()?.begin(TraceLevel::Rows);
-    let mark = db.mark();
     let session = db.connect(None);
     let progress = db.submit(session, request);
-    db.undo_to(mark);
     let events = join_updates(&db.tracer()?.end());
     let Progress::Done(Response::Exec(Ok(result))) = progress else {
         return None;

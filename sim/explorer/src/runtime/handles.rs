@@ -246,7 +246,7 @@ impl SimHost {
     }
 
     /// Waits until the time on the grid is at least `due` and all statements of the program are
-    /// blocked. Meanwhile the program counts as finished, unless it is [`Activity::Working`].
+    /// blocked. Meanwhile the program counts as finished if its [`Activity`] is an idle one.
     pub async fn wake_at(&self, due: i64, activity: Activity) {
         RequestFuture::new(HostRequest::Wake(Wake { due, activity })).await;
     }

@@ -89,6 +89,8 @@ pub enum Novelty {
 pub enum Activity {
     /// It is not idle.
     Working,
+    /// It has only repeated itself for that long, but as part of a job that will end.
+    LongJob,
     /// It is idle, but its rounds have effects, as those of a heartbeat do.
     Upkeep,
     /// It is idle, and its rounds have no effect.
@@ -106,7 +108,7 @@ pub(crate) struct Wake {
 impl Wake {
     /// Returns whether the program is idle, so that the timer fires only while polling goes on.
     pub(crate) fn is_optional(self) -> bool {
-        self.activity != Activity::Working
+        matches!(self.activity, Activity::Upkeep | Activity::Polling)
     }
 }
 

@@ -20,4 +20,4 @@ pub(crate) use executor::{Completion, PollResult, ProcessInput, Program, Running
 pub use handles::{SimHost, SimSession, SimTask};
 pub use mailbox::{Activity, Novelty, RequestOrigin};
 pub(crate) use mailbox::{EmittedEvent, HostRequest, HostResponse, Label, Observed, Sleep, Wake};
-pub use rewriting::{Rewrite, Rewriter, TransactionState};
+pub use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};

@@ -3,85 +3,19 @@
 //! The client notices neither the added statements nor an added transaction, so the recorded
 //! histories of a program remain valid.
 
-use std::fmt::Debug;
 use std::sync::Arc;
 
 use rowlock_engine::database::Response;
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
+use rowlock_model::rewrite::{Rewrite, Rewriter, TransactionState};
 use rowlock_model::{
-    BatchResult, DbError, Dialect, ErrorClass, Host, QueryResult, TransactionStatus, Value,
-    sql_text,
+    BatchResult, DbError, ErrorClass, Host, QueryResult, TransactionStatus, Value,
 };
 
 use super::{SimHost, SimSession};
 
 /// The step name of the statements that the client has not sent.
 const ADDED_STEP: &str = "added by the fix";
-
-/// Decides how statements are changed.
-pub trait Rewriter: Debug + Send + Sync {
-    /// Returns the change to a statement, if any. A script also gives the name of its process and
-    /// that of the step.
-    fn rewrite(&self, step: Option<(&str, &str)>, sql: &str, args: &[Value]) -> Option<Rewrite>;
-
-    /// Returns whether a program may exit unsuccessfully after this error.
-    fn excuses(&self, error: &DbError) -> bool;
-}
-
-/// The change to one statement.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rewrite {
-    /// The statement that starts a transaction first, unless the client has one. The transaction
-    /// lasts until the client ends it, sends the statement again, or has finished its work.
-    pub begin: Option<&'static str>,
-    /// A statement to run before it.
-    pub before: Option<String>,
-    /// The text to send in its place.
-    pub sql: Option<String>,
-}
-
-/// The transaction state of a session, as far as its statements show it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct TransactionState {
-    /// Whether the client has started a transaction.
-    is_explicit: bool,
-    /// Whether MySQL's `autocommit` is off.
-    is_manual: bool,
-    /// Whether a [`Rewrite`] has started a transaction.
-    is_added: bool,
-    /// Whether the last statement of that transaction has failed.
-    has_failed: bool,
-}
-
-fn upper_words(sql: &str, dialect: Dialect) -> Vec<String> {
-    let words = sql_text::words(sql, dialect).take(4);
-    words.map(str::to_ascii_uppercase).collect()
-}
-
-impl TransactionState {
-    /// Returns whether the client's next statement runs in a transaction of its own making.
-    pub fn is_open(self) -> bool {
-        self.is_explicit || self.is_manual
-    }
-
-    /// Follows the statements in `sql`.
-    pub fn advance(&mut self, sql: &str, dialect: Dialect) {
-        for range in sql_text::statements(sql, dialect) {
-            let words = upper_words(&sql[range], dialect);
-            match Vec::from_iter(words.iter().map(String::as_str))[..] {
-                ["BEGIN", ..] | ["START", "TRANSACTION", ..] => self.is_explicit = true,
-                ["ROLLBACK", "TO", ..] | ["ROLLBACK", _, "TO", ..] => {}
-                ["COMMIT" | "ROLLBACK" | "END" | "ABORT", ..] => {
-                    (self.is_explicit, self.is_added) = (false, false);
-                }
-                ["SET", "AUTOCOMMIT", value] | ["SET", "SESSION", "AUTOCOMMIT", value] => {
-                    self.is_manual = matches!(value, "0" | "OFF" | "FALSE");
-                }
-                _ => {}
-            }
-        }
-    }
-}
 
 /// What a session needs to rewrite its statements.
 #[derive(Debug)]
@@ -122,17 +56,17 @@ impl SimSession {
         (self.link.as_ref()).map_or_else(Default::default, |link| link.transaction)
     }
 
-    /// Ends the transaction that a [`Rewrite`] has started, if there is one. It is rolled back if its
-    /// last statement has failed, as when an exception leaves a block.
+    /// Ends the transaction that a [`Rewrite`] has started, if there is one.
     #[doc(hidden)]
     pub async fn end_added_transaction(&mut self) {
-        let Some(link) = self.link.as_mut().filter(|link| link.transaction.is_added) else {
-            return;
-        };
-        link.transaction.is_added = false;
-        let has_failed = std::mem::take(&mut link.transaction.has_failed);
-        // The monitors see a failure.
-        let _ = (self.run_added(if has_failed { "ROLLBACK" } else { "COMMIT" })).await;
+        if let Some(sql) = self
+            .link
+            .as_mut()
+            .and_then(|link| link.transaction.end_added())
+        {
+            // The monitors see a failure.
+            let _ = self.run_added(sql).await;
+        }
     }
 
     fn link(&mut self) -> &mut Link {
@@ -158,33 +92,15 @@ impl SimSession {
     /// Runs whatever must precede a statement. Its failure counts as that of the statement.
     async fn prepare(&mut self, sql: &str, args: &[Value]) -> Result<Outgoing, DbError> {
         let (rewrite, dialect) = (self.rewrite_of(sql, args).unwrap_or_default(), self.dialect);
-        let mut outgoing = Outgoing {
-            sql: rewrite.sql.as_deref().unwrap_or(sql).into(),
-            tag: None,
-        };
-        let mut next = self.link().transaction;
-        next.advance(sql, dialect);
-        if next.is_added && next.is_open() {
-            let words = upper_words(sql, dialect);
-            outgoing.tag = match Vec::from_iter(words.iter().map(String::as_str))[..] {
-                ["BEGIN"] => Some("BEGIN"),
-                ["START", "TRANSACTION"] => Some("START TRANSACTION"),
-                _ => None,
-            };
-            if outgoing.tag.is_some() {
-                // The client takes the transaction over, as if it had begun it earlier.
-                outgoing.sql = "SAVEPOINT rowlock_fix".into();
-                self.link().transaction.is_added = false;
-            }
+        let plan = self.link().transaction.plan(sql, rewrite, dialect);
+        if let Some(end) = plan.end {
+            let _ = self.run_added(end).await;
         }
-        if rewrite.begin.is_some() || next.is_open() {
-            self.end_added_transaction().await;
-        }
-        if let Some(begin) = rewrite.begin.filter(|_| !next.is_open()) {
+        if let Some(begin) = plan.begin {
             self.run_added(begin).await?;
-            self.link().transaction.is_added = true;
+            self.link().transaction.begin_added();
         }
-        if let Some(before) = &rewrite.before {
+        if let Some(before) = &plan.before {
             self.run_added(before).await?;
         }
         let link = self.link();
@@ -192,17 +108,17 @@ impl SimSession {
         if let Some((_, step)) = &link.step {
             SimHost.name_step(step);
         }
-        Ok(outgoing)
+        Ok(Outgoing {
+            sql: plan.sql.as_deref().unwrap_or(sql).into(),
+            tag: plan.tag,
+        })
     }
 
     /// Records how a statement has ended, and returns whether an added transaction is open.
     fn complete(&mut self, error: Option<&DbError>) -> bool {
         let transaction = &mut self.link().transaction;
-        if error.is_some_and(|error| error.class == ErrorClass::ConnectionLost) {
-            *transaction = TransactionState::default();
-        }
-        transaction.has_failed = transaction.is_added && error.is_some();
-        transaction.is_added
+        transaction.complete(error);
+        transaction.is_added()
     }
 
     pub(super) async fn rewritten_statement(

@@ -21,6 +21,7 @@ use crate::explorer::ActiveExploration;
 use crate::program::ExternalProgram;
 use crate::state::global::GlobalState;
 use crate::state::learned::{Fact, UnreachedDeadline};
+use crate::state::programs::START_REQUEST;
 
 /// The number of delays that must be explored unless the bounds name one.
 pub(crate) const REQUIRED_DELAYS: u32 = 1;
@@ -78,12 +79,16 @@ impl PauseLog {
     pub(super) fn record(&mut self, global: &GlobalState, choice: Choice) {
         self.current.resize(global.state.processes.len(), 0);
         for (process, micros) in self.current.iter_mut().enumerate() {
+            let is_paused = global.state.processes[process].pause.is_paused();
+            // A process that goes on without a late start had started before its pause.
+            let goes_on = matches!(choice, Choice::Step(own, request)
+                if usize::from(own.0) == process && request.0 != START_REQUEST);
             match choice {
-                _ if !global.state.processes[process].pause.is_paused() => *micros = 0,
+                _ if !is_paused && !goes_on => *micros = 0,
                 Choice::Advance(by) => *micros += by,
                 _ => {}
             }
-            let is_late_start = global.is_at_start(process);
+            let is_late_start = global.is_at_start(process) && !goes_on;
             // A late start comes with the pause of another process, and is the less surprising.
             let is_longer =
                 |old: &LongestPause| (*micros, !is_late_start) > (old.micros, !old.is_late_start);
@@ -98,6 +103,9 @@ impl PauseLog {
             let name = &global.config.actors[process].name;
             if let Some(longest) = self.longest.as_mut().filter(|old| old.process == *name) {
                 longest.is_absent &= is_late_start;
+            }
+            if !is_paused {
+                *micros = 0;
             }
         }
     }
@@ -184,6 +192,8 @@ impl ActiveExploration {
         let durations = self.programs().flat_map(ExternalProgram::durations_sent);
         let durations = BTreeSet::from_iter(durations).into_iter();
         self.global.config.program_durations = durations.take(DURATIONS_MAX).collect();
+        let limits = self.programs().flat_map(ExternalProgram::time_limits);
+        self.global.config.program_time_limits = limits.collect();
         self.scope.delays = Some(DelayLevel {
             count,
             is_exhaustive: false,
@@ -191,15 +201,29 @@ impl ActiveExploration {
     }
 
     /// Returns whether pauses would be costly and are unlikely to matter: the programs are requests that
-    /// store the time, as ORMs do, but have neither waited nor sent a deadline that a pause can pass.
+    /// store or measure the time, as ORMs do, but have neither waited nor sent a deadline that a pause
+    /// can pass.
     fn are_pauses_speculative(&self) -> bool {
         let max_delay = i64::try_from(self.bounds.max_delay_ms * 1_000).unwrap_or(i64::MAX);
         let mut durations = self.programs().flat_map(ExternalProgram::durations_sent);
         self.bounds.delays.is_none()
-            && self.programs().any(ExternalProgram::uses_times)
+            && (self.programs().any(ExternalProgram::uses_times)
+                || self.global.config.programs_measure_time)
             && !self.global.learned.knows(Fact::Slept)
             && durations.all(|micros| micros > max_delay)
             && self.programs().map(ExternalProgram::steps).sum::<usize>() > SPECULATIVE_STEPS
+    }
+
+    /// Returns whether some program acts on the time that it has taken. Finding that out needs a run,
+    /// so it is left out if the programs are paused for another reason.
+    fn programs_measure_time(&self) -> bool {
+        let is_polled = self.global.state.processes.len() > 1
+            && self.programs().any(ExternalProgram::has_idled);
+        let max_delay = self.global.max_delay_micros();
+        self.bounds.delays != Some(0)
+            && !is_polled
+            && !self.programs().any(ExternalProgram::uses_times)
+            && self.programs().any(|p| p.measures_time(max_delay))
     }
 
     /// Runs `search` [in passes](Self::in_passes) once for each bound on delays, until a level finds
@@ -218,6 +242,9 @@ impl ActiveExploration {
         let mut runs = self.program_runs();
         let mut found =
             self.in_passes(&mut |run| run.trying_preemptions_early(progress, search))?;
+        let goes_on = matches!(found.as_mut().verdict, Verdict::Holds | Verdict::Vacuous(_));
+        let measures_time = goes_on && self.programs_measure_time();
+        self.global.config.programs_measure_time = measures_time;
         let omits_pauses = self.are_pauses_speculative();
         self.global.config.omits_speculative_pauses = omits_pauses;
         for level in 0.. {
@@ -238,14 +265,14 @@ impl ActiveExploration {
             let uses_times = self.programs().any(ExternalProgram::uses_times);
             let has_more = self.global.findings.has_more_delays
                 || uses_times != self.global.config.programs_use_times
-                || (level == 0 && omitted_pauses && !omits_pauses);
+                || (level == 0 && (omitted_pauses || measures_time) && !omits_pauses);
             if omits_pauses && (level > 0 || !has_more) {
                 // Only the level without delays has finished completely.
                 last.scope.delays = Some(DelayLevel {
                     count: 0,
                     is_exhaustive: false,
                 });
-                last.notes.push(speculative_pauses_note());
+                last.notes.push(speculative_pauses_note(measures_time));
                 break;
             }
             if !has_more {
@@ -274,7 +301,10 @@ impl ActiveExploration {
                 })
             };
             let (next, is_cut_short) = match level < required {
-                true => (passes(self, progress), false),
+                true => (
+                    self.with_time_limits(level + 1, progress, &mut passes),
+                    false,
+                ),
                 false => self.within(spare, progress, passes),
             };
             let mut next = next?;
@@ -287,6 +317,26 @@ impl ActiveExploration {
         // Each alternative plan repeats the search.
         self.global.set_delays(0);
         Ok(found)
+    }
+
+    /// Repeats the search of a level until its runs show no further lengths of a pause that matter.
+    fn with_time_limits<T: AsMut<Exploration>>(
+        &mut self,
+        level: u32,
+        progress: &mut OnProgress<'_>,
+        search: &mut Pass<'_, T>,
+    ) -> Result<T, ExploreError> {
+        let max_delay = self.global.max_delay_micros();
+        loop {
+            let mut found = search(self, progress)?;
+            let repeats = matches!(found.as_mut().verdict, Verdict::Holds | Verdict::Vacuous(_))
+                && !self.global.config.omits_speculative_pauses
+                && self.programs().any(|p| p.find_time_limits(max_delay));
+            if !repeats {
+                return Ok(found);
+            }
+            self.begin_level(level);
+        }
     }
 
     /// Runs one pass. That with atomic statements can need many runs of a worker, so it is
@@ -336,9 +386,16 @@ impl ActiveExploration {
         match &mut found.verdict {
             Verdict::Violated(violation) => {
                 let replayed = self.shorten_advances(violation).unwrap_or_default();
+                found.counts.program_runs = self.program_runs();
+                let premature = self.programs().find_map(ExternalProgram::premature_end);
+                if let Some(cutoff) = premature.filter(|_| replayed.idle_program.is_some()) {
+                    let seen = format!("`{}` fails at such an end", violation.property);
+                    found.notes = [vec![Note::hint(seen)], cutoff.notes].concat();
+                    found.verdict = Verdict::Incomplete(IncompleteReason::Program(cutoff.reason));
+                    return;
+                }
                 (found.notes).extend(replayed.longest_pause.map(|pause| pause.note()));
                 (found.notes).extend(replayed.idle_program.map(|name| idle_note(&name)));
-                found.counts.program_runs = self.program_runs();
             }
             Verdict::Holds if has_plans && level.count > 0 => {
                 let text = "alternative plans were explored without delays";
@@ -408,12 +465,18 @@ impl ActiveExploration {
     }
 }
 
-fn speculative_pauses_note() -> Note {
-    Note::assumption(
-        "the programs store the time but send no deadline, so they were paused only for deadlines that \
-         are plain in their SQL; if one limits the age of a row in another way, set ",
-    )
-    .setting(Setting::DelayBound, " to 1")
+fn speculative_pauses_note(measures_time: bool) -> Note {
+    let text = match measures_time {
+        true => {
+            "a program acts differently when it is slow, but it was paused only for deadlines that \
+             are plain in its SQL; to pause it anywhere, set "
+        }
+        false => {
+            "the programs store the time but send no deadline, so they were paused only for deadlines \
+             that are plain in their SQL; if one limits the age of a row in another way, set "
+        }
+    };
+    Note::assumption(text).setting(Setting::DelayBound, " to 1")
 }
 
 fn unreached_note(deadline: UnreachedDeadline) -> Note {

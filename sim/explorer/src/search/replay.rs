@@ -134,6 +134,9 @@ impl GlobalState {
                     enabled: self.describe_all(&enabled),
                 }));
             }
+            if let Some(recorder) = &mut recorder {
+                recorder.marks.push(self.mark());
+            }
             let committed = self.db.committed_version();
             let preempted = choice.as_run().zip(*point);
             let preempted = preempted.and_then(|(run, point)| self.preemption_named(run, point));
@@ -147,7 +150,7 @@ impl GlobalState {
             (replayed.origins).extend(origin.map(|(process, origin)| (at, process, origin)));
             if let Some(recorder) = &mut recorder {
                 if matches!(choice, Choice::Step(..)) {
-                    recorder.classify_step(at, &mut self.db);
+                    recorder.classify_step(at, &mut self.db, &self.traces);
                 }
                 recorder.add_events(&self.traces);
                 recorder.add_state(&mut self.db);

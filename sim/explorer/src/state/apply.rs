@@ -28,6 +28,7 @@ impl GlobalState {
     /// Applies a choice returned by [`choices`](GlobalState::choices).
     #[inline]
     pub(crate) fn apply(&mut self, choice: Choice) -> Result<(), PathAbort> {
+        self.truncate_accesses(self.state.path.len());
         self.state.path.push(choice);
         let writes = self.race.is_some().then(|| self.write_count());
         let applied = self.apply_choice(choice);
@@ -515,6 +516,9 @@ impl GlobalState {
         self.set_connection(conn, state);
         if self.config.recording || !self.monitors.is_empty() {
             self.effects.response = Some(response.clone());
+        }
+        if self.race.is_some() {
+            self.record_response(request, conn, &response);
         }
         let orphan = self
             .node(process)

@@ -48,10 +48,14 @@ pub(crate) struct Config {
     pub(crate) polling_steps: u32,
     /// Whether some program exchanges times with the database. Each level of delays sets this.
     pub(crate) programs_use_times: bool,
-    /// Whether they are paused only for deadlines that lie ahead in the database, although they do.
+    /// Whether some program acts on the time that it has taken. The level without delays sets this.
+    pub(crate) programs_measure_time: bool,
+    /// Whether they are paused only for deadlines that lie ahead in the database, although they do either.
     pub(crate) omits_speculative_pauses: bool,
     /// The likely lengths of their leases, in microseconds. Each level sets this too.
     pub(crate) program_durations: Vec<i64>,
+    /// The lengths of a pause beyond which one of them acts differently, likewise.
+    pub(crate) program_time_limits: Vec<i64>,
     /// Whether the bounds allow any clock advance other than the end of a sleep.
     pub(crate) has_clock_budget: bool,
     /// Whether the clock may advance only so that sorted timestamps differ.

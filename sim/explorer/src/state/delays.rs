@@ -259,7 +259,14 @@ impl GlobalState {
         let (pause, is_repeating) = (self.pause(process), self.is_repeating(process));
         match choice {
             Choice::Step(..) if pause.is_held() => false,
-            Choice::Step(..) if pause.is_paused() && self.late_start(process).is_some() => false,
+            // Only a program that measures its time can tell a slow first step from a late start.
+            Choice::Step(..)
+                if pause.is_paused()
+                    && self.late_start(process).is_some()
+                    && !self.config.programs_measure_time =>
+            {
+                false
+            }
             Choice::Step(_, request) if self.is_delay(process, request.0) => {
                 self.is_new(process) && self.can_afford(1)
             }
@@ -403,8 +410,9 @@ impl GlobalState {
             return None;
         }
         let is_quiet = timeout.is_none() && first.is_none_or(|(_, is_repeating)| !is_repeating);
+        let time_limit = limit.and_then(|left| self.next_time_limit(left));
         if let Some(by) = self
-            .skip_to_polling(horizon)
+            .skip_to_polling(horizon.into_iter().chain(time_limit).min())
             .filter(|_| has_idle && is_quiet)
         {
             let awaited = timer.map_or(Awaited::Recovery, |_| Awaited::Sleeper);
@@ -426,6 +434,15 @@ impl GlobalState {
             None if !is_polled && !self.may_hide_deadlines() => None,
             _ => Some((limit?, Target::Deadline)),
         }
+    }
+
+    /// Returns the advance after which the longest pause, which has `left` microseconds to go, has
+    /// outlasted the next limit that a program sets on its own time.
+    fn next_time_limit(&self, left: i64) -> Option<i64> {
+        let length = self.max_delay_micros() - left;
+        let limits = self.config.program_time_limits.iter();
+        let waits = limits.map(|limit| limit + 1_000_000 - length);
+        waits.filter(|wait| *wait > 0).min()
     }
 
     /// Returns the advance after which idle programs poll again until `horizon`, or else until the
@@ -481,7 +498,7 @@ impl GlobalState {
         key
     }
 
-    fn max_delay_micros(&self) -> i64 {
+    pub(crate) fn max_delay_micros(&self) -> i64 {
         i64::from(self.config.max_delay_steps) * TIME_GRID
     }
 
@@ -492,11 +509,14 @@ impl GlobalState {
         end.is_some_and(|by| next == end && self.has_overdue_statement(self.db.now_micros() + by))
     }
 
-    /// Returns whether a program may compare its clock with a time that this run has stored.
+    /// Returns whether a program may compare its clock with an earlier reading, or with a time that this
+    /// run has stored.
     fn may_hide_deadlines(&mut self) -> bool {
+        let uses_times =
+            self.config.programs_use_times || self.db.usage_summary().has_unknown_deadlines;
         !self.config.omits_speculative_pauses
-            && (self.config.programs_use_times || self.db.usage_summary().has_unknown_deadlines)
-            && self.write_count() > self.config.initial_writes
+            && (self.config.programs_measure_time
+                || (uses_times && self.write_count() > self.config.initial_writes))
     }
 
     /// Returns the ascending advances of up to `horizon` that pass a deadline in the database, if
@@ -525,6 +545,8 @@ impl GlobalState {
             let durations = self.config.program_durations.iter();
             stops.extend(durations.map(|micros| since + micros + 1_000_000 - MARGIN_MICROS));
         }
+        let time_limit = limit.and_then(|left| self.next_time_limit(left));
+        stops.extend(time_limit.map(|by| now + by - MARGIN_MICROS));
         // A time that has just been stored is no sign of a lease.
         let omits_present = has_pause && self.config.omits_speculative_pauses;
         let first = now + if omits_present { 2 * TIME_GRID } else { 0 };
@@ -570,6 +592,9 @@ impl GlobalState {
             budget.earlier_deadlines = self.remember_deadlines();
         }
         budget.polling = budget.polling.saturating_sub(steps);
+        if self.has_long_job(&pausing) {
+            budget.polling = self.config.polling_steps;
+        }
         budget.is_routine = true;
         if let Some(Target::Polling(awaited)) = target {
             budget.polling = self.config.polling_steps;
@@ -594,6 +619,14 @@ impl GlobalState {
             self.mark_disturbed();
         }
         is_own
+    }
+
+    /// Returns whether a program is in a long job, during which the others go on polling.
+    fn has_long_job(&self, pausing: &[usize]) -> bool {
+        let is_paused = |at: &usize| self.pause(*at).is_paused() || pausing.contains(at);
+        let running = (0..self.state.processes.len()).filter(|at| !is_paused(at));
+        let mut wakes = running.filter_map(|process| self.wake_of(process));
+        wakes.any(|(_, wake)| wake.activity == Activity::LongJob)
     }
 
     pub(crate) fn has_pause(&self) -> bool {

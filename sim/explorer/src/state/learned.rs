@@ -67,6 +67,8 @@ pub(crate) struct Findings {
     pub(crate) has_skipped_deadlines: bool,
     /// Whether the bound on delays has disabled a choice.
     pub(crate) has_more_delays: bool,
+    /// Whether a run has had a stale write that `no race` cannot judge.
+    pub(crate) has_undecided_overwrite: bool,
     /// The nearest deadline that idle programs have not reached.
     pub(crate) unreached_deadline: Option<UnreachedDeadline>,
     /// For each monitor, whether it has reported its required event.
@@ -82,6 +84,7 @@ impl Findings {
             has_preemption,
             has_skipped_deadlines,
             has_more_delays,
+            has_undecided_overwrite,
             // Programs are searched on one thread.
             unreached_deadline: _,
             occurred,
@@ -91,6 +94,7 @@ impl Findings {
             has_preemption,
             has_skipped_deadlines,
             has_more_delays,
+            has_undecided_overwrite,
         ]
         .into_iter()
         .chain(occurred)

@@ -16,7 +16,7 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
-use rowlock_model::call_stack::{CallStack, StackFrame};
+use rowlock_model::call_stack::{CallStack, Orm, StackFrame};
 use rowlock_scenarios::files::Project;
 use rowlock_scenarios::source::source_frame;
 use serde::Deserialize;
@@ -35,6 +35,10 @@ struct Call {
     text: Option<Vec<String>>,
     /// The absolute path, the line and the function of each frame, innermost first.
     stack: Option<Vec<(String, u32, Option<String>)>>,
+    /// The ORM that has made the call, if any.
+    orm: Option<Orm>,
+    /// See [`StackFrame::library`].
+    library: Option<String>,
 }
 
 impl Call {
@@ -121,13 +125,21 @@ impl Probe {
     pub(crate) fn stack(&mut self, port: Option<u16>, sql: &str) -> CallStack {
         self.read_log();
         let calls = self.calls.values().filter(|call| call.fits(port, sql));
-        let stacks = calls.filter_map(|call| call.stack.as_deref());
+        let stacks = calls.clone().filter_map(|call| call.stack.as_deref());
         let common =
             stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
         let frames = common.filter(|_| !self.is_damaged).unwrap_or_default();
-        (frames.iter())
+        let mut stack: CallStack = (frames.iter())
             .map_while(|(path, line, function)| frame(Path::new(path), *line, function.clone()))
-            .collect()
+            .collect();
+        if let Some(innermost) = stack.first_mut() {
+            let libraries = calls.clone().map(|call| call.library.as_ref());
+            let library = libraries.reduce(|a, b| a.filter(|_| a == b));
+            innermost.library = library.flatten().cloned();
+            let orms = calls.map(|call| call.orm);
+            innermost.orm = orms.reduce(|a, b| a.filter(|_| a == b)).flatten();
+        }
+        stack
     }
 
     fn read_log(&mut self) {
@@ -160,6 +172,8 @@ fn frame(path: &Path, line: u32, function: Option<String>) -> Option<StackFrame>
             line,
             function,
             excerpt: Vec::new(),
+            orm: None,
+            library: None,
         }),
     }
 }

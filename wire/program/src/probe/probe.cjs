@@ -23,7 +23,19 @@ const INTERMEDIARIES = new Set(
   sequelize-pool slonik tarn tslib typeorm`.split(/\s+/),
 )
 
-// An origin is a stack, and whether its frames are the user's own.
+const ORMS = new Map([
+  ['.prisma', 'prisma'],
+  ['@mikro-orm', 'mikroorm'],
+  ['@prisma', 'prisma'],
+  ['@sequelize', 'sequelize'],
+  ['drizzle-orm', 'drizzle'],
+  ['knex', 'knex'],
+  ['sequelize', 'sequelize'],
+  ['typeorm', 'typeorm'],
+])
+
+// An origin is a stack, whether its frames are the user's own, the ORM that it calls, and the place in
+// a package between the two. If one ORM is built on another, the outer one counts.
 const UNKNOWN = { stack: [], isOwn: false }
 const origins = new WeakMap()
 const running = []
@@ -59,7 +71,7 @@ function place(site) {
 function origin() {
   const inherited = running[running.length - 1] ?? UNKNOWN
   const own = []
-  let packaged
+  let packaged, orm, library
   for (const site of callSites()) {
     const name = site.getFileName() ?? ''
     if (name === __filename && site.getFunctionName() === 'resumed') break
@@ -68,20 +80,27 @@ function origin() {
     if (name === __filename || !/^(file:|\/)/.test(name)) continue
     const frame = [...place(site), site.getFunctionName() || null]
     const parts = frame[0].split('/node_modules/')
+    const file = parts[parts.length - 1]
+    const [dependency] = file.split('/')
     if (parts.length === 1) own.push(frame)
-    else if (!INTERMEDIARIES.has(parts.pop().split('/')[0])) packaged ??= frame
+    else if (!INTERMEDIARIES.has(dependency)) {
+      packaged ??= frame
+      if (own.length === 0) library ??= `${file}:${frame[1]}`
+    } else if (own.length === 0) orm = ORMS.get(dependency) ?? orm
   }
-  if (own.length > 0) return { stack: own.slice(0, FRAMES_MAX), isOwn: true }
-  return packaged && !inherited.isOwn ? { stack: [packaged], isOwn: false } : inherited
+  if (own.length > 0) return { stack: own.slice(0, FRAMES_MAX), isOwn: true, orm, library }
+  if (packaged && !inherited.isOwn) return { stack: [packaged], isOwn: false, orm }
+  if (!orm && !library) return inherited
+  return { ...inherited, orm: inherited.orm ?? orm, library: library ?? inherited.library }
 }
 
 let calls = 0
 
 // Logs the beginning of a call, and returns a function that logs its end.
-function begin(text, port, { stack }) {
+function begin(text, port, { stack, orm, library }) {
   const id = `${process.pid} ${threadId} ${calls++}`
   const log = (line) => fs.appendFileSync(path.join(__dirname, 'log'), `${JSON.stringify(line)}\n`)
-  log({ id, text, port, stack })
+  log({ id, text, port, stack, orm, library })
   return () => log({ id })
 }
 

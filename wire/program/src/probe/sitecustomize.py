@@ -19,6 +19,9 @@ INTERMEDIARIES = frozenset(
     tortoise""".split()
 )
 
+# The ORMs, by the start of the names of their modules. A cursor of Django takes only raw SQL.
+ORMS = (("django.db.models.", "django"), ("sqlalchemy.", "sqlalchemy"))
+
 # The functions that hand a request or a command to an application. Their callers only launch it.
 DISPATCHERS = (
     ("django.core.handlers.base", "get_response"),
@@ -47,8 +50,8 @@ def callers():
         frame = frame.f_back
 
 
-def stack():
-    own, packaged = [], []
+def origin():
+    own, packaged, library = [], [], None
     for frame in callers():
         code = frame.f_code
         if code.co_filename.startswith("<") or frame.f_globals is globals() or not frame.f_lineno:
@@ -57,15 +60,25 @@ def stack():
         if (module, code.co_name) in DISPATCHERS:
             own = own or packaged[:1]
             if not own:
-                return []
+                return {"stack": []}
         path = os.path.abspath(code.co_filename)
         entry = (path, frame.f_lineno, None if code.co_name.startswith("<") else code.co_name)
         if {"site-packages", "dist-packages"}.intersection(path.split(os.sep)):
             if module.split(".")[0] not in INTERMEDIARIES:
                 packaged.append(entry)
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
+            if packaged and not own:
+                library = "%s:%d" % (packaged[0][0].split("-packages" + os.sep)[-1], packaged[0][1])
             own.append(entry)
-    return own[:FRAMES_MAX] or packaged[:1]
+    return {"stack": own[:FRAMES_MAX] or packaged[:1], "orm": orm(), "library": library}
+
+
+def orm():
+    for frame in callers():
+        for prefix, name in ORMS:
+            if str(frame.f_globals.get("__name__")).startswith(prefix):
+                return name
+    return None
 
 
 def log(key, **call):
@@ -105,7 +118,7 @@ class Using:
 
     def __enter__(self):
         if self.port:
-            log(self.port, port=self.port, stack=stack())
+            log(self.port, port=self.port, **origin())
 
     def __exit__(self, *_):
         if self.port:
@@ -119,7 +132,7 @@ def watch_writes(cls, *names):
         def write(self, *args, **kwargs):
             port = port_of(self)
             if port:
-                log(port, port=port, stack=stack())
+                log(port, port=port, **origin())
             return original(self, *args, **kwargs)
 
         return write
@@ -172,7 +185,7 @@ def watch_mysqlclient(module):
         def call(self, *args):
             sql = text or args[0]
             sql = sql if isinstance(sql, str) else bytes(sql).decode(errors="replace")
-            log(id(self), text=[sql], stack=stack())
+            log(id(self), text=[sql], **origin())
             try:
                 return original(self, *args)
             finally:

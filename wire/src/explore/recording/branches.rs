@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use rowlock_engine::protocol::ClientRequest;
 use rowlock_explorer::abbreviate;
 use rowlock_model::note::{Note, Setting};
 
@@ -17,8 +18,18 @@ const BRANCHES_SHOWN: usize = 3;
 /// The greatest distance from the clock at which a number is taken for a time, in microseconds.
 const EPOCH_DISTANCE_MAX: f64 = 86_400e6;
 
+/// Returns how many microseconds after `now` each number of a request is that stands for a time. It
+/// does if it is close to the clock in some unit.
+pub(super) fn numeric_offsets(request: &ClientRequest, now: i64) -> Vec<f64> {
+    let text = describe_request(request);
+    let words = text.split(|c: char| !c.is_ascii_digit() && c != '.');
+    let numbers = words.filter_map(|word| word.parse::<f64>().ok());
+    let offsets = numbers.flat_map(|n| [1e6, 1e3, 1.0, 1e-3].map(|unit| n * unit - now as f64));
+    offsets.filter(|at| at.abs() < EPOCH_DISTANCE_MAX).collect()
+}
+
 /// Returns the distance from the clock of each time that a step sends, in microseconds that are
-/// rounded to seconds. A number is a time if it is close to the clock in some unit.
+/// rounded to seconds.
 fn offsets_sent(node: &Node) -> Vec<i64> {
     let Some(step) = &node.step else {
         return Vec::new();
@@ -27,14 +38,9 @@ fn offsets_sent(node: &Node) -> Vec<i64> {
         Symbol::Timestamp { offset_micros, .. } => Some(*offset_micros as f64),
         Symbol::Uuid { .. } => None,
     }));
-    let now = (node.time + step.behavior.waking.micros()) as f64;
+    let now = node.time + step.behavior.waking.micros();
     for (_, request) in &step.behavior.requests {
-        let text = describe_request(request);
-        let words = text.split(|c: char| !c.is_ascii_digit() && c != '.');
-        for number in words.filter_map(|word| word.parse::<f64>().ok()) {
-            let distances = [1e6, 1e3, 1.0, 1e-3].map(|unit| number * unit - now);
-            offsets.extend(distances.iter().filter(|at| at.abs() < EPOCH_DISTANCE_MAX));
-        }
+        offsets.extend(numeric_offsets(request, now));
     }
     let rounded = |micros: f64| (micros.abs() / 1e6).round() as i64 * SECOND;
     offsets.into_iter().map(rounded).collect()

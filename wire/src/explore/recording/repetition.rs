@@ -1,5 +1,6 @@
 //! Recognizes a worker that only repeats itself, such as one that polls an empty queue.
 
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
@@ -93,9 +94,14 @@ fn names(request: &ClientRequest) -> Vec<&str> {
     words.filter(is_name).collect()
 }
 
+/// Hashes a request without its values.
+pub(super) fn kind_of(request: &ClientRequest) -> u64 {
+    hash_of(names(request))
+}
+
 /// Hashes the arguments, strings and numbers of a request, apart from tokens. Names are left out,
 /// because drivers number their savepoints, cursors and prepared statements.
-fn values(request: &ClientRequest) -> u64 {
+pub(super) fn values(request: &ClientRequest) -> u64 {
     let mut hasher = DefaultHasher::new();
     let request = request.masked();
     if let ClientRequest::Extended(_, arguments) = &request {
@@ -220,6 +226,16 @@ impl Recording {
             actions.extend(announce.map(|content| Action::of(("notification", content))));
         }
         actions
+    }
+
+    /// Returns what a history has sent and learned, whatever the order and the number of repetitions.
+    pub(super) fn distinct_actions(&self, path: &[NodeId]) -> BTreeSet<(u64, u64)> {
+        let actions = path.iter().flat_map(|id| &self.recorded(*id).actions);
+        let key = |action: &Action| match action.role {
+            Role::Exact => (action.kind, action.values),
+            Role::Request | Role::Empty | Role::Preparation => (action.kind, 0),
+        };
+        actions.map(key).collect()
     }
 
     /// Compares the step that follows `parent` with the earlier ones of its history.

@@ -3,15 +3,11 @@
 //! The run adds nothing to the recording and is not counted, so it cannot change a result.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Instant;
 
 use rowlock_explorer::runtime::RequestOrigin;
 use rowlock_model::call_stack::CallStack;
 
-use super::pair::Driver;
-use super::{NodeId, Recording, Sharing, check_repetition};
-use crate::explore::run::Run;
-use crate::explore::supervision::Denials;
+use super::{NodeId, Recording};
 use crate::explore::{ProgramLimits, sql_of};
 
 /// The stack of each request of a step, with its session.
@@ -47,32 +43,12 @@ impl Recording {
 
     /// Returns the stacks of each step of `path`, or `None` if the program departs from it.
     fn probe(&self, path: &[NodeId]) -> Option<Vec<StepStacks>> {
-        let (first, last) = (&self.nodes[*path.first()?], &self.nodes[*path.last()?]);
         // The search may have used up the time.
-        let earliest = Instant::now() + self.limits.timeout;
         let limits = ProgramLimits {
-            deadline: self.limits.deadline.map(|deadline| deadline.max(earliest)),
+            deadline: None,
             ..self.limits.clone()
         };
-        let mut run = Run::start(
-            &self.program.clone().probed(),
-            &self.greeting,
-            self.virtuality(0, first.time, last.sharing),
-            self.supervision,
-            Denials::default(),
-        )
-        .ok()?;
-        let take = |id: &NodeId| {
-            let (node, step) = (&self.nodes[*id], self.recorded(*id));
-            let (_, input) = node.parent.as_ref()?;
-            let driver = Driver { limits: &limits };
-            let mut behavior = driver.deliver(&mut run, input, node.time).ok()?;
-            if matches!(last.sharing, Sharing::Concrete(_)) {
-                (self.measurements).adopt(&step.behavior, &mut behavior, false);
-            }
-            check_repetition(&mut run, &behavior, step).ok()?;
-            Some(behavior.stacks)
-        };
-        path.iter().map(take).collect()
+        let (_, behaviors) = self.repeat_apart(&self.program.clone().probed(), path, &limits)?;
+        Some(Vec::from_iter(behaviors.into_iter().map(|b| b.stacks)))
     }
 }

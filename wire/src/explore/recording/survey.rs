@@ -191,7 +191,8 @@ impl Recording {
     pub(in crate::explore) fn find_choice(&mut self, limits: &ProgramLimits) -> Option<Survey> {
         self.limits = limits.clone();
         self.suspended.clear();
-        self.representative_paths().into_iter().find_map(|path| {
+        let paths = self.representative_paths(|sharing| sharing != Sharing::All);
+        paths.into_iter().find_map(|path| {
             let mut survey = self.begin_survey(path);
             (0..SCOUTS).find(|_| {
                 self.extend_survey(&mut survey);
@@ -201,9 +202,9 @@ impl Recording {
         })
     }
 
-    /// Returns a few histories of single instances that together have the most kinds of steps.
-    fn representative_paths(&self) -> Vec<Vec<NodeId>> {
-        if !self.has_sharing(|sharing| sharing != Sharing::All) {
+    /// Returns a few histories with this kind of sharing that together have the most kinds of steps.
+    pub(super) fn representative_paths(&self, is_wanted: fn(Sharing) -> bool) -> Vec<Vec<NodeId>> {
+        if !self.has_sharing(is_wanted) {
             return Vec::new();
         }
         let kind = |step: &Step| -> Vec<String> {
@@ -214,7 +215,7 @@ impl Recording {
         let kinds: Vec<_> = (self.nodes.iter().map(|n| n.step.as_deref().map(kind))).collect();
         let is_last = |id: &NodeId| {
             let node = &self.nodes[*id];
-            node.sharing != Sharing::All
+            is_wanted(node.sharing)
                 && node.step.is_some()
                 && node.children.values().all(|child| kinds[*child].is_none())
         };
@@ -315,7 +316,7 @@ impl Recording {
 
 /// Binds the symbols of a step to the tokens of a run with another seed, so that replies can refer
 /// to them. Returns whether the run has a counterpart for each.
-fn bind_symbols(run: &mut Run, actual: &Behavior, step: &Step) -> bool {
+pub(super) fn bind_symbols(run: &mut Run, actual: &Behavior, step: &Step) -> bool {
     let (sent, recorded) = (super::tokens_of(actual), super::tokens_of(&step.behavior));
     let are_aligned = (sent.iter().map(discriminant)).eq(recorded.iter().map(discriminant));
     if are_aligned {

@@ -19,6 +19,8 @@ pub(super) struct Human<'a> {
     shows_cases: bool,
     path_width: usize,
     ends_with_empty_line: bool,
+    /// What has been printed of the case whose fixes are being tried.
+    printed: Option<String>,
 }
 
 impl<'a> Human<'a> {
@@ -36,6 +38,7 @@ impl<'a> Human<'a> {
             shows_cases: files.len() == 1 || options.verbose || config.report.steps,
             path_width: longest_path.unwrap_or(0).min(options.width / 2),
             ends_with_empty_line: false,
+            printed: None,
         }
     }
 
@@ -71,6 +74,24 @@ impl<'a> Human<'a> {
         }
     }
 
+    /// Prints the heading of a file before its first case, and returns the width of its labels.
+    fn start_case(
+        &mut self,
+        file: &SelectedFile<'_>,
+        earlier: &[CaseReport],
+    ) -> Result<usize, Failure> {
+        if earlier.is_empty() && self.printed.is_none() {
+            let heading = match self.config.options.origin {
+                Origin::Files => format!("{}: {}", file.path, file.title),
+                Origin::CommandLine => file.title.to_owned(),
+            };
+            self.start_paragraph()?;
+            self.write(&(detail::heading(&heading, &self.output.render_options) + "\n"))?;
+        }
+        let labels = file.cases().map(|case| width(&case.label()));
+        Ok(labels.max().unwrap_or(0))
+    }
+
     fn write_case(
         &mut self,
         earlier: &[CaseReport],
@@ -78,7 +99,10 @@ impl<'a> Human<'a> {
         label_width: usize,
     ) -> Result<(), Failure> {
         let (drawing, options) = (self.drawing(earlier, report), &self.output.render_options);
-        self.write(&detail::case(report, label_width, drawing, options))?;
+        let text = detail::case(report, label_width, drawing, options);
+        // An error in the search for fixes changes the status, and the case is then printed again.
+        let rest = (self.printed.take()).and_then(|start| text.strip_prefix(&start));
+        self.write(rest.unwrap_or(&text))?;
         print_problems(earlier, report, self.output);
         Ok(())
     }
@@ -91,6 +115,23 @@ impl Reporter for Human<'_> {
         self.write(&format!("rowlock {version}, seed {seed}\n\n"))
     }
 
+    fn finding(
+        &mut self,
+        file: &SelectedFile<'_>,
+        earlier: &[CaseReport],
+        report: &CaseReport,
+    ) -> Result<(), Failure> {
+        if !self.shows_cases {
+            return Ok(());
+        }
+        let label_width = self.start_case(file, earlier)?;
+        let (drawing, options) = (self.drawing(earlier, report), &self.output.render_options);
+        let text = detail::before_fixes(report, label_width, drawing, options);
+        self.write(&text)?;
+        self.printed = Some(text);
+        Ok(())
+    }
+
     fn case(
         &mut self,
         file: &SelectedFile<'_>,
@@ -100,16 +141,8 @@ impl Reporter for Human<'_> {
         if !self.shows_cases {
             return Ok(());
         }
-        if earlier.is_empty() {
-            let heading = match self.config.options.origin {
-                Origin::Files => format!("{}: {}", file.path, file.title),
-                Origin::CommandLine => file.title.to_owned(),
-            };
-            self.start_paragraph()?;
-            self.write(&(detail::heading(&heading, &self.output.render_options) + "\n"))?;
-        }
-        let labels = file.cases().map(|case| width(&case.label()));
-        self.write_case(earlier, report, labels.max().unwrap_or(0))
+        let label_width = self.start_case(file, earlier)?;
+        self.write_case(earlier, report, label_width)
     }
 
     fn file(&mut self, report: &FileReport) -> Result<(), Failure> {

@@ -19,6 +19,16 @@ pub(super) trait Reporter {
         Ok(())
     }
 
+    /// Is called before fixes are tried for a case, with the arguments of [`case`](Self::case).
+    fn finding(
+        &mut self,
+        _file: &SelectedFile<'_>,
+        _earlier: &[CaseReport],
+        _report: &CaseReport,
+    ) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Is called after each case. `earlier` holds the reports of the file's previous cases.
     fn case(
         &mut self,

@@ -2,6 +2,7 @@
 //! after another. `rowlock_oracle` compares the outcomes, `serial` produces the serial runs, and
 //! `tally` keeps the part of an outcome that is not in the database.
 
+mod accesses;
 mod outcomes;
 mod serial;
 mod tally;
@@ -15,11 +16,11 @@ use rowlock_model::note::{Note, Setting};
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_oracle::{
-    Answer, AnswerKind, Differences, Judgment, Oracle, Participant, Run, SerialRun, Table,
+    Access, Answer, AnswerKind, Differences, Judgment, Oracle, Overwrite, Participant, Run,
+    SerialRun, Table,
 };
 use rustc_hash::FxHashMap;
 
-pub use self::outcomes::SerialOutcomes;
 use self::serial::{SerialRuns, Step};
 use self::tally::Tally;
 use crate::error::ExploreError;
@@ -50,6 +51,9 @@ pub(crate) struct RaceCheck {
     /// Why there is no oracle, unless the serial runs are still in progress.
     pub(crate) shortfall: Option<VacuousReason>,
     warning: Option<String>,
+    /// The accesses on the current path, and the length of the path at each.
+    accesses: Vec<Access>,
+    access_steps: Vec<usize>,
 }
 
 impl RaceCheck {
@@ -124,18 +128,19 @@ impl GlobalState {
         names
     }
 
-    fn read_tables(&mut self) -> Result<Vec<Table>, PathAbort> {
+    fn read_tables(&mut self, is_wanted: impl Fn(&str) -> bool) -> Result<Vec<Table>, PathAbort> {
         let mut tables = Vec::new();
         for name in self.db.tables() {
+            let plain = name.trim_start_matches("ONLY ").replace(['"', '`'], "");
+            if !is_wanted(&plain) {
+                continue;
+            }
             let sql = format!("SELECT {} FROM {name}", self.db.select_list(&name));
             let query = self.db.prepare(&sql);
             let rows = self.db.query(query, &[]);
             let rows = rows.map_err(|error| PathAbort::from_query_error(NAME, error))?;
             tables.push(Table {
-                name: name
-                    .trim_start_matches("ONLY ")
-                    .replace(['"', '`'], "")
-                    .into(),
+                name: plain.into(),
                 columns: self.column_names(&sql, rows.first().map_or(0, |row| row.len())),
                 rows,
             });
@@ -160,7 +165,7 @@ impl GlobalState {
             }));
         }
         Ok(Run {
-            tables: self.read_tables()?,
+            tables: self.read_tables(|_| true)?,
             initial: Arc::clone(&self.race().initial),
             events,
             processes,
@@ -175,7 +180,7 @@ impl GlobalState {
         if self.race.is_none() {
             return Ok(());
         }
-        let (initial, now) = (self.read_tables()?, self.db.now_micros());
+        let (initial, now) = (self.read_tables(|_| true)?, self.db.now_micros());
         let race = self.race();
         (race.initial, race.start_micros) = (initial.into(), now);
         (race.oracle, race.shortfall, race.unprobed) = (None, None, None);
@@ -253,6 +258,11 @@ impl GlobalState {
         self.race.as_ref()?;
         let run = self.current_run().ok()?;
         let mut differences = self.race().oracle.as_ref()?.differences(&run);
+        if let Some(Overwrite::Lost { table, .. }) = self.overwrite(&run)
+            && differences == Differences::default()
+        {
+            differences.tables.push(table);
+        }
         let mut tallies = (0..self.state.processes.len()).filter_map(|p| self.stored_tally(p));
         // After a fault, only the calls are compared.
         if tallies.any(|tally| tally.is_disturbed) {
@@ -288,6 +298,14 @@ impl GlobalState {
                 Judgment::Race(detail) => Some(detail),
             },
         };
+        let is_compared = !is_disturbed && race.unprobed.is_none();
+        let detail = detail.or_else(|| match is_compared.then(|| self.overwrite(&run))?? {
+            Overwrite::Lost { detail, .. } => Some(detail),
+            Overwrite::Undecided(_) => {
+                self.findings.has_undecided_overwrite = true;
+                None
+            }
+        });
         detail.map_or(Ok(()), |detail| {
             let property = NAME.to_owned();
             Err(PathAbort::Violation { property, detail })
@@ -320,6 +338,15 @@ impl ActiveExploration {
         self.global.race = None;
         let error = found.ok().and_then(|found| found.setup_error(&self.specs));
         error.map_or(Ok(()), Err)
+    }
+
+    /// Returns why the check cannot pass although it has found no race, if there is a reason.
+    pub(crate) fn race_shortfall(&self) -> Option<VacuousReason> {
+        let race = self.global.race.as_ref()?;
+        let is_undecided = self.global.findings.has_undecided_overwrite;
+        let oracle = race.oracle.as_ref().filter(|_| is_undecided);
+        let doubt = oracle.map(|oracle| VacuousReason::Uncompared(oracle.undecided_overwrite()));
+        race.shortfall.clone().or(doubt)
     }
 
     /// Returns the remarks of the check on a verdict.

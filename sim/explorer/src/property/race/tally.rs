@@ -80,6 +80,7 @@ impl GlobalState {
     pub(crate) fn tally_writes(&mut self, before: u64) {
         if let (Some(process), true) = (self.effects.process, self.write_count() > before) {
             let process = usize::from(process);
+            self.record_commit(process);
             // Counting would keep a loop from returning to a state. A program never does.
             let counts = self.config.actors[process].is_external;
             self.update_tally(process, |t| {

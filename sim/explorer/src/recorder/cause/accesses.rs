@@ -1,6 +1,6 @@
 //! The reads and writes of a run, by step.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use rowlock_engine::database::BoxedEngine;
 use rowlock_engine::trace::{ScanPredicate, TraceEvent, is_same_version};
@@ -10,7 +10,7 @@ use rowlock_model::{Dialect, Outcome, Row};
 
 use super::start_of;
 use crate::property::dependency_graph::{HistoryState, Scan, TransactionStatus};
-use crate::recorder::tables::{Tables, trace_client_statement, trace_statement};
+use crate::recorder::tables::{Tables, trace_and_commit, trace_statement};
 
 /// The largest product of the numbers of reads and writes that is analyzed.
 const MAX_PAIRS: usize = 4_000_000;
@@ -40,6 +40,15 @@ pub(super) enum Target<'a> {
     Scan(&'a Scan),
 }
 
+/// The server of a run.
+#[derive(Clone, Copy)]
+pub(in crate::recorder) enum Server<'a> {
+    /// A simulator before and after the run, without sessions.
+    Simulated([&'a BoxedEngine; 2]),
+    /// A real server, of which only this is known: what the statement of a step writes if it runs alone.
+    Observed(&'a BTreeMap<usize, Vec<TraceEvent>>),
+}
+
 /// A run, with the servers on which its statements can be tried.
 pub(in crate::recorder) struct Accesses<'a> {
     pub(super) events: &'a [Event],
@@ -47,8 +56,7 @@ pub(in crate::recorder) struct Accesses<'a> {
     pub(super) tables: &'a Tables,
     /// The server's time in each state of the run, in microseconds since 1970.
     pub(super) times: &'a [i64],
-    /// The server before and after the run, without sessions.
-    servers: [&'a BoxedEngine; 2],
+    server: Server<'a>,
     /// In the order of their steps.
     pub(super) writes: Vec<Write<'a>>,
     pub(super) reads: Vec<Read<'a>>,
@@ -79,16 +87,16 @@ impl<'a> Accesses<'a> {
         history: &'a HistoryState,
         tables: &'a Tables,
         times: &'a [i64],
-        servers: [&'a BoxedEngine; 2],
+        server: Server<'a>,
     ) -> Accesses<'a> {
         let mut log = Accesses {
             events,
             history,
             tables,
             times,
-            servers,
+            server,
             writes: writes(history),
-            reads: reads(history),
+            reads: reads(history, events),
         };
         if log.reads.len().saturating_mul(log.writes.len()) > MAX_PAIRS {
             log.reads.clear();
@@ -98,10 +106,18 @@ impl<'a> Accesses<'a> {
         log
     }
 
+    /// Returns the simulator before and after the run, if it was one.
+    fn simulators(&self) -> Option<[&'a BoxedEngine; 2]> {
+        match self.server {
+            Server::Simulated(servers) => Some(servers),
+            Server::Observed(_) => None,
+        }
+    }
+
     /// Returns the updates that stored the values that another transaction had just stored. Only
     /// PostgreSQL traces a write of such a row, but the update is lost all the same.
     fn equal_writes(&self) -> Vec<Write<'a>> {
-        if self.servers[0].dialect() == Dialect::Postgres {
+        if (self.simulators()).is_none_or(|[db, _]| db.dialect() == Dialect::Postgres) {
             return Vec::new();
         }
         let equal_write = |read: &Read<'a>| {
@@ -151,20 +167,58 @@ impl<'a> Accesses<'a> {
 
     /// Returns what the statement of a step reads and writes if it runs alone after the setup.
     pub(super) fn run_alone(&self, step: usize) -> Vec<TraceEvent> {
-        let traced = self.statement(step).and_then(|statement| {
-            let (db, sql, args) = (
-                &mut self.servers[0].clone(),
-                &statement.sql,
-                &statement.args,
-            );
-            trace_statement(db, sql, args).or_else(|| trace_client_statement(db, sql, args))
-        });
+        if let Server::Observed(alone) = self.server {
+            return alone.get(&step).cloned().unwrap_or_default();
+        }
+        let run = |statement| trace_and_commit(&mut self.simulators()?[0].clone(), statement);
+        let traced = self.statement(step).and_then(run);
         traced.map(|(_, events)| events).unwrap_or_default()
+    }
+
+    /// Returns whether a step ends a statement that only reads.
+    pub(super) fn is_query(&self, step: usize) -> bool {
+        rows_of(&self.events[step]).is_some() && self.writes.iter().all(|write| write.step != step)
+    }
+
+    /// Returns whether the result of the query in `step` depends on what an update changed in its row,
+    /// as opposed to only on other columns. Both statements are tried after the setup, and the answer
+    /// is `None` unless they behave there as they did in the run.
+    pub(super) fn reflects(&self, step: usize, write: &Write<'_>) -> Option<bool> {
+        let (replaced, changed) = (write.old?, write.changed_columns());
+        if changed.is_empty() || !self.is_query(step) {
+            return None;
+        }
+        let (query, db) = (self.statement(step)?, &mut self.simulators()?[0].clone());
+        let (before, _) = trace_and_commit(db, query)?;
+        let (_, events) = trace_and_commit(db, self.statement(write.step)?)?;
+        let (old, new) = self.update_of(write, &events)?;
+        let is_alike =
+            |at: &usize| old.get(*at) == replaced.get(*at) && old.get(*at) != new.get(*at);
+        let (after, _) = trace_and_commit(db, query)?;
+        let is_same = rows_of(&self.events[step]) == Some(&before.rows[..]);
+        (is_same && changed.iter().all(is_alike)).then(|| before.rows != after.rows)
+    }
+
+    /// Returns the old and the new version from the update of the row of `write` among `events`.
+    fn update_of<'e>(
+        &self,
+        write: &Write<'_>,
+        events: &'e [TraceEvent],
+    ) -> Option<(&'e Row, &'e Row)> {
+        events.iter().find_map(|event| match event {
+            TraceEvent::Write {
+                old: Some(old),
+                new: Some(new),
+                ..
+            } if self.is_version_of(write, old) => Some((old, new)),
+            _ => None,
+        })
     }
 
     /// Returns the reads and scans of a query on the rows that are committed at the end of the run.
     pub(super) fn query_at_end(&self, sql: &str) -> Vec<TraceEvent> {
-        let traced = trace_statement(&mut self.servers[1].clone(), sql, &[]);
+        let traced =
+            (self.simulators()).and_then(|[_, db]| trace_statement(&mut db.clone(), sql, &[]));
         traced.map(|(_, events)| events).unwrap_or_default()
     }
 
@@ -175,14 +229,7 @@ impl<'a> Accesses<'a> {
             return Vec::new();
         };
         let alone = self.run_alone(later.step);
-        let alone = alone.iter().find_map(|event| match event {
-            TraceEvent::Write {
-                old: Some(old),
-                new: Some(new),
-                ..
-            } if self.is_version_of(later, old) => Some((old, new)),
-            _ => None,
-        });
+        let alone = self.update_of(later, &alone);
         let mut columns = earlier.changed_columns();
         columns.retain(|&at| {
             alone.is_some_and(|(old, new)| {
@@ -230,16 +277,26 @@ impl<'a> Accesses<'a> {
 
     /// Describes a write, unless its table no longer exists.
     pub(super) fn change(&self, write: &Write<'_>) -> Option<Change> {
-        let (kind, row) = match (write.old, write.new) {
-            (None, new) => (ChangeKind::Insert, new?),
-            (Some(old), Some(_)) => (ChangeKind::Update, old),
-            (Some(old), None) => (ChangeKind::Delete, old),
+        self.change_of(write.step, write.table, [write.old, write.new])
+    }
+
+    /// Like [`change`](Self::change), given the old and the new version of the row.
+    pub(super) fn change_of(
+        &self,
+        step: usize,
+        table: u32,
+        rows: [Option<&Row>; 2],
+    ) -> Option<Change> {
+        let (kind, row) = match rows {
+            [None, new] => (ChangeKind::Insert, new?),
+            [Some(old), Some(_)] => (ChangeKind::Update, old),
+            [Some(old), None] => (ChangeKind::Delete, old),
         };
         Some(Change {
-            step: write.step,
+            step,
             kind,
-            table: self.tables.name(write.table)?.to_owned(),
-            key: self.tables.key(write.table, row),
+            table: self.tables.name(table)?.to_owned(),
+            key: self.tables.key(table, row),
         })
     }
 
@@ -282,11 +339,25 @@ fn writes(history: &HistoryState) -> Vec<Write<'_>> {
     writes
 }
 
-fn reads(history: &HistoryState) -> Vec<Read<'_>> {
+/// Returns the rows that a step returns if it ends a `SELECT`.
+fn rows_of(event: &Event) -> Option<&[Row]> {
+    match &event.outcome {
+        Some(Outcome::Done(result)) if &*result.tag == "SELECT" => Some(&result.rows[..]),
+        _ => None,
+    }
+}
+
+fn reads<'a>(history: &'a HistoryState, events: &[Event]) -> Vec<Read<'a>> {
     let mut reads = Vec::new();
     for (transaction, of) in history.transactions.iter().enumerate() {
-        let versions = (of.reads.iter())
-            .map(|(&(chain, version), step)| (*step, Target::Version { chain, version }));
+        let is_query = |step: u32| events.get(step as usize).and_then(rows_of).is_some();
+        let again = of
+            .rereads
+            .iter()
+            .copied()
+            .filter(|(_, step)| is_query(*step));
+        let versions = (of.reads.iter().map(|(at, step)| (*at, *step)).chain(again))
+            .map(|((chain, version), step)| (step, Target::Version { chain, version }));
         let scans = of.scans.iter().map(|scan| (scan.event, Target::Scan(scan)));
         reads.extend(versions.chain(scans).map(|(step, target)| Read {
             step: step as usize,

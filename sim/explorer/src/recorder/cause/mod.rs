@@ -3,7 +3,8 @@
 //! The derivation starts from the *effects*: the steps whose writes or events the property looked
 //! at. It then finds the reads that preceded those effects and missed a write of another process
 //! (`races`), the faults that came between them (`faults`), or the cycle of waits (`waits`). If the
-//! run allows several explanations, it gives none.
+//! property did not look at the row of such a read, other orders are tried to see which read matters
+//! (`reorder`). If the run still allows several explanations, it gives none.
 
 mod accesses;
 mod faults;
@@ -13,15 +14,16 @@ mod waits;
 use std::collections::BTreeSet;
 
 use rowlock_engine::trace::TraceEvent;
-use rowlock_model::cause::{Cause, Fact};
+use rowlock_model::cause::{Cause, Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::Trace;
 use rowlock_model::schedule::{Choice, Event};
 use rowlock_model::{ErrorClass, Guarantee, Outcome};
 use rowlock_oracle::Differences;
 
-pub(super) use self::accesses::Accesses;
 use self::accesses::Write;
+pub(super) use self::accesses::{Accesses, Server};
+use super::reorder::Rerun;
 
 /// What the violated property looked at.
 #[derive(Debug)]
@@ -61,8 +63,13 @@ struct Effects<'a> {
     failure: Option<usize>,
 }
 
-/// Derives the cause of a violation. `trace` and `log` belong to the same run.
-pub(super) fn derive(subject: &Subject, trace: &Trace, log: &Accesses<'_>) -> Derivation {
+/// Derives the cause of a violation. `trace`, `log` and `rerun` belong to the same run.
+pub(super) fn derive(
+    subject: &Subject,
+    trace: &Trace,
+    log: &Accesses<'_>,
+    rerun: Option<&mut Rerun<'_>>,
+) -> Derivation {
     let events = log.events;
     let effects = find_effects(subject, trace, log);
     let last = effects.steps.last().copied();
@@ -72,8 +79,14 @@ pub(super) fn derive(subject: &Subject, trace: &Trace, log: &Accesses<'_>) -> De
         (Subject::Cycle(kinds), _) => races::anomaly(kinds, log),
         (Subject::Waits, _) => waits::remaining(trace, events),
         (_, Some(victim)) => waits::deadlock(trace, log, victim),
-        _ => faults::explain(&effects, log).unwrap_or_else(|| races::explain(&effects, log)),
+        _ => faults::explain(&effects, log).unwrap_or_else(|| {
+            races::explain(&effects, log, || {
+                let found = rerun.map(|rerun| rerun.reorder(&effects.steps, &trace.local_steps));
+                found.unwrap_or_default()
+            })
+        }),
     };
+    races::add_other_reads(&mut found, log);
     add_writes(&mut found, &effects, log);
     found.steps.extend(&effects.steps);
     if found.steps.is_empty() && found.cause.facts.is_empty() {
@@ -155,7 +168,13 @@ fn add_writes(found: &mut Derivation, effects: &Effects<'_>, log: &Accesses<'_>)
     let mentioned: BTreeSet<usize> = facts.iter().flat_map(Fact::steps).collect();
     let mut writes = effects.writes.clone();
     writes.dedup_by_key(|write| (write.step, write.table));
-    if writes.iter().any(|write| !mentioned.contains(&write.step)) {
+    // A lost update accounts for its row, however often that was written.
+    let is_lost = found.cause.pattern == Some(Pattern::LostUpdate);
+    let is_told = |write: &&Write<'_>| {
+        let mut told = writes.iter().filter(|told| mentioned.contains(&told.step));
+        told.any(|told| told.step == write.step || (is_lost && told.chain == write.chain))
+    };
+    if !writes.iter().all(is_told) {
         let changes: Option<Vec<_>> = writes.iter().map(|write| log.change(write)).collect();
         facts.extend(changes.map(Fact::Wrote));
     }

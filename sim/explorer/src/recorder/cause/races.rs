@@ -2,17 +2,21 @@
 
 use std::collections::BTreeSet;
 
-use rowlock_engine::trace::TraceEvent;
+use rowlock_engine::trace::{TraceEvent, is_same_version};
 use rowlock_model::cause::{Fact, Pattern};
 use rowlock_model::schedule::Event;
-use rowlock_model::{ErrorClass, Guarantee, Outcome};
+use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
 
 use super::accesses::{Accesses, Read, Target, Write};
 use super::{Derivation, Effects, error_class, faults, process, start_of};
 use crate::property::adya::{DependencyKind, Edge};
+use crate::recorder::reorder::{Reordering, SeenWrite};
 
 /// The largest number of stale reads that are compared.
 const MAX_STALE_READS: usize = 200;
+
+/// The largest number of queries that are named in addition to the last one that missed a write.
+const MAX_EARLIER_READS: usize = 3;
 
 /// A step, and the transaction to which it belongs.
 type Place = (usize, usize);
@@ -64,19 +68,45 @@ pub(super) fn anomaly(kinds: &[Guarantee], log: &Accesses<'_>) -> Derivation {
         })
     };
     let links: Option<Vec<Link<'_>>> = anomaly.edges.iter().map(link).collect();
-    let mut found = describe(&links.unwrap_or_default(), log);
+    let mut links = links.unwrap_or_default();
+    // An edge starts at the first read of a version, but a fact at the last one.
+    if let [
+        Link::Missed((read, transaction), missed),
+        Link::Overwrote(_, own),
+    ] = &mut links[..]
+    {
+        let is_source = |other: &&Read<'_>| {
+            other.transaction == *transaction
+                && other.step < own.step
+                && log.sees(other, missed) == Some(false)
+                && log.is_query(other.step)
+                && log.reflects(other.step, missed) != Some(false)
+        };
+        *read = log
+            .reads
+            .iter()
+            .rfind(is_source)
+            .map_or(*read, |source| source.step);
+    }
+    let mut found = describe(&links, log);
     if matches!(anomaly.guarantee, Guarantee::NoG1a | Guarantee::NoG1b) {
         found.cause.pattern = Some(Pattern::DirtyRead);
     }
     let name = anomaly.guarantee.name().strip_prefix("no ");
     found.cause.anomaly = name.map(str::to_owned);
-    let steps = anomaly.edges.iter().flat_map(|e| [e.events.0, e.events.1]);
-    found.steps.extend(steps.map(|step| step as usize));
+    if found.cause.facts.is_empty() {
+        let steps = anomaly.edges.iter().flat_map(|e| [e.events.0, e.events.1]);
+        found.steps.extend(steps.map(|step| step as usize));
+    }
     found
 }
 
 /// Explains effects by a read that was out of date when its process went on to one of them.
-pub(super) fn explain<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Derivation {
+pub(super) fn explain<'a>(
+    effects: &Effects<'a>,
+    log: &'a Accesses<'a>,
+    reorder: impl FnOnce() -> Reordering,
+) -> Derivation {
     // The requests that one server handles at the same time differ only in their sessions.
     let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
     let mut searches = parties.into_iter().map(|party| {
@@ -97,14 +127,13 @@ pub(super) fn explain<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Deriv
     };
     let has_direct = candidates.iter().any(is_direct);
     candidates.retain(|links| !has_direct || is_direct(links));
-    let described = candidates.iter().map(|links| describe(links, log));
-    let mut described: Vec<Derivation> = described.collect();
-    let missed = BTreeSet::from_iter(candidates.iter().map(|links| links[0].write().table));
-    described.retain(|found| found.cause.pattern.is_some());
-    // Among equal patterns, the latest read is the closest to the effects.
-    let best = described.into_iter().rev().min_by_key(|d| d.cause.pattern);
-    // Only the program knows which of several stale reads it acted on.
-    let best = best.filter(|best| has_direct || missed.is_subset(&best.tables));
+    let described = candidates
+        .iter()
+        .map(|links| (links[0], describe(links, log)));
+    let best = match has_direct {
+        true => best(described.map(|(_, found)| found)),
+        false => choose(described.collect(), &reorder(), effects, log),
+    };
     let mut found = best.unwrap_or_default();
     // A stale read that is itself the last effect was not acted on.
     if let [Fact::Missed { read, .. }] = found.cause.facts[..]
@@ -115,11 +144,148 @@ pub(super) fn explain<'a>(effects: &Effects<'a>, log: &'a Accesses<'a>) -> Deriv
     }
     if let Some(step) = effects.failure {
         found.cause.facts.push(Fact::Failed(step));
-        if found.cause.pattern == Some(Pattern::CheckThenAct) && is_duplicate(&found, step, log) {
-            found.cause.pattern = Some(Pattern::CheckThenInsert);
+        if found.cause.pattern == Some(Pattern::CheckThenAct) {
+            if error_class(&log.events[step]) == Some(ErrorClass::Serialization) {
+                found.cause.pattern = Some(Pattern::SerializationFailure);
+            } else if is_duplicate(&found, step, log) {
+                found.cause.pattern = Some(Pattern::CheckThenInsert);
+            }
         }
     }
     found
+}
+
+/// Adds the other queries on which the reader and the author of a missed write may have acted.
+pub(super) fn add_other_reads(found: &mut Derivation, log: &Accesses<'_>) {
+    for fact in &mut found.cause.facts {
+        let Fact::Missed {
+            read,
+            earlier_reads,
+            change,
+        } = fact
+        else {
+            continue;
+        };
+        let is_missed = |write: &&Write<'_>| {
+            write.step == change.step && log.change(write).as_ref() == Some(&*change)
+        };
+        let Some(write) = log.writes.iter().find(is_missed) else {
+            continue;
+        };
+        *earlier_reads = earlier_queries(*read, write, log);
+        if let Some(guard) = guard(write, log) {
+            found.steps.insert(guard);
+            found.steps.extend(earlier_queries(guard, write, log));
+        }
+    }
+}
+
+/// Returns the first queries before `step` in which its session read what `write` replaces.
+fn earlier_queries(step: usize, write: &Write<'_>, log: &Accesses<'_>) -> Vec<usize> {
+    let stale = log.reads.iter().filter(|read| {
+        read.step < step
+            && log.events[read.step].actor == log.events[step].actor
+            && log.sees(read, write) == Some(false)
+    });
+    let steps = BTreeSet::from_iter(stale.map(|read| read.step)).into_iter();
+    let queries = steps.filter(|at| log.is_query(*at) && log.reflects(*at, write) != Some(false));
+    queries.take(MAX_EARLIER_READS).collect()
+}
+
+/// Returns the most specific explanation. Among equals, the latest read is the closest to the effects.
+fn best(found: impl DoubleEndedIterator<Item = Derivation>) -> Option<Derivation> {
+    let named = found.rev().filter(|found| found.cause.pattern.is_some());
+    named.min_by_key(|found| found.cause.pattern)
+}
+
+/// Chooses among explanations by rows that the property did not look at, each given with its stale
+/// read, or finds one by a write that comes after the end of the run.
+fn choose(
+    mut described: Vec<(Link<'_>, Derivation)>,
+    reordering: &Reordering,
+    effects: &Effects<'_>,
+    log: &Accesses<'_>,
+) -> Option<Derivation> {
+    let missed_by = |step: usize| {
+        let reads = log.reads.iter().filter(move |read| read.step == step);
+        reads.flat_map(move |read| {
+            let is_missed = move |write: &&Write<'_>| {
+                log.events[write.step].actor != log.events[step].actor
+                    && log.sees(read, write) == Some(false)
+            };
+            let link = move |write| Link::Missed((step, read.transaction), write);
+            log.writes.iter().filter(is_missed).map(link)
+        })
+    };
+    let tables = |(step, seen): &(usize, Vec<SeenWrite>)| {
+        let missed = missed_by(*step).map(|link| link.write().table);
+        BTreeSet::from_iter(missed.chain(seen.iter().map(|write| write.table)))
+    };
+    let Some(decisive @ (step, seen)) = &reordering.decisive else {
+        let harmless = BTreeSet::from_iter(reordering.harmless.iter().flat_map(tables));
+        described.retain(|(link, _)| !harmless.contains(&link.write().table));
+        let missed = BTreeSet::from_iter(described.iter().map(|(link, _)| link.write().table));
+        // Only the program knows which of several stale reads it acted on.
+        let best = best(described.into_iter().map(|(_, found)| found));
+        return best.filter(|best| missed.is_subset(&best.tables));
+    };
+    let [table] = Vec::from_iter(tables(decisive))[..] else {
+        return None;
+    };
+    described.retain(|(link, _)| {
+        let is_harmless =
+            |(at, _): &(usize, _)| matches!(link, Link::Missed((read, _), _) if read == at);
+        link.write().table == table && !reordering.harmless.iter().any(is_harmless)
+    });
+    // A transaction that was rolled back, as before a retry, has not acted on its read.
+    let is_acted_on = |link: &Link<'_>| log.history.is_committed(Some(link.transactions().0));
+    best(described.into_iter().map(|(_, found)| found))
+        .or_else(|| Some(describe(&[missed_by(*step).find(is_acted_on)?], log)))
+        .or_else(|| preceded(*step, seen.first()?, effects, log))
+}
+
+/// Explains effects by a read that came before a write which the run does not get to.
+fn preceded(
+    read: usize,
+    write: &SeenWrite,
+    effects: &Effects<'_>,
+    log: &Accesses<'_>,
+) -> Option<Derivation> {
+    let is_writers = |step: usize| log.events[step].actor == write.actor;
+    let is_made =
+        |made: &Write<'_>| made.table == write.table && made.step > read && is_writers(made.step);
+    // A statement that changes the table has checked it and acted at once.
+    let is_own = |made: &Write<'_>| made.table == write.table && made.step == read;
+    if log.writes.iter().any(|made| is_made(made) || is_own(made)) {
+        return None;
+    }
+    let effect = *effects.steps.iter().rfind(|step| is_writers(**step))?;
+    let rows = [write.old.as_ref(), write.new.as_ref()];
+    let is_check = |other: &&Read<'_>| {
+        let is_about_row = match other.target {
+            Target::Version { chain, version } => {
+                let image = log.history.chains[chain].versions.get(version);
+                let images = image.and_then(|version| version.row.as_ref()).zip(rows[0]);
+                images.is_some_and(|(image, old)| is_same_version(image, old))
+            }
+            Target::Scan(scan) => {
+                let result = |row: Option<&Row>| scan.condition.evaluate(row?);
+                scan.table == write.table && result(rows[0]) != result(rows[1])
+            }
+        };
+        other.step < effect && is_writers(other.step) && is_about_row
+    };
+    let sql = |step| log.statement(step).map(|statement| &statement.sql);
+    let checks = log.reads.iter().filter(is_check).map(|other| other.step);
+    let mut found = Derivation::default();
+    found.cause.pattern = Some(Pattern::CheckThenAct);
+    found.cause.facts.push(Fact::Preceded {
+        read,
+        other_read: checks.max_by_key(|step| (sql(*step) == sql(read), *step)),
+        change: log.change_of(effect, write.table, rows)?,
+    });
+    found.tables.insert(write.table);
+    Some(found)
 }
 
 /// Returns whether a step failed to insert a duplicate into a table that the facts are about.
@@ -173,7 +339,8 @@ impl<'a> Search<'a, '_> {
         found
     }
 
-    /// Returns the reads that missed a write of another party, once for each pair of steps.
+    /// Returns the reads that missed a write of another party, once for each pair of steps. A query
+    /// that returns only other columns has not missed an update.
     fn stale_reads(&self) -> Vec<(&'a Read<'a>, &'a Write<'a>)> {
         let log = self.log;
         let pairs = (log.reads.iter()).flat_map(|read| log.writes.iter().map(move |w| (read, w)));
@@ -185,16 +352,50 @@ impl<'a> Search<'a, '_> {
                     && (read.step..write.step).contains(&own.step)
                     && self.party(own.step) == self.party(read.step)
             };
+            let is_older = matches!(read.target,
+                Target::Version { chain, version } if chain == write.chain && version < write.version);
             self.party(read.step) != self.party(write.step)
-                && log.sees(read, write) == Some(false)
-                && !log.writes.iter().any(is_superseded)
+                && (log.sees(read, write) == Some(false) || (is_older && log.is_query(read.step)))
+                && (!log.writes.iter().any(is_superseded) || self.is_written_back(read, write))
                 && seen.insert((read.step, write.step, write.table))
         });
-        let stale: Vec<_> = stale.take(MAX_STALE_READS + 1).collect();
-        match stale.len() > MAX_STALE_READS {
-            true => Vec::new(),
-            false => stale,
+        let mut stale: Vec<_> = stale.take(MAX_STALE_READS + 1).collect();
+        if stale.len() > MAX_STALE_READS {
+            return Vec::new();
         }
+        // The server detects a serialization failure by rows, whatever their columns.
+        let failure = self
+            .effects
+            .failure
+            .and_then(|at| error_class(&log.events[at]));
+        let is_by_column = failure != Some(ErrorClass::Serialization);
+        stale.retain(|(read, write)| {
+            let reflects = is_by_column.then(|| log.reflects(read.step, write));
+            (reflects.flatten()).unwrap_or_else(|| log.sees(read, write) == Some(false))
+        });
+        stale
+    }
+
+    /// Returns whether the reader undoes `write` in a column that it has neither changed nor read
+    /// since `read`, as an ORM does that saves all fields of an object several times.
+    fn is_written_back(&self, read: &Read<'_>, write: &Write<'_>) -> bool {
+        let log = self.log;
+        let is_own = |step: usize| step > read.step && self.party(step) == self.party(read.step);
+        let own = (log.writes.iter()).filter(|own| own.chain == write.chain && is_own(own.step));
+        let (before, after): (Vec<_>, Vec<_>) = own.partition(|own| own.step < write.step);
+        let Some(later) = after.first().filter(|_| log.is_query(read.step)) else {
+            return false;
+        };
+        let is_reread = |again: &Read<'_>| {
+            is_own(again.step)
+                && again.step < later.step
+                && log.is_query(again.step)
+                && log.sees(again, write).is_some()
+        };
+        let changed = Vec::from_iter(before.iter().flat_map(|own| own.changed_columns()));
+        !log.reads.iter().any(is_reread)
+            && (log.lost_columns(write, later).iter()).any(|at| !changed.contains(at))
+            && log.reflects(read.step, write) == Some(true)
     }
 
     /// Returns whether a later query told the reader about `write` before its `effect`.
@@ -239,7 +440,9 @@ impl<'a> Search<'a, '_> {
             .filter(|own| own.step >= read.step)
             .filter(is_involved);
         let mutual = own.find_map(|own| {
-            let reads = reads_of(writer).filter(|other| log.sees(other, own) == Some(false));
+            let reads = reads_of(writer).filter(|other| {
+                log.sees(other, own) == Some(false) && log.reflects(other.step, own) != Some(false)
+            });
             // The last read before the other party's write is the one that guarded it.
             let other = reads.max_by_key(|other| (other.step <= missed.step, other.step))?;
             Some(Link::Missed((other.step, other.transaction), own))
@@ -260,7 +463,11 @@ fn describe(links: &[Link<'_>], log: &Accesses<'_>) -> Derivation {
     let fact = |link: &Link<'_>| {
         let change = log.change(link.write())?;
         Some(match *link {
-            Link::Missed((read, _), _) => Fact::Missed { read, change },
+            Link::Missed((read, _), _) => Fact::Missed {
+                read,
+                earlier_reads: Vec::new(),
+                change,
+            },
             Link::Saw((read, _), _) => Fact::Saw { read, change },
             Link::Overwrote(earlier, later) => {
                 let lost = log.lost_columns(earlier, later);
@@ -294,10 +501,6 @@ fn describe(links: &[Link<'_>], log: &Accesses<'_>) -> Derivation {
     found.cause.anomaly = adya_name(links, &missed, log).map(str::to_owned);
     found.cause.facts = facts;
     found.tables = links.iter().map(|link| link.write().table).collect();
-    found.steps = missed
-        .iter()
-        .filter_map(|write| guard(write, log))
-        .collect();
     found
 }
 
@@ -319,7 +522,7 @@ fn adya_name(
     })
 }
 
-/// Returns the last query in which the author of a write looked at the row, or for it.
+/// Returns the last query in which the author of a write looked at what it changed, or for the row.
 fn guard(write: &Write<'_>, log: &Accesses<'_>) -> Option<usize> {
     let author = &log.events[write.step].actor;
     let guards = |read: &&Read<'_>| {
@@ -327,7 +530,10 @@ fn guard(write: &Write<'_>, log: &Accesses<'_>) -> Option<usize> {
             Target::Version { chain, .. } => chain == write.chain,
             Target::Scan(_) => log.sees(read, write).is_some(),
         };
-        read.step < write.step && log.events[read.step].actor == *author && is_about_row
+        read.step < write.step
+            && log.events[read.step].actor == *author
+            && is_about_row
+            && log.reflects(read.step, write) != Some(false)
     };
     log.reads.iter().rfind(guards).map(|read| read.step)
 }

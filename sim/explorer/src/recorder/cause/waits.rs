@@ -74,8 +74,16 @@ fn wait(trace: &Trace, events: &[Event], at: usize, edge: &WaitEdge) -> Option<F
     let state = &trace.states[at];
     let held = contested(state, edge).and_then(|wanted| {
         let lock = held(state, edge.blocker, wanted)?;
-        let mut earlier = trace.states[..at].iter();
-        let without = earlier.rposition(|state| held(state, edge.blocker, wanted).is_none())?;
+        // A row may first have been locked in a weaker mode, as by the check of a foreign key.
+        let entry = &state.locks[lock];
+        let is_row = entry.kind == "row" || entry.range.is_some();
+        let has_lock = |state: &ServerState| {
+            let lock = held(state, edge.blocker, wanted);
+            lock.is_some_and(|lock| !is_row || state.locks[lock].mode == entry.mode)
+        };
+        let without = trace.states[..at]
+            .iter()
+            .rposition(|state| !has_lock(state))?;
         // A lock can be granted in the step of the session that releases it.
         let step = last_step(edge.blocker, without + 1)?;
         Some((step, lock))

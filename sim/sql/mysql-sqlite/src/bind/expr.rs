@@ -40,7 +40,7 @@ impl Binder<'_> {
             NodeKind::Name(parts) => self.column_ref(parts, at),
             NodeKind::UserVariable(name) => Ok(self.user_variable(name, None, at)),
             NodeKind::Assign(name, value) => {
-                let value = self.expr(value)?;
+                let value = self.variable_value(value)?;
                 Ok(self.user_variable(name, Some(value), at))
             }
             NodeKind::SystemVariable(name) => self.system_variable(name, at),

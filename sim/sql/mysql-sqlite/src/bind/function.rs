@@ -15,7 +15,7 @@ use crate::parse::ast::Call;
 use crate::plan::expr::{Binary, CastTarget, Compare, Expr};
 use crate::plan::query::{Kind, Ty};
 use crate::plan::walk;
-use crate::types::DeclaredType;
+use crate::types::{Collation, DeclaredType};
 
 /// A function with its minimum and maximum argument counts and its result type.
 pub(super) type Signature = (Function, usize, usize, Ty);
@@ -165,9 +165,13 @@ const UNSUPPORTED: [&str; 125] = [
 fn needs_binary_collation(function: Function, args: &[TypedExpr], result: &Ty) -> bool {
     use Function as F;
     let compares_strings = match function {
-        F::Instr | F::Locate | F::FindInSet | F::StrCmp | F::Field => true,
         F::Greatest | F::Least => matches!(result.kind, Kind::Text | Kind::Bytes),
-        _ => false,
+        // `BINARY x` has the type of `x COLLATE utf8mb4_0900_bin`, but only the latter has a case.
+        F::Lower | F::Upper => {
+            let is_cast = |ty: &Ty| ty.collation == Collation::Binary && ty.coercibility == 0;
+            return args.iter().any(|arg| is_cast(&arg.ty));
+        }
+        _ => function.ignores_case(),
     };
     compares_strings && {
         let types: Vec<Ty> = args.iter().map(|arg| arg.ty.clone()).collect();
@@ -263,6 +267,9 @@ impl Binder<'_> {
             return self.json_call_with_mask(function, args, ty, call);
         }
         let mut args = args;
+        if matches!(function, F::Lower | F::Upper) && !self.is_sqlite() && ty.kind == Kind::Bytes {
+            return Ok(self.to_bytes(args.remove(0)));
+        }
         if matches!(function, F::FromUnixtime | F::ConvertTz) && self.now_is_timestamp() {
             args.push(self.with_kind(Expr::Const(Value::Int(1)), Kind::Int, at));
         }

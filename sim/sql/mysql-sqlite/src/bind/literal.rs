@@ -9,8 +9,9 @@ use super::Binder;
 use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::parse::ast;
-use crate::plan::expr::Expr;
+use crate::plan::expr::{CastTarget, Expr};
 use crate::plan::query::{Kind, Ty};
+use crate::types::DeclaredType;
 
 impl Binder<'_> {
     pub(super) fn integer(&self, text: &str, at: usize) -> Result<TypedExpr, DbError> {
@@ -74,6 +75,29 @@ impl Binder<'_> {
                 errors::mysql(1525, "HY000", format!("Incorrect {word} value: '{text}'")).at(at),
             ),
         }
+    }
+
+    /// Makes the value of a binary string consist of bytes. The string functions return text.
+    pub(super) fn to_bytes(&self, value: TypedExpr) -> TypedExpr {
+        let mut ty = rules::default_type(Kind::Bytes, self.dialect);
+        ty.width.chars = value.ty.width.chars;
+        let cast = Expr::Cast {
+            expr: Box::new(value.expr),
+            to: CastTarget::Declared(DeclaredType::Varbinary(u32::MAX)),
+        };
+        self.typed(cast, ty, value.at)
+    }
+
+    /// Binds the value of a variable, which has no type that could say that it is a binary string.
+    pub(super) fn variable_value(&mut self, node: &ast::Node) -> Result<TypedExpr, DbError> {
+        let value = self.expr(node)?;
+        let is_binary = matches!(node.kind, ast::NodeKind::BinaryCast(_))
+            || (value.ty.kind == Kind::Bytes && matches!(value.expr, Expr::Call { .. }));
+        Ok(if is_binary {
+            self.to_bytes(value)
+        } else {
+            value
+        })
     }
 
     pub(super) fn user_variable(

@@ -120,7 +120,7 @@ pub fn bind_scalar(
     within_limits(|| {
         let mut binder = Binder::new(parsed, catalog, params);
         binder.levels.push(Level::default());
-        let typed = binder.expr(node)?;
+        let typed = binder.variable_value(node)?;
         Ok(BoundScalar {
             expr: typed.expr,
             tables: binder.tables,

@@ -16,7 +16,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use rowlock_engine::hash;
-use rowlock_model::{Dialect, Value};
+use rowlock_model::{DbError, Dialect, Value};
 use rust_decimal::Decimal;
 use rust_decimal::prelude::ToPrimitive;
 
@@ -290,6 +290,15 @@ impl Function {
                 | Function::JsonValue
         )
     }
+
+    /// Returns whether MySQL's function is modeled as comparing strings without regard to case.
+    pub(crate) fn ignores_case(self) -> bool {
+        use Function as F;
+        matches!(
+            self,
+            F::Instr | F::Locate | F::FindInSet | F::StrCmp | F::Field | F::Greatest | F::Least
+        )
+    }
 }
 
 fn as_text(value: &Value, dialect: Dialect) -> std::sync::Arc<str> {
@@ -352,6 +361,16 @@ fn reads_datetime(function: Function) -> bool {
 pub fn call(function: Function, args: &[Value], dialect: Dialect) -> Result<Value, Stop> {
     if reads_datetime(function) {
         args.iter().try_for_each(zone::reject_suffix)?;
+    }
+    // The binder does not know the type of a user variable.
+    if dialect != Dialect::Sqlite && args.iter().any(|arg| matches!(arg, Value::Bytes(_))) {
+        if function.ignores_case() {
+            let feature = "searching or ordering binary strings with a function";
+            return Err(DbError::unsupported(feature, None).into());
+        }
+        if matches!(function, Function::Lower | Function::Upper) {
+            return Ok(args[0].clone());
+        }
     }
     match function {
         Function::Coalesce => {

@@ -1,0 +1,157 @@
+//! Checks the explanations and the fixes of violations that a search on a real server finds.
+
+use libtest_mimic::{Failed, Trial};
+use rowlock::Dialect;
+use rowlock::live::Installed;
+use serde_json::Value;
+
+type Test = fn(&str) -> Result<(), Failed>;
+
+pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
+    let tests: [(&str, Test); 2] = [("explains", explains), ("fixes", fixes)];
+    let mut trials = Vec::new();
+    for dialect in [Dialect::Postgres, Dialect::MySql] {
+        let is_installed = installed.iter().any(|server| server.dialect == dialect);
+        let database = dialect.name();
+        trials.extend(tests.map(|(name, test)| {
+            Trial::test(format!("findings::{name}_on_{database}"), move || {
+                test(database)
+            })
+            .with_ignored_flag(!is_installed && !crate::is_live_required())
+        }));
+    }
+    trials
+}
+
+/// Checks scenarios with one command, so that they share a server, and returns the JSON objects.
+fn check(scenarios: &[String], options: &[&str]) -> Result<Vec<Value>, Failed> {
+    let directory = tempfile::tempdir()?;
+    for (number, text) in scenarios.iter().enumerate() {
+        std::fs::write(directory.path().join(format!("{number}.toml")), text)?;
+    }
+    let output = crate::rowlock_command()
+        .args(["check", ".", "--format=json"])
+        .args(options)
+        .current_dir(&directory)
+        .env_remove("ROWLOCK_POSTGRES_URL")
+        .output()?;
+    crate::commands::json_results(&output, 1)
+}
+
+/// Returns a scenario in which two processes send `statements`, with 1 and 2 in place of `OWN`, and the
+/// other number in place of `OTHER`. `check` is a line of the file's head.
+fn scenario(database: &str, check: &str, statements: &[&str]) -> String {
+    let mut text = format!(
+        r#"
+        title = "Two processes"
+        databases = ["{database}"]
+        {check}
+        setup = """
+            CREATE TABLE fee (n int); INSERT INTO fee VALUES (30);
+            CREATE TABLE badge (owner int);
+            CREATE TABLE ticket (id serial PRIMARY KEY, owner int);
+            CREATE TABLE wallet (id int PRIMARY KEY, balance int);
+            INSERT INTO wallet VALUES (1, 100), (2, 100)"""
+        "#
+    );
+    for (name, own, other) in [("ann", "1", "2"), ("bob", "2", "1")] {
+        text += &format!("[[process]]\nname = \"{name}\"\n");
+        for (number, statement) in statements.iter().enumerate() {
+            let statement = statement.replace("OWN", own).replace("OTHER", other);
+            let (sql, when) = statement.split_once(" IF ").unwrap_or((&statement, "true"));
+            text += &format!(
+                "[[process.step]]\nname = \"s{number}\"\nsql = \"{sql}\"\nwhen = \"{when}\"\n"
+            );
+        }
+    }
+    text
+}
+
+const NO_RACE: &str = r#"guarantees = ["no race"]"#;
+
+const LOST_UPDATE: [&str; 3] = [
+    "SELECT n FROM fee",
+    "SELECT balance FROM wallet WHERE id = 1",
+    "UPDATE wallet SET balance = :s1.balance - 30 WHERE id = 1",
+];
+
+const CHECK_THEN_INSERT: [&str; 2] = [
+    "SELECT 1 FROM badge WHERE owner = 7",
+    "INSERT INTO badge VALUES (7) IF s0.rows == 0",
+];
+
+const WRITE_SKEW: [&str; 2] = [
+    "SELECT id FROM wallet WHERE id = OTHER AND balance > 0",
+    "UPDATE wallet SET balance = 0 WHERE id = OWN IF s0.rows == 1",
+];
+
+const LOCK_ORDER: [&str; 4] = [
+    "BEGIN",
+    "UPDATE wallet SET balance = balance - 1 WHERE id = OWN",
+    "UPDATE wallet SET balance = balance + 1 WHERE id = OTHER",
+    "COMMIT",
+];
+
+/// With other generated keys, the update matches no row.
+const SKEW_BY_KEY: [&str; 4] = [
+    "INSERT INTO ticket (owner) VALUES (OWN)",
+    "SELECT id FROM ticket WHERE owner = OWN",
+    "SELECT id FROM wallet WHERE balance > 0",
+    "UPDATE wallet SET balance = 0 WHERE id = :s1.id IF s2.rows == 2",
+];
+
+fn explains(database: &str) -> Result<(), Failed> {
+    let scenarios = [
+        scenario(database, NO_RACE, &LOST_UPDATE),
+        scenario(database, NO_RACE, &CHECK_THEN_INSERT),
+        scenario(database, NO_RACE, &WRITE_SKEW),
+        scenario(database, r#"guarantees = ["no deadlock"]"#, &LOCK_ORDER),
+        scenario(database, NO_RACE, &SKEW_BY_KEY),
+    ];
+    let lines = check(&scenarios, &["--on", database])?;
+    let patterns = [
+        "lost update",
+        "check then insert",
+        "write skew",
+        "lock order",
+        "write skew",
+    ];
+    assert!(lines.len() > patterns.len(), "{lines:?}");
+    for (case, pattern) in lines.iter().zip(patterns) {
+        assert_eq!(case["pattern"], pattern, "{case}");
+        assert!(!case["explanation"].to_string().contains("fee"), "{case}");
+    }
+    Ok(())
+}
+
+fn fixes(database: &str) -> Result<(), Failed> {
+    let scenarios = [
+        scenario(database, NO_RACE, &LOST_UPDATE),
+        scenario(database, NO_RACE, &CHECK_THEN_INSERT),
+    ];
+    let lines = check(&scenarios, &["--on", database, "--fixes=always"])?;
+    let fixes: Vec<&Value> = lines
+        .iter()
+        .filter(|line| line["type"] == "fixes")
+        .collect();
+    let lock = &fixes[0]["found"][0];
+    assert_eq!(lock["kind"], "lock", "{lock}");
+    assert_eq!(lock["statements"][0]["step"], "s1", "{lock}");
+    assert_eq!(lock["new_errors"], Value::Array(Vec::new()), "{lock}");
+    let text = fixes[0]["text"].as_str().unwrap_or_default();
+    assert!(
+        text.contains("violation") && !text.contains("holds"),
+        "{text}"
+    );
+    // No lock helps without a row, so the code must deal with an error.
+    let remedies = fixes[1]["found"].as_array().cloned().unwrap_or_default();
+    assert!(
+        remedies.iter().any(|r| r["kind"] == "unique-index"),
+        "{remedies:?}"
+    );
+    assert!(
+        remedies.iter().all(|r| r["new_errors"][0].is_array()),
+        "{remedies:?}"
+    );
+    Ok(())
+}

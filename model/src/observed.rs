@@ -1,0 +1,71 @@
+//! The reads and writes of a run on a real server, as far as they are certain.
+//!
+//! The [cause](crate::cause) of a violation is derived from them as from the trace of a simulator. A
+//! version of a row is identified by its allocation, and a table by its index in [`Observed::tables`].
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::Row;
+use crate::inspection::TableState;
+
+/// What is known about a run that violates a property.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Observed {
+    /// What the property looked at.
+    pub subject: Subject,
+    /// The tables that the run may have written, without their rows.
+    pub tables: Vec<TableState>,
+    /// The accesses, each with its step, in the order in which a step makes them.
+    pub accesses: Vec<(usize, Access)>,
+    /// What the statement of a step writes if it runs alone after the setup.
+    pub alone: BTreeMap<usize, Vec<RowChange>>,
+}
+
+/// What a violated property looked at.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum Subject {
+    /// The committed rows of the tables with these names.
+    Tables(Vec<Arc<str>>),
+    /// These steps, each of which led to an event or was the victim of a deadlock.
+    Steps(Vec<usize>),
+    /// The failure of the process that took the last step.
+    Failure,
+    /// The waits that remain at the end of the run.
+    Waits,
+    /// Something that reads, writes and waits do not explain.
+    #[default]
+    Other,
+}
+
+/// Something that a session does to the rows.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// The result of a query depends on some rows.
+    Read {
+        /// The table of those rows.
+        table: u32,
+        /// All versions that they have during the run.
+        versions: Vec<Row>,
+        /// The number of the last commit that the query saw.
+        commit: u64,
+    },
+    /// A row is written.
+    Write(RowChange),
+    /// The transaction commits, with a number from 1 on if it has written. Commits whose order is
+    /// unknown have the same one.
+    Commit(Option<u64>),
+    /// The transaction is rolled back.
+    Rollback,
+}
+
+/// A write to one row.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RowChange {
+    /// The table.
+    pub table: u32,
+    /// The previous version, or `None` for an insert.
+    pub old: Option<Row>,
+    /// The new version, or `None` for a delete.
+    pub new: Option<Row>,
+}

@@ -1,0 +1,143 @@
+//! Decides how the statements of a session are changed in order to try a fix, on any server.
+
+use std::fmt::Debug;
+
+use crate::{DbError, Dialect, ErrorClass, Value, sql_text};
+
+/// Decides how statements are changed.
+pub trait Rewriter: Debug + Send + Sync {
+    /// Returns the change to a statement, if any. A script also gives the name of its process and
+    /// that of the step.
+    fn rewrite(&self, step: Option<(&str, &str)>, sql: &str, args: &[Value]) -> Option<Rewrite>;
+
+    /// Returns whether a program may exit unsuccessfully after this error.
+    fn excuses(&self, error: &DbError) -> bool;
+}
+
+/// The change to one statement.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Rewrite {
+    /// The statement that starts a transaction first, unless the client has one. The transaction
+    /// lasts until the client ends it, sends the statement again, or has finished its work.
+    pub begin: Option<&'static str>,
+    /// A statement to run before it.
+    pub before: Option<String>,
+    /// The text to send in its place.
+    pub sql: Option<String>,
+}
+
+/// The transaction state of a session, as far as its statements show it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct TransactionState {
+    /// Whether the client has started a transaction.
+    is_explicit: bool,
+    /// Whether MySQL's `autocommit` is off.
+    is_manual: bool,
+    /// Whether a [`Rewrite`] has started a transaction.
+    is_added: bool,
+    /// Whether the last statement of that transaction has failed.
+    has_failed: bool,
+}
+
+fn upper_words(sql: &str, dialect: Dialect) -> Vec<String> {
+    let words = sql_text::words(sql, dialect).take(4);
+    words.map(str::to_ascii_uppercase).collect()
+}
+
+impl TransactionState {
+    /// Returns whether the client's next statement runs in a transaction of its own making.
+    pub fn is_open(self) -> bool {
+        self.is_explicit || self.is_manual
+    }
+
+    /// Follows the statements in `sql`.
+    pub fn advance(&mut self, sql: &str, dialect: Dialect) {
+        for range in sql_text::statements(sql, dialect) {
+            let words = upper_words(&sql[range], dialect);
+            match Vec::from_iter(words.iter().map(String::as_str))[..] {
+                ["BEGIN", ..] | ["START", "TRANSACTION", ..] => self.is_explicit = true,
+                ["ROLLBACK", "TO", ..] | ["ROLLBACK", _, "TO", ..] => {}
+                ["COMMIT" | "ROLLBACK" | "END" | "ABORT", ..] => {
+                    (self.is_explicit, self.is_added) = (false, false);
+                }
+                ["SET", "AUTOCOMMIT", value] | ["SET", "SESSION", "AUTOCOMMIT", value] => {
+                    self.is_manual = matches!(value, "0" | "OFF" | "FALSE");
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns what to send for a statement of the client. The caller then reports the added `BEGIN`
+    /// to [`begin_added`](Self::begin_added), and the statement to [`advance`](Self::advance).
+    pub fn plan(&mut self, sql: &str, rewrite: Rewrite, dialect: Dialect) -> Plan {
+        let mut next = *self;
+        next.advance(sql, dialect);
+        let mut plan = Plan {
+            end: None,
+            begin: rewrite.begin.filter(|_| !next.is_open()),
+            before: rewrite.before,
+            sql: rewrite.sql,
+            tag: None,
+        };
+        if next.is_added && next.is_open() {
+            let words = upper_words(sql, dialect);
+            plan.tag = match Vec::from_iter(words.iter().map(String::as_str))[..] {
+                ["BEGIN"] => Some("BEGIN"),
+                ["START", "TRANSACTION"] => Some("START TRANSACTION"),
+                _ => None,
+            };
+            if plan.tag.is_some() {
+                // The client takes the transaction over, as if it had begun it earlier.
+                plan.sql = Some("SAVEPOINT rowlock_fix".to_owned());
+                self.is_added = false;
+            }
+        }
+        if rewrite.begin.is_some() || next.is_open() {
+            plan.end = self.end_added();
+        }
+        plan
+    }
+
+    /// Returns whether a transaction is open that the client has not started.
+    pub fn is_added(self) -> bool {
+        self.is_added
+    }
+
+    /// Notes that a [`Rewrite`] has started a transaction.
+    pub fn begin_added(&mut self) {
+        self.is_added = true;
+    }
+
+    /// Returns the statement that ends the added transaction, if there is one. It is rolled back if its
+    /// last statement has failed, as when an exception leaves a block.
+    pub fn end_added(&mut self) -> Option<&'static str> {
+        std::mem::take(&mut self.is_added).then(|| match std::mem::take(&mut self.has_failed) {
+            true => "ROLLBACK",
+            false => "COMMIT",
+        })
+    }
+
+    /// Records how a statement of the client has ended.
+    pub fn complete(&mut self, error: Option<&DbError>) {
+        if error.is_some_and(|error| error.class == ErrorClass::ConnectionLost) {
+            *self = TransactionState::default();
+        }
+        self.has_failed = self.is_added && error.is_some();
+    }
+}
+
+/// The statements that a server gets for one of the client, in the order of the fields.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The end of the transaction that was added earlier.
+    pub end: Option<&'static str>,
+    /// The start of an added transaction.
+    pub begin: Option<&'static str>,
+    /// See [`Rewrite::before`].
+    pub before: Option<String>,
+    /// The text to send in place of the client's.
+    pub sql: Option<String>,
+    /// The command tag that the client expects, if its `BEGIN` has been replaced.
+    pub tag: Option<&'static str>,
+}

@@ -1,0 +1,158 @@
+//! Finds the statements that can race with another process while they run.
+//!
+//! A server runs each statement as a whole. That hides nothing in a transaction block, whose commit is
+//! a step of its own, or for a write that depends only on the rows that it locks. But if a statement
+//! queries a table, writes, and commits, another process can act between its query and its commit.
+//! That can matter only if each of the two writes a table that the other depends on.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::catalog::Catalog;
+use super::token::Token::{self, Symbol};
+use super::token::fold;
+
+/// What a statement does with a table.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Role {
+    /// The name only occurs in it.
+    #[default]
+    Named,
+    Query,
+    /// It queries the table with `FOR UPDATE`.
+    Lock,
+    Insert,
+    /// It updates the row with which an insert conflicts.
+    Upsert,
+    /// It updates or deletes rows.
+    Change,
+}
+
+/// The tables that some statements use, each with its roles.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Roles(BTreeSet<(Arc<str>, Role)>);
+
+impl Roles {
+    pub(super) fn merge(&mut self, other: &Roles) {
+        self.0.extend(other.0.iter().cloned());
+    }
+
+    /// Returns the names of all that the statements do more with than insert into.
+    pub(super) fn scanned(&self) -> impl Iterator<Item = &Arc<str>> {
+        (self.0.iter()).filter_map(|(name, role)| (*role != Role::Insert).then_some(name))
+    }
+
+    fn has(&self, table: &Arc<str>, roles: &[Role]) -> bool {
+        (roles.iter()).any(|role| self.0.contains(&(Arc::clone(table), *role)))
+    }
+
+    /// Returns a table that a statement with these roles reads, if it can race with `other`.
+    pub(super) fn race_with(&self, other: &Roles) -> Option<&Arc<str>> {
+        use Role::{Change, Insert, Lock, Query, Upsert};
+        let tables = || self.0.iter().map(|(table, _)| table);
+        // A row that is not found cannot be locked, which matters if it is then inserted.
+        let reads =
+            |t| self.has(t, &[Query]) || (self.has(t, &[Lock, Change]) && self.has(t, &[Insert]));
+        let is_observed =
+            |t| self.has(t, &[Insert, Change]) && other.has(t, &[Query, Lock, Upsert, Change]);
+        let read = tables().find(|t| reads(t) && other.has(t, &[Insert, Change]));
+        read.filter(|_| tables().any(is_observed))
+    }
+}
+
+/// Returns each name in some SQL with the role that it has if it is a table.
+fn scan(tokens: &[Token]) -> Vec<(&str, Role)> {
+    let word = |at: usize, back: usize| tokens[at.checked_sub(back)?].word();
+    let mut names: Vec<(&str, Role)> = Vec::new();
+    // The role of the next names, and the indexes of those that the innermost query reads.
+    let (mut role, mut queried, mut outer) = (Role::Named, Vec::<usize>::new(), Vec::new());
+    for (at, token) in tokens.iter().enumerate() {
+        let next = tokens.get(at + 1);
+        match (token, token.word().unwrap_or_default()) {
+            (Symbol('('), _) => {
+                outer.push((role, std::mem::take(&mut queried)));
+                role = if role == Role::Query {
+                    role
+                } else {
+                    Role::Named
+                };
+            }
+            (Symbol(')'), _) => (role, queried) = outer.pop().unwrap_or_default(),
+            (Symbol(';'), _) | (_, "select") => (role, queried) = (Role::Named, Vec::new()),
+            (_, "update") if word(at, 1) == Some("for") || word(at, 2) == Some("no") => {
+                queried
+                    .drain(..)
+                    .for_each(|name| names[name].1 = Role::Lock);
+                role = Role::Named;
+            }
+            (_, "update") if matches!(word(at, 1), Some("do" | "key")) => {
+                let inserted = names.iter().filter(|(_, role)| *role == Role::Insert);
+                names.extend(Vec::from_iter(
+                    inserted.map(|(name, _)| (*name, Role::Upsert)),
+                ));
+                role = Role::Named;
+            }
+            (_, "insert" | "replace" | "copy") if next != Some(&Symbol('(')) => role = Role::Insert,
+            (_, "update" | "delete" | "merge") => role = Role::Change,
+            (_, "from" | "join") if role == Role::Change => {}
+            (_, "from" | "join" | "using" | "table") => role = Role::Query,
+            (_, "set" | "values" | "where" | "returning") => role = Role::Named,
+            // A qualifier refers to a table that is named elsewhere.
+            _ if next == Some(&Symbol('.')) => {}
+            _ => {
+                if let Some(name) = token.name() {
+                    queried.extend((role == Role::Query).then_some(names.len()));
+                    names.push((name, role));
+                }
+            }
+        }
+    }
+    // `MERGE` decides from a query of its target what to write.
+    if tokens.iter().any(|token| token.is("merge")) {
+        let targets = names.iter().filter(|(_, role)| *role == Role::Change);
+        names.extend(Vec::from_iter(
+            targets.map(|(name, _)| (*name, Role::Query)),
+        ));
+    }
+    names
+}
+
+impl Catalog {
+    /// Adds the roles of a statement, and of the code that it runs.
+    pub(super) fn add_roles(&self, tokens: &[Token], roles: &mut Roles) {
+        // The code of these is not in the catalog.
+        let is_unknown = |t: &Token| t.is("execute") || (t.is("do") && self.is_postgres());
+        if tokens.first().is_some_and(is_unknown) {
+            for (name, _) in self.entries.iter().filter(|(_, entry)| entry.tables > 0) {
+                (roles.0).extend([Role::Query, Role::Change].map(|role| (Arc::clone(name), role)));
+            }
+        }
+        // The definition of a trigger lists commands without running them.
+        let is_definition = tokens.first().is_some_and(|token| token.is("create"));
+        for (name, role) in scan(tokens) {
+            self.add_role(name, if is_definition { Role::Named } else { role }, roles);
+        }
+    }
+
+    fn add_role(&self, name: &str, role: Role, roles: &mut Roles) {
+        let Some((name, entry)) = self.entries.get_key_value(&*fold(name)) else {
+            return;
+        };
+        if !roles.0.insert((Arc::clone(name), role)) {
+            return;
+        }
+        let views = entry.views.iter().filter(|_| role != Role::Named);
+        for name in views.flat_map(|(tokens, _)| tokens).filter_map(Token::name) {
+            self.add_role(name, role, roles);
+        }
+        let triggers = entry.on_write.iter().filter(|_| role >= Role::Insert);
+        for (tokens, _) in entry.on_use.iter().chain(triggers) {
+            self.add_roles(tokens, roles);
+        }
+        for (child, cascades) in &entry.children {
+            if *cascades && role == Role::Change {
+                self.add_role(child, role, roles);
+            }
+        }
+    }
+}

@@ -1,0 +1,493 @@
+//! Observes what the statements of a counterexample read, write and lock, so that it can be explained.
+//!
+//! A server traces none of this, so it is found by experiment. The counterexample runs once more, and
+//! a session of the proxy keeps a snapshot after each commit. The snapshots show the changed rows, and
+//! a query depends on a commit if it has different results before and after it (`rows`). After a
+//! reset, each writing statement runs alone, which shows what it assigns and what it locks (`locks`).
+//! Whatever these experiments leave open is omitted.
+
+mod locks;
+mod rows;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rowlock_model::inspection::{TableState, Trace};
+use rowlock_model::observed::{Observed, RowChange, Subject};
+use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
+use rowlock_model::{
+    BatchResult, Dialect, ErrorClass, Guarantee, Row, TransactionStatus, Value, sql_text,
+};
+use rowlock_program::ConnectionId;
+use rowlock_scenarios::Case;
+use rowlock_scenarios::scenario::Test;
+
+use super::checks::{Checks, FAILURE, STUCK};
+use super::connection::{Connection, Running};
+use super::database::Database;
+use super::execution::Execution;
+use super::reduction::{Analysis, Reach, fold};
+use super::request::{Incoming, Request};
+use super::rewriting::replace_sql;
+use super::{Interrupt, check_interrupt};
+use crate::client::Backend;
+
+/// The number of commits above which the rows of a run are not observed.
+const MAX_SNAPSHOTS: usize = 48;
+
+/// The size of the largest table whose rows are observed.
+const MAX_ROWS: usize = 10_000;
+
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A statement of the run.
+#[derive(Debug)]
+struct Sent {
+    connection: usize,
+    /// The step that sent it, and the one in which it completed.
+    start: usize,
+    end: Option<usize>,
+    statement: Statement,
+    /// See [`Request::standalone`].
+    standalone: Vec<u8>,
+    reach: Reach,
+    result: BatchResult,
+    has_matched: bool,
+    /// The index of the last snapshot that it can have seen.
+    snapshot: usize,
+    ending: Option<Ending>,
+    /// Its rows in each snapshot, if it is a query that can be repeated.
+    results: Option<Vec<Vec<Row>>>,
+    /// What it does if it runs alone.
+    alone: Vec<RowChange>,
+    locks: Vec<locks::RowLock>,
+}
+
+/// The end of a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Ending {
+    step: usize,
+    is_commit: bool,
+    /// The index of the first snapshot that has its writes, if it has any.
+    snapshot: Option<usize>,
+}
+
+/// A table that the run may have written.
+#[derive(Debug)]
+struct Watched {
+    description: TableState,
+    folded: Arc<str>,
+    /// Its `FROM` item.
+    item: String,
+    /// Its rows in each snapshot.
+    states: Vec<Vec<Row>>,
+}
+
+/// The observations of one run.
+#[derive(Debug)]
+pub(super) struct Witness {
+    analysis: Arc<Analysis>,
+    dialect: Dialect,
+    sent: Vec<Sent>,
+    /// The initial state, and the one after each commit. It is empty if one is missing.
+    snapshots: Vec<Backend>,
+    /// The number of transactions in the log of commits that have been seen.
+    seen: usize,
+    /// The text of each line that was reported, with the step that led to it.
+    reports: Vec<(Arc<str>, usize)>,
+    /// The property and the `per` value of each event, with the step that led to it.
+    events: Vec<(usize, Option<Value>, usize)>,
+    sessions: Vec<(SessionId, String)>,
+    tables: Vec<Watched>,
+    subject: Subject,
+    /// Whether every process has ended.
+    is_finished: bool,
+}
+
+fn open_snapshot(database: &Database) -> Option<Backend> {
+    let statements: &[&str] = match database.mysql() {
+        Some(_) => &[
+            "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+            "START TRANSACTION WITH CONSISTENT SNAPSHOT, READ ONLY",
+        ],
+        None => &["BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT; SAVEPOINT intact"],
+    };
+    let mut session = database.connect_observer().ok()?;
+    for sql in statements {
+        session.query(sql, &[]).ok()?;
+    }
+    Some(session)
+}
+
+/// Returns the rows of a query, unless there are too many.
+fn query_rows(session: &mut Backend, item: &str, clause: &str) -> Option<Vec<Row>> {
+    let sql = format!("SELECT * FROM {item} LIMIT {} {clause}", MAX_ROWS + 1);
+    let rows = session.query(&sql, &[]).ok()?.rows;
+    (rows.len() <= MAX_ROWS).then(|| rows.to_vec())
+}
+
+impl Sent {
+    /// Returns whether it is one statement with one of these commands, and touches only its tables.
+    fn is_plain(&self, commands: &[&str], dialect: Dialect) -> bool {
+        let sql = &*self.statement.sql;
+        let first = sql_text::words(sql, dialect).next().unwrap_or_default();
+        !self.reach.is_opaque
+            && sql_text::statements(sql, dialect).len() == 1
+            && commands.iter().any(|c| c.eq_ignore_ascii_case(first))
+    }
+
+    /// Returns the text before its locking clause, if it is a query that has one.
+    fn without_lock(&self, dialect: Dialect) -> Option<&str> {
+        let sql = &*self.statement.sql;
+        let words = Vec::from_iter(sql_text::words(sql, dialect));
+        let clause = words.windows(2).find(|pair| {
+            let [first, second] = [0, 1].map(|at| pair[at].to_ascii_uppercase());
+            matches!(
+                (&*first, &*second),
+                ("FOR", "UPDATE" | "SHARE" | "NO" | "KEY") | ("LOCK", "IN")
+            )
+        });
+        let start = clause?[0]
+            .as_ptr()
+            .addr()
+            .checked_sub(sql.as_ptr().addr())?;
+        (sql.get(..start)).filter(|_| self.is_plain(&["SELECT"], dialect))
+    }
+
+    /// Sends it again with the text `sql`, and returns its rows.
+    fn repeat(&self, session: &mut Backend, sql: &str) -> Option<Vec<Row>> {
+        if self.standalone.is_empty() {
+            return Some(session.query(sql, &self.statement.args).ok()?.rows.to_vec());
+        }
+        // The original messages keep the types of the arguments and the formats of the results.
+        let mut decoder = Connection::new(0, ConnectionId(0));
+        decoder.frontend.has_started = true;
+        decoder.frontend.buffer = replace_sql(&self.standalone, |_| Some(sql.to_owned()));
+        let Incoming::Request(request) = decoder.frontend.next()? else {
+            return None;
+        };
+        let messages = session.request(&request.bytes).ok()?;
+        decoder.start(request, None);
+        messages.iter().for_each(|message| decoder.accept(message));
+        let result = decoder.running?.result;
+        let reply = result.replies.last().filter(|_| result.error.is_none())?;
+        Some(reply.rows.to_vec())
+    }
+}
+
+impl Execution<'_> {
+    /// Starts to observe a run that has no processes yet.
+    pub(super) fn start_witness(&mut self, analysis: Arc<Analysis>, dialect: Dialect) {
+        self.log_commits();
+        self.witness = Some(Witness {
+            analysis,
+            dialect,
+            sent: Vec::new(),
+            snapshots: Vec::from_iter(open_snapshot(self.database)),
+            seen: 0,
+            reports: Vec::new(),
+            events: Vec::new(),
+            sessions: Vec::new(),
+            tables: Vec::new(),
+            subject: Subject::Other,
+            is_finished: false,
+        });
+    }
+
+    /// Notes that a step sends a request.
+    pub(super) fn witness_request(&mut self, at: usize, request: &Request, step: Option<usize>) {
+        let (Some(witness), Some(statement), Some(start)) =
+            (&mut self.witness, &request.statement, step)
+        else {
+            return;
+        };
+        witness.sent.push(Sent {
+            connection: at,
+            start,
+            end: None,
+            statement: statement.clone(),
+            standalone: request.standalone.clone(),
+            reach: witness.analysis.reach(&statement.sql),
+            result: BatchResult::default(),
+            has_matched: false,
+            snapshot: 0,
+            ending: None,
+            results: None,
+            alone: Vec::new(),
+            locks: Vec::new(),
+        });
+    }
+
+    /// Notes the requests that have completed together, and the transactions that they have ended.
+    pub(super) fn witness_completions(&mut self, completed: &[(usize, Running)]) {
+        let (Some(witness), Some(log)) = (&mut self.witness, &self.commits) else {
+            return;
+        };
+        let committed = &log.committed[std::mem::replace(&mut witness.seen, log.committed.len())..];
+        let before = witness.snapshots.len().saturating_sub(1);
+        if committed.iter().any(|t| t.has_written) && !witness.snapshots.is_empty() {
+            match open_snapshot(self.database).filter(|_| before < MAX_SNAPSHOTS) {
+                Some(snapshot) => witness.snapshots.push(snapshot),
+                None => witness.snapshots.clear(),
+            }
+        }
+        let after = witness.snapshots.len().saturating_sub(1);
+        for (at, running) in completed {
+            let connection = &self.connections[*at];
+            let is_own = |event: &Event| Some(&event.actor) == connection.label.as_ref();
+            let Some(step) = self.events.iter().rposition(is_own) else {
+                continue;
+            };
+            let open = witness.sent.iter_mut();
+            let mut open =
+                Vec::from_iter(open.filter(|s| s.connection == *at && s.ending.is_none()));
+            if let Some(sent) = open.last_mut().filter(|sent| sent.end.is_none()) {
+                (sent.end, sent.has_matched) = (Some(step), running.has_matched);
+                sent.result = running.result.clone();
+                sent.snapshot = if running.has_waited { after } else { before };
+            }
+            let mut own = committed.iter().filter(|t| t.connection == *at);
+            let commit = own.find(|transaction| !transaction.statements.is_empty());
+            let is_idle =
+                connection.status == TransactionStatus::Idle && !connection.is_in_pipeline;
+            let is_victim = (running.result.error.iter()).any(|e| e.class == ErrorClass::Deadlock);
+            let ending = (commit.is_some() || is_idle || is_victim).then(|| Ending {
+                step,
+                is_commit: commit.is_some(),
+                snapshot: commit.filter(|t| t.has_written).map(|_| after),
+            });
+            open.into_iter().for_each(|sent| sent.ending = ending);
+        }
+    }
+
+    /// Returns the last step of a process.
+    fn last_step(&self, process: usize) -> Option<usize> {
+        let label = &*self.members[process].label;
+        (self.events.iter()).rposition(|event| event.actor.split('/').next() == Some(label))
+    }
+
+    /// Notes that a process has reported a line or called a service.
+    pub(super) fn witness_report(&mut self, process: usize, text: &Arc<str>) {
+        if let (Some(step), Some(witness)) = (self.last_step(process), &mut self.witness) {
+            witness.reports.push((Arc::clone(text), step));
+        }
+    }
+
+    /// Notes that a process has emitted an event of the property with this index.
+    pub(super) fn witness_event(&mut self, process: usize, property: usize, per: Option<Value>) {
+        if let (Some(step), Some(witness)) = (self.last_step(process), &mut self.witness) {
+            witness.events.push((property, per, step));
+        }
+    }
+
+    /// Ends the observation of a run that has violated `property`, and evaluates its snapshots.
+    pub(super) fn finish_witness(
+        &mut self,
+        case: &Case,
+        checks: &Checks<'_>,
+        property: &str,
+    ) -> Option<Witness> {
+        let mut witness = self.witness.take()?;
+        witness.is_finished = self.is_finished();
+        for (at, connection) in self.connections.iter().enumerate() {
+            let label = connection.label.as_deref().map(str::to_owned);
+            (witness.sessions).extend(label.map(|label| (SessionId(at as u8), label)));
+        }
+        for (name, item) in self.list_tables().ok()? {
+            witness.watch(name, item);
+        }
+        witness.subject = match case.properties.iter().position(|p| *p.name == *property) {
+            Some(at) => witness.subject_of(&case.properties[at].test, at),
+            None if property == FAILURE => Subject::Failure,
+            None if property == STUCK => Subject::Waits,
+            None if property == Guarantee::NoDeadlock.name() => {
+                Subject::Steps(Vec::from_iter(locks::victim(&self.events)))
+            }
+            None if property == Guarantee::NoRace.name() => match checks.differences(self) {
+                Some(found) if found.tables.is_empty() => {
+                    let lines = witness.reports.iter();
+                    let repeated = lines.filter(|(text, _)| found.events.contains(text));
+                    Subject::Steps(repeated.map(|(_, step)| *step).collect())
+                }
+                found => found.map_or(Subject::Other, |found| Subject::Tables(found.tables)),
+            },
+            None => Subject::Other,
+        };
+        witness.repeat_queries(self.interrupt);
+        for mut snapshot in std::mem::take(&mut witness.snapshots) {
+            snapshot.close(CLOSE_TIMEOUT);
+        }
+        Some(witness)
+    }
+}
+
+impl Witness {
+    /// Reads a table in every snapshot, if the run may have written it.
+    fn watch(&mut self, name: String, item: String) -> Option<()> {
+        let folded: Arc<str> = fold(name.rsplit('.').next()?).into();
+        (self.sent.iter()).find(|sent| sent.reach.written.contains(&folded))?;
+        let key_query = match self.dialect {
+            Dialect::Postgres => {
+                "SELECT attname::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid \
+                 WHERE indisprimary AND attnum = ANY (indkey) AND indrelid = $1::text::regclass"
+            }
+            _ => {
+                "SELECT CAST(column_name AS CHAR) FROM information_schema.statistics \
+                 WHERE table_schema = DATABASE() AND index_name = 'PRIMARY' AND table_name = ?"
+            }
+        };
+        let table = match self.dialect {
+            Dialect::Postgres => item.trim_start_matches("ONLY "),
+            _ => &name,
+        };
+        let initial = self.snapshots.first_mut()?;
+        let key = initial.query(key_query, &[Value::text(table)]).ok()?.rows;
+        let empty = (initial.query(&format!("SELECT * FROM {item} LIMIT 0"), &[])).ok()?;
+        let states = self.snapshots.iter_mut();
+        let states = states.map(|snapshot| query_rows(snapshot, &item, ""));
+        self.tables.push(Watched {
+            states: states.collect::<Option<_>>()?,
+            description: TableState {
+                name,
+                columns: empty.columns.iter().map(|c| c.name.to_string()).collect(),
+                key: key.iter().map(|row| row[0].to_string()).collect(),
+                ..TableState::default()
+            },
+            folded,
+            item,
+        });
+        Some(())
+    }
+
+    /// Returns what the property with the index `at` has looked at.
+    fn subject_of(&self, test: &Test, at: usize) -> Subject {
+        match test {
+            Test::Sql(sql) => {
+                let read = self.analysis.reach(&sql.text).read;
+                let tables = self.tables.iter().filter(|t| read.contains(&t.folded));
+                Subject::Tables(tables.map(|t| t.description.name.as_str().into()).collect())
+            }
+            Test::Event(_) => {
+                let own = self.events.iter().filter(|event| event.0 == at);
+                let per = own.clone().next_back().map(|event| &event.1);
+                Subject::Steps(Vec::from_iter(
+                    own.filter(|e| Some(&e.1) == per).map(|event| event.2),
+                ))
+            }
+        }
+    }
+
+    /// Returns whether a statement shares a table with one of another session, and either writes it.
+    fn has_conflict(&self, sent: &Sent) -> bool {
+        self.sent.iter().any(|other| {
+            let (own, theirs) = (&sent.reach, &other.reach);
+            other.connection != sent.connection
+                && !(own.read.is_disjoint(&theirs.written) && own.written.is_disjoint(&theirs.read))
+        })
+    }
+
+    /// Runs each query whose tables another session writes in every snapshot.
+    fn repeat_queries(&mut self, interrupt: Interrupt<'_>) {
+        for at in 0..self.sent.len() {
+            let sent = &self.sent[at];
+            let unlocked = sent.without_lock(self.dialect);
+            let is_query = sent.is_plain(&["SELECT", "WITH"], self.dialect)
+                && (unlocked.is_some() || sent.reach.written.is_empty());
+            if !is_query || !self.has_conflict(sent) || check_interrupt(interrupt).is_err() {
+                continue;
+            }
+            let results = self.snapshots.iter_mut().map(|snapshot| {
+                let rows = sent.repeat(snapshot, unlocked.unwrap_or(&sent.statement.sql));
+                if rows.is_none() && self.dialect == Dialect::Postgres {
+                    snapshot.query("ROLLBACK TO intact", &[]).ok()?;
+                }
+                rows
+            });
+            self.sent[at].results = results.collect();
+        }
+    }
+
+    /// Runs each statement that writes or locks a shared table in a transaction that is rolled back.
+    /// The database must be in its initial state.
+    fn run_alone(
+        &mut self,
+        database: &Database,
+        events: &[Event],
+        interrupt: Interrupt<'_>,
+    ) -> Option<()> {
+        const COMMANDS: [&str; 7] = [
+            "SELECT", "WITH", "INSERT", "UPDATE", "DELETE", "REPLACE", "MERGE",
+        ];
+        let mut session = database.connect_observer().ok()?;
+        let mut other = database.connect_observer().ok()?;
+        let has_deadlock = locks::victim(events).is_some();
+        for at in 0..self.sent.len() {
+            let sent = &self.sent[at];
+            let writes = !sent.reach.written.is_empty() && sent.is_plain(&COMMANDS, self.dialect);
+            if !writes || !self.has_conflict(sent) {
+                continue;
+            }
+            check_interrupt(interrupt).ok()?;
+            session.query("BEGIN", &[]).ok()?;
+            let (mut changes, mut locks) = (Vec::new(), Vec::new());
+            if sent.repeat(&mut session, &sent.statement.sql).is_some() {
+                let tables = (0..).zip(&self.tables);
+                for (id, table) in tables.filter(|(_, t)| sent.reach.read.contains(&t.folded)) {
+                    let before = query_rows(&mut other, &table.item, "")?;
+                    let after = query_rows(&mut session, &table.item, "")?;
+                    changes.extend(table.changes_alone(id, &before, &after));
+                    let found =
+                        has_deadlock.then(|| table.locks(&before, &mut other, self.dialect));
+                    locks.extend(found.flatten().unwrap_or_default());
+                }
+            }
+            session.query("ROLLBACK", &[]).ok()?;
+            (self.sent[at].alone, self.sent[at].locks) = (changes, locks);
+        }
+        session.close(CLOSE_TIMEOUT);
+        other.close(CLOSE_TIMEOUT);
+        Some(())
+    }
+
+    /// Returns the trace of the run, without a cause, and what that can be derived from. The database
+    /// must be in its initial state.
+    pub(super) fn conclude(
+        mut self,
+        database: &Database,
+        events: &[Event],
+        interrupt: Interrupt<'_>,
+    ) -> Option<(Trace, Observed)> {
+        self.run_alone(database, events, interrupt)?;
+        let is_local = |sent: &&Sent| sent.reach.read.is_empty() && !sent.reach.is_opaque;
+        let mut local = BTreeSet::from_iter(self.sent.iter().filter(is_local).map(|s| s.start));
+        let is_protocol = |step: &usize| {
+            let statement = events[*step].statement.as_ref();
+            statement.is_some_and(|s| matches!(s.kind, StatementKind::Protocol(_)))
+        };
+        local.extend((0..events.len()).filter(is_protocol));
+        // A read can be the fault although the write that it should have waited for is yet to come.
+        let is_known = self.is_finished && !self.sent.iter().any(|sent| sent.reach.is_opaque);
+        let is_independent =
+            |sent: &&Sent| is_known && !sent.reach.read.is_empty() && !self.has_conflict(sent);
+        let independent = self.sent.iter().filter(is_independent);
+        let trace = Trace {
+            states: self.lock_states(events),
+            local_steps: local.into_iter().collect(),
+            independent_steps: independent.map(|sent| sent.start).collect(),
+            sessions: self.sessions.clone(),
+            ..Trace::default()
+        };
+        let alone = self
+            .sent
+            .iter()
+            .filter_map(|s| Some((s.end?, s.alone.clone())));
+        let observed = Observed {
+            accesses: self.accesses(),
+            alone: BTreeMap::from_iter(alone),
+            subject: self.subject,
+            tables: self.tables.into_iter().map(|t| t.description).collect(),
+        };
+        Some((trace, observed))
+    }
+}

@@ -1,0 +1,360 @@
+//! Relates the rows that each commit has changed to the statements that wrote and read them.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use rowlock_model::observed::{Access, RowChange};
+use rowlock_model::{Row, Value};
+
+use super::{Sent, Watched, Witness};
+use crate::proxy::commits::WRITING_COMMANDS;
+
+/// A committed write.
+struct Write<'a> {
+    change: RowChange,
+    /// The statement that made it, if that is certain.
+    by: Option<&'a Sent>,
+    /// The index of the first snapshot that has it.
+    snapshot: usize,
+    /// The index of the first write to the same row.
+    row: usize,
+}
+
+/// Returns the rows that `left` has more often than `right`.
+pub(super) fn excess(left: &[Row], right: &[Row]) -> Vec<Row> {
+    let mut counts: HashMap<&Row, isize> = HashMap::new();
+    (right.iter()).for_each(|row| *counts.entry(row).or_default() += 1);
+    let is_excess = |row: &&'_ Row| {
+        counts.get_mut(*row).is_none_or(|count| {
+            *count -= 1;
+            *count < 0
+        })
+    };
+    left.iter().filter(is_excess).cloned().collect()
+}
+
+/// Returns the positions of the values in which two versions differ.
+fn differing<'a>(old: &'a Row, new: &'a Row) -> impl Iterator<Item = usize> + 'a {
+    (0..old.len()).filter(|at| old.get(*at) != new.get(*at))
+}
+
+impl Watched {
+    /// Returns the names and the values of a row's primary key.
+    pub(super) fn key<'a>(&'a self, row: &'a Row) -> Vec<(&'a String, &'a Value)> {
+        let cells = self.description.columns.iter().zip(row.iter());
+        Vec::from_iter(cells.filter(|(column, _)| self.description.key.contains(column)))
+    }
+
+    fn is_same_row(&self, a: &Row, b: &Row) -> bool {
+        a == b || (!self.description.key.is_empty() && self.key(a) == self.key(b))
+    }
+
+    /// Returns the changes between two states, or `None` if it is open which rows were updated. Unless
+    /// `may_insert` is set, a row that has no key, or gets another one, is not taken for a new row.
+    fn changes(
+        &self,
+        table: u32,
+        [before, after]: [&[Row]; 2],
+        may_insert: bool,
+    ) -> Option<Vec<RowChange>> {
+        let (removed, mut added) = (excess(before, after), excess(after, before));
+        let mut changes = Vec::new();
+        for old in removed {
+            let at = added.iter().position(|new| self.is_same_row(&old, new));
+            let (old, new) = (Some(old), at.map(|at| added.remove(at)));
+            changes.push(RowChange { table, old, new });
+        }
+        let mut deletions = changes.iter_mut().filter(|change| change.new.is_none());
+        match (deletions.next(), deletions.next(), added.len()) {
+            (None, ..) | (.., 0) => {}
+            _ if may_insert && !self.description.key.is_empty() => {}
+            (Some(only), None, 1) if !may_insert => only.new = added.pop(),
+            _ => return None,
+        }
+        let (old, added) = (None, added.into_iter().map(Some));
+        changes.extend(added.map(|new| RowChange {
+            table,
+            old: old.clone(),
+            new,
+        }));
+        Some(changes)
+    }
+
+    /// Returns the changes of one statement in terms of the run's initial rows. A setup that has run
+    /// again may have stored other times.
+    pub(super) fn changes_alone(
+        &self,
+        table: u32,
+        before: &[Row],
+        after: &[Row],
+    ) -> Vec<RowChange> {
+        let changes = self.changes(table, [before, after], after.len() > before.len());
+        let translate = |mut change: RowChange| {
+            if let Some(old) = &mut change.old {
+                let initial = self
+                    .states
+                    .first()?
+                    .iter()
+                    .find(|row| self.is_same_row(row, old))?;
+                if let Some(new) = &mut change.new {
+                    let cells = initial.iter().zip(old.iter().zip(new.iter()));
+                    *new = cells
+                        .map(|(own, (a, b))| if a == b { own } else { b })
+                        .cloned()
+                        .collect();
+                }
+                *old = Arc::clone(initial);
+            }
+            Some(change)
+        };
+        changes
+            .into_iter()
+            .flatten()
+            .filter_map(translate)
+            .collect()
+    }
+}
+
+impl Sent {
+    fn has_command(&self, commands: &[&str]) -> bool {
+        let mut tags = self.result.replies.iter().map(|r| r.tag.split(' ').next());
+        tags.any(|tag| tag.is_some_and(|tag| commands.contains(&tag)))
+    }
+
+    /// Returns whether its result counts a row that it has written.
+    fn has_written(&self) -> bool {
+        self.has_command(&WRITING_COMMANDS)
+            && (self.has_matched || self.result.replies.iter().any(|reply| reply.affected > 0))
+    }
+}
+
+/// Returns the one of `writers` that has made a change.
+fn author<'a>(table: &Watched, change: &RowChange, writers: &[&'a Sent]) -> Option<&'a Sent> {
+    if let [only] = writers {
+        return Some(only);
+    }
+    let commands: &[&str] = match (&change.old, &change.new) {
+        (None, _) => &["INSERT", "REPLACE", "COPY"],
+        (_, None) => &["DELETE"],
+        _ => &["UPDATE"],
+    };
+    // How well a statement's change of the initial rows matches. New rows differ in generated values.
+    let likeness = |sent: &Sent| {
+        let own = sent.alone.iter().filter(|own| own.table == change.table);
+        let scores = own.filter_map(|own| match (&own.old, &change.old) {
+            (Some(a), Some(b)) => table.is_same_row(a, b).then_some(sent.start),
+            (None, None) => {
+                let (a, b) = own.new.as_ref().zip(change.new.as_ref())?;
+                Some(a.len() - differing(a, b).count())
+            }
+            _ => None,
+        });
+        scores.max()
+    };
+    let best = writers.iter().filter_map(|sent| likeness(sent)).max();
+    let fits = |sent: &&Sent| match best {
+        Some(_) => likeness(sent) == best,
+        None => sent.has_command(commands),
+    };
+    let mut fitting = writers.iter().copied().filter(fits);
+    fitting.next().filter(|_| fitting.next().is_none())
+}
+
+/// Returns the updates in which a statement has stored the values that a row already had.
+fn equal_writes(table: &Watched, id: u32, sent: &Sent, rows: &[Row]) -> Vec<RowChange> {
+    let own = sent.alone.iter().filter(|change| change.table == id);
+    let equal = own.filter_map(|change| {
+        let (initial, assigned) = change.old.as_ref().zip(change.new.as_ref())?;
+        let is_same = |row: &&Row| table.is_same_row(row, initial) || *row == assigned;
+        let row = rows.iter().find(is_same)?;
+        let mut columns = differing(initial, assigned);
+        columns
+            .all(|at| row.get(at) == assigned.get(at))
+            .then(|| RowChange {
+                table: id,
+                old: Some(Arc::clone(row)),
+                new: Some(row.iter().cloned().collect()),
+            })
+    });
+    equal.collect()
+}
+
+/// Returns those of a commit's writes that explain why a query has different results before and after it.
+fn decisive<'a>(writes: Vec<&'a Write<'a>>, before: &[Row], after: &[Row]) -> Vec<&'a Write<'a>> {
+    if writes.len() == 1 {
+        return writes;
+    }
+    let results = [excess(before, after), excess(after, before)];
+    let shows = |result: &[Row], row: &Row, at: usize| result.iter().any(|r| r.contains(&row[at]));
+    let is_shown = |write: &&Write<'_>| match (&write.change.old, &write.change.new) {
+        (Some(old), Some(new)) => {
+            differing(old, new).any(|at| shows(&results[0], old, at) && shows(&results[1], new, at))
+        }
+        (Some(row), None) | (None, Some(row)) => {
+            let result = &results[usize::from(write.change.old.is_none())];
+            (result.iter()).any(|shown| shown.iter().all(|value| row.contains(value)))
+        }
+        (None, None) => false,
+    };
+    let mut shown = Vec::from_iter(writes.into_iter().filter(is_shown));
+    if shown.len() > results[0].len().max(results[1].len()) {
+        shown.clear();
+    }
+    shown
+}
+
+impl Witness {
+    /// Returns whether a statement may have changed rows of a table.
+    fn may_write(&self, sent: &Sent, table: &Watched) -> bool {
+        (sent.reach.written.contains(&table.folded) || sent.reach.is_opaque)
+            && sent.result.error.is_none()
+            && sent.without_lock(self.dialect).is_none()
+            && (sent.has_written() || !sent.has_command(&WRITING_COMMANDS))
+    }
+
+    /// Appends the writes to a table. Returns whether the statement of each is known.
+    fn add_writes<'a>(&'a self, id: u32, table: &Watched, all: &mut Vec<Write<'a>>) -> bool {
+        let mut is_complete = true;
+        let mut rows = table.states.first().cloned().unwrap_or_default();
+        for (snapshot, state) in table.states.iter().enumerate().skip(1) {
+            let committed = self.sent.iter();
+            let committed =
+                committed.filter(|s| s.ending.is_some_and(|e| e.snapshot == Some(snapshot)));
+            let writers = Vec::from_iter(committed.clone().filter(|s| self.may_write(s, table)));
+            let may_insert = !writers.iter().all(|s| s.has_command(&["UPDATE", "DELETE"]));
+            let Some(changes) = table.changes(id, [&rows, state], may_insert) else {
+                return false;
+            };
+            // Two commits between two snapshots hide the versions between them.
+            let is_single = writers
+                .iter()
+                .all(|s| s.connection == writers[0].connection);
+            let by = |change: &RowChange| author(table, change, &writers).filter(|_| is_single);
+            let mut found = Vec::from_iter(changes.into_iter().map(|change| (by(&change), change)));
+            is_complete &= is_single && found.iter().all(|(by, _)| by.is_some());
+            let is_undone = committed
+                .clone()
+                .any(|sent| sent.has_command(&["ROLLBACK"]));
+            for sent in writers
+                .iter()
+                .filter(|s| is_single && !is_undone && s.has_written())
+            {
+                let is_author = |by: &Option<&Sent>| by.is_some_and(|by| by.start == sent.start);
+                if found.iter().all(|(by, _)| !is_author(by)) {
+                    let mut equal = equal_writes(table, id, sent, &rows);
+                    equal.retain(|change| found.iter().all(|(_, other)| other.old != change.old));
+                    found.extend(equal.into_iter().map(|change| (Some(*sent), change)));
+                }
+            }
+            for (by, change) in found {
+                let is_old = |row: &Row| change.old.iter().any(|old| Arc::ptr_eq(old, row));
+                let earlier = all.iter().find(|write| write.change.new.iter().any(is_old));
+                let row = earlier.map_or(all.len(), |earlier| earlier.row);
+                rows.retain(|row| !is_old(row));
+                rows.extend(change.new.clone());
+                all.push(Write {
+                    change,
+                    by,
+                    snapshot,
+                    row,
+                });
+            }
+        }
+        is_complete
+    }
+
+    /// Returns the index of the snapshot in which a query has the result that it had in the run.
+    fn seen_snapshot(&self, sent: &Sent) -> Option<usize> {
+        let sees_own_write = self.sent.iter().any(|own| {
+            let mut tables = self.tables.iter();
+            (own.connection, own.ending) == (sent.connection, sent.ending)
+                && own.start < sent.start
+                && tables.any(|t| sent.reach.read.contains(&t.folded) && self.may_write(own, t))
+        });
+        let actual = &sent.result.replies.last().filter(|_| !sees_own_write)?.rows;
+        let is_actual =
+            |rows: &Vec<Row>| rows.len() == actual.len() && excess(rows, actual).is_empty();
+        (sent.results.as_ref()?.get(..=sent.snapshot)?.iter()).rposition(is_actual)
+    }
+
+    /// Returns whether a query whose view is unknown may have told the session of `sent` about a write
+    /// before that session wrote the table.
+    fn may_have_learned(&self, sent: &Sent, write: &Write<'_>) -> bool {
+        let table = &self.tables[write.change.table as usize];
+        let later = self.sent.iter();
+        let later = later.filter(|own| own.connection == sent.connection && own.start > sent.start);
+        later
+            .take_while(|own| !self.may_write(own, table))
+            .any(|own| {
+                own.reach.read.contains(&table.folded)
+                    && own.snapshot >= write.snapshot
+                    && own.has_command(&["SELECT"])
+                    && self.seen_snapshot(own).is_none()
+            })
+    }
+
+    /// Returns the reads of a query, apart from those of the tables in `unknown`.
+    fn reads(
+        &self,
+        sent: &Sent,
+        writes: &[Write<'_>],
+        unknown: &BTreeSet<u32>,
+    ) -> Option<Vec<Access>> {
+        let (commit, results) = (self.seen_snapshot(sent)? as u64, sent.results.as_ref()?);
+        let is_read = |id: u32| sent.reach.read.contains(&self.tables[id as usize].folded);
+        if unknown.iter().copied().any(is_read) {
+            return None;
+        }
+        let mut rows = BTreeSet::new();
+        for (snapshot, pair) in (1..).zip(results.windows(2)) {
+            if pair[0].len() != pair[1].len() || !excess(&pair[0], &pair[1]).is_empty() {
+                let own = writes
+                    .iter()
+                    .filter(|w| w.snapshot == snapshot && is_read(w.change.table));
+                let found = decisive(own.collect(), &pair[0], &pair[1]).into_iter();
+                rows.extend(
+                    found
+                        .filter(|w| !self.may_have_learned(sent, w))
+                        .map(|w| w.row),
+                );
+            }
+        }
+        let mut tables: BTreeMap<u32, Vec<Row>> = BTreeMap::new();
+        for Write { change, .. } in writes.iter().filter(|write| rows.contains(&write.row)) {
+            let versions = change.old.iter().chain(&change.new).cloned();
+            tables.entry(change.table).or_default().extend(versions);
+        }
+        let read = |(table, versions)| Access::Read {
+            table,
+            versions,
+            commit,
+        };
+        Some(tables.into_iter().map(read).collect())
+    }
+
+    /// Returns the reads, the committed writes and the ends of the transactions, each with its step.
+    pub(super) fn accesses(&self) -> Vec<(usize, Access)> {
+        let (mut writes, mut unknown) = (Vec::new(), BTreeSet::new());
+        for (id, table) in (0..).zip(&self.tables) {
+            unknown.extend((!self.add_writes(id, table, &mut writes)).then_some(id));
+        }
+        let mut accesses = Vec::new();
+        for sent in &self.sent {
+            let reads = self.reads(sent, &writes, &unknown).into_iter().flatten();
+            accesses.extend(reads.filter_map(|read| Some((sent.end?, read))));
+        }
+        let written = writes.into_iter();
+        accesses.extend(written.filter_map(|w| Some((w.by?.end?, Access::Write(w.change)))));
+        let endings = self.sent.iter().filter_map(|sent| sent.ending);
+        let endings = BTreeMap::from_iter(endings.map(|ending| (ending.step, ending)));
+        accesses.extend(
+            endings
+                .into_iter()
+                .map(|(step, ending)| match ending.is_commit {
+                    true => (step, Access::Commit(ending.snapshot.map(|at| at as u64))),
+                    false => (step, Access::Rollback),
+                }),
+        );
+        accesses
+    }
+}

@@ -1,0 +1,92 @@
+//! Runs a case with one change after another on the real server that has shown its violation.
+
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use rowlock_explorer::SerialOutcomes;
+use rowlock_model::verdict::{Counts, Exploration, Verdict};
+use rowlock_real::proxy::{Errors, Interrupt, Proxy, Search, SearchLimits, Trial};
+use rowlock_scenarios::Case;
+
+/// The number of runs that the search of one change may have: a constant, and a multiple of the runs
+/// of the finding. All searches together may have `SEARCHES` times as many.
+const RUNS: (u64, u64) = (200, 4);
+const SEARCHES: u64 = 2;
+
+/// A real server whose last search was that of a finding.
+pub(in crate::run) struct Server<'a> {
+    proxy: &'a mut Proxy,
+    /// The case as it was searched.
+    pub(super) case: &'a Case,
+    limits: SearchLimits,
+    interrupt: Interrupt<'a>,
+    runs_max: u64,
+    runs_left: u64,
+}
+
+impl<'a> Server<'a> {
+    /// Describes a search that took `runs` to find a violation.
+    pub(in crate::run) fn new(
+        proxy: &'a mut Proxy,
+        case: &'a Case,
+        limits: SearchLimits,
+        interrupt: Interrupt<'a>,
+        runs: u64,
+    ) -> Server<'a> {
+        let runs_max = RUNS.0 + RUNS.1 * runs;
+        Server {
+            proxy,
+            case,
+            limits,
+            interrupt,
+            runs_max,
+            runs_left: runs_max * SEARCHES,
+        }
+    }
+
+    pub(super) fn is_exhausted(&self) -> bool {
+        self.runs_left == 0 || (self.interrupt)().is_break()
+    }
+
+    /// Returns the serial outcomes of a changed case, and all errors in those runs.
+    pub(super) fn serial_outcomes(
+        &mut self,
+        case: &Case,
+        trial: &Trial<'_>,
+    ) -> Option<(SerialOutcomes, Errors)> {
+        (self.proxy)
+            .serial_outcomes(case, trial, &self.limits, self.interrupt)
+            .ok()
+    }
+
+    /// Searches a changed case, and also returns all errors. A complete search without a violation has
+    /// the verdict `holds`, which the report does not repeat.
+    pub(super) fn search(
+        &mut self,
+        case: &Case,
+        trial: &Trial<'_>,
+    ) -> Option<(Exploration, Errors)> {
+        let (runs, runs_max) = (Cell::new(0), self.runs_max.min(self.runs_left));
+        let interrupt = || match runs.get() > runs_max {
+            true => ControlFlow::Break(format!("limit of {runs_max} runs")),
+            false => (self.interrupt)(),
+        };
+        let mut on_run = |_: &Counts| runs.set(runs.get() + 1);
+        let result = (self.proxy).try_change(case, trial, &self.limits, &interrupt, &mut on_run);
+        self.runs_left = self.runs_left.saturating_sub(runs.get());
+        Some(match result.ok()? {
+            (Search::Other(exploration, _), errors) => (*exploration, errors),
+            (Search::NoViolation { counts, .. }, errors) => {
+                let scope = Proxy::scope(case, &self.proxy.version());
+                let exploration = Exploration::new(Verdict::Holds, scope);
+                (
+                    Exploration {
+                        counts,
+                        ..exploration
+                    },
+                    errors,
+                )
+            }
+        })
+    }
+}

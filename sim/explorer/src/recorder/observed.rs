@@ -1,0 +1,87 @@
+//! Derives the cause of a violation that a real server has shown.
+
+use std::sync::Arc;
+
+use rowlock_engine::trace::{
+    ScanPredicate, ScanVisibility, TraceEvent, TracedScan, is_same_version,
+};
+use rowlock_model::cause::Fact;
+use rowlock_model::observed::{self, Access, Observed, RowChange};
+use rowlock_model::verdict::Violation;
+use rowlock_model::{Row, Value};
+use rowlock_oracle::Differences;
+
+use super::cause::{self, Accesses, Server, Subject};
+use super::tables::Tables;
+use crate::property::dependency_graph::History;
+
+/// Adds the cause and the relevant events to a violation whose trace names its sessions.
+pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
+    let (Some(trace), events) = (&mut violation.trace, &violation.schedule.events) else {
+        return;
+    };
+    let mut history = History::default();
+    for (step, event) in events.iter().enumerate() {
+        let session = (trace.sessions.iter()).find(|(_, label)| **label == *event.actor);
+        let own = observed.accesses.iter().filter(|(at, _)| *at == step);
+        let traced = own.filter_map(|(_, access)| Some((session?.0, trace_event(access))));
+        history.add(&Vec::from_iter(traced), 0);
+    }
+    let alone = observed.alone.iter();
+    let alone = alone.map(|(step, changes)| (*step, changes.iter().map(write).collect()));
+    let (alone, tables) = (alone.collect(), Tables::numbered(&observed.tables));
+    // Only an advance of the clock makes the times matter, and a real server has none.
+    let times = vec![0; events.len() + 1];
+    let server = Server::Observed(&alone);
+    let log = Accesses::new(events, history.state(), &tables, &times, server);
+    let subject = match &observed.subject {
+        observed::Subject::Tables(names) => Subject::Outcome(Differences {
+            tables: names.iter().map(Arc::clone).collect(),
+            ..Differences::default()
+        }),
+        observed::Subject::Steps(steps) => Subject::Steps(steps.clone()),
+        observed::Subject::Failure => Subject::Failure,
+        observed::Subject::Waits => Subject::Waits,
+        observed::Subject::Other => Subject::Other,
+    };
+    let mut found = cause::derive(&subject, trace, &log, None);
+    // Only the locks on rows are observed. Any other one could be a gap or an upgrade.
+    let is_unknown = |fact: &Fact| matches!(fact, Fact::Waits { held: None, .. });
+    if found.cause.facts.iter().any(is_unknown) {
+        found.cause.pattern = None;
+    }
+    trace.cause = found.cause;
+    violation.relevant_events = found.steps.into_iter().collect();
+}
+
+fn write(change: &RowChange) -> TraceEvent {
+    let RowChange { table, old, new } = change.clone();
+    TraceEvent::Write { table, old, new }
+}
+
+fn trace_event(access: &Access) -> TraceEvent {
+    match access {
+        Access::Read {
+            table,
+            versions,
+            commit,
+        } => {
+            let (description, versions) = (format!("{versions:?}"), versions.clone());
+            let evaluate = move |row: &Row| {
+                let at = versions.iter().position(|v| is_same_version(v, row))?;
+                Some(vec![Value::Int(at as i64)])
+            };
+            TraceEvent::Scan(TracedScan {
+                table: *table,
+                predicate: ScanPredicate::new(&description, evaluate),
+                visibility: ScanVisibility::UpTo(*commit),
+                skips_locked: false,
+                found_row: true,
+                rechecked: Vec::new(),
+            })
+        }
+        Access::Write(change) => write(change),
+        Access::Commit(number) => TraceEvent::Committed(*number),
+        Access::Rollback => TraceEvent::RolledBack,
+    }
+}

@@ -1,0 +1,201 @@
+//! Finds the statement that decides a violation, by trying other orders.
+//!
+//! The reads and writes of a run do not tell which result a process acted on, and a run may end before
+//! the write that a read should have seen. So the session that completed the violation is held back at
+//! each of its statements, last to first, until the other processes involved can do no more. The first
+//! statement at which this avoids the violation is the one that came too early.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rowlock_engine::limits;
+use rowlock_engine::trace::{TraceEvent, is_same_version};
+use rowlock_model::schedule::{Choice, Event, SessionId};
+use rowlock_model::verdict::Limits;
+use rowlock_model::{Outcome, Row};
+
+use super::tables::join_updates;
+use crate::property::check::{PropertyChecker, TerminalKind};
+use crate::search::replay::response_outcome;
+use crate::state::choices::{is_fault, is_work};
+use crate::state::deliver::FAILED;
+use crate::state::global::{GlobalMark, GlobalState, PathAbort};
+
+/// The number of statements at which the session is held back.
+const MAX_TRIES: usize = 32;
+
+/// The number of steps that one order may take, since a process can poll forever.
+const MAX_STEPS: usize = 500;
+
+/// A write of another session, which a statement saw once it was held back.
+pub(super) struct SeenWrite {
+    pub(super) actor: Arc<str>,
+    pub(super) table: u32,
+    pub(super) old: Option<Row>,
+    pub(super) new: Option<Row>,
+}
+
+/// The steps that got another result when they were held back, each with the new writes that it saw.
+#[derive(Default)]
+pub(super) struct Reordering {
+    /// Those after which the violation occurred all the same.
+    pub(super) harmless: Vec<(usize, Vec<SeenWrite>)>,
+    /// The one after which it did not.
+    pub(super) decisive: Option<(usize, Vec<SeenWrite>)>,
+}
+
+/// A run that has just been replayed, and that violates `property`.
+pub(super) struct Rerun<'a> {
+    pub(super) global: &'a mut GlobalState,
+    pub(super) checks: &'a mut PropertyChecker,
+    pub(super) property: &'a str,
+    pub(super) events: &'a [Event],
+    /// The state before each event.
+    pub(super) marks: &'a [GlobalMark],
+}
+
+impl Rerun<'_> {
+    /// Holds back the session of the last of `effects`, but not at the `local` steps. This leaves the
+    /// explorer in some other state.
+    pub(super) fn reorder(&mut self, effects: &BTreeSet<usize>, local: &[usize]) -> Reordering {
+        let (events, mut found) = (self.events, Reordering::default());
+        let Some(&last) = effects.last() else {
+            return found;
+        };
+        let others = effects.iter().map(|step| &events[*step]);
+        let others = others.filter(|event| event.actor != events[last].actor);
+        let others = BTreeSet::from_iter(others.filter_map(|e| self.global.process_of(e.choice)));
+        if others.is_empty() {
+            return found;
+        }
+        // A limit that is reached here must not discard the trace.
+        let _scope = limits::enforce(&Limits::default());
+        // Another order would lack the faults and the delays that come after its start.
+        let is_disturbed = |event: &Event| {
+            is_fault(event.choice)
+                || matches!(event.choice, Choice::Advance(1..) | Choice::Expire(_))
+        };
+        let first = events.iter().rposition(is_disturbed).map_or(0, |at| at + 1);
+        let sends = |step: &usize| {
+            let event = &events[*step];
+            event.actor == events[last].actor
+                && event.statement.is_some()
+                && event.action().is_none()
+                && !local.contains(step)
+        };
+        for step in (first..=last).rev().filter(sends).take(MAX_TRIES) {
+            let mut seen = None;
+            let is_avoided = match self.hold_back(step, &others, &mut seen) {
+                Ok(Some(())) => true,
+                Err(PathAbort::Violation { property, .. }) if property == self.property => false,
+                // A program may well fail if the row that it expects is gone.
+                Err(PathAbort::Violation { property, .. }) if property == FAILED => true,
+                Ok(None) | Err(_) => break,
+            };
+            let seen = seen.map(|seen| (step, seen));
+            if is_avoided {
+                found.decisive = seen;
+                break;
+            }
+            found.harmless.extend(seen);
+        }
+        found
+    }
+
+    /// Lets `others` run before `step`, and then all processes to their end. Returns `None` if they do
+    /// not get there. Sets `seen` if the step gets another result.
+    fn hold_back(
+        &mut self,
+        step: usize,
+        others: &BTreeSet<usize>,
+        seen: &mut Option<Vec<SeenWrite>>,
+    ) -> Result<Option<()>, PathAbort> {
+        let Event {
+            choice: held,
+            outcome,
+            ..
+        } = &self.events[step];
+        self.global.undo_to(self.marks[step]);
+        let mut writes = Vec::new();
+        let mut is_held = true;
+        for _ in 0..MAX_STEPS {
+            let mut enabled = Vec::new();
+            self.global.work_choices(&mut enabled);
+            enabled.retain(|choice| is_work(*choice) && !matches!(choice, Choice::Expire(_)));
+            let is_other = |choice: &&Choice| {
+                let process = self.global.process_of(**choice);
+                *choice != held && process.is_some_and(|process| others.contains(&process))
+            };
+            let next = match is_held {
+                true => enabled
+                    .iter()
+                    .find(is_other)
+                    .or(enabled.iter().find(|c| *c == held))
+                    .copied(),
+                false => enabled.first().copied().or_else(|| self.pass_time()),
+            };
+            let Some(choice) = next else {
+                let is_finished =
+                    !is_held && self.checks.check_terminal(self.global)? == TerminalKind::Finished;
+                return Ok(is_finished.then_some(()));
+            };
+            let committed = self.global.db.committed_version();
+            let applied = self.global.apply(choice);
+            if is_held && choice == *held {
+                is_held = false;
+                let result = self.global.effects.response.as_ref().map(response_outcome);
+                if matches!((outcome, &result), (Some(Outcome::Done(a)), Some(Outcome::Done(b))) if a != b)
+                {
+                    writes.retain(|write| is_read(write, &self.global.traces));
+                    *seen = Some(std::mem::take(&mut writes));
+                }
+            } else if is_held {
+                writes.extend(self.last_writes());
+            }
+            applied?;
+            self.checks.check_after_step(self.global, Some(committed))?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the choice that wakes or starts a process when none can run.
+    fn pass_time(&mut self) -> Option<Choice> {
+        let mut enabled = Vec::new();
+        if !self.global.is_complete() {
+            self.global.choices(&mut enabled);
+        }
+        let mut enabled = enabled.into_iter();
+        enabled.find(|choice| is_work(*choice) || matches!(choice, Choice::Advance(_)))
+    }
+
+    fn last_writes(&self) -> Vec<SeenWrite> {
+        let write = |(session, event)| match event {
+            TraceEvent::Write { table, old, new } => Some(SeenWrite {
+                actor: self
+                    .global
+                    .session_name(self.global.connection_index(session)),
+                table,
+                old,
+                new,
+            }),
+            _ => None,
+        };
+        let events = join_updates(&self.global.traces).into_iter();
+        events.filter_map(write).collect()
+    }
+}
+
+/// Returns whether a write has a bearing on the reads and scans among `events`.
+fn is_read(write: &SeenWrite, events: &[(SessionId, TraceEvent)]) -> bool {
+    events.iter().any(|(_, event)| match event {
+        TraceEvent::Read { row, .. } => write
+            .new
+            .as_ref()
+            .is_some_and(|new| is_same_version(new, row)),
+        TraceEvent::Scan(scan) if scan.table == write.table => {
+            let result = |row: &Option<Row>| scan.predicate.evaluate(row.as_ref()?);
+            result(&write.old) != result(&write.new)
+        }
+        _ => false,
+    })
+}
