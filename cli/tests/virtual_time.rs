@@ -105,7 +105,9 @@ fn a_worker_polls_until_a_deadline_that_it_has_stored_as_a_number() {
         ));
         check_alone(&worker, "due", &["--delays=0"])
     };
-    assert_reports(&check(300), 1, &["(report due)"]);
+    let found = check(300);
+    assert_reports(&found, 1, &["(report due)"]);
+    assert_eq!(found.1.matches("advances by").count(), 1, "{}", found.1);
     assert_reports(&check(1_800), 0, &["`UPDATE counter SET n = ... WHERE"]);
 }
 

@@ -36,6 +36,8 @@ pub(crate) const MAX_LINES: usize = 28;
 const MIN_LINES: usize = 16;
 /// The lines that are set aside for the output of programs.
 const OUTPUT_LINES: usize = 6;
+/// The number of advances of the clock above which only the last one is listed.
+const ADVANCES_MAX: usize = 6;
 const LOCATION_MAX_WIDTH: usize = 36;
 const ACTOR_MAX_WIDTH: usize = 20;
 /// The width that a statement gets even in a narrow terminal.
@@ -148,6 +150,16 @@ fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<us
     let mut shown: BTreeSet<usize> = relevant.filter(|at| *at < events.len()).collect();
     if (violation.trace.as_ref()).is_none_or(|trace| trace.cause.pattern.is_none()) {
         shown.extend(notable);
+        // A step with a name was written by the user, and is no greeting of a driver.
+        let local = violation.trace.iter().flat_map(|trace| &trace.local_steps);
+        let is_named = |at: &&usize| events.get(**at).is_some_and(|event| event.step.is_some());
+        shown.extend(local.filter(is_named));
+    }
+    // The waits of a polling worker would leave no room for its statements.
+    let is_advance = |at: &usize| matches!(events[*at].choice, Choice::Advance(_));
+    let advances = Vec::from_iter(shown.iter().copied().filter(is_advance));
+    if advances.len() > ADVANCES_MAX {
+        shown.retain(|at| !is_advance(at) || advances.last() == Some(at));
     }
     shown.extend(settings(events, &shown));
     shown

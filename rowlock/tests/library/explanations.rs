@@ -243,6 +243,15 @@ fn a_row_that_is_used_twice_before_it_is_consumed_is_named() {
 }
 
 #[test]
+fn a_step_of_a_script_is_not_taken_for_a_greeting() {
+    let source = include_str!("../../../scenarios/bugs/sqlite-table-made-anew-loses-children.toml");
+    let scenario = Scenario::parse(Source::new("test.toml", source)).unwrap();
+    let report = check(&scenario, &scenario.cases[0], &CheckOptions::default());
+    let text = render(&report, false);
+    assert!(text.contains("PRAGMA foreign_keys"), "{text}");
+}
+
+#[test]
 fn a_conditional_write_is_not_called_a_check() {
     let source = include_str!("../../../scenarios/claims/a01-same-second-token.toml");
     let scenario = Scenario::parse(Source::new("test.toml", source)).unwrap();
