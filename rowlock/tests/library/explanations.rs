@@ -8,7 +8,7 @@ use rowlock::internals::model::call_stack::StackFrame;
 use rowlock::internals::model::inspection::wait_cycle_through;
 use rowlock::internals::model::sql_text::statements_verbatim;
 use rowlock::internals::reports::explain::{Explanation, Piece};
-use rowlock::internals::scenarios::scenario::StepAction;
+use rowlock::internals::scenarios::scenario::{Body, StepAction};
 use rowlock::internals::scenarios::source::source_frame;
 use rowlock::report::detail::{self, Drawing};
 use rowlock::report::fixes::Orm;
@@ -578,7 +578,9 @@ fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Viol
     };
     // The run can end before the write that a read should have seen.
     let mut steps = case.processes.iter().flat_map(|process| process.steps());
+    // The statements of an actor are not in the file.
     let is_written = uses.clone().any(|(_, sql)| !is_plain_read(sql))
+        || (case.processes.iter()).any(|process| matches!(process.body, Body::Actor { .. }))
         || steps.any(|step| {
             matches!(&step.action, StepAction::Sql(later)
                 if has(&later.sql, table) && !is_plain_read(&later.sql))
