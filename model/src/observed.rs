@@ -9,20 +9,20 @@ use std::sync::Arc;
 use crate::Row;
 use crate::inspection::TableState;
 
-/// What is known about a run that violates a property.
+/// The observed reads and writes of a run that violates a property.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Observed {
-    /// What the property looked at.
+    /// The data or events that the property has checked.
     pub subject: Subject,
     /// The tables that the run may have written, without their rows.
     pub tables: Vec<TableState>,
     /// The accesses, each with its step, in the order in which a step makes them.
     pub accesses: Vec<(usize, Access)>,
-    /// What the statement of a step writes if it runs alone after the setup.
+    /// The writes of the statement of each step, if it runs alone after the setup.
     pub alone: BTreeMap<usize, Vec<RowChange>>,
 }
 
-/// What a violated property looked at.
+/// The data or events that a violated property has checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Subject {
     /// The committed rows of the tables with these names.

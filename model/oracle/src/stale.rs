@@ -24,7 +24,7 @@ pub enum Access {
     Commit(Client, Vec<Table>),
 }
 
-/// What one commit has done to the column.
+/// The values that one commit has removed from the column and added to it.
 struct Change {
     author: Client,
     removed: Vec<Value>,

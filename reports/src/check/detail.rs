@@ -259,7 +259,7 @@ pub(super) fn plan_warnings(report: &CaseReport) -> Vec<String> {
     }
 }
 
-/// Renders what follows a drawn counterexample and its confirmation: its fixes, and how to replay it.
+/// Renders the fixes of a drawn counterexample, and the command that replays it.
 fn follow_up(report: &CaseReport, options: &RenderOptions) -> String {
     let mut out = String::from_iter(report.fixes.iter().map(|fixes| fixes.text(options)));
     if let Some(hint) = &report.replay_hint {

@@ -12,7 +12,7 @@ use super::catalog::Catalog;
 use super::token::Token::{self, Symbol};
 use super::token::fold;
 
-/// What a statement does with a table.
+/// The kind of access of a statement to a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Role {
     /// The name only occurs in it.

@@ -360,7 +360,7 @@ impl Witness {
         Some(())
     }
 
-    /// Returns what the property with the index `at` has looked at.
+    /// Returns the tables or steps that the property with the index `at` has checked.
     fn subject_of(&self, test: &Test, at: usize) -> Subject {
         match test {
             Test::Sql(sql) => {

@@ -1,8 +1,8 @@
 //! Tries the usual remedies on a finding, and keeps those with which the case holds.
 //!
 //! `candidates` derives the changes from the counterexample, with the help of `statement`, and
-//! `trial` searches the case with each, on a simulator or with `server`. The work is bounded by counts, so the result is as
-//! reproducible as those of the finding.
+//! `trial` searches the case with each, on a simulator or with `server`. The work is bounded by
+//! counts, so the result is as reproducible as that of the finding.
 
 mod candidates;
 mod server;

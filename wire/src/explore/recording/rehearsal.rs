@@ -73,13 +73,13 @@ pub(in crate::explore) struct Rehearsals {
     pub(in crate::explore) dropped: Option<PendingWork>,
 }
 
-/// What a program waits for.
+/// A reply or a response that a program awaits.
 enum Awaited {
     Reply(usize, ClientRequest),
     Response(RecordedCall),
 }
 
-/// Updates what a program waits for after its reaction to an input.
+/// Updates the replies and responses that a program awaits after its reaction to an input.
 fn track(awaited: &mut VecDeque<Awaited>, input: &Input, behavior: &Behavior) {
     awaited.retain(|awaited| match (awaited, input) {
         (Awaited::Reply(own, _), Input::Reply(session, _)) => own != session,

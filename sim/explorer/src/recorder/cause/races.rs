@@ -180,7 +180,7 @@ pub(super) fn add_other_reads(found: &mut Derivation, log: &Accesses<'_>) {
     }
 }
 
-/// Returns the first queries before `step` in which its session read what `write` replaces.
+/// Returns the first queries before `step` in which its session read the version that `write` replaces.
 fn earlier_queries(step: usize, write: &Write<'_>, log: &Accesses<'_>) -> Vec<usize> {
     let stale = log.reads.iter().filter(|read| {
         read.step < step
@@ -522,7 +522,8 @@ fn adya_name(
     })
 }
 
-/// Returns the last query in which the author of a write looked at what it changed, or for the row.
+/// Returns the last query in which the author of a write read the changed columns, or searched for
+/// the row.
 fn guard(write: &Write<'_>, log: &Accesses<'_>) -> Option<usize> {
     let author = &log.events[write.step].actor;
     let guards = |read: &&Read<'_>| {
