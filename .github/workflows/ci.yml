@@ -25,6 +25,17 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: .ci/run
 
+  book:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v5
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
+      - run: .ci/deep book
+        env:
+          REPOSITORY_URL: ${{ github.server_url }}/${{ github.repository }}/blob/${{ github.sha }}
+
   licenses:
     runs-on: ubuntu-latest
     steps:

@@ -1,5 +1,5 @@
-# Builds the command and the Python wheel for each platform. A version tag also creates a draft
-# release with these files. Nothing is uploaded to a package registry.
+# Builds, packs and tests the packages for each platform. A version tag also publishes them.
+# CONTRIBUTING.md lists the secrets, and shows how to run the steps locally.
 name: Release
 
 on:
@@ -11,8 +11,22 @@ permissions:
   contents: read
 
 jobs:
+  check:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - name: Compare the tag with the version
+        if: github.ref_type == 'tag'
+        run: test "$GITHUB_REF_NAME" = "v$(release/version)"
+      - run: rustup default 1.95
+      - name: Build each crate from its package
+        run: .ci/deep packages
+
   build:
-    name: ${{ matrix.target }}
+    name: build ${{ matrix.target }}
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     strategy:
@@ -30,7 +44,6 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.13"
-
       # On Linux this builds in a manylinux container, so the result needs only glibc 2.28.
       - name: Build the wheel
         uses: PyO3/maturin-action@v1
@@ -40,48 +53,137 @@ jobs:
           manylinux: "2_28"
           rust-toolchain: "1.95"
           args: --locked --profile lto --out ../wheels
-
-      - name: Test the wheel
-        run: |
-          python -m venv "$RUNNER_TEMP/venv"
-          "$RUNNER_TEMP/venv/bin/pip" install --no-index wheels/*.whl
-          "$RUNNER_TEMP/venv/bin/rowlock" check examples/double-claim.toml --confirm
-
-      - name: Compare the tag with the version
-        if: github.ref_type == 'tag'
-        run: test "$("$RUNNER_TEMP/venv/bin/rowlock" --version)" = "rowlock ${GITHUB_REF_NAME#v}"
-
-      # The archive contains the executable that was just tested.
-      - name: Create the archive
-        env:
-          NAME: rowlock-${{ matrix.target }}
-        run: |
-          mkdir dist "$RUNNER_TEMP/$NAME"
-          cp "$RUNNER_TEMP/venv/bin/rowlock" README.md LICENSE-* "$RUNNER_TEMP/$NAME"
-          tar -czf "dist/$NAME.tar.gz" -C "$RUNNER_TEMP" "$NAME"
-          cp wheels/*.whl dist
-
       - uses: actions/upload-artifact@v5
         with:
-          name: ${{ matrix.target }}
-          path: dist
+          name: wheel-${{ matrix.target }}
+          path: wheels
           if-no-files-found: error
 
-  release:
-    if: github.ref_type == 'tag'
+  pack:
     needs: build
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: wheel-*
+          merge-multiple: true
+          path: dist
+      - run: release/pack dist
+      - uses: actions/upload-artifact@v5
+        with:
+          name: packages
+          path: dist
+
+  test:
+    needs: pack
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm, macos-15-intel, macos-15]
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - uses: actions/download-artifact@v5
+        with:
+          name: packages
+          path: dist
+      - run: release/test dist
+
+  # The action scans the fixed version of an example, which must have no finding.
+  action:
+    needs: pack
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - uses: actions/download-artifact@v5
+        with:
+          name: packages
+          path: dist
+      - run: pip install -r examples/requirements.txt
+      - uses: ./
+        env:
+          FIXED: "1"
+        with:
+          package: dist/*manylinux*_x86_64.whl
+          working-directory: examples/scan
+          command: pytest fastapi --rowlock-scan
+
+  # Each destination has its own job, which can be run again if it fails.
+  pypi:
+    if: github.ref_type == 'tag'
+    needs: [check, test]
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/download-artifact@v5
+        with:
+          pattern: wheel-*
+          merge-multiple: true
+          path: dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
+        with:
+          password: ${{ secrets.PYPI_TOKEN }}
+          skip-existing: true
+          attestations: false
+
+  npm:
+    if: github.ref_type == 'tag'
+    needs: [check, test]
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/download-artifact@v5
+        with:
+          name: packages
+          path: dist
+      - run: release/publish npm dist
+        env:
+          NPM_TOKEN: ${{ secrets.NPM_TOKEN }}
+
+  crates:
+    if: github.ref_type == 'tag'
+    needs: [check, test]
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - run: rustup default 1.95
+      - run: release/publish crates
+        env:
+          CARGO_REGISTRY_TOKEN: ${{ secrets.CARGO_REGISTRY_TOKEN }}
+
+  github:
+    if: github.ref_type == 'tag'
+    needs: [check, test]
     runs-on: ubuntu-latest
     permissions:
       contents: write
     steps:
       - uses: actions/download-artifact@v5
         with:
-          merge-multiple: true
-      - name: Create a draft release
+          name: packages
+      - name: Create the release
         env:
           GH_TOKEN: ${{ github.token }}
           GH_REPO: ${{ github.repository }}
+          PRERELEASE: ${{ contains(github.ref_name, '-') }}
         run: |
-          sha256sum -- *.tar.gz *.whl >SHA256SUMS
-          gh release create "$GITHUB_REF_NAME" --draft --verify-tag --generate-notes \
-            ./*.tar.gz ./*.whl SHA256SUMS
+          gh release create "$GITHUB_REF_NAME" --verify-tag --generate-notes --prerelease="$PRERELEASE" \
+            ./*.tar.gz ./*.whl install.sh SHA256SUMS

@@ -1,8 +1,8 @@
 //! Runs PostgreSQL's isolation test suite on the simulator. `DIRECTORY` must contain `specs` and
 //! `expected`.
 //!
-//! - `isolation_suite DIRECTORY` prints the table in `docs/isolation-suite.md`, with each spec at
-//!   each default isolation level.
+//! - `isolation_suite DIRECTORY` prints the table in `docs/internals/isolation-suite.md`, with each
+//!   spec at each default isolation level.
 //! - `isolation_suite DIRECTORY --speed` runs the suite once at READ COMMITTED, and prints the
 //!   permutations per second and the slowest specs.
 //! - `isolation_suite DIRECTORY [--verbose] SPEC...` prints the differences for the given specs.

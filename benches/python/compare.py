@@ -1,4 +1,4 @@
-"""Times Rowlock and frontrun on a correct job queue with three workers. See docs/speed.md."""
+"""Times Rowlock and frontrun on a correct job queue with three workers. See docs/internals/speed.md."""
 
 import argparse
 import contextlib

@@ -82,16 +82,8 @@ impl Check {
             filter,
             confirm: args.confirm && real.is_none(),
             real,
-            real_server: match args.real_server {
-                args::RealServer::Auto => RealServer::Auto,
-                args::RealServer::Always => RealServer::Always,
-                args::RealServer::Never => RealServer::Never,
-            },
-            fixes: match args.fixes {
-                args::TryFixes::Auto => rowlock::run::TryFixes::Auto,
-                args::TryFixes::Always => rowlock::run::TryFixes::Always,
-                args::TryFixes::Never => rowlock::run::TryFixes::Never,
-            },
+            real_server: args.real_server.into(),
+            fixes: args.fixes.into(),
             sandbox: args.sandbox.into(),
             seeds: args.seeds,
             swarm: args.swarm,
@@ -118,6 +110,26 @@ impl Check {
     /// Returns whether people read standard output.
     pub(crate) fn is_human(&self) -> bool {
         self.report.format == args::CheckFormat::Human
+    }
+}
+
+impl From<args::RealServer> for RealServer {
+    fn from(value: args::RealServer) -> Self {
+        match value {
+            args::RealServer::Auto => Self::Auto,
+            args::RealServer::Always => Self::Always,
+            args::RealServer::Never => Self::Never,
+        }
+    }
+}
+
+impl From<args::TryFixes> for rowlock::run::TryFixes {
+    fn from(value: args::TryFixes) -> Self {
+        match value {
+            args::TryFixes::Auto => Self::Auto,
+            args::TryFixes::Always => Self::Always,
+            args::TryFixes::Never => Self::Never,
+        }
     }
 }
 
@@ -190,7 +202,7 @@ fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> 
 }
 
 /// Parses a simulated target such as `sim:postgres` or `sim:postgres:16`.
-fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
+pub(crate) fn parse_simulated(on: &str) -> Result<DatabaseName, Failure> {
     // A URL or a connection string may contain a password.
     let is_url = on.contains(['@', '/', '=']);
     let Some(name) = on.strip_prefix("sim:").filter(|_| !is_url) else {
@@ -287,13 +299,18 @@ pub(crate) fn parse_resources(args: &args::Resources) -> Result<Limits, Failure>
         })?;
     }
     if let Some(time) = &args.max_time {
-        limits.time_ms = parse_milliseconds(time).ok_or_else(|| {
-            Failure::Usage(format!(
-                "--max-time {time}: expected a duration such as 500ms, 30s or 5min"
-            ))
-        })?;
+        limits.time_ms = parse_max_time(time)?;
     }
     Ok(limits)
+}
+
+/// Parses `--max-time` into milliseconds.
+pub(crate) fn parse_max_time(time: &str) -> Result<u64, Failure> {
+    parse_milliseconds(time).ok_or_else(|| {
+        Failure::Usage(format!(
+            "--max-time {time}: expected a duration such as 500ms, 30s or 5min"
+        ))
+    })
 }
 
 /// Parses a size such as `8G`, `512M`, `64K` or a plain number of bytes. Units are powers of 1024.

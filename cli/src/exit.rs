@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use rowlock::run::Failure;
 
 /// The exit status of a command. The numeric codes are documented in `rowlock --help` and in
-/// `docs/ci.md`.
+/// `docs/how-to/ci.md`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Exit {
     /// Every expectation was met and every replay was confirmed.

@@ -16,7 +16,7 @@ use crate::{output, tips};
 const SECTIONS: [(&str, &[&str]); 4] = [
     (
         "Find race conditions",
-        &["run", "init", "check", "merge", "replay"],
+        &["scan", "run", "init", "check", "merge", "replay"],
     ),
     ("Inspect", &["show", "list", "locks"]),
     ("Other commands", &[]),
@@ -28,6 +28,8 @@ const SECTIONS: [(&str, &[&str]); 4] = [
 
 const EXAMPLES: &str = "\
 Examples:
+  pytest --rowlock-scan
+  rowlock scan --setup schema.sql --server 'node server.js' -- npm test
   rowlock run --setup schema.sql -- python worker.py
   rowlock run --setup schema.sql --request 'POST /orders' -- node server.js
   rowlock init schema.sql

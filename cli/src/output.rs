@@ -7,7 +7,8 @@
 )]
 
 use std::io::{self, IsTerminal, Write};
-use std::process;
+use std::path::Path;
+use std::{env, fs, process};
 
 use anstream::{AutoStream, ColorChoice};
 use rowlock::report::text::paint;
@@ -208,4 +209,14 @@ pub(crate) fn shell_word(word: &str) -> String {
         true => word.to_owned(),
         false => format!("'{}'", word.replace('\'', r"'\''")),
     }
+}
+
+/// Returns `path` relative to the checkout, because a job can run in a subdirectory. Returns `None`
+/// if there is no such file.
+pub(crate) fn repository_path(path: &str) -> Option<String> {
+    let file = fs::canonicalize(path).ok()?;
+    let root = env::var_os("GITHUB_WORKSPACE").unwrap_or_else(|| ".".into());
+    let root = fs::canonicalize(root).ok();
+    let relative = root.and_then(|root| file.strip_prefix(root).ok());
+    Some(relative.unwrap_or(Path::new(path)).display().to_string())
 }

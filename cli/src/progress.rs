@@ -8,6 +8,7 @@ use rowlock::Progress;
 use rowlock::report::Case;
 use rowlock::report::text::{pluralize, with_separators};
 use rowlock::run::Observer;
+use rowlock::scan::ScanObserver;
 
 use crate::output::{self, Output};
 
@@ -105,5 +106,26 @@ impl Observer for ProgressBar {
 impl Drop for ProgressBar {
     fn drop(&mut self) {
         self.clear();
+    }
+}
+
+/// The bar of a scan, which counts its races. It waits for the tests, which print their own progress.
+#[derive(Debug)]
+pub(crate) struct ScanProgress(ProgressBar);
+
+impl ScanProgress {
+    pub(crate) fn new(output: &Output) -> ScanProgress {
+        ScanProgress(ProgressBar::new(output, 0))
+    }
+}
+
+impl ScanObserver for ScanProgress {
+    fn races(&self, done: usize, planned: usize) {
+        self.0.bar.set_length(planned as u64);
+        self.0.bar.set_position(done as u64);
+    }
+
+    fn recorded(&self) {
+        self.0.announce("races");
     }
 }

@@ -23,7 +23,7 @@ pub(crate) fn options(command: &str) -> BTreeSet<String> {
 
 #[test]
 fn the_short_help_is_one_screen_with_the_examples_first() {
-    for command in [&[][..], &["run"], &["check"]] {
+    for command in [&[][..], &["scan"], &["run"], &["check"]] {
         let text = help(command, "-h");
         assert!(text.lines().count() <= 36, "{text}");
         assert_eq!(text.lines().nth(2), Some("Examples:"), "{text}");
@@ -35,6 +35,7 @@ fn the_short_help_is_one_screen_with_the_examples_first() {
 fn expert_options_and_tools_are_only_in_the_long_help() {
     for (command, common, expert) in [
         (&[][..], "  replay ", "  mirror "),
+        (&["scan"], "--server <", "--shard <"),
         (&["run"], "--setup-command <", "--swarm <"),
         (&["check"], "--variant <", "--shard <"),
     ] {

@@ -6,12 +6,14 @@
 )]
 
 mod cmd;
+mod confirm;
 mod fixes;
 mod formats;
 mod guarantees;
 mod help;
 mod hostile;
 mod html_option;
+mod installation;
 mod locations;
 mod mistakes;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
@@ -21,6 +23,7 @@ mod plans;
 mod programs;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod repetition;
+mod scan_report;
 mod search_modes;
 #[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 mod services;

@@ -15,6 +15,8 @@ pub struct Cause {
     pub anomaly: Option<String>,
     /// The facts, in the order in which to tell them.
     pub facts: Vec<Fact>,
+    /// Whether the facts explain only the result of a statement, so that other steps can matter too.
+    pub is_partial: bool,
 }
 
 /// A kind of concurrency bug.
@@ -31,7 +33,7 @@ pub enum Pattern {
     ReadSkew,
     /// A process went on with what it had read, which another had changed or was about to change.
     CheckThenAct,
-    /// The server failed a statement because its transaction had missed a concurrent change.
+    /// The server failed a statement because of a conflict with a concurrent transaction.
     SerializationFailure,
     /// A transaction read a change that was not committed.
     DirtyRead,
@@ -45,8 +47,28 @@ pub enum Pattern {
     ExpiredLease,
     /// A process stopped after an effect that lasts, and before its end.
     CrashBetweenEffects,
-    /// A statement took effect, but its client saw an error.
+    /// A statement took effect, but its client saw an error or had stopped waiting.
     LostReply,
+    /// A query did not see a change that another process had already made.
+    StaleRead,
+    /// A process overwrote the change of another without having read the row.
+    BlindWrite,
+    /// An update or a deletion matched no row, because the row had changed.
+    UnmatchedWrite,
+    /// An update matched a row, but the server did not count it because no value changed.
+    UnchangedRow,
+    /// A process changed a new row that has the key of a deleted row which it had read.
+    ReusedId,
+    /// The action of a foreign key changed rows.
+    Cascade,
+    /// A transaction was committed although one of its statements did not get a lock.
+    PartialCommit,
+    /// A statement timed out, failed or skipped rows because another session held a lock.
+    LockNotAvailable,
+    /// The server released a lock whose holder had not given it up.
+    LostLock,
+    /// A session got an advisory lock that it already held.
+    LockTakenTwice,
 }
 
 impl Pattern {
@@ -66,6 +88,16 @@ impl Pattern {
             Pattern::ExpiredLease => "expired lease",
             Pattern::CrashBetweenEffects => "crash between two effects",
             Pattern::LostReply => "lost reply",
+            Pattern::StaleRead => "stale read",
+            Pattern::BlindWrite => "blind write",
+            Pattern::UnmatchedWrite => "unmatched write",
+            Pattern::UnchangedRow => "unchanged row",
+            Pattern::ReusedId => "reused ID",
+            Pattern::Cascade => "foreign key cascade",
+            Pattern::PartialCommit => "partial commit",
+            Pattern::LockNotAvailable => "lock not available",
+            Pattern::LostLock => "lost lock",
+            Pattern::LockTakenTwice => "lock taken twice",
         }
     }
 }
@@ -137,6 +169,78 @@ pub enum Fact {
     },
     /// This step is a crash, a lost connection, a cancellation, a timeout or an advance of the clock.
     Fault(usize),
+    /// The server executed the statement of this step, but its client had stopped waiting for it.
+    Discarded(usize),
+    /// Why a read missed an earlier change.
+    Invisible {
+        /// The step that read.
+        read: usize,
+        /// The step that had committed the change after the read's snapshot was taken, if any had.
+        commit: Option<usize>,
+    },
+    /// A statement affected no row, because a change had made a row fail its condition.
+    Unmatched {
+        /// The step of the statement.
+        step: usize,
+        /// The change.
+        change: Change,
+    },
+    /// The update of this step matched a row, changed no value, and reported no affected rows.
+    Unchanged(usize),
+    /// A process changed a row that had taken the key of one that it had read.
+    Reused {
+        /// The step that read the old row.
+        read: usize,
+        /// The deletion of the old row, the insertion of the new one, and the change to that.
+        changes: [Change; 3],
+    },
+    /// The action of a foreign key made a change.
+    Cascaded {
+        /// The change to the referencing row.
+        change: Change,
+        /// The name of the referenced table.
+        parent: String,
+    },
+    /// This step committed a transaction in which a statement had failed.
+    Committed(usize),
+    /// A query skipped rows that another session had locked.
+    Skipped {
+        /// The step of the query.
+        read: usize,
+        /// The name of the table.
+        table: String,
+        /// The step that took the locks.
+        taken: usize,
+    },
+    /// A session held a lock.
+    Held {
+        /// The index in [`Trace::states`](crate::inspection::Trace::states) of a state with the lock.
+        state: usize,
+        /// The index of the lock in that state.
+        lock: usize,
+        /// The step that took it.
+        taken: usize,
+        /// What became of it.
+        fate: LockFate,
+    },
+}
+
+/// What became of the lock of a [`Fact::Held`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LockFate {
+    /// It is still held at the end of the run.
+    Kept,
+    /// Its holder asked for it again in this step, and got it.
+    Retaken(usize),
+    /// Another session asked for it in this step, and did not get it.
+    Refused(usize),
+    /// The server released it.
+    Lost {
+        /// The step in which it did.
+        step: usize,
+        /// The step in which another session took the lock, if one did.
+        next: Option<usize>,
+    },
 }
 
 /// A write to one row.
@@ -185,7 +289,24 @@ impl Fact {
             Fact::Overwrote {
                 earlier, change, ..
             } => vec![*earlier, change.step],
-            Fact::Failed(step) | Fact::Fault(step) => vec![*step],
+            Fact::Failed(step)
+            | Fact::Fault(step)
+            | Fact::Discarded(step)
+            | Fact::Unchanged(step)
+            | Fact::Committed(step) => vec![*step],
+            Fact::Invisible { read, commit } => commit.iter().copied().chain([*read]).collect(),
+            Fact::Unmatched { step, change } => vec![change.step, *step],
+            Fact::Reused { read, changes } => {
+                let changes = changes.iter().map(|change| change.step);
+                [*read].into_iter().chain(changes).collect()
+            }
+            Fact::Cascaded { change, .. } => vec![change.step],
+            Fact::Skipped { read, taken, .. } => vec![*taken, *read],
+            Fact::Held { taken, fate, .. } => match *fate {
+                LockFate::Kept => vec![*taken],
+                LockFate::Retaken(step) | LockFate::Refused(step) => vec![*taken, step],
+                LockFate::Lost { step, next } => [*taken, step].into_iter().chain(next).collect(),
+            },
             Fact::Wrote(changes) => changes.iter().map(|change| change.step).collect(),
             Fact::Waits { step, held, .. } => {
                 held.iter().map(|held| held.0).chain([*step]).collect()
@@ -205,9 +326,20 @@ impl Fact {
             | Fact::Preceded { change, .. }
             | Fact::Saw { change, .. }
             | Fact::Overwrote { change, .. }
+            | Fact::Unmatched { change, .. }
+            | Fact::Cascaded { change, .. }
             | Fact::Expired { claim: change, .. } => std::slice::from_mut(change),
             Fact::Wrote(changes) => changes,
-            Fact::Failed(_) | Fact::Waits { .. } | Fact::Fault(_) => &mut [],
+            Fact::Reused { changes, .. } => changes,
+            Fact::Failed(_)
+            | Fact::Waits { .. }
+            | Fact::Fault(_)
+            | Fact::Discarded(_)
+            | Fact::Invisible { .. }
+            | Fact::Unchanged(_)
+            | Fact::Committed(_)
+            | Fact::Skipped { .. }
+            | Fact::Held { .. } => &mut [],
         }
     }
 }

@@ -26,9 +26,10 @@ from rowlock import Explorer, find_binary
 tomllib = pytest.importorskip("tomllib")
 
 ROOT = Path(__file__).resolve().parents[2]
-PATTERNS = ["README.md", "CONTRIBUTING.md", "docs/*.md", "*/README.md", "examples/*/README.md"]
+PATTERNS = ["README.md", "CONTRIBUTING.md", "docs/**/*.md", "*/README.md", "examples/*/README.md"]
 DOCUMENTS = sorted(str(file.relative_to(ROOT)) for p in PATTERNS for file in ROOT.glob(p))
 OVERWRITE = os.environ.get("TRYCMD") == "overwrite"
+RUN_SLOW = os.environ.get("ROWLOCK_SLOW_DOCS", "0") != "0"
 LIVE_REQUIRED = os.environ.get("ROWLOCK_REQUIRE_LIVE", "0") != "0"
 
 FENCE = re.compile(r"^( *)```(\S*).*\n((?:.*\n)*?)\1```$", re.MULTILINE)
@@ -60,6 +61,10 @@ class Block:
         """Returns the value of ``<!-- name: value -->`` in the introduction."""
         found = re.search(rf"<!-- {name}: (.+?) -->", self.introduction)
         return found and found[1]
+
+    @property
+    def is_run(self):
+        return not self.directive("not run") and (RUN_SLOW or not self.directive("slow"))
 
 
 def blocks(markdown):
@@ -116,11 +121,13 @@ class Sandbox:
         is_example = document.startswith("examples/")
         source = (ROOT / document).parent if is_example else ROOT / "docs/examples"
         shutil.copytree(source, self.directory, ignore=shutil.ignore_patterns("node_modules"))
-        for name in ["examples", "scenarios"]:
+        for name in ["docs", "examples", "scenarios"]:
             (self.directory / name).symlink_to(ROOT / name)
         (directory / "rowlock").symlink_to(find_binary())
         path = [str(directory), str(Path(sys.executable).parent), os.environ["PATH"]]
         self.environment = os.environ | {"PATH": os.pathsep.join(path), "NO_COLOR": "1"}
+        # After `cd examples`, commands run in the repository itself.
+        self.environment["PYTEST_ADDOPTS"] = "-p no:cacheprovider"
         # Without cached bytecode, every run of a program would compile psycopg again.
         for name in ["COLUMNS", "DATABASE_URL", "GITHUB_ACTIONS", "PYTHONDONTWRITEBYTECODE"]:
             self.environment.pop(name, None)
@@ -148,7 +155,7 @@ class Sandbox:
             pytest.skip(f"a server is unavailable: {output}")
         expected = {
             0: True,
-            1: "violated" in output or ">" in command,
+            1: "violated" in output or "--update-baseline" in output or ">" in command,
             2: "error" in shown,
             3: bool(shown.strip()),
         }
@@ -200,7 +207,10 @@ def check_shell(block, sandbox):
         command = CARGO_RUN.sub("rowlock", line.removeprefix("$ ").strip())
         if INSTALLATION.match(command) or DUMP.match(command):
             pass
-        elif block.directive("not run") or re.match(r"(\w+=\S+[\s\\]+)*cargo ", command):
+        elif directory := re.fullmatch(r"cd (examples/\S+)", command):
+            sandbox.directory = ROOT / directory[1]
+            assert sandbox.directory.is_dir(), f"{directory[1]} does not exist"
+        elif not block.is_run or re.match(r"(\w+=\S+[\s\\]+)*cargo ", command):
             sandbox.check_arguments(command)
         else:
             actual = sandbox.run(command, shown)
@@ -216,6 +226,9 @@ def check_shell(block, sandbox):
 
 def check_excerpt(block, command, sandbox):
     """Checks that a block is part of a command's output, and returns it up to date."""
+    if not block.is_run:
+        sandbox.check_arguments(command)
+        return block.text
     actual = sandbox.run(command, block.text)
     shown, whole = (re.sub(r"(?m)^ +", "", text) for text in (block.text, actual))
     if re.search(as_pattern(shown), normalize(whole)):
@@ -254,6 +267,11 @@ def check_block(block, sandbox):
         file.parent.mkdir(parents=True, exist_ok=True)
         previous = file.read_text() if saved[1].lower() == "append" else ""
         file.write_text(previous + block.text)
+
+    if block.directive("slow"):
+        # conftest.py turns off real servers and fixes. From here on, the reader's defaults apply.
+        for name in ["ROWLOCK_FIXES", "ROWLOCK_REAL_SERVER"]:
+            sandbox.environment.pop(name, None)
 
     if command := block.directive("output of"):
         return check_excerpt(block, command, sandbox)
@@ -323,6 +341,7 @@ def test_the_first_test_of_the_python_guide_fails_until_the_row_is_locked(rowloc
         ("console", "$ rowlock --version\nrowlock 0.0.0\n"),
         ("console", "$ rowlock check missing.toml\n"),
         ("console", "$ cargo test -p rowlock-cli --test missing\n"),
+        ("console", "$ cd examples/missing\n"),
         ("yaml", "- run: rowlock check job.toml --format missing\n"),
         ("toml", "title = 'no databases'\n"),
         ("text", "output of no command\n"),

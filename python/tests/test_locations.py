@@ -136,6 +136,16 @@ def test_a_value_that_the_probe_changes(tmp_path):
     assert run(tmp_path, sys.executable, program.name) == expected_lines(program, "12")
 
 
+@pytest.mark.parametrize(("module", "is_installed"), [("helper", True), ("peewee", False)])
+def test_a_library_is_recognized_in_any_directory(tmp_path, module, is_installed):
+    (tmp_path / f"{module}.py").write_text(PYTHON.replace("sys.departs", "False"))
+    if is_installed:
+        (tmp_path / "helper-1.dist-info").mkdir()
+        (tmp_path / "helper-1.dist-info/RECORD").write_text("helper.py,sha256=x,1\n")
+    (tmp_path / "program.py").write_text(f"import {module}")
+    assert set(run(tmp_path, sys.executable, "program.py").values()) == {("program.py", 1)}
+
+
 def test_a_package_tells_apart_the_statements_of_one_line(tmp_path):
     packages = tmp_path / "site-packages"
     packages.mkdir()
@@ -196,3 +206,25 @@ def test_node_with_its_own_options(tmp_path):
     (tmp_path / "node_modules" / "knex" / "index.js").write_text(LAZY)
     program.write_text(NODE.replace("'lazy'", "'knex'"))
     assert orms(tmp_path, "node", program.name, **variables) == ["knex"]
+
+
+# Like Prisma, it sends the queries that it has collected in the next tick.
+BATCHING = """\
+const queue = []
+module.exports = (pool, sql) => {
+  const send = () => queue.splice(0).forEach(([sql, done]) => pool.query(sql).then(done))
+  if (queue.length === 0) process.nextTick(send)
+  return new Promise((done) => queue.push([sql, done]))
+}
+"""
+
+
+@pytest.mark.skipif(not (shutil.which("node") and NODE_MODULES.exists()), reason="needs npm ci")
+def test_a_batch_of_prisma_has_a_line_only_if_its_queries_share_it(tmp_path):
+    program = tmp_path / "program.cjs"
+    source = NODE.replace("size", "1").replace("pool.query(", "require('lazy')(pool, ")
+    program.write_text(source.replace("'lazy'", "'@prisma/client'"))
+    (tmp_path / "node_modules" / "@prisma").mkdir(parents=True)
+    (tmp_path / "node_modules" / "@prisma" / "client.js").write_text(BATCHING)
+    found = run(tmp_path, "node", program.name, NODE_PATH=str(NODE_MODULES))
+    assert found == {"1": None, "2": None, **expected_lines(program, "3")}

@@ -203,6 +203,7 @@ test("steps that are not part of the violation are folded", async () => {
 
   await page.goto(url);
   assert.deepEqual(await shown(), relevant);
+  assert.deepEqual(await texts(".timeline thead .who"), ["customer-1/1", "customer-2/1"]);
   const counts = (await texts(".fold")).map((text) => parseInt(text));
   assert.equal(counts.reduce((a, b) => a + b), all.length - relevant.length);
   assert.deepEqual(await texts(".tuple"), []);
@@ -222,6 +223,7 @@ test("steps that are not part of the violation are folded", async () => {
   assert.deepEqual(await shown(), relevant);
   await page.getByLabel(`Show all ${all.length} steps`).check();
   assert.deepEqual(await shown(), all);
+  assert.equal((await texts(".timeline thead .who")).length, 4);
   await page.getByLabel(`Show all ${all.length} steps`).uncheck();
   assert.deepEqual(await shown(), relevant);
 

@@ -11,6 +11,7 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 
 use rowlock_model::Outcome;
 use rowlock_model::call_stack::StackFrame;
@@ -69,10 +70,12 @@ pub(crate) fn explanation(violation: &Violation, limit: usize, options: &RenderO
 }
 
 /// Renders a counterexample in at most `limit` lines, or in full in verbose mode. A short run in
-/// which every step counts, and which has no source lines to show, is drawn as a timeline.
+/// which every step counts, and which has no source lines to show, is drawn as a timeline. `rest`
+/// names what shows everything.
 pub(crate) fn counterexample(
     violation: &Violation,
     limit: usize,
+    rest: &str,
     options: &RenderOptions,
 ) -> String {
     if options.verbose {
@@ -97,15 +100,17 @@ pub(crate) fn counterexample(
     let frames = Frame::from_violation(violation);
     let ranked = rank(violation, &shown);
     let everything = Listing::new(violation, &frames, (0..events.len()).collect(), options);
+    let mut marked = BTreeSet::from_iter(violation.relevant_events.iter().copied());
+    marked.extend(settings(events, &marked));
     // A step can matter in a way that is not derived, so none is folded without need.
-    let is_unfolded = is_quiet
-        && shown.len() < events.len()
+    let is_unfolded = (is_quiet || shown.len() == events.len())
+        && (1..events.len()).contains(&marked.len())
         && events.len() + everything.extra_lines(&ranked, Form::Full) <= room;
     let mut lines = match is_unfolded {
         true => {
-            let marked = std::mem::replace(&mut shown, everything.shown.clone());
-            let others = shown.difference(&marked).copied();
+            let others = everything.shown.difference(&shown).copied();
             let ranked = Vec::from_iter(ranked.iter().copied().chain(others));
+            shown.clone_from(&everything.shown);
             Listing {
                 marked,
                 ..everything
@@ -124,11 +129,11 @@ pub(crate) fn counterexample(
         }
     };
     let footer = match events.len() - shown.len() {
-        0 if is_unfolded => "● part of the violation; -v shows the statements in full".to_owned(),
-        0 => "-v shows the statements in full".to_owned(),
-        1 => "1 other step is not shown; -v shows all".to_owned(),
+        0 if is_unfolded => format!("● part of the violation; {rest} shows the statements in full"),
+        0 => format!("{rest} shows the statements in full"),
+        1 => format!("1 other step is not shown; {rest} shows all"),
         n => format!(
-            "{} are not shown; -v shows all",
+            "{} are not shown; {rest} shows all",
             pluralize(n as u64, "other step")
         ),
     };
@@ -142,13 +147,51 @@ pub(crate) fn counterexample(
     out
 }
 
-/// Returns the steps on which the violation depends, with the `notable` ones if its pattern is
-/// unknown, and the statements that determine what their transactions see.
+/// Renders the sentences of the explanation in at most `limit` lines, and the most important steps in
+/// as many, for a report of many findings. Empty lines surround them, unless there is nothing to show.
+pub(crate) fn decisive_steps(
+    violation: &Violation,
+    limit: usize,
+    options: &RenderOptions,
+) -> String {
+    let mut lines = Vec::new();
+    for sentence in Explanation::from_violation(violation).sentences {
+        let wrapped = wrap(&format!("  {sentence}"), options.width, 2);
+        if lines.len() + wrapped.len() > limit {
+            break;
+        }
+        lines.extend(wrapped);
+    }
+    let mut ranked = rank(
+        violation,
+        &steps_to_show(violation, notable_steps(violation)),
+    );
+    // Steps that the explanation does not mention get only the remaining lines.
+    let decisive = mentioned(violation).len();
+    ranked.truncate(decisive.max(limit * 2 / 3).min(limit));
+    let frames = Frame::from_violation(violation);
+    let listing = Listing::new(
+        violation,
+        &frames,
+        ranked.iter().copied().collect(),
+        options,
+    );
+    lines.extend((!lines.is_empty() && !ranked.is_empty()).then(String::new));
+    lines.extend(listing.lines(&ranked, limit));
+    match lines.is_empty() {
+        true => String::new(),
+        false => format!("\n{}\n\n", lines.join("\n")),
+    }
+}
+
+/// Returns the steps on which the violation depends, with the `notable` ones if its cause is
+/// not fully known, and the statements that determine what their transactions see.
 fn steps_to_show(violation: &Violation, notable: BTreeSet<usize>) -> BTreeSet<usize> {
     let events = &violation.schedule.events;
     let relevant = violation.relevant_events.iter().copied();
     let mut shown: BTreeSet<usize> = relevant.filter(|at| *at < events.len()).collect();
-    if (violation.trace.as_ref()).is_none_or(|trace| trace.cause.pattern.is_none()) {
+    let cause = violation.trace.as_ref().map(|trace| &trace.cause);
+    if cause.is_none_or(|cause| cause.pattern.is_none() || cause.is_partial) {
         shown.extend(notable);
         // A step with a name was written by the user, and is no greeting of a driver.
         let local = violation.trace.iter().flat_map(|trace| &trace.local_steps);
@@ -322,7 +365,14 @@ fn locations(frames: &[Frame], shown: &BTreeSet<usize>) -> BTreeMap<usize, Strin
         let own = lines.get(process(&frames[at].actor));
         let library = (call.library.clone()).filter(|_| own.is_some_and(|own| own.len() == 1));
         let text = library.unwrap_or_else(|| call.to_string());
-        (at, truncate_start(&text, LOCATION_MAX_WIDTH))
+        // The heading names a scenario file, so the end of its path is not worth the room.
+        let is_scenario = Path::new(&call.path)
+            .extension()
+            .is_some_and(|e| e == "toml");
+        match is_scenario && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
+            true => (at, format!("line {}", call.line)),
+            false => (at, truncate_start(&text, LOCATION_MAX_WIDTH)),
+        }
     };
     located.map(location).collect()
 }
@@ -407,8 +457,15 @@ impl<'a> Listing<'a> {
         );
         if let Some(text) = full_width_text(frame) {
             let sql = (frame.statement.iter()).map(|s| format!(": {}", one_line(&s.sql)));
-            let text = truncate(&(text + &sql.collect::<String>()), room + self.actor_width);
-            return vec![format!("{start}{}", paint(palette.warn, &text))];
+            let (text, room) = (text + &sql.collect::<String>(), room + self.actor_width);
+            let lines = match form {
+                Form::Line | Form::Essentials => vec![truncate(&text, room)],
+                Form::Full | Form::Subqueries => wrap_within(&text, room, TEXT_MAX_LINES),
+            };
+            let margin = " ".repeat(indent - self.actor_width);
+            let starts = std::iter::once(start).chain(std::iter::repeat(margin));
+            let lines = starts.zip(lines);
+            return Vec::from_iter(lines.map(|(start, text)| start + &paint(palette.warn, &text)));
         }
         let actor = truncate(&frame.actor, ACTOR_MAX_WIDTH);
         let gap = padding(&actor, self.actor_width);

@@ -71,7 +71,7 @@ struct CaseObject<'a> {
 }
 
 #[derive(Serialize)]
-struct FrameObject<'a> {
+pub(crate) struct FrameObject<'a> {
     file: &'a str,
     line: u32,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,7 +79,7 @@ struct FrameObject<'a> {
 }
 
 impl<'a> FrameObject<'a> {
-    fn new(frame: &'a StackFrame) -> FrameObject<'a> {
+    pub(crate) fn new(frame: &'a StackFrame) -> FrameObject<'a> {
         FrameObject {
             file: &frame.path,
             line: frame.line,
@@ -90,7 +90,7 @@ impl<'a> FrameObject<'a> {
 
 /// The keys that say why a property is violated.
 #[derive(Serialize)]
-struct ExplanationKeys<'a> {
+pub(crate) struct ExplanationKeys<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     pattern: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -102,7 +102,9 @@ struct ExplanationKeys<'a> {
 }
 
 impl<'a> ExplanationKeys<'a> {
-    fn new(violation: &'a rowlock_model::verdict::Violation) -> Option<ExplanationKeys<'a>> {
+    pub(crate) fn new(
+        violation: &'a rowlock_model::verdict::Violation,
+    ) -> Option<ExplanationKeys<'a>> {
         let cause = &violation.trace.as_ref()?.cause;
         let words = crate::explain::Explanation::from_violation(violation);
         Some(ExplanationKeys {
@@ -499,7 +501,7 @@ pub fn counterexample(
     violation: &rowlock_model::verdict::Violation,
     options: &crate::RenderOptions,
 ) -> String {
-    let body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, options);
+    let body = crate::brief::counterexample(violation, crate::brief::MAX_LINES, "-v", options);
     line(&CounterexampleObject {
         schema: SCHEMA,
         r#type: "counterexample",

@@ -6,6 +6,7 @@
 //! * [`timeline`]: a schedule as a timeline with one column per session.
 //! * [`terminal`]: counterexamples for people.
 //! * [`check`]: the results of a run as text, JUnit XML, SARIF or GitHub annotations.
+//! * [`scan`]: the findings of a scan, in all these formats.
 //! * [`json`]: the same results as deterministic JSON lines.
 //! * [`html`]: the same results as a web page with a step player.
 //! * [`explain`]: why a run violates its property, in a few sentences.
@@ -30,6 +31,7 @@ pub mod plans;
 pub mod real;
 pub mod replay;
 pub mod sanitize;
+pub mod scan;
 pub mod shorten;
 pub mod show;
 pub mod status;

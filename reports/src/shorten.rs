@@ -69,10 +69,12 @@ pub(crate) fn with_assignments(sql: &str, columns: &[&str]) -> Option<String> {
 }
 
 /// Returns whether [`shorten`] keeps all of a statement on one line, except perhaps the columns that
-/// it returns.
+/// it returns. A call or a calculation among those can be the point of the statement.
 pub(crate) fn is_legible(sql: &str, limit: usize) -> bool {
-    width(sql) <= limit
-        || (!has_subquery(sql) && width(&without_clause(sql, &["SELECT", "RETURNING"])) <= limit)
+    let short = without_clause(sql, &["SELECT", "RETURNING"]);
+    let operations = |text: &str| text.matches(['(', '+', '-', '*', '/']).count();
+    let is_plain = operations(&short) == operations(sql);
+    width(sql) <= limit || (!has_subquery(sql) && is_plain && width(&short) <= limit)
 }
 
 pub(crate) fn has_subquery(sql: &str) -> bool {

@@ -208,6 +208,18 @@ pub fn violation(
     framed(title, target, violation, &body, replay, options)
 }
 
+/// Like [`violation`] in the short form, for a test that writes an HTML report too.
+pub fn test_failure(
+    title: &str,
+    target: &str,
+    violation: &Violation,
+    replay: &str,
+    options: &RenderOptions,
+) -> String {
+    let body = brief::counterexample(violation, brief::MAX_LINES, "the HTML report", options);
+    framed(title, target, violation, &body, replay, options)
+}
+
 /// Like [`violation`], with `body` in place of the explanation and the timeline.
 pub(crate) fn framed(
     title: &str,

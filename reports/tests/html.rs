@@ -61,7 +61,10 @@ fn page(run: Run) -> String {
         runs: vec![run],
         ..Case::default()
     };
-    render(&Report { cases: vec![case] })
+    render(&Report {
+        cases: vec![case],
+        scan: None,
+    })
 }
 
 /// Returns the values of the attributes that follow `prefix`, separated by spaces.

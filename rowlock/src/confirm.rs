@@ -8,7 +8,7 @@ use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use crate::live::Sandbox;
 use crate::report::{Confirmation, ConfirmationReport, Evidence, Status};
-use crate::run::real::Servers;
+use crate::run::real::{Servers, TimeLimit};
 use crate::run::suite::SelectedCase;
 use crate::run::{Failure, Scenario};
 use crate::verify::{fail, sanitized};
@@ -108,7 +108,8 @@ fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationRepor
         });
     }
     // The drivers start a runtime, which the thread of an asynchronous test does not permit.
-    let run = || Servers::default().confirm(&selected, violation, 0, Sandbox::On);
+    let unlimited = TimeLimit::default();
+    let run = || Servers::default().confirm(&selected, violation, 0, Sandbox::On, unlimited);
     let result = thread::scope(|scope| scope.spawn(run).join());
     let (mut report, _) = result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
     if let Confirmation::Confirmed(evidence) = &mut report.confirmation

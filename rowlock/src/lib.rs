@@ -101,7 +101,7 @@
 //! # Reading a failure
 //!
 //! With `assert_holds()` in a test named `no_job_runs_twice`, the previous example fails as
-//! follows. Each session has a column, and time runs downward.
+//! follows. Each step has the line of your code that sent it, and time runs downward.
 //!
 //! ```text
 //! violated: a job runs once  (postgres)
@@ -113,21 +113,16 @@
 //!   worker-1 updated the `job` row with `id = 1` in step 4, overwriting the `state` that worker-2 set
 //!     in step 3.
 //!
-//!       worker-1                                        worker-2
-//! ●  1  SELECT id FROM job WHERE state = 'ready' LIMI…
-//!       → 1 row (1)
-//! ●  2                                                  SELECT id FROM job WHERE state = 'ready' LIMI…
-//!                                                       → 1 row (1)
-//! ●  3                                                  UPDATE job SET … WHERE id = $1
-//!                                                       → 1 affected
-//! ●  4  UPDATE job SET … WHERE id = $1
-//!       → 1 affected
+//!    1  src/workers/claims.rs:12  worker-1  SELECT id FROM job WHERE state = 'ready' LIMIT 1
+//!                                           → 1 row (1)
+//!    2  src/workers/claims.rs:12  worker-2  SELECT id FROM job WHERE state = 'ready' LIMIT 1
+//!                                           → 1 row (1)
+//!    3  src/workers/claims.rs:17  worker-2  UPDATE job SET state = 'running', … WHERE id = $1 [1]
+//!                                           → 1 affected
+//!    4  src/workers/claims.rs:17  worker-1  UPDATE job SET state = 'running', … WHERE id = $1 [1]
+//!                                           → 1 affected
 //!
-//!   1, 2  SELECT id FROM job WHERE state = 'ready' LIMIT 1
-//!   3, 4  UPDATE job SET state = 'running', runs = runs + 1 WHERE id = $1
-//!         arguments: 1
-//!
-//! ● part of the violation
+//!   the HTML report shows the statements in full
 //! ```
 //!
 //! The message ends with two commands. One sets `ROWLOCK_REPLAY` to rerun the test on this schedule
@@ -295,6 +290,8 @@ pub mod replay;
 pub mod run;
 pub mod sanitize;
 #[cfg(feature = "tools")]
+pub mod scan;
+#[cfg(feature = "tools")]
 pub mod serve;
 mod setup;
 #[cfg(feature = "tools")]
@@ -395,7 +392,7 @@ pub mod claims {
 #[cfg(feature = "live")]
 pub mod live {
     pub use crate::replay::target::{parse_target, resolve_target, server_version};
-    pub use rowlock_real::server::{Installed, installed};
+    pub use rowlock_real::server::{Installed, installation_advice, installed};
     pub use rowlock_real::{
         Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
         PostgresTarget, Sandbox, SqliteTarget, Target, TargetError, UrlError, sandbox_has_denied,
@@ -411,7 +408,7 @@ pub mod report {
 
     #[cfg(feature = "live")]
     pub use crate::html::HtmlReport;
-    pub use crate::output::write_markup;
+    pub use crate::output::{write_markup, write_sanitized};
     pub use rowlock_reports::check::{
         CaseReport, FileReport, Finding, Problem, ProblemKind, RunReport, detail, github, junit,
         overview, sarif,
@@ -419,7 +416,7 @@ pub mod report {
     pub use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
     pub use rowlock_reports::status::Status;
     pub use rowlock_reports::terminal::CrossCheck;
-    pub use rowlock_reports::{fixes, replay, show, unforced};
+    pub use rowlock_reports::{fixes, replay, scan, show, unforced};
     pub use rowlock_scenarios::replay::Confirmation;
     pub use rowlock_scenarios::replay::free::Evidence;
 

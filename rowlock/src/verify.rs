@@ -13,6 +13,7 @@ use rowlock_reports::html::{self, Report, Run};
 use rowlock_reports::status::Status;
 use rowlock_reports::{Palette, RenderOptions, plans, terminal};
 use rowlock_scenarios::schedule::{ScheduleFile, with_valid_labels};
+use rowlock_scenarios::source::rust_frame;
 use rowlock_scenarios::{Scenario, Source};
 
 use crate::output::{file, write_html_report, write_schedule};
@@ -38,8 +39,8 @@ pub trait Verify: Sized {
     /// It fails the test only with [`Explorer::plans`] set to `All`, or with `ROWLOCK_PLANS=all`.
     ///
     /// # Panics
-    /// Panics if a property is violated. The message shows the counterexample, with one column per
-    /// session, and ends with the commands that replay it and the path of an HTML report, which
+    /// Panics if a property is violated. The message shows the steps that matter, with their source
+    /// lines, and ends with the commands that replay it and the path of an HTML report, which
     /// shows the rows and locks at each step. Also panics if the result is
     /// inconclusive (no two processes conflicted, a sleep never ended, a process ignored the error
     /// of invalid SQL, or a limit was reached) or if the exploration
@@ -64,7 +65,8 @@ impl Verify for Explorer {
         if let Some(file) = replay_file(&test) {
             return replay(explorer.record_traces(), &file, &test);
         }
-        let exploration = match with_default_plan_mode(explorer).record_traces().run() {
+        let explorer = with_default_plan_mode(explorer).locate_calls(rust_frame);
+        let exploration = match explorer.record_traces().run() {
             Ok(exploration) => exploration,
             Err(error) => fail(&format!("could not run the exploration: {error}")),
         };
@@ -178,7 +180,7 @@ impl ScheduleMetadata {
             Err(error) => format!("could not save the schedule: {error}"),
         };
         let target = file.database.to_string();
-        let text = terminal::violation(&test.0, &target, violation, &replay, &render_options());
+        let text = terminal::test_failure(&test.0, &target, violation, &replay, &render_options());
         format!("\n{text}")
     }
 }
@@ -217,7 +219,11 @@ fn html_report(
         ..html::Case::default()
     };
     let path = schedule.with_extension("html");
-    match write_html_report(&path, &Report { cases: vec![case] }) {
+    let report = Report {
+        cases: vec![case],
+        scan: None,
+    };
+    match write_html_report(&path, &report) {
         Ok(()) => format!("HTML report: {}\n", path.display()),
         Err(error) => format!("could not write {}: {error}\n", path.display()),
     }

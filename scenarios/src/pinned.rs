@@ -178,7 +178,7 @@ impl Expected {
         }
     }
 
-    /// Parses an expected outcome in the syntax of `docs/scenario.md`.
+    /// Parses an expected outcome in the syntax of `docs/reference/scenario.md`.
     pub(crate) fn parse(text: &str) -> Result<Expected, String> {
         // A long outcome may span several lines.
         let lines: Vec<&str> = text.lines().map(str::trim).collect();

@@ -1,10 +1,14 @@
 //! Source files, locations in them, and errors reported at those locations.
 
 use std::fmt;
+use std::fs;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 use rowlock_model::call_stack::StackFrame;
+
+use crate::files::Project;
 
 /// The path and contents of an input file, kept for diagnostics.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -203,4 +207,38 @@ pub fn source_frame(
         orm: None,
         library: None,
     })
+}
+
+/// Returns the frame for a line of a file, or `None` if there is no such line. Like any input, a program
+/// can have only the files of its project quoted, so the frame of another file has no excerpt.
+pub fn file_frame(path: &Path, line: u32, function: Option<String>) -> Option<StackFrame> {
+    // Opening a named pipe would block.
+    let path = path.canonicalize().ok().filter(|path| path.is_file())?;
+    let directory = std::env::current_dir().and_then(fs::canonicalize);
+    let relative = (directory.as_ref().ok()).and_then(|known| path.strip_prefix(known).ok());
+    let shown = relative.unwrap_or(&path).display().to_string();
+    match Project::of(Path::new(".")).read(&path) {
+        Ok(bytes) => source_frame(shown, &String::from_utf8_lossy(&bytes), line, function),
+        Err(_) => Some(StackFrame {
+            path: shown,
+            line,
+            function,
+            excerpt: Vec::new(),
+            orm: None,
+            library: None,
+        }),
+    }
+}
+
+/// Returns the frame for a line of Rust code, if it is in the current Cargo workspace and not in a
+/// dependency. `path` is as the compiler names it, so a relative one starts at the workspace.
+pub fn rust_frame(path: &str, line: u32) -> Option<StackFrame> {
+    let working = fs::canonicalize(".").ok()?;
+    let workspace = (working.ancestors()).find(|top| top.join("Cargo.lock").is_file())?;
+    let path = workspace.join(path).canonicalize().ok()?;
+    // Cargo's home and vendored packages can be inside the workspace. Cargo marks their directories.
+    let marks = [".cargo-ok", ".cargo-checksum.json"];
+    let is_dependency = |top: &Path| marks.iter().any(|m| workspace.join(top).join(m).exists());
+    let is_own = !(path.strip_prefix(workspace).ok()?.ancestors()).any(is_dependency);
+    is_own.then(|| file_frame(&path, line, None))?
 }

@@ -27,13 +27,13 @@ fn fences(markdown: &str, language: &str) -> Vec<(usize, String)> {
 fn every_scenario_in_the_documentation_is_valid() {
     let documents = [
         (
-            "docs/scenario.md",
-            include_str!("../../docs/scenario.md"),
+            "docs/reference/scenario.md",
+            include_str!("../../docs/reference/scenario.md"),
             5,
         ),
         (
-            "docs/first-scenario.md",
-            include_str!("../../docs/first-scenario.md"),
+            "docs/tutorial/first-scenario.md",
+            include_str!("../../docs/tutorial/first-scenario.md"),
             2,
         ),
     ];
@@ -54,10 +54,10 @@ fn every_scenario_in_the_documentation_is_valid() {
 /// The examples must be in canonical form, so they are also checked to round-trip.
 #[test]
 fn every_schedule_in_the_documentation_is_valid() {
-    let examples = fences(include_str!("../../docs/schedule.md"), "schedule");
+    let examples = fences(include_str!("../../docs/reference/schedule.md"), "schedule");
     assert!(examples.len() >= 2);
     for (line, text) in examples {
-        let path = format!("docs/schedule.md, block at line {line}");
+        let path = format!("docs/reference/schedule.md, block at line {line}");
         match ScheduleFile::parse(Source::new(path.clone(), text.clone())) {
             Ok(file) => assert_eq!(file.to_string(), text, "{path}"),
             Err(error) => panic!("{error}"),

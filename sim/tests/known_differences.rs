@@ -1,5 +1,5 @@
 //! Checks that each known difference is announced where it applies and nowhere else, and generates
-//! the list in `docs/compatibility.md`.
+//! the list in `docs/reference/compatibility.md`.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -321,7 +321,7 @@ fn the_documentation_lists_the_announced_differences() {
             write_item(&mut list, &item);
         }
     }
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compatibility.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
     let page = std::fs::read_to_string(&path).expect("the page exists");
     let (before, rest) = page.split_once(BEGIN).expect("the list has a beginning");
     let (_, after) = rest.split_once(END).expect("the list has an end");

@@ -63,6 +63,11 @@ pub trait ClientConnection: Send {
     /// Returns and clears the bytes to send to the client.
     fn take_output(&mut self) -> Vec<u8>;
 
+    /// Returns whether the client has sent another request after the outstanding one.
+    fn is_pipelining(&self) -> bool {
+        false
+    }
+
     /// Delivers notifications to an idle client, if the protocol has them.
     fn notify(&mut self, _notifications: &[Notification]) {}
 

@@ -10,6 +10,7 @@ pub(crate) mod merge;
 pub(crate) mod mirror;
 pub(crate) mod replay;
 pub(crate) mod run;
+pub(crate) mod scan;
 pub(crate) mod schema;
 pub(crate) mod serve;
 pub(crate) mod servers;
@@ -41,6 +42,7 @@ pub(crate) struct Args {
 #[expect(clippy::large_enum_variant, reason = "there is only one")]
 pub(crate) enum Command {
     Init(init::Args),
+    Scan(scan::Args),
     Run(run::Args),
     Check(check::Args),
     Merge(merge::Args),
@@ -62,7 +64,8 @@ impl Command {
     /// Returns whether the command's exit code is a pass or fail result for all its inputs.
     pub(crate) fn is_pass_fail(&self) -> bool {
         match self {
-            Command::Run(_)
+            Command::Scan(_)
+            | Command::Run(_)
             | Command::Check(_)
             | Command::Merge(_)
             | Command::Replay(_)

@@ -251,7 +251,7 @@ fn properties(args: &Args) -> Vec<ProgramProperty> {
 }
 
 /// Parses the values of an option that names services. An error of clap would quote a password.
-fn addresses(option: &str, values: &[String]) -> Result<Vec<ServiceAddress>, Failure> {
+pub(super) fn addresses(option: &str, values: &[String]) -> Result<Vec<ServiceAddress>, Failure> {
     let parsed: Result<_, String> = values.iter().map(|value| value.parse()).collect();
     parsed.map_err(|error| Failure::Usage(format!("{option}: {error}")))
 }

@@ -39,9 +39,9 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         (Dialect::MariaDb, "mariadbd"),
     ] {
         if !found.iter().any(|s| s.dialect == dialect) {
-            let name = dialect.name();
+            let (name, advice) = (dialect.name(), live::installation_advice(dialect, None));
             output.line(&format!(
-                "{name:8}  not installed ({program} not found); install it or pass a URL"
+                "{name:8}  not installed ({program} not found); {advice}"
             ))?;
         }
     }

@@ -3,10 +3,34 @@
 use clap::{Arg, Command};
 
 /// The commands that `rowlock -h` lists.
-pub(super) const COMMANDS: [&str; 7] = ["run", "init", "check", "replay", "show", "list", "locks"];
+pub(super) const COMMANDS: [&str; 8] = [
+    "scan", "run", "init", "check", "replay", "show", "list", "locks",
+];
 
 /// The ID of an argument, and its summary.
 type Entry = (&'static str, &'static str);
+
+const SCAN: &[Entry] = &[
+    (
+        "traffic",
+        "The command that sends requests to $BASE_URL, such as your tests",
+    ),
+    (
+        "server",
+        "Shell command that starts the application on $PORT",
+    ),
+    ("setup", "SQL file or directory of migrations"),
+    ("setup_command", "Shell command that creates the tables"),
+    ("port", "Port to which the tests send, if it is fixed"),
+    ("only", "Race only these routes, such as 'POST /orders/*'"),
+    ("ignore_route", "Do not race these routes"),
+    ("ignore", "Data that may differ from a serial run"),
+    (
+        "update_baseline",
+        "Accept all findings, so that only new ones fail",
+    ),
+    ("on", "Database: postgres, mysql or mariadb"),
+];
 
 const RUN: &[Entry] = &[
     ("command", "The program and its arguments"),
@@ -29,7 +53,7 @@ const CHECK: &[Entry] = &[
     ("guarantee", "Built-in checks to add, such as no-deadlock"),
 ];
 
-/// The options that follow those of `run` and `check`.
+/// The options that follow those of `scan`, `run` and `check`.
 const SHARED: &[Entry] = &[
     ("on", "Database, such as sim:mysql, or postgres (real)"),
     ("isolation", "Isolation level, such as 'repeatable read'"),
@@ -39,7 +63,7 @@ const SHARED: &[Entry] = &[
     ("format", "Output format"),
 ];
 
-/// Hides all but the common options of `rowlock`, `rowlock run` and `rowlock check`.
+/// Hides all but the common options of `rowlock`, and of its commands `scan`, `run` and `check`.
 pub(super) fn shorten(root: Command) -> Command {
     root.mut_args(|arg| match arg.get_id() == "verbose" {
         true => (arg.help("Show all details").help_heading(None)).display_order(100),
@@ -47,6 +71,7 @@ pub(super) fn shorten(root: Command) -> Command {
     })
     .after_help("`rowlock COMMAND -h` describes a command. `rowlock --help` lists all commands.")
     .mut_subcommands(|command| match command.get_name() {
+        "scan" => command.mut_args(|arg| summarize(arg, SCAN)),
         "run" => command.mut_args(|arg| summarize(arg, RUN)),
         "check" => command.mut_args(|arg| summarize(arg, CHECK)),
         _ => command,

@@ -125,9 +125,13 @@ fn explains(database: &str) -> Result<(), Failed> {
 }
 
 fn fixes(database: &str) -> Result<(), Failed> {
+    let mut with_inner_race = LOST_UPDATE;
+    with_inner_race[0] =
+        "INSERT INTO badge SELECT n FROM fee WHERE NOT EXISTS (SELECT 1 FROM badge)";
     let scenarios = [
         scenario(database, NO_RACE, &LOST_UPDATE),
         scenario(database, NO_RACE, &CHECK_THEN_INSERT),
+        scenario(database, NO_RACE, &with_inner_race),
     ];
     let lines = check(&scenarios, &["--on", database, "--fixes=always"])?;
     let fixes: Vec<&Value> = lines
@@ -143,6 +147,10 @@ fn fixes(database: &str) -> Result<(), Failed> {
         text.contains("violation") && !text.contains("holds"),
         "{text}"
     );
+    assert!(lock["left_out"].is_null(), "{lock}");
+    let caveat = fixes[2]["found"][0]["left_out"].to_string();
+    assert!(caveat.contains("inside the statement"), "{}", fixes[2]);
+    assert!(fixes[2]["text"].to_string().contains("explore"));
     // No lock helps without a row, so the code must deal with an error.
     let remedies = fixes[1]["found"].as_array().cloned().unwrap_or_default();
     assert!(

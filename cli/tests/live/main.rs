@@ -17,7 +17,9 @@ mod language;
 mod mysql_proxy;
 mod mysqltest;
 mod proxy;
+mod races;
 mod sandbox;
+mod traffic;
 mod unforced;
 
 use libtest_mimic::Arguments;
@@ -37,6 +39,8 @@ fn rowlock_command() -> std::process::Command {
 }
 
 fn main() {
+    traffic::play_role();
+    races::play_role();
     let arguments = Arguments::from_args();
     let installed = server::installed();
     // The slowest tests come first, so that the short ones fill the remaining threads.
@@ -48,6 +52,8 @@ fn main() {
     trials.extend(cross_check::trials(&installed));
     trials.extend(proxy::trials(&installed));
     trials.extend(fallback::trials(&installed));
+    trials.extend(traffic::trials(&installed));
+    trials.extend(races::trials(&installed));
     trials.extend(findings::trials(&installed));
     trials.extend(mysql_proxy::trials(&installed));
     trials.extend(mysqltest::trials(&arguments));

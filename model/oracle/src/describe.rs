@@ -106,6 +106,8 @@ fn closest<'a>(
 pub struct Differences {
     /// The names of the tables whose rows differ.
     pub tables: Vec<Arc<str>>,
+    /// For each table that has another number of rows, its name and how many more it has.
+    pub surplus: Vec<(Arc<str>, isize)>,
     /// The texts of the events that happen more often.
     pub events: Vec<Arc<str>>,
 }
@@ -118,9 +120,11 @@ pub(crate) fn parts<'a>(
 ) -> Differences {
     let mut parts = Differences::default();
     let closest = closest(forms, concurrent, serial);
-    for (table, [ours, _]) in differences(forms, concurrent, closest) {
+    for (table, [ours, theirs]) in differences(forms, concurrent, closest) {
         if !table.is_empty() {
             parts.tables.push(table.into());
+            let surplus = ours.len() as isize - theirs.len() as isize;
+            (parts.surplus).extend((surplus != 0).then(|| (table.into(), surplus)));
             continue;
         }
         let excess = Vec::from_iter(ours.iter().map(|line| forms.erased_line(line)));

@@ -20,16 +20,31 @@ const SESSION_TABLES: [(&str, &str); 10] = [
     ("spring_session_attributes", "session_primary_id"),
 ];
 
-/// The names that the user gave, each `TABLE` or `TABLE.COLUMN`.
+/// The names that the user gave, each `TABLE` or `TABLE.COLUMN`, where `*` stands for any table. One
+/// that ends with `?` need not exist.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ignored(pub(crate) Vec<String>);
 
 fn names(entry: &str, table: &Table, column: Option<&str>) -> bool {
     let bare = table.name.rsplit('.').next().unwrap_or_default();
-    [&*table.name, bare].into_iter().any(|name| match column {
-        None => entry.eq_ignore_ascii_case(name),
-        Some(column) => entry.eq_ignore_ascii_case(&format!("{name}.{column}")),
+    let entry = entry.strip_suffix('?').unwrap_or(entry);
+    let is_table =
+        |own: &str| own.eq_ignore_ascii_case(&table.name) || own.eq_ignore_ascii_case(bare);
+    let Some(column) = column else {
+        return is_table(entry);
+    };
+    entry.match_indices('.').any(|(at, _)| {
+        let own = &entry[..at];
+        entry[at + 1..].eq_ignore_ascii_case(column) && (own == "*" || is_table(own))
     })
+}
+
+/// Returns the columns of a table that are part of an outcome. There are none if it holds the sessions
+/// of a web framework, or if `ignore` names it. Its rows do not matter.
+pub fn compared_columns(table: &Table, ignore: &[String]) -> Vec<std::sync::Arc<str>> {
+    let ignored = Ignored(ignore.to_vec());
+    let columns = table.columns.iter().filter(|_| !ignored.has_table(table));
+    Vec::from_iter(columns.filter(|c| !ignored.has_column(table, c)).cloned())
 }
 
 impl Ignored {
@@ -49,11 +64,14 @@ impl Ignored {
         &self,
         tables: impl Iterator<Item = &'a Table> + Clone,
     ) -> Option<&String> {
-        self.0.iter().find(|entry| {
-            !tables.clone().any(|table| {
-                names(entry, table, None)
-                    || table.columns.iter().any(|c| names(entry, table, Some(c)))
+        self.0
+            .iter()
+            .filter(|entry| !entry.ends_with('?'))
+            .find(|entry| {
+                !tables.clone().any(|table| {
+                    names(entry, table, None)
+                        || table.columns.iter().any(|c| names(entry, table, Some(c)))
+                })
             })
-        })
     }
 }

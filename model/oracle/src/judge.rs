@@ -9,7 +9,7 @@ use crate::claims::DoubleClaim;
 use crate::draws::Drawn;
 use crate::form::{Anchors, Canonicalizer, Form, count};
 use crate::ignore::Ignored;
-use crate::lines::{Line, Splitter};
+use crate::lines::{Atom, Line, Splitter};
 use crate::overwrites::{Overwrite, Watched};
 use crate::shift::Shifts;
 use crate::stale::{self, Access};
@@ -83,6 +83,23 @@ fn time_tolerance((start, end): (i64, i64)) -> f64 {
     tolerance + duration as f64
 }
 
+/// Delays the readings of the clock that a run has stored. Those of a run that precedes the serial ones
+/// may otherwise be closer to a time in the initial rows than to the readings of the serial runs.
+fn postpone(lines: &mut [Line], run: &Run, delay_micros: i64) {
+    let removed = lines.iter().filter(|line| line.sign < 0);
+    let old = BTreeSet::from_iter(removed.flat_map(Line::atoms).map(|(_, atom)| atom.clone()));
+    let cells = lines.iter_mut().flat_map(|line| &mut line.cells);
+    for (_, atom) in cells.flat_map(|cell| &mut cell.atoms) {
+        if let Atom::Time(micros) = *atom {
+            let rounding = i64::from(micros % 1_000_000 == 0) * 1_000_000;
+            let period = run.start_micros - rounding..=run.end_micros + rounding;
+            if period.contains(&micros) && !old.contains(atom) {
+                *atom = Atom::Time(micros + delay_micros);
+            }
+        }
+    }
+}
+
 impl Oracle {
     /// Learns the acceptable outcomes.
     ///
@@ -95,7 +112,7 @@ impl Oracle {
     /// [fractions vary](Self::has_varying_fractions), and whether it is [unstable](Self::instability).
     ///
     /// # Errors
-    /// Returns a message if an entry of `ignore` names no table and no column.
+    /// Returns a message if an entry of `ignore` names no table and no column, unless it ends with `?`.
     pub fn new(
         serial: &[SerialRun],
         repetitions: &[Run],
@@ -323,6 +340,9 @@ impl Oracle {
         let forms = self.canonicalizer((run.start_micros, run.end_micros));
         let mut lines = splitter.changes(run);
         self.shifts.append_to(&mut lines);
+        if run.end_micros < self.period.0 {
+            postpone(&mut lines, run, self.period.0 - run.start_micros);
+        }
         (lines, forms)
     }
 
@@ -357,6 +377,23 @@ impl Oracle {
             true => Judgment::Serial,
             false => Judgment::Race(describe::race(&forms, &lines, self.complete())),
         }
+    }
+
+    /// Returns whether some processes can drop out of a run, apart from new rows that only record their
+    /// refusal. Such a row is in a table that satisfies `is_inserted`, and is unlike every row of the
+    /// serial runs in which all processes succeed.
+    pub fn only_records_refusal(&self, run: &Run, is_inserted: impl Fn(&str) -> bool) -> bool {
+        let (mut lines, forms) = self.changes(run);
+        let successful = (self.samples.iter().zip(&self.processes))
+            .filter(|(_, all)| answers(all).all(|(.., a)| a.kind == AnswerKind::Accepted));
+        let normal = successful.flat_map(|(sample, _)| &sample.lines);
+        let normal = BTreeSet::from_iter(normal.map(|line| forms.erased_line(line)));
+        let count = lines.len();
+        lines.retain(|line| {
+            line.sign < 0 || !is_inserted(&line.table) || normal.contains(&forms.erased_line(line))
+        });
+        let (_, partial) = self.samples_with(&forms.form(&lines));
+        lines.len() < count && partial.iter().any(|at| self.others_drop_out(run, *at))
     }
 
     /// Returns the tables and the events in which a run differs from the closest serial one.
@@ -426,6 +463,13 @@ impl Oracle {
         let alone = (self.samples.iter().zip(&self.processes)).filter(|(s, _)| s.order.len() == 1);
         let mut all = alone.flat_map(|(_, processes)| answers(processes));
         all.any(|(other, _, own)| other == class && own == answer)
+    }
+
+    /// Returns whether more processes report success than in the serial runs with the same outcome.
+    pub fn has_extra_success(&self, run: &Run) -> bool {
+        let (lines, forms) = self.changes(run);
+        let (complete, _) = self.samples_with(&forms.form(&lines));
+        self.compare_answers(run, &complete).is_some()
     }
 
     /// Warns if more processes report success than in the serial runs with the same outcome.

@@ -4,7 +4,7 @@
 //! The outcome is the final rows and the multiset of events. The explorer and the proxy for real
 //! servers both collect [`Run`]s and pass them to an [`Oracle`], which needs no knowledge of the
 //! schema. It learns which values are generated from runs of the same order that disagree on them.
-//! `docs/guarantees.md` states the rules for users.
+//! `docs/reference/guarantees.md` states the rules for users.
 
 mod answer;
 mod claims;
@@ -30,7 +30,9 @@ use rowlock_model::{Row, Value};
 pub use answer::{Answer, AnswerKind};
 pub use describe::Differences;
 pub use failure::{SerialFailure, output_tail};
+pub use ignore::compared_columns;
 pub use judge::{Judgment, Oracle};
+pub use lines::without;
 pub use overwrites::Overwrite;
 pub use serial::SerialOutcomes;
 pub use stale::{Access, Client};

@@ -260,10 +260,7 @@ impl Splitter<'_> {
 }
 
 /// Returns the multiset difference of two lists of rows or values.
-pub(crate) fn without<'a, T: Eq + Hash>(
-    rows: &'a [T],
-    others: &'a [T],
-) -> impl Iterator<Item = &'a T> {
+pub fn without<'a, T: Eq + Hash>(rows: &'a [T], others: &'a [T]) -> impl Iterator<Item = &'a T> {
     let mut counts: HashMap<&T, usize> = HashMap::new();
     for row in others {
         *counts.entry(row).or_default() += 1;

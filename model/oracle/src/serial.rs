@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::{Answer, Judgment, Oracle, Run, Table};
 
 /// What the processes leave behind when they run one after another, in every order.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct SerialOutcomes {
     /// The tables after the setup.
     pub tables: Arc<[Table]>,

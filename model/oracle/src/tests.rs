@@ -197,6 +197,8 @@ fn only_named_tables_and_those_of_frameworks_are_ignored() {
     assert_eq!(judge("sessions(seats)", &[]), Ok(false));
     assert_eq!(judge("app.page(views)", &["page.views"]), Ok(true));
     assert!(judge("page(views)", &["page.veiws"]).is_err());
+    assert_eq!(judge("page(views)", &["page.veiws?"]), Ok(false));
+    assert_eq!(judge("page(views)", &["*.views?"]), Ok(true));
 }
 
 #[test]
@@ -440,4 +442,24 @@ fn draws_that_pick_rows_do_not_erase_their_values() {
     let lost = "t(id,n): 1,11|2,20";
     let judgment = judge_with_draws(initial, serial, &["t(id,n): 1,10|2,22"], lost);
     assert_ne!(judgment, Judgment::Serial);
+}
+
+#[test]
+fn serial_outcomes_do_not_depend_on_when_they_were_recorded() {
+    let outcomes = |delay: i64| {
+        let row = |n: i64| format!("t(n,updated): {n},now+{}", delay + n);
+        let pair = Pair::new("t(n,updated): 0,now+-3000000");
+        let mut serial = pair.serial(&row(1), ONE).serial(&row(2), BOTH).serial;
+        for SerialRun { run, .. } in &mut serial {
+            run.start_micros += delay;
+            run.end_micros += delay;
+        }
+        let oracle = Oracle::new(&serial, &[], &[]).unwrap();
+        SerialOutcomes {
+            tables: Arc::clone(&serial[0].run.initial),
+            runs: Some((vec![serial[2].run.clone()], oracle)),
+            is_endless: false,
+        }
+    };
+    assert!(outcomes(0).equal(&outcomes(10_000_000)));
 }

@@ -6,7 +6,7 @@
 use std::ops::Range;
 
 /// The words that end the name of a password, or that precede one in SQL.
-const KEYWORDS: [&str; 4] = ["password", "passwd", "pwd", "identified by"];
+const KEYWORDS: [&str; 5] = ["password", "passwd", "pwd", "pass", "identified by"];
 
 /// The words that end the name of a function which takes a password as its third argument, as in
 /// `new Sequelize(database, user, password)` and `mysqli_connect(host, user, password)`.
@@ -55,7 +55,7 @@ pub(super) fn find(text: &str) -> Vec<Range<usize>> {
             let key = from + at..from + at + keyword.len();
             let value = keyword_value(text, key.clone());
             from = value.as_ref().map_or(key.end, |value| value.end);
-            found.extend(value);
+            found.extend(value.filter(|value| keyword != "pass" || is_pass(text, &key, value)));
         }
     }
     for (at, name) in CONNECTORS.iter().flat_map(|name| lower.match_indices(name)) {
@@ -65,6 +65,17 @@ pub(super) fn find(text: &str) -> Vec<Range<usize>> {
         found.extend(positional_password(text, start, position));
     }
     super::merge(found)
+}
+
+/// Returns whether `pass` at `key` names the password `value`, as in `$pass = 'x'`. The word has other
+/// meanings, so it must be a whole part of a name to which a string is assigned.
+fn is_pass(text: &str, key: &Range<usize>, value: &Range<usize>) -> bool {
+    let before = &text[..key.start];
+    let is_part = !before.ends_with(char::is_alphabetic)
+        || before.ends_with("db")
+        || text[key.start..].starts_with("Pa");
+    let between = &text[key.end..value.start];
+    is_part && between.contains(['=', ':']) && between.ends_with(['\'', '"'])
 }
 
 /// Returns the string in the argument with index `position` of the list that begins at `start`. It may
@@ -200,7 +211,8 @@ fn keyword_value(text: &str, key: Range<usize>) -> Option<Range<usize>> {
         } else {
             [':', '=']
         };
-        let value = quoted(skip_spaces(rest).strip_prefix(separators)?)?;
+        let rest = skip_spaces(rest);
+        let value = quoted(rest.strip_prefix("=>").or(rest.strip_prefix(separators))?)?;
         let is_next_option = name.starts_with("--") && text[value.clone()].starts_with('-');
         return (!is_next_option && !text[..value.start].ends_with('{')).then_some(value);
     }

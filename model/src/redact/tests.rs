@@ -38,10 +38,12 @@ fn passwords_are_recognized_by_their_context() {
         "new Sequelize('db', 'u', '<pw>', { host: 'db' }); mysqli_connect($h, $u, '<p,w)>', 'db')",
         "new PDO(\n  'mysql:host=db',\n  env('A', ''),\n  $_ENV['B'] ?? \"<é>\"\n)",
         "mysqli_real_connect($c, '', 'u', '<x>'); DriverManager.getConnection(url, \"u\", \"<y>\")",
+        "$pass = '<x>'; $dbpass = \"<y>\"; DB_PASS='<z>'; { pass: '<x>', 'dbPass': '<y>' }",
         "password='<unclosed quote>\nnext line",
     ] {
         check(&Secrets::none(), marked);
     }
+    assert_eq!(mask("['pass' => 'x']"), "['pass' => '***']");
 }
 
 #[test]
@@ -55,6 +57,7 @@ fn ordinary_text_is_unchanged() {
         "CREATE TABLE t (password text, password_hash text DEFAULT 'x')",
         "the password was wrong for \"password\", 'password'",
         "unexpected argument '--password' found; psql --no-password db --password -h db",
+        "SET bypass = 'x', pass = pass + 1; pass=2; tests pass 'x'; pass('x'); --pass x",
         "PWD=/srv OLDPWD=/ if password == other",
         "https://example.org/a:b@c http://host:80/@me postgres://[::1]:5432/a@b",
         "postgres://db:5432, mail to a@b.c; sqlite://:memory: postgres://host:port/db",
@@ -109,6 +112,7 @@ fn hostile_text_takes_linear_time() {
         "pwd '",
         "pwd x",
         "pdo(",
+        "pass=",
     ] {
         let text = unit.repeat(20_000) + "@";
         assert!(mask(&text).len() <= 2 * text.len());

@@ -80,19 +80,30 @@ class ForkServer:
         try:
             self._watch(client.pid)
             while client.poll() is None:
-                for key, _ in self._selector.select(self._timeout):
-                    if key.fileobj is self._listener:
-                        self._accept()
-                    elif key.data is not None:
-                        # The client sends nothing after its request, so it has disconnected.
-                        self._release(key.data)
-                for child in self._children:
-                    self._report_exit(child)
+                self._step(self._timeout)
             self._unwatch(client.pid)
             return client.returncode
         finally:
             if client.poll() is None:
                 self._interrupt(client)
+
+    def wait_for_client(self) -> None:
+        self._selector.select()
+
+    def serve_while(self, condition: Callable[[], bool], interval: float) -> None:
+        """Serves clients that run elsewhere, and tests the condition at least every `interval`."""
+        while condition():
+            self._step(self._timeout or interval)
+
+    def _step(self, timeout: float | None) -> None:
+        for key, _ in self._selector.select(timeout):
+            if key.fileobj is self._listener:
+                self._accept()
+            elif key.data is not None:
+                # The client sends nothing after its request, so it has disconnected.
+                self._release(key.data)
+        for child in self._children:
+            self._report_exit(child)
 
     def _interrupt(self, client: subprocess.Popen[bytes]) -> None:
         """Gives the client a chance to stop any server that it started."""

@@ -27,17 +27,35 @@ def prepare(database: str) -> Callable[[], None]:
     """Finds the engines in the parent, and returns the function that redirects them in a child."""
     if "sqlalchemy" not in sys.modules:
         return lambda: None
-    objects = gc.get_objects()
-
-    def instances(module: str, name: str) -> list[Any]:
-        # `isinstance` would evaluate lazy objects.
-        kind = getattr(sys.modules.get(module), name, ())
-        return [each for each in objects if issubclass(type(each), kind)]
-
     # An engine whose constructor failed has no pool.
     engines = [each for each in instances("sqlalchemy", "Engine") if hasattr(each, "pool")]
     registries = [each.registry for each in instances("sqlalchemy.orm", "scoped_session")]
     return functools.partial(_redirect, vendor_of(database), engines, registries)
+
+
+def instances(module: str, name: str) -> list[Any]:
+    """Returns every object of a class, which need not have been imported."""
+    # `isinstance` would evaluate lazy objects.
+    kind = getattr(sys.modules.get(module), name, type(None))
+    kinds = [kind]
+    for each in kinds:
+        kinds += each.__subclasses__()
+    # An object refers to its class, and this search is much faster than a loop over all objects.
+    return [each for each in gc.get_referrers(*kinds) if issubclass(type(each), kind)]
+
+
+def keep(inherited: object) -> None:
+    """Keeps an object of the parent from being finalized."""
+    _inherited.append(inherited)
+
+
+def load_driver(database: str, is_async: bool) -> None:
+    """Imports the driver that an engine of another database gets, or raises `ImportError`."""
+    vendor = vendor_of(database)
+    url = import_module("sqlalchemy").make_url(f"{vendor}://")
+    engine = _create(vendor, _DRIVERS[vendor, is_async], url)
+    if not _is_for(engine.dialect, vendor):
+        engine.connect()
 
 
 def _redirect(vendor: str, engines: list[Any], registries: list[Any]) -> None:

@@ -137,6 +137,18 @@ pub(crate) fn copy_mysql_rows_back(
     result
 }
 
+/// Empties the tables that have changed since they were saved, which they were without any rows.
+pub(crate) fn empty_mysql_tables(query: Query<'_>, empty: &[SavedTable]) -> Option<()> {
+    for table in empty {
+        if table_state(query, &table.name)? != table.state {
+            // The second statement would insert the rows of a later copy.
+            let mut script = table.script.iter().take(1).chain(&table.script[2..]);
+            script.try_for_each(|sql| query(sql).map(drop))?;
+        }
+    }
+    Some(())
+}
+
 impl LiveHarness {
     fn try_query(&mut self, sql: &str) -> Option<Vec<Row>> {
         Some(self.query(sql).ok()?.ok()?.rows.to_vec())

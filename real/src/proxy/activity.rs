@@ -23,17 +23,25 @@ pub(super) struct Activity {
     pub(super) invalid_sql: Option<String>,
 }
 
+/// Returns whether a statement or a command tag starts with a command that writes.
+pub(super) fn is_write(text: &str, dialect: Dialect) -> bool {
+    let first = sql_text::words(text, dialect).next().unwrap_or_default();
+    (WRITING_COMMANDS.iter()).any(|command| command.eq_ignore_ascii_case(first))
+}
+
 impl Execution<'_> {
-    /// Records a request that has completed on a connection.
-    pub(super) fn note_activity(&mut self, at: usize, running: &Running) {
-        let dialect = match self.database.mysql() {
+    /// Returns the dialect in which the words of a statement are read.
+    pub(super) fn dialect(&self) -> Dialect {
+        match self.database.mysql() {
             Some(_) => Dialect::MySql,
             None => Dialect::Postgres,
-        };
-        let is_write = |text: &str| {
-            let first = sql_text::words(text, dialect).next().unwrap_or_default();
-            (WRITING_COMMANDS.iter()).any(|command| command.eq_ignore_ascii_case(first))
-        };
+        }
+    }
+
+    /// Records a request that has completed on a connection.
+    pub(super) fn note_activity(&mut self, at: usize, running: &Running) {
+        let dialect = self.dialect();
+        let is_write = |text: &str| is_write(text, dialect);
         let (activity, request) = (&mut self.activity, &running.request);
         activity.has_matched |= running.has_matched;
         for reply in (running.result.replies.iter()).filter(|reply| is_write(&reply.tag)) {

@@ -40,6 +40,8 @@ pub(super) struct Checks<'a> {
     start: Option<Start>,
     /// The label of a process that has failed, but that also fails without concurrency.
     pub(super) excused: Option<Arc<str>>,
+    /// The first process whose failure has been reported.
+    pub(super) failed: Option<usize>,
     monitors: Vec<(EventMonitor, EventState)>,
     finding: Option<Finding>,
     /// The names of the `sometimes` properties that have been satisfied.
@@ -67,6 +69,7 @@ impl<'a> Checks<'a> {
             baseline,
             start: baseline.record(run)?,
             excused: None,
+            failed: None,
             monitors: monitors.map(|m| (m.clone(), m.start())).collect(),
             finding: None,
             occurred: BTreeSet::new(),
@@ -134,7 +137,10 @@ impl<'a> Checks<'a> {
                         (&self.case.processes[process].group, run.answers(process)?);
                     if self.baseline.fails_serially(group, &answers) {
                         self.excused = Some(label);
-                    } else if !is_answer(self.case, process, &answers) {
+                    } else if !is_answer(self.case, process, &answers)
+                        && !run.is_busy_refusal(process)?
+                    {
+                        self.failed.get_or_insert(process);
                         self.report(FAILURE, format!("{label}: {reason}"));
                     }
                 }
@@ -172,6 +178,11 @@ impl<'a> Checks<'a> {
             }
         }
         Ok(self.finding.take())
+    }
+
+    /// Returns whether the serial runs disagree, so that no race can be told from chance.
+    pub(super) fn is_unstable(&self) -> bool {
+        self.baseline.is_unstable()
     }
 
     /// Returns the parts of a finished run's outcome that differ from the closest serial one.

@@ -164,9 +164,17 @@ impl Execution<'_> {
     /// Starts to record the committed transactions.
     pub(super) fn log_commits(&mut self) {
         self.commits = Some(CommitLog {
-            data_version: self.data_version(),
+            data_version: self.written_version(),
             ..CommitLog::default()
         });
+    }
+
+    /// Reads the version of the data again, because it has come to cover more tables.
+    pub(super) fn refresh_logged_version(&mut self) {
+        if let Some(mut log) = self.commits.take() {
+            log.data_version = self.written_version();
+            self.commits = Some(log);
+        }
     }
 
     /// Records requests that have completed together, each with the index of its connection.
@@ -189,7 +197,7 @@ impl Execution<'_> {
         let new: Vec<_> = new.filter(|t| !t.statements.is_empty()).collect();
         // No reply counts the rows that a function or a `WITH` query writes.
         if !new.is_empty() {
-            let version = self.data_version();
+            let version = self.written_version();
             let is_known = version.is_some() && log.data_version.is_some();
             let has_changed = is_known && version != log.data_version;
             if has_changed && !new.iter().any(|transaction| transaction.has_written) {

@@ -270,6 +270,7 @@ fn baseline(
         database,
         case,
         policy: policy(counterexample, Mode::Forced(NO_DEADLOCK_CHECK)),
+        histories: None,
         interrupt,
     };
     match serial.baseline(is_race || case.guarantees.contains(&Guarantee::NoRace)) {

@@ -59,6 +59,8 @@ pub(super) struct Connection {
     pub(super) frontend: Frontend,
     /// The parameters of PostgreSQL's startup message.
     pub(super) parameters: Vec<(String, String)>,
+    /// Those with everything else that its backend was opened with.
+    pub(super) login: String,
     /// The state of a MySQL connection, which uses only the buffer of `frontend`.
     pub(super) mysql: Option<mysql::Session>,
     /// `None` before the startup message, and after the backend has exited.
@@ -165,6 +167,7 @@ impl Connection {
             label: None,
             frontend: Frontend::default(),
             parameters: Vec::new(),
+            login: String::new(),
             mysql: None,
             backend: None,
             held: None,
@@ -200,6 +203,11 @@ impl Connection {
     /// Returns whether the server is executing a request.
     pub(super) fn is_busy(&self) -> bool {
         self.running.as_ref().is_some_and(|r| !r.is_complete)
+    }
+
+    /// Returns whether it has no transaction, not even the implicit one of a pipeline.
+    pub(super) fn is_idle(&self) -> bool {
+        self.status == TransactionStatus::Idle && !self.is_in_pipeline
     }
 
     /// Returns whether the proxy can send a request of its own without disturbing the client's.

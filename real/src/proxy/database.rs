@@ -12,7 +12,8 @@ use tokio::runtime::Runtime;
 
 use super::dump::global_variables;
 use super::execution::Execution;
-use super::restore::rewrite_tables;
+use super::reduction::Analysis;
+use super::restore::{SavedRows, insert_rows, rewrite_tables};
 use super::transcript::Recording;
 use super::{Halt, Interrupt, ProxyError};
 use crate::client::Backend;
@@ -26,6 +27,9 @@ use crate::target::Target;
 /// The database that holds a copy of the initial state on a throwaway server.
 const TEMPLATE: &str = "rowlock_template";
 
+/// The maximum number of idle sessions that are kept for programs.
+const SPARE_BACKENDS_MAX: usize = 8;
+
 #[derive(Debug)]
 enum Harness {
     Postgres(Box<PostgresHarness>),
@@ -38,6 +42,12 @@ pub(super) struct Database {
     // Field order matters: connections must be dropped before their server and their runtime.
     /// A connection to another database, which exists only on a throwaway PostgreSQL server.
     admin: Option<Backend>,
+    /// The initial rows, while no run has them and restoring them is enough to reset the database.
+    pub(super) saved: RefCell<Option<SavedRows>>,
+    /// The session for the queries of the next run, if the last one has left it usable.
+    pub(super) observer: RefCell<Option<Backend>>,
+    /// Sessions that programs have used and that have been reset, each with how it was opened.
+    spare_backends: RefCell<Vec<(String, Backend)>>,
     harness: Harness,
     pub(super) runtime: Runtime,
     /// The requests of the setup command or of a run, if they are being recorded.
@@ -49,11 +59,19 @@ pub(super) struct Database {
     pub(super) initial_variables: OnceCell<Vec<Vec<String>>>,
     /// Whether runs may be reset by restoring tables. The setup then ends with [`rewrite_tables`],
     /// and clears this if that fails.
-    pub(super) restores_tables: bool,
+    restores_tables: bool,
+    /// The catalog of the current search, unless no steps are known to commute.
+    pub(super) analysis: Option<Arc<Analysis>>,
+    /// Whether the next reset of the search is followed by reading the catalog and saving the rows.
+    wants_analysis: bool,
+    /// The script of the last setup.
+    pub(super) setup: Option<Arc<str>>,
+    /// A script that inserts the initial rows of a search into the empty tables of the setup.
+    pub(super) rows: Option<Arc<str>>,
     /// Whether the tables of the template have been rewritten.
     is_rewritten: bool,
     /// A statement that follows every [`reset`](Self::reset), and is not part of the template.
-    pub(super) added_setup: Option<String>,
+    added_setup: Option<String>,
 }
 
 impl Database {
@@ -88,6 +106,9 @@ impl Database {
         };
         Ok(Database {
             admin,
+            saved: RefCell::default(),
+            observer: RefCell::default(),
+            spare_backends: RefCell::default(),
             harness,
             runtime,
             recording: RefCell::default(),
@@ -95,6 +116,10 @@ impl Database {
             keeps_setup: false,
             initial_variables: OnceCell::new(),
             restores_tables: false,
+            analysis: None,
+            wants_analysis: false,
+            setup: None,
+            rows: None,
             is_rewritten: false,
             added_setup: None,
         })
@@ -158,6 +183,7 @@ impl Database {
 
     /// Discards the saved initial state, so that the next [`reset`](Self::reset) runs the setup.
     pub(super) fn forget_setup(&mut self) -> Result<(), ProxyError> {
+        self.close_sessions();
         if !std::mem::take(&mut self.keeps_setup)
             && let Some(admin) = &mut self.admin
             && std::mem::take(&mut self.has_template)
@@ -168,11 +194,109 @@ impl Database {
         Ok(())
     }
 
+    /// Ends the sessions that are kept between runs.
+    fn close_sessions(&mut self) {
+        self.saved.take().into_iter().for_each(SavedRows::discard);
+        let spare = self
+            .spare_backends
+            .take()
+            .into_iter()
+            .map(|(_, backend)| backend);
+        for mut session in spare.chain(self.observer.take()) {
+            session.close(Duration::from_secs(1));
+        }
+    }
+
+    /// Ends a program's session on PostgreSQL as a pooler does. A new backend would spend most of its
+    /// time on filling its caches.
+    pub(super) fn keep_spare_backend(&self, login: &str, mut backend: Backend) {
+        let mut spare = self.spare_backends.borrow_mut();
+        let mut reset = ["ROLLBACK", "DISCARD ALL"].into_iter();
+        match spare.len() < SPARE_BACKENDS_MAX && reset.all(|sql| backend.query(sql, &[]).is_ok()) {
+            true => spare.push((login.to_owned(), backend)),
+            false => backend.close(Duration::from_secs(60)),
+        }
+    }
+
+    /// Returns a session that was opened in the same way, if one has been kept.
+    pub(super) fn take_spare_backend(&self, login: &str) -> Option<Backend> {
+        let mut spare = self.spare_backends.borrow_mut();
+        let at = spare.iter().rposition(|(own, _)| own == login)?;
+        Some(spare.remove(at).1)
+    }
+
+    /// Does `work` with a statement that follows every reset.
+    pub(super) fn with_added_setup<T>(
+        &mut self,
+        sql: Option<&str>,
+        work: impl FnOnce(&mut Database) -> T,
+    ) -> T {
+        if sql.is_none() {
+            return work(self);
+        }
+        self.close_sessions();
+        self.added_setup = sql.map(str::to_owned);
+        let result = work(self);
+        self.added_setup = None;
+        self.close_sessions();
+        result
+    }
+
+    /// Does `work`, whose runs [`restore`](Self::restore) the database.
+    pub(super) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
+        (self.restores_tables, self.wants_analysis) = (true, true);
+        let result = work(self);
+        (self.restores_tables, self.wants_analysis) = (false, false);
+        // With other rows, the same tables and catalog serve the next search.
+        if self.rows.is_none() {
+            self.close_sessions();
+            self.analysis = None;
+        }
+        result
+    }
+
+    /// Like [`reset`](Self::reset), but a search restores only the written tables if it can.
+    pub(super) fn restore(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        if let Some(result) = self.restore_saved(case) {
+            return result;
+        }
+        self.reset(case, interrupt)?;
+        let connect = |database: &Database| {
+            (database.connect_observer()).map_err(Halt::server("cannot connect to the server"))
+        };
+        if std::mem::take(&mut self.wants_analysis) {
+            let mut session = connect(self)?;
+            self.analysis = Analysis::new(&mut session, case).map(Arc::new);
+            if self.analysis.is_some() && self.restores_tables {
+                *self.saved.get_mut() = SavedRows::save(session, case.database);
+            }
+            if self.rows.is_some() && self.saved.get_mut().is_some() {
+                // If the rows cannot be saved, the next reset loads them without doing so.
+                return self.restore(case, interrupt);
+            }
+        }
+        let Some(rows) = &self.rows else {
+            return Ok(());
+        };
+        insert_rows(&mut connect(self)?, case.database, rows).map_err(unloadable)
+    }
+
+    fn restore_saved(&mut self, case: &Case) -> Option<Result<(), Halt>> {
+        let saved = self.saved.get_mut().as_mut()?;
+        match &self.rows {
+            Some(rows) => Some(saved.load(case.database, rows)?.map_err(unloadable)),
+            None => saved.restore().map(Ok),
+        }
+    }
+
     /// Puts the database into the initial state of `case`. A throwaway PostgreSQL server copies it
     /// from a template. Otherwise the database is emptied and set up again, because MySQL has no
     /// templates, and no other database of an existing server may be touched.
     pub(super) fn reset(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        self.close_sessions();
+        self.setup = None;
         self.reset_to_setup(case, interrupt)?;
+        self.setup = (case.setup.as_ref()).map(|setup| Arc::clone(&setup.text));
         if let Some(sql) = &self.added_setup {
             let session = self.connect_observer();
             let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
@@ -221,6 +345,7 @@ impl Database {
 
     /// Runs the setup of `case` in an empty database, and leaves the saved initial state as it is.
     pub(super) fn set_up(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+        self.close_sessions();
         match self.harness {
             Harness::Postgres(_) => self.set_up_postgres(case, interrupt),
             Harness::MySql(_) => self.reset(case, interrupt),
@@ -252,6 +377,13 @@ impl Database {
             session.close(Duration::from_secs(1));
         }
         Ok(())
+    }
+}
+
+fn unloadable(error: DbError) -> Halt {
+    match error.class {
+        ErrorClass::ConnectionLost => Halt::server("cannot load the rows")(error),
+        _ => Halt::invalid(format!("the rows of the test cannot be loaded: {error}")),
     }
 }
 

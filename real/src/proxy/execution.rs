@@ -1,6 +1,7 @@
 //! One run of all processes. The caller decides which held request is released next.
 
 use std::collections::BTreeSet;
+use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -8,12 +9,14 @@ use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus, Value};
 use rowlock_program::ConnectionId;
+use rowlock_scenarios::Case;
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::activity::Activity;
 use super::commits::CommitLog;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
+use super::http::KnownTurn;
 use super::process::{Member, Phase};
 use super::reduction::Tracker;
 use super::request::RequestEnd;
@@ -101,8 +104,33 @@ pub(super) struct Policy {
     pub(super) seeds: Vec<u64>,
     /// Whether an HTTP server with only one request gets it as soon as it listens.
     pub(super) sends_sole_requests: bool,
+    /// Whether a run is part of a search, which tracks its accesses.
+    pub(super) is_search: bool,
+    /// Whether that is a survey. Its servers start one after another, and leave no trace in the run.
+    pub(super) is_survey: bool,
+    /// Whether the programs have a probe, which reports their call stacks.
+    pub(super) probes: bool,
+    /// How the first serial run must begin.
+    pub(super) known_turns: Vec<KnownTurn>,
     /// The fix that is being tried.
     pub(super) rewriter: Option<Arc<dyn Rewriter>>,
+}
+
+/// The session for the queries of a run, which may pass it on when it ends.
+pub(super) struct Observer(Option<Backend>);
+
+impl Deref for Observer {
+    type Target = Backend;
+
+    fn deref(&self) -> &Backend {
+        self.0.as_ref().expect("the run has not ended")
+    }
+}
+
+impl DerefMut for Observer {
+    fn deref_mut(&mut self) -> &mut Backend {
+        self.0.as_mut().expect("the run has not ended")
+    }
 }
 
 pub(super) struct Execution<'a> {
@@ -110,7 +138,7 @@ pub(super) struct Execution<'a> {
     pub(super) suspended: SuspendedBackends,
     pub(super) members: Vec<Member>,
     pub(super) connections: Vec<Connection>,
-    pub(super) observer: Backend,
+    pub(super) observer: Observer,
     pub(super) database: &'a Database,
     pub(super) policy: Policy,
     pub(super) histories: &'a mut Histories,
@@ -147,13 +175,13 @@ impl<'a> Execution<'a> {
         histories: &'a mut Histories,
         interrupt: Interrupt<'a>,
     ) -> Result<Execution<'a>, Halt> {
-        let observer = database.connect_observer();
+        let observer = (database.observer.take()).map_or_else(|| database.connect_observer(), Ok);
         let observer = observer.map_err(Halt::server("cannot connect to the server"))?;
         Ok(Execution {
             suspended: SuspendedBackends::default(),
             members: Vec::new(),
             connections: Vec::new(),
-            observer,
+            observer: Observer(Some(observer)),
             database,
             policy,
             histories,
@@ -171,6 +199,25 @@ impl<'a> Execution<'a> {
             activity: Activity::default(),
             witness: None,
         })
+    }
+
+    /// Creates a run of `case` after [`Database::restore`]. Its processes have yet to be started.
+    pub(super) fn of_case(
+        database: &'a Database,
+        case: &Case,
+        policy: Policy,
+        histories: &'a mut Histories,
+        interrupt: Interrupt<'a>,
+    ) -> Result<Execution<'a>, Halt> {
+        let mut run = Execution::new(database, policy, histories, interrupt)?;
+        // If the run stops before it is tracked, nothing is known about what it has written.
+        let mut saved = database.saved.take();
+        if run.policy.is_survey {
+            run.start_servers(case, &mut saved)?;
+        }
+        let analysis = database.analysis.clone().filter(|_| run.policy.is_search);
+        run.tracker = analysis.map(|analysis| Tracker::new(analysis, saved));
+        Ok(run)
     }
 
     /// Returns the label of a connection, such as `worker-1/2`, assigning it if necessary.
@@ -331,6 +378,9 @@ impl<'a> Execution<'a> {
             match self.database.mysql() {
                 // MySQL closes the connection before it releases the locks.
                 Some(_) => self.terminate(backend.pid)?,
+                None if self.policy.is_survey && self.connections[at].is_ready() => {
+                    (self.database).keep_spare_backend(&self.connections[at].login, backend);
+                }
                 None => backend.close(STATEMENT_TIMEOUT),
             }
         }
@@ -369,7 +419,7 @@ impl<'a> Execution<'a> {
             return self.held_mysql_resource(at);
         }
         let connection = &self.connections[at];
-        if connection.status != TransactionStatus::Idle || connection.is_in_pipeline {
+        if !connection.is_idle() {
             return Ok(Some("an open transaction"));
         }
         let pid = connection.pid();
@@ -468,7 +518,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Reads from all backends. Returns whether a request completed.
-    fn pump(&mut self) -> bool {
+    pub(super) fn pump(&mut self) -> bool {
         let connections = self.connections.iter_mut();
         connections.fold(false, |any, connection| connection.pump() | any)
     }
@@ -520,7 +570,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Records outcomes and passes replies to the clients. Returns whether there were any replies.
-    fn deliver(&mut self) -> Result<bool, Halt> {
+    pub(super) fn deliver(&mut self) -> Result<bool, Halt> {
         let mut completed: Vec<(usize, Running)> = Vec::new();
         for at in 0..self.connections.len() {
             let connection = &mut self.connections[at];
@@ -648,10 +698,23 @@ fn has_cycle(waits: &[(i32, Vec<i32>)]) -> bool {
 impl Drop for Execution<'_> {
     fn drop(&mut self) {
         self.suspended.resume(|_| true);
+        let close = |run: &mut Self, at: usize| {
+            if run.connections[at].is_busy() && run.database.mysql().is_none() {
+                run.terminate(run.connections[at].pid())?;
+            }
+            run.close_backend(at)
+        };
+        if let Some(saved) = self.tracker.take().and_then(Tracker::into_saved_rows)
+            && !std::thread::panicking()
+            && (0..self.connections.len()).all(|at| close(self, at).is_ok())
+        {
+            self.database.saved.replace(Some(saved));
+            self.database.observer.replace(self.observer.0.take());
+        }
         self.members.clear();
         self.connections.sort_by_key(Connection::is_busy);
         let backends = self.connections.iter_mut().flat_map(|c| &mut c.backend);
-        for backend in backends.chain([&mut self.observer]) {
+        for backend in backends.chain(&mut self.observer.0) {
             backend.close(Duration::from_millis(50));
         }
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
+use rowlock_model::redact;
 use rowlock_model::schedule::Choice;
 use rowlock_program::ServerState;
 use rowlock_scenarios::Case;
@@ -12,9 +13,24 @@ use rowlock_scenarios::scenario::{Body, Event, Process};
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::Halt;
-use super::execution::Execution;
+use super::activity::{Activity, is_write};
+use super::execution::{Execution, Observation};
 use super::process::Phase;
+use super::restore::SavedRows;
 use super::runner::Input;
+
+/// The result of a request in its test, which it must have again in the same order.
+#[derive(Clone, Copy, Debug)]
+pub struct KnownTurn {
+    /// The index of its process.
+    pub process: usize,
+    /// The status of its response.
+    pub status: u16,
+    /// Whether it must commit a statement that writes.
+    pub writes: bool,
+    /// Whether it must also get that status if it comes first.
+    pub is_independent: bool,
+}
 
 /// The state of a process as an HTTP server. It stays empty for any other process.
 #[derive(Debug, Default)]
@@ -74,6 +90,79 @@ impl Server {
 }
 
 impl Execution<'_> {
+    /// Starts the servers one after another, and forgets what they have done until they listen. The
+    /// initial rows already include its effects, so they are restored.
+    pub(super) fn start_servers(
+        &mut self,
+        case: &Case,
+        saved: &mut Option<SavedRows>,
+    ) -> Result<(), Halt> {
+        let sends = std::mem::take(&mut self.policy.sends_sole_requests);
+        self.start_serial_run(case)?;
+        self.policy.sends_sole_requests = sends;
+        let events = std::mem::take(&mut self.events);
+        let statements = events.into_iter().filter_map(|event| event.statement);
+        if let (Some(rows), Some(analysis)) = (&mut *saved, &self.database.analysis) {
+            for reach in statements.map(|statement| analysis.reach(&statement.sql)) {
+                rows.written.extend(reach.written);
+                if reach.is_opaque {
+                    rows.distrust();
+                }
+            }
+        }
+        saved.take_if(|rows| !rows.written.is_empty() && rows.restore().is_none());
+        self.origins.clear();
+        (self.observations).retain(|seen| matches!(seen, Observation::Failed(..)));
+        (self.activity, self.waits, self.has_locked_table) = (Activity::default(), 0, false);
+        self.connections.iter_mut().for_each(|c| c.label = None);
+        for member in &mut self.members {
+            member.requests = 0;
+            member.reports.effects.clear();
+        }
+        Ok(())
+    }
+
+    /// Fails with an explanation unless a server has done what it did in a test.
+    pub(super) fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<(), Halt> {
+        const DETAIL_CHARS_MAX: usize = 200;
+        let (process, known) = (turn.process, turn.status);
+        let requests = case.processes[process].http_requests();
+        let title = requests.first().map_or("", |request| &request.title);
+        let committed = self.commits.iter().flat_map(|log| &log.committed);
+        let has_written = committed.filter(|t| t.process == process).any(|t| {
+            let mut statements = t.statements.iter().map(|logged| &logged.statement);
+            t.has_written || statements.any(|statement| is_write(&statement.sql, self.dialect()))
+        });
+        let response = self.members[process].server.responses.first().cloned();
+        let outcome = match response.as_ref().map(|response| &response.status) {
+            Some(Ok(status)) if *status == known && (has_written || !turn.writes) => return Ok(()),
+            Some(Ok(status)) if *status == known => {
+                return Err(Halt::invalid(format!(
+                    "{title} wrote in the test, but committed nothing when it was sent again"
+                )));
+            }
+            Some(Ok(status)) => format!("status {status}"),
+            Some(Err(reason)) => format!("no response ({reason})"),
+            None => "no response".to_owned(),
+        };
+        // The lines of a stack trace are indented, apart from that of the exception.
+        let log = self.log(process)?;
+        let error = (log.lines()).rfind(|line| line.starts_with(char::is_alphabetic));
+        let refusal =
+            response.filter(|r| matches!(r.status, Ok(400..)) && !r.body.starts_with('<'));
+        let detail = error.or(refusal.as_ref().map(|response| &*response.body));
+        let detail = String::from_iter(
+            redact::mask(detail.unwrap_or(""))
+                .chars()
+                .take(DETAIL_CHARS_MAX),
+        );
+        let separator = if detail.is_empty() { "" } else { ": " };
+        Err(Halt::invalid(format!(
+            "{title} got status {known} in the test, but {outcome} when it was sent \
+             again{separator}{detail}"
+        )))
+    }
+
     /// Returns the titles of the requests that can arrive at a process now.
     pub(super) fn arrivals(&self, process: usize) -> &[Arc<str>] {
         let member = &self.members[process];

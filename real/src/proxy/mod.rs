@@ -4,7 +4,7 @@
 //! The proxy forwards bytes, so all SQL works. It holds each request until it is released, and then
 //! asks the server whether the request is blocked. [`Proxy::confirm`] releases the requests in the
 //! order of a counterexample, and [`Proxy::explore`] tries every order that matters.
-//! `docs/real-backend.md` describes both.
+//! `docs/how-to/real-server.md` describes both.
 
 mod activity;
 mod checks;
@@ -16,6 +16,7 @@ mod differences;
 mod dump;
 mod execution;
 mod http;
+mod live;
 mod mysql;
 mod outcome;
 mod pause;
@@ -53,7 +54,11 @@ use crate::target::Target;
 pub use confirm::ConfirmationRun;
 use confirm::Counterexample;
 use database::Database;
+pub use dump::{Catalog, CatalogTable, Query};
+pub use http::KnownTurn;
+pub use live::{Live, ProgramId};
 pub use rowlock_oracle::Table;
+pub use search::survey::{Goal, Harm, Seen, Survey, Surveyed, Symptom};
 pub use transcript::{Entry, Exchange, RecordingOptions, TimedEntry, Transcript};
 
 /// An error that prevented a run. It says nothing about the programs' correctness.
@@ -163,6 +168,8 @@ pub struct Trial<'a> {
     pub rewriter: Arc<dyn Rewriter>,
     /// A statement to run after the setup.
     pub setup: Option<&'a str>,
+    /// The search that replaces that of all orders, if the last search was a [survey](Proxy::survey).
+    pub survey: Option<(&'a Survey, Goal<'a>)>,
 }
 
 /// The class of each error that the server has sent to a process, by its code.
@@ -248,6 +255,23 @@ impl Proxy {
         dump::import(&mut self.database, case, interrupt).map_err(ProxyError::Unsupported)
     }
 
+    /// Runs the setup of `case`, and passes the database to `work`, which can run programs on it.
+    ///
+    /// # Errors
+    /// See [`ProxyError`]. A limit or an interrupt is reported as unsupported.
+    pub fn host<T>(
+        &mut self,
+        case: &Case,
+        interrupt: Interrupt<'_>,
+        work: impl FnOnce(&mut Live<'_>) -> T,
+    ) -> Result<T, ProxyError> {
+        (self.database.set_up(case, interrupt)).map_err(Halt::into_error)?;
+        let (policy, mut histories) = (execution::Policy::default(), runner::Histories::default());
+        let run = execution::Execution::new(&self.database, policy, &mut histories, interrupt);
+        let run = run.map_err(Halt::into_error)?;
+        Ok(work(&mut Live { run }))
+    }
+
     /// Declares that the next operation is for the same case as the previous one, so that a saved
     /// initial state need not be created again.
     pub fn keep_setup(&mut self) {
@@ -316,6 +340,22 @@ impl Proxy {
         Ok(found.search)
     }
 
+    /// Runs the requests of `case` in every order with at most one preemption, and returns all distinct
+    /// violations. The first of `interrupts` stops the search, and the second the runs that repeat
+    /// what it has found. The setup runs only if it differs from that of the last call.
+    ///
+    /// # Errors
+    /// See [`ProxyError`]. It also fails if a request departs from its [`KnownTurn`].
+    pub fn survey(
+        &mut self,
+        case: &Case,
+        survey: &Survey,
+        limits: &SearchLimits,
+        interrupts: [Interrupt<'_>; 2],
+    ) -> Result<Surveyed, ProxyError> {
+        search::survey::survey(&mut self.database, case, survey, limits, interrupts)
+    }
+
     /// Searches as [`explore`](Self::explore) does, but with a change, and from the setup of the last
     /// search. A violation is not explained.
     ///
@@ -329,9 +369,15 @@ impl Proxy {
         interrupt: Interrupt<'_>,
         on_run: &mut dyn FnMut(&Counts),
     ) -> Result<(Search, Errors), ProxyError> {
-        let found = self.with_setup(trial, |database| {
-            search::explore(database, case, Some(trial), limits, interrupt, on_run)
-        })?;
+        let found = self
+            .database
+            .with_added_setup(trial.setup, |database| match trial.survey {
+                Some((survey, goal)) => {
+                    let (subject, change) = ((case, survey), (trial, goal));
+                    search::survey::try_change(database, subject, change, limits, interrupt, on_run)
+                }
+                None => search::explore(database, case, Some(trial), limits, interrupt, on_run),
+            })?;
         self.serial = found.serial;
         Ok((found.search, found.errors))
     }
@@ -351,23 +397,17 @@ impl Proxy {
         if let Some(known) = self.serial.take() {
             return Ok(known);
         }
-        let baseline = self.with_setup(trial, |database| {
+        let baseline = self.database.with_added_setup(trial.setup, |database| {
             let mut serial = outcome::SerialRuns {
                 database,
                 case,
                 policy: search::policy(case, limits, Some(trial)),
+                histories: None,
                 interrupt,
             };
             serial.baseline(true)
         });
         Ok(baseline.map_err(Halt::into_error)?.outcomes())
-    }
-
-    fn with_setup<T>(&mut self, trial: &Trial<'_>, work: impl FnOnce(&mut Database) -> T) -> T {
-        self.database.added_setup = trial.setup.map(str::to_owned);
-        let result = work(&mut self.database);
-        self.database.added_setup = None;
-        result
     }
 
     /// Searches as [`explore`](Self::explore) does, and describes the outcome of each run: the results

@@ -15,9 +15,12 @@ use rowlock_scenarios::Case;
 
 use super::database::Database;
 use super::execution::{Execution, Policy};
+use super::http::KnownTurn;
 use super::process::Phase;
-use super::runner::Histories;
+use super::reduction::is_named;
+use super::runner::{Histories, Reuse};
 use super::search::Move;
+use super::search::survey::written_tables;
 use super::{Errors, Halt, Interrupt, ProxyError};
 
 /// The maximum number of serial orders.
@@ -86,7 +89,7 @@ impl Execution<'_> {
     pub(super) fn record_outcome(&mut self) -> Result<Start, Halt> {
         self.log_commits();
         Ok(Start {
-            tables: self.tables()?.into(),
+            tables: self.initial_tables()?,
             micros: now_micros(),
         })
     }
@@ -101,7 +104,11 @@ impl Execution<'_> {
         let member = &self.members[process];
         if member.server.state.is_some() || !member.server.responses.is_empty() {
             let responses = member.server.responses.iter();
-            return Ok(responses.map(Answer::of_response).collect());
+            let mut answers = Vec::from_iter(responses.map(Answer::of_response));
+            if self.is_busy_refusal(process)? {
+                (answers.iter_mut()).for_each(|answer| answer.kind = AnswerKind::Refused);
+            }
+            return Ok(answers);
         }
         Ok(match member.exit.clone() {
             Some(exit) if exit.failure().is_some() => {
@@ -111,6 +118,18 @@ impl Execution<'_> {
             None if member.is_program() => Vec::new(),
             _ => vec![Answer::success()],
         })
+    }
+
+    /// Returns whether a server of a survey has chosen to answer 503, with no stack trace and no crash.
+    pub(super) fn is_busy_refusal(&mut self, process: usize) -> Result<bool, Halt> {
+        let member = &self.members[process];
+        let [response] = &member.server.responses[..] else {
+            return Ok(false);
+        };
+        Ok(self.policy.is_survey
+            && response.status == Ok(503)
+            && (member.exit.as_ref()).is_none_or(|exit| exit.failure() == response.failure())
+            && Answer::of_exit(Ok(1), &self.log(process)?, &[]).kind == AnswerKind::Refused)
     }
 
     /// Explains the failure of a process in a serial run, if it has failed.
@@ -321,6 +340,8 @@ pub(super) struct SerialRuns<'a> {
     pub(super) database: &'a mut Database,
     pub(super) case: &'a Case,
     pub(super) policy: Policy,
+    /// Where a survey records the reactions of the programs.
+    pub(super) histories: Option<&'a mut Histories>,
     pub(super) interrupt: Interrupt<'a>,
 }
 
@@ -333,6 +354,8 @@ struct Ordered {
     /// The groups of the processes that failed, each with an explanation.
     failures: Vec<(Arc<str>, String)>,
     errors: Errors,
+    /// See [`Baseline::revised`].
+    revised: BTreeSet<Arc<str>>,
 }
 
 /// What the processes of a case do when they run one after another.
@@ -350,6 +373,8 @@ pub(super) struct Baseline {
     initial: Arc<[Table]>,
     runs: Vec<Run>,
     errors: Errors,
+    /// The tables that the serial runs of a survey write other than with `INSERT`.
+    revised: BTreeSet<Arc<str>>,
     /// The first order that ends, and the outcomes of its repetitions since the oracle was made.
     first_order: Vec<Turn>,
     repetitions: Vec<Run>,
@@ -360,14 +385,20 @@ pub(super) struct Baseline {
 impl SerialRuns<'_> {
     fn run(&mut self, order: &[Turn], is_probe: bool) -> Result<Ordered, Halt> {
         let case = self.case;
-        self.database.reset(case, self.interrupt)?;
+        // They concern only this run.
+        let known_turns = std::mem::take(&mut self.policy.known_turns);
+        self.database.restore(case, self.interrupt)?;
         let policy = Policy {
             reuses_histories: false,
             sends_sole_requests: false,
             ..self.policy.clone()
         };
-        let mut histories = Histories::default();
-        let mut run = Execution::new(self.database, policy, &mut histories, self.interrupt)?;
+        let mut unused = Histories::default();
+        let histories = self.histories.as_deref_mut().map_or(&mut unused, |kept| {
+            kept.reuse = Reuse::Never;
+            kept
+        });
+        let mut run = Execution::of_case(self.database, case, policy, histories, self.interrupt)?;
         if is_probe {
             run.skip_keys()?;
         }
@@ -381,11 +412,15 @@ impl SerialRuns<'_> {
         let (mut prefixes, mut waiter, mut failures) = (Vec::new(), None, Vec::new());
         for length in 0..=order.len() {
             let prefix = &order[..length];
-            if let Some(turn) = prefix.last()
-                && !run.take_turn(turn)?
-            {
-                waiter = Some(turn.process);
-                break;
+            if let Some(turn) = prefix.last() {
+                let has_ended = run.take_turn(turn)?;
+                if let Some(known) = known_turns.get(length - 1) {
+                    run.check_turn(case, known)?;
+                }
+                if !has_ended {
+                    waiter = Some(turn.process);
+                    break;
+                }
             }
             let has_run = |p: usize| is_server(p) || prefix.iter().any(|turn| turn.process == p);
             prefixes.push(SerialRun {
@@ -402,6 +437,7 @@ impl SerialRuns<'_> {
             prefixes,
             waiter,
             failures,
+            revised: written_tables(&run, |_, is_insert| !is_insert),
             errors: std::mem::take(&mut run.activity.errors),
         })
     }
@@ -457,10 +493,27 @@ impl SerialRuns<'_> {
     /// Runs every order. Without `has_oracle`, it stops at the first in which no process fails.
     pub(super) fn baseline(&mut self, has_oracle: bool) -> Result<Baseline, Halt> {
         let (mut baseline, mut serial, mut first) = (Baseline::default(), Vec::new(), None);
-        for order in orders(self.case)? {
+        let mut orders = match self.histories {
+            // The probe reveals what identical servers generate.
+            Some(_) => distinct_orders(self.case),
+            None => orders(self.case)?,
+        };
+        let known = &self.policy.known_turns;
+        orders.sort_by_key(|order| {
+            order
+                .iter()
+                .zip(known)
+                .any(|(turn, k)| turn.process != k.process)
+        });
+        let independent = known.iter().find(|turn| turn.is_independent).copied();
+        for order in orders {
+            let is_first =
+                |turn: &KnownTurn| order.first().is_some_and(|t| t.process == turn.process);
+            self.policy.known_turns.extend(independent.filter(is_first));
             let mut ordered = self.run(&order, false)?;
             serial.append(&mut ordered.prefixes);
             baseline.errors.append(&mut ordered.errors);
+            baseline.revised.append(&mut ordered.revised);
             if let Some(process) = ordered.waiter {
                 baseline.endless = Some(Arc::clone(&self.case.processes[process].label));
             } else if first.is_none() {
@@ -572,6 +625,11 @@ impl Baseline {
         }
     }
 
+    /// Returns whether the same serial order has had different outcomes.
+    pub(super) fn is_unstable(&self) -> bool {
+        (self.oracle.as_ref()).is_some_and(|oracle| oracle.instability().is_some())
+    }
+
     /// See [`Oracle::blind_spot`].
     pub(super) fn blind_spot(&self) -> Option<String> {
         self.oracle.as_ref()?.blind_spot()
@@ -583,6 +641,18 @@ impl Baseline {
             Some(oracle) => oracle.fails_serially(group, answers),
             None => self.failing.iter().any(|(other, _)| **other == *group),
         }
+    }
+
+    /// Returns the tables in which the refused requests of a survey may have recorded their refusal.
+    /// Where serial runs update rows, a row that is unlike theirs may be unfinished work.
+    fn refusal_tables(&self, run: &mut Execution<'_>) -> Result<BTreeSet<Arc<str>>, Halt> {
+        let mut refused = Vec::new();
+        for process in 0..run.members.len() {
+            let answers = run.answers(process)?;
+            refused.push(answers.iter().any(|a| a.kind == AnswerKind::Refused));
+        }
+        let inserted = written_tables(run, |process, is_insert| is_insert && refused[process]);
+        Ok(&inserted - &self.revised)
     }
 
     /// Compares a finished run with the serial ones. Sets `doubt` if an update may have been lost.
@@ -600,7 +670,14 @@ impl Baseline {
         if run.has_fault() {
             return Ok((oracle.repeated_call(&outcome)).map_or(Judgment::Serial, Judgment::Race));
         }
-        let judgment = oracle.judge(&outcome);
+        let mut judgment = oracle.judge(&outcome);
+        if run.policy.is_survey && matches!(judgment, Judgment::Race(_)) {
+            let tables = self.refusal_tables(run)?;
+            let is_inserted = |name: &str| tables.iter().any(|folded| is_named(name, folded));
+            if oracle.only_records_refusal(&outcome, is_inserted) {
+                judgment = Judgment::Serial;
+            }
+        }
         if matches!(judgment, Judgment::Race(_)) {
             self.suspect.replace(Some(outcome));
             return (oracle.instability()).map_or(Ok(judgment), |how| Err(unstable(how)));
@@ -611,7 +688,15 @@ impl Baseline {
             Some(Overwrite::Undecided(text)) => *doubt = Some(text),
             None => {}
         }
-        Ok(judgment)
+        // An ORM omits an update that changes nothing, so nearly every edit looks like a claim.
+        let is_silent = run.policy.is_survey
+            && matches!(judgment, Judgment::AcceptedTwice(_))
+            && !oracle.has_extra_success(&outcome);
+        Ok(if is_silent {
+            Judgment::Serial
+        } else {
+            judgment
+        })
     }
 }
 

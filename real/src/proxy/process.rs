@@ -18,7 +18,7 @@ use super::http::Server;
 use super::mysql::script_request;
 use super::reports::Reports;
 use super::request::Incoming;
-use super::runner::{Histories, Input, Reaction, Runner};
+use super::runner::{Histories, Input, Reaction, Reuse, Runner};
 use super::{Halt, Interrupt, ProxyError, check_interrupt};
 use crate::client::Backend;
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, encode, frame};
@@ -77,6 +77,36 @@ pub(super) struct Member {
 }
 
 impl Member {
+    /// Creates the process of a program that is not under test.
+    pub(super) fn unchecked(label: Arc<str>, runner: Runner, database: &Database) -> Member {
+        Member {
+            group: Arc::clone(&label),
+            label,
+            phase: Phase::Running,
+            requests: 0,
+            exit: None,
+            errors: Vec::new(),
+            server: Server::default(),
+            reports: Reports::default(),
+            client: Client::Program {
+                runner,
+                may_fail: false,
+            },
+            isolation: match database.mysql() {
+                Some(_) => Isolation::RepeatableRead,
+                None => Isolation::ReadCommitted,
+            },
+            connect: None,
+        }
+    }
+
+    pub(super) fn runner_mut(&mut self) -> Option<&mut Runner> {
+        match &mut self.client {
+            Client::Program { runner, .. } => Some(runner),
+            Client::Script(_) => None,
+        }
+    }
+
     pub(super) fn is_program(&self) -> bool {
         matches!(self.client, Client::Program { .. })
     }
@@ -149,6 +179,9 @@ fn clock(skew_micros: i64) -> impl Fn() -> i64 {
 impl Execution<'_> {
     /// Starts the processes of a case, and waits until each has made its first request.
     pub(super) fn start_processes(&mut self, case: &Case) -> Result<(), Halt> {
+        if self.policy.is_survey && !self.members.is_empty() {
+            return self.settle();
+        }
         for process in &case.processes {
             let label = Arc::clone(&process.label);
             let is_client_action =
@@ -162,11 +195,17 @@ impl Execution<'_> {
             }
             let client = match (&process.body, Script::for_process(process, case.database)) {
                 (Body::External(external), _) => {
-                    let program = Program::from(&external.launch)
+                    let mut program = Program::from(&external.launch)
                         .serving(&external.requests)
                         .using(&external.services)
                         .speaking(self.database.protocol());
-                    let group = self.policy.reuses_histories.then_some(&process.group);
+                    if self.policy.probes && program.supports_probe() {
+                        program = program.probed();
+                    }
+                    let group = match self.histories.reuse {
+                        Reuse::Agreed => self.policy.reuses_histories.then_some(&process.group),
+                        Reuse::Never | Reuse::Always => Some(&label),
+                    };
                     let is_virtual = program.supports_virtual_time();
                     let mut runner =
                         Runner::new(Arc::clone(&label), program, group, self.histories);
@@ -232,25 +271,7 @@ impl Execution<'_> {
             .speaking(database.protocol());
         let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
         (runner.allows_network, runner.is_setup) = (case.setup_allows_network(), true);
-        run.members.push(Member {
-            group: Arc::clone(&label),
-            label,
-            phase: Phase::Running,
-            requests: 0,
-            exit: None,
-            errors: Vec::new(),
-            server: Server::default(),
-            reports: Reports::default(),
-            client: Client::Program {
-                runner,
-                may_fail: false,
-            },
-            isolation: match database.mysql() {
-                Some(_) => Isolation::RepeatableRead,
-                None => Isolation::ReadCommitted,
-            },
-            connect: None,
-        });
+        run.members.push(Member::unchecked(label, runner, database));
         run.settle()?;
         loop {
             if let Some(at) = run.connections.iter().position(|c| c.held.is_some()) {
@@ -526,12 +547,16 @@ impl Execution<'_> {
         if self.policy.avoids_hashing {
             options += " -c enable_hashjoin=off -c enable_mergejoin=off -c enable_hashagg=off";
         }
-        let mut backend = Backend::open(
-            self.database.postgres().target(),
-            version,
-            parameters,
-            &options,
-        )?;
+        connection.login = format!("{version} {parameters:?} {options}");
+        let mut backend = match self.database.take_spare_backend(&connection.login) {
+            Some(backend) => backend,
+            None => Backend::open(
+                self.database.postgres().target(),
+                version,
+                parameters,
+                &options,
+            )?,
+        };
         if let Some(script) = &member.connect {
             backend.query(script, &[])?;
         }

@@ -3,15 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_model::{Dialect, Row, Value};
+use rowlock_model::{DbError, Dialect, Row, Value};
+use rowlock_oracle::Table;
 
 use super::reduction::fold;
 use super::tables::postgres_checksum;
 use crate::client::Backend;
-use crate::harness::restore::{SavedTable, copy_mysql_rows, copy_mysql_rows_back};
+use crate::harness::restore::{
+    SavedTable, copy_mysql_rows, copy_mysql_rows_back, empty_mysql_tables,
+};
 
 /// The maximum time that a session may take to drop its temporary tables and exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many sets of rows are loaded before the space of the deleted ones is freed.
+const LOADS_PER_TRUNCATION: u32 = 32;
 
 /// Returns a row if restoring would fire a trigger, undo an `ANALYZE`, or take longer than copying
 /// a template. `TRUNCATE` would also empty a foreign table that is a partition or a child, whose rows
@@ -48,22 +54,26 @@ ORDER BY c.oid";
 
 /// Generates the queries that return the statements that restore the sequences.
 const POSTGRES_SEQUENCES: &str = "
-SELECT format('SELECT format(''SELECT setval(%s, %%s, %%L);'', last_value, is_called) FROM %s',
-    seqrelid, seqrelid::regclass) FROM pg_sequence";
+SELECT format('SELECT format(''SELECT setval(%%L, %%s, %%L);'', %L, last_value, is_called) FROM %s',
+    seqrelid::regclass, seqrelid::regclass) FROM pg_sequence";
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct PostgresTable {
     oid: String,
     /// Its folded name.
     name: String,
     item: String,
+    /// Its writable columns, unless it is partitioned.
+    columns: Option<String>,
+    has_generated_column: bool,
+    has_copy: bool,
     /// The statements that insert its initial rows, if it has any, or else fail.
     insert: String,
     /// The OIDs of the tables that are truncated with it, including its own.
     dependents: Vec<String>,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 enum Saved {
     /// The tables, and the script that restores the sequences.
     Postgres(Vec<PostgresTable>, String),
@@ -75,12 +85,39 @@ enum Saved {
 pub(super) struct SavedRows {
     session: Backend,
     saved: Saved,
+    /// The state before the first [`load`](Self::load).
+    empty: Option<Saved>,
+    /// The script that has been loaded, and the number of loads.
+    loaded: Option<Arc<str>>,
+    loads: u32,
+    /// The name and the `FROM` item of each table, once they have been listed.
+    pub(super) items: Option<Arc<[(String, String)]>>,
+    /// The initial rows, once they have been read.
+    pub(super) tables: Option<Arc<[Table]>>,
     /// The folded names of the tables that the last run may have written.
     pub(super) written: Vec<Arc<str>>,
 }
 
 fn query(session: &mut Backend, sql: &str) -> Option<Vec<Row>> {
     Some(session.query(sql, &[]).ok()?.rows.to_vec())
+}
+
+/// Runs a script that inserts rows, without checking foreign keys or firing PostgreSQL's triggers.
+pub(super) fn insert_rows(
+    session: &mut Backend,
+    dialect: Dialect,
+    rows: &str,
+) -> Result<(), DbError> {
+    let settings = match dialect {
+        Dialect::Postgres => "SET session_replication_role = replica",
+        _ => "SET foreign_key_checks = 0, sql_mode = 'NO_AUTO_VALUE_ON_ZERO'",
+    };
+    session.query(settings, &[])?;
+    // MySQL rejects an empty query.
+    if !rows.trim().is_empty() {
+        session.query(rows.trim_end(), &[])?;
+    }
+    Ok(())
 }
 
 impl SavedRows {
@@ -98,6 +135,11 @@ impl SavedRows {
         Some(SavedRows {
             session,
             saved,
+            empty: None,
+            loaded: None,
+            loads: 0,
+            items: None,
+            tables: None,
             written: Vec::new(),
         })
     }
@@ -107,13 +149,59 @@ impl SavedRows {
         self.session.close(CLOSE_TIMEOUT);
     }
 
+    /// Makes the rows that a script inserts the initial ones, and restores them. The tables must have
+    /// been empty when they were saved. Returns `None` if they cannot be restored anymore, and
+    /// otherwise the result of the script.
+    pub(super) fn load(
+        &mut self,
+        dialect: Dialect,
+        rows: &Arc<str>,
+    ) -> Option<Result<(), DbError>> {
+        if self.loaded.as_ref() == Some(rows) {
+            return self.restore().map(Ok);
+        }
+        (self.loaded, self.tables, self.loads) = (None, None, self.loads + 1);
+        self.written.clear();
+        let session = &mut self.session;
+        match self.empty.get_or_insert_with(|| self.saved.clone()) {
+            Saved::Postgres(tables, sequences) => {
+                let truncates = self.loads.is_multiple_of(LOADS_PER_TRUNCATION);
+                let script = postgres_script(tables, |_| true, truncates);
+                query(session, &(script + sequences))?;
+            }
+            Saved::MySql(tables) => {
+                query(session, "SET foreign_key_checks = 0")?;
+                empty_mysql_tables(&mut |sql| query(session, sql), tables)?;
+            }
+        }
+        if let Err(error) = insert_rows(session, dialect, rows) {
+            return Some(Err(error));
+        }
+        match &mut self.saved {
+            Saved::Postgres(tables, sequences) => *sequences = copy_postgres(session, tables)?,
+            mysql => *mysql = save_mysql(session)?,
+        }
+        self.loaded = Some(Arc::clone(rows));
+        Some(Ok(()))
+    }
+
+    /// Notes that any table may have been written. On MySQL, checksums show which.
+    pub(super) fn distrust(&mut self) {
+        if let Saved::Postgres(tables, _) = &self.saved {
+            self.written = tables.iter().map(|t| t.name.as_str().into()).collect();
+        }
+    }
+
     /// Restores the rows and the sequences. Returns `None` if that failed.
     pub(super) fn restore(&mut self) -> Option<()> {
-        let is_written = |name: &str| self.written.iter().any(|table| **table == *name);
+        let written = std::mem::take(&mut self.written);
+        let is_written = |name: &str| written.iter().any(|table| **table == *name);
         let session = &mut self.session;
         match &self.saved {
             Saved::Postgres(tables, sequences) => {
-                query(session, &(postgres_script(tables, is_written) + sequences)).map(drop)
+                // The searches of loaded rows are many, and claim less than that of a scenario.
+                let script = postgres_script(tables, is_written, self.loaded.is_none());
+                query(session, &(script + sequences)).map(drop)
             }
             Saved::MySql(tables) => {
                 let is_written = |name: &str| is_written(&fold(name));
@@ -133,36 +221,58 @@ fn save_postgres(session: &mut Backend) -> Option<Saved> {
     query(session, POSTGRES_OBSTACLES).filter(Vec::is_empty)?;
     // This disables triggers and the checks of foreign keys.
     query(session, "SET session_replication_role = replica")?;
-    let (mut tables, mut sequences) = (Vec::new(), String::new());
+    let mut tables = Vec::new();
     for row in query(session, POSTGRES_TABLES)? {
-        let (oid, item) = (row[0].to_string(), row[2].to_string());
-        let mut insert = String::new();
-        if !query(session, &format!("SELECT FROM ONLY {item} LIMIT 1"))?.is_empty() {
-            let (columns, copy) = (row[3].as_str()?, format!("pg_temp.rowlock_saved_{oid}"));
-            let sql = format!("CREATE TABLE {copy} AS SELECT {columns} FROM ONLY {item}");
-            query(session, &sql)?;
-            insert =
-                format!("INSERT INTO {item} ({columns}) OVERRIDING SYSTEM VALUE TABLE {copy};");
-            if row[5] != Value::Bool(false) {
-                // The column is computed again, perhaps by a function that has been replaced. A
-                // division by zero then rolls back the whole script.
-                let checksum = postgres_checksum(&item);
-                let initial = query(session, &checksum)?.first()?[0].to_string();
-                insert += &format!("SELECT 1 / (({checksum}) = '{initial}')::int;");
-            }
-        }
         tables.push(PostgresTable {
-            oid,
+            oid: row[0].to_string(),
             name: fold(row[1].as_str()?),
-            item,
-            insert,
+            item: row[2].to_string(),
+            columns: row[3].as_str().map(str::to_owned),
+            has_generated_column: row[5] != Value::Bool(false),
+            has_copy: false,
+            insert: String::new(),
             dependents: row[4].as_str()?.split(' ').map(str::to_owned).collect(),
         });
     }
+    let sequences = copy_postgres(session, &mut tables)?;
+    Some(Saved::Postgres(tables, sequences))
+}
+
+/// Copies the current rows of the tables, and returns the script that restores the sequences.
+fn copy_postgres(session: &mut Backend, tables: &mut [PostgresTable]) -> Option<String> {
+    for table in tables {
+        let (oid, item) = (&table.oid, &table.item);
+        table.insert.clear();
+        if query(session, &format!("SELECT FROM ONLY {item} LIMIT 1"))?.is_empty() {
+            continue;
+        }
+        let (columns, copy) = (
+            table.columns.as_ref()?,
+            format!("pg_temp.rowlock_saved_{oid}"),
+        );
+        let command = match std::mem::replace(&mut table.has_copy, true) {
+            true => format!("TRUNCATE {copy}; INSERT INTO {copy}"),
+            false => format!("CREATE TABLE {copy} AS"),
+        };
+        query(
+            session,
+            &format!("{command} SELECT {columns} FROM ONLY {item}"),
+        )?;
+        table.insert =
+            format!("INSERT INTO {item} ({columns}) OVERRIDING SYSTEM VALUE TABLE {copy};");
+        if table.has_generated_column {
+            // The column is computed again, perhaps by a function that has been replaced. A
+            // division by zero then rolls back the whole script.
+            let checksum = postgres_checksum(item);
+            let initial = query(session, &checksum)?.first()?[0].to_string();
+            table.insert += &format!("SELECT 1 / (({checksum}) = '{initial}')::int;");
+        }
+    }
+    let mut sequences = String::new();
     for row in query(session, POSTGRES_SEQUENCES)? {
         sequences += query(session, row[0].as_str()?)?.first()?[0].as_str()?;
     }
-    Some(Saved::Postgres(tables, sequences))
+    Some(sequences)
 }
 
 /// Gives PostgreSQL's tables the pages and size estimates that restoring them would. All runs then
@@ -170,14 +280,23 @@ fn save_postgres(session: &mut Backend) -> Option<Saved> {
 /// Returns whether the tables can be restored. If not, they are unchanged.
 pub(super) fn rewrite_tables(mut session: Backend) -> bool {
     let is_done = matches!(save_postgres(&mut session), Some(Saved::Postgres(tables, _))
-        if query(&mut session, &postgres_script(&tables, |_| true)).is_some());
+        if query(&mut session, &postgres_script(&tables, |_| true, true)).is_some());
     session.close(CLOSE_TIMEOUT);
     is_done
 }
 
-/// Returns the statements that restore some tables. After `DELETE`, the rows could get another order.
-fn postgres_script(tables: &[PostgresTable], is_written: impl Fn(&str) -> bool) -> String {
+/// Returns the statements that restore some tables. Unless it `truncates` them, the rows that a run
+/// writes can get another order. But `TRUNCATE` creates new files for every table that refers to one.
+fn postgres_script(
+    tables: &[PostgresTable],
+    is_written: impl Fn(&str) -> bool,
+    truncates: bool,
+) -> String {
     let written = tables.iter().filter(|table| is_written(&table.name));
+    if !truncates {
+        let restore = |t: &PostgresTable| format!("DELETE FROM ONLY {}; {}", t.item, t.insert);
+        return written.map(restore).collect();
+    }
     let oids = Vec::from_iter(written.flat_map(|table| &table.dependents));
     let chosen = Vec::from_iter(tables.iter().filter(|table| oids.contains(&&table.oid)));
     if chosen.is_empty() {

@@ -4,6 +4,8 @@
 //! in a trie and starts the program only to extend that trie. A reaction is reused only after two
 //! runs have agreed on it. A program that generates tokens or timestamps is therefore started in
 //! every run that reaches such a value.
+//!
+//! A survey also reuses those reactions ([`Reuse::Always`]). It confirms its findings without them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -110,6 +112,19 @@ struct Node {
     children: BTreeMap<Edge, usize>,
 }
 
+/// The recorded reactions that take the place of a program.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Reuse {
+    /// Those on which two runs have agreed. Identical processes share them.
+    #[default]
+    Agreed,
+    /// None. Each process only records its own.
+    Never,
+    /// The latest ones of the same process, with the tokens and times that it had then. If it gets a new
+    /// input after such a value, the run must start again with the program itself.
+    Always,
+}
+
 /// The recorded reactions of all programs, by the history of their inputs.
 #[derive(Debug, Default)]
 pub(super) struct Histories {
@@ -117,6 +132,9 @@ pub(super) struct Histories {
     /// The root for each group of identical processes.
     roots: BTreeMap<Arc<str>, usize>,
     bytes: usize,
+    pub(super) reuse: Reuse,
+    /// The labels of the processes whose reactions have not sufficed for the current order.
+    pub(super) exhausted: BTreeSet<Arc<str>>,
     /// Why a search without a violation is incomplete, if a program used an unscheduled service.
     pub(super) doubt: Option<String>,
 }
@@ -160,7 +178,9 @@ impl Histories {
         let before = node.agreement;
         node.agreement = match before {
             _ if node.reaction != *reaction => Agreement::Varies,
-            Agreement::Unconfirmed(seen) if seen.elapsed() > AGREEMENT_INTERVAL => {
+            Agreement::Unconfirmed(seen)
+                if self.reuse == Reuse::Agreed && seen.elapsed() > AGREEMENT_INTERVAL =>
+            {
                 Agreement::Confirmed
             }
             unchanged => unchanged,
@@ -180,8 +200,10 @@ pub(super) struct Runner {
     /// The virtual environment to give the program, if any.
     pub(super) environment: Option<Environment>,
     pub(super) allows_network: bool,
-    /// Whether it is the setup command, which is not under test.
+    /// Whether it is not under test, like the setup command.
     pub(super) is_setup: bool,
+    /// Whether its reaction is what it has done so far, without waiting until it is idle.
+    pub(super) is_free: bool,
     /// Whether it must not start yet.
     pub(super) is_late: bool,
     /// The time that has passed for it in a schedule, which its virtual clock follows.
@@ -250,6 +272,7 @@ impl Runner {
             environment: None,
             allows_network: false,
             is_setup: false,
+            is_free: false,
             is_late: false,
             elapsed: Duration::ZERO,
             instance: None,
@@ -275,6 +298,9 @@ impl Runner {
     ) -> Result<Reaction, Halt> {
         let edge = (input, patience);
         let reaction = self.follow(edge.clone(), histories, interrupt)?;
+        if self.is_free {
+            return Ok(reaction);
+        }
         self.history.push(Exchange {
             edge,
             elapsed: self.elapsed,
@@ -307,7 +333,7 @@ impl Runner {
     /// See [`Instance::stack`].
     pub(super) fn stack(&mut self, connection: ConnectionId, sql: &str) -> CallStack {
         let instance = self.instance.as_mut();
-        instance.map_or(CallStack::new(), |instance| instance.stack(connection, sql))
+        instance.map_or(CallStack::new(), |i| i.stack(connection, sql, false))
     }
 
     /// Returns the reaction to an edge, from the trie if possible.
@@ -321,7 +347,11 @@ impl Runner {
         let known = self.node.and_then(child);
         if let Some(at) = known
             && self.instance.is_none()
-            && histories.nodes[at].agreement == Agreement::Confirmed
+            && match histories.reuse {
+                Reuse::Agreed => histories.nodes[at].agreement == Agreement::Confirmed,
+                Reuse::Never => false,
+                Reuse::Always => !histories.exhausted.contains(&self.label),
+            }
         {
             self.skipped.push((edge, at));
             self.node = Some(at);
@@ -345,6 +375,13 @@ impl Runner {
         }
         let reaction = reaction?;
         self.node = match (self.node, known) {
+            (Some(parent), Some(at)) if histories.reuse == Reuse::Always => {
+                match histories.nodes[at].reaction == reaction {
+                    true => Some(at),
+                    false => (histories.extend(parent, edge, &reaction))
+                        .inspect(|new| histories.nodes[*new].agreement = Agreement::Varies),
+                }
+            }
             (_, Some(at)) => histories.compare(at, &reaction)?.then_some(at),
             (Some(parent), None) => histories.extend(parent, edge, &reaction),
             (None, None) => None,
@@ -359,7 +396,10 @@ impl Runner {
                 let (label, advice) = (&self.label, denial.advice());
                 return Err(Halt::Limit(format!("{label} {denial}; {advice}")));
             }
-            denial.warn(&self.label);
+            // The C library also probes the addresses at which a server is about to listen.
+            if !self.is_free || denial.is_connection() || denial.is_foreign_lookup() {
+                denial.warn(&self.label);
+            }
         }
         Ok(())
     }
@@ -380,13 +420,21 @@ impl Runner {
         histories: &mut Histories,
         interrupt: Interrupt<'_>,
     ) -> Result<(), Halt> {
+        let varies = |(_, at): &(Edge, usize)| histories.nodes[*at].agreement == Agreement::Varies;
+        if histories.reuse == Reuse::Always && self.skipped.iter().any(varies) {
+            histories.exhausted.insert(Arc::clone(&self.label));
+            return Err(Halt::Restart);
+        }
         if self.instance.is_none() {
             let instance = (self.program).start_supervised(self.environment, self.allows_network);
             self.instance = Some(instance.map_err(program_error)?);
         }
         for (edge, at) in std::mem::take(&mut self.skipped) {
             let reaction = self.react(&edge, Some(&histories.nodes[at].reaction), interrupt)?;
-            histories.compare(at, &reaction)?;
+            if !histories.compare(at, &reaction)? && histories.reuse == Reuse::Always {
+                histories.exhausted.insert(Arc::clone(&self.label));
+                return Err(Halt::Restart);
+            }
         }
         Ok(())
     }
@@ -426,7 +474,7 @@ impl Runner {
             ..Reaction::default()
         };
         let mut first_idle = None;
-        let mut timeout = Duration::from_micros(300);
+        let mut timeout = Duration::from_micros(if self.is_free { 0 } else { 300 });
         loop {
             check_interrupt(interrupt)?;
             for activity in instance.poll(timeout).map_err(program_error)? {
@@ -445,7 +493,7 @@ impl Runner {
             }
             reaction.responses.sort();
             reaction.server = instance.server_state();
-            if reaction.exit.is_some() {
+            if reaction.exit.is_some() || self.is_free {
                 collect_events(&self.label, instance, &mut reaction)?;
                 return Ok(reaction);
             }
@@ -501,6 +549,17 @@ impl Runner {
         }
         let instance = self.instance.as_mut();
         Ok(instance.map(Instance::output).unwrap_or_default())
+    }
+
+    /// See [`Instance::is_idle`]. The next reaction reports an error.
+    pub(super) fn is_idle(&mut self) -> bool {
+        let instance = self.instance.as_mut();
+        instance.is_some_and(|instance| instance.is_idle().unwrap_or(false))
+    }
+
+    /// See [`Instance::has_succeeded`].
+    pub(super) fn has_succeeded(&mut self) -> bool {
+        self.instance.as_mut().is_some_and(Instance::has_succeeded)
     }
 
     /// Kills the program.

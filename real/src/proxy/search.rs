@@ -5,6 +5,8 @@
 //! with one preemption, with two, and with any number. A *preemption* is a switch away from a
 //! connection that could have continued.
 
+pub(super) mod survey;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
@@ -21,15 +23,15 @@ use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
+use self::survey::{Sighted, Surveyor};
 use super::checks::{Checks, FAILURE, Finding, OBSERVABLE};
 use super::connection::Unscheduled;
 use super::database::Database;
 use super::execution::{Execution, Policy};
 use super::outcome::{Baseline, SerialRuns};
 use super::process::Phase;
-use super::reduction::{Analysis, Footprint, Options, Step, Trace, Tracker, Unfolding};
-use super::restore::SavedRows;
-use super::runner::Histories;
+use super::reduction::{Footprint, Options, Step, Trace, Tracker, Unfolding};
+use super::runner::{Histories, Reuse};
 use super::witness::Witness;
 use super::{Errors, Halt, Interrupt, Proxy, ProxyError, Search, SearchLimits, Trial, http};
 
@@ -141,6 +143,10 @@ struct Progress {
     errors: Errors,
     /// The moves of the last run.
     moves: Vec<(usize, Move)>,
+    /// The index of the first event of each of them.
+    first_events: Vec<usize>,
+    /// The distinct violations, if the search goes on after one.
+    sighted: Vec<Sighted>,
     /// Describes the first lost update that `no race` has been unable to rule out.
     doubt: Option<String>,
     /// Describes the first statement that could race with another process while it runs.
@@ -155,11 +161,8 @@ struct Explorer<'a> {
     policy: Policy,
     progress: Progress,
     reduces: bool,
-    /// `None` before the first run, and if no steps are known to commute.
-    analysis: Option<Arc<Analysis>>,
-    /// The initial rows, as long as restoring them is enough to reset the database.
-    saved: Option<SavedRows>,
-    has_started: bool,
+    /// The state of a search that goes on after a violation.
+    surveyor: Option<Surveyor<'a>>,
     /// A description of the outcome of each run, if they are wanted.
     outcomes: Option<Vec<String>>,
     /// The observations of the last run, if it had a witness and a violation.
@@ -213,25 +216,32 @@ pub(super) fn outcomes(
 fn search_orders(
     database: &mut Database,
     explorer: &mut Explorer<'_>,
+    baseline: &mut Baseline,
     interrupt: Interrupt<'_>,
     on_run: &mut dyn FnMut(&Counts),
 ) -> Result<Search, ProxyError> {
     let case = explorer.case;
     check_supported(case).map_err(ProxyError::Unsupported)?;
-    let mut histories = Histories::default();
+    let (mut histories, is_survey) = (Histories::default(), explorer.surveyor.is_some());
     let has_oracle = case.guarantees.contains(&Guarantee::NoRace);
     let mut serial = SerialRuns {
         database,
         case,
         policy: explorer.policy.clone(),
+        histories: is_survey.then_some(&mut histories),
         interrupt,
     };
-    let (mut baseline, mut stop) = match has_oracle.then(|| serial.baseline(true)) {
-        None => (Baseline::default(), None),
-        Some(Ok(baseline)) => (baseline, None),
-        Some(Err(halt)) => (Baseline::default(), Some(halt)),
-    };
-    baseline.check_setup()?;
+    let mut stop = None;
+    match has_oracle.then(|| serial.baseline(true)) {
+        None => {}
+        Some(Ok(learned)) => *baseline = learned,
+        Some(Err(halt)) => stop = Some(halt),
+    }
+    explorer.policy.known_turns.clear();
+    // A failure that the test expects is no mistake.
+    if !is_survey {
+        baseline.check_setup()?;
+    }
     explorer.serial = (has_oracle && stop.is_none()).then(|| baseline.outcomes());
     let mut observed = None;
     let verdict = loop {
@@ -240,11 +250,9 @@ fn search_orders(
         }
         let prefix = (stop.take()).map_or_else(|| explorer.next_prefix(interrupt), Err);
         let result = match prefix {
-            Ok(Some(prefix)) => explorer.reset(database, interrupt).and_then(|()| {
-                let policy = explorer.policy.clone();
-                let mut run = Execution::new(database, policy, &mut histories, interrupt)?;
-                explorer.run(&mut run, &baseline, &prefix)
-            }),
+            Ok(Some(prefix)) => {
+                explorer.run_order(database, &mut histories, baseline, &prefix, interrupt)
+            }
             Ok(None) => match (histories.doubt.take())
                 .map(|doubt| Verdict::Incomplete(IncompleteReason::Program(doubt)))
                 .or_else(|| explorer.shortfall())
@@ -270,16 +278,16 @@ fn search_orders(
             database,
             case,
             policy: explorer.policy.clone(),
+            histories: is_survey.then_some(&mut histories),
             interrupt,
         };
         match result {
-            _ if serial.reconsider(&mut baseline) => {
+            _ if !explorer.is_brisk() && serial.reconsider(baseline) => {
                 explorer.serial = Some(baseline.outcomes());
-                explorer.has_started = false;
                 explorer.restart();
             }
             Ok(Some(mut violation)) => {
-                observed = explorer.observe(database, &baseline, &mut violation, interrupt);
+                observed = explorer.observe(database, baseline, &mut violation, interrupt);
                 break Verdict::Violated(Box::new(violation));
             }
             Ok(None) => {}
@@ -294,6 +302,7 @@ fn search_orders(
             database,
             case,
             policy: explorer.policy.clone(),
+            histories: is_survey.then_some(&mut histories),
             interrupt,
         };
         // The failure stands if the serial runs cannot be completed.
@@ -440,6 +449,10 @@ pub(super) fn policy(case: &Case, limits: &SearchLimits, trial: Option<&Trial<'_
         late_starts: Vec::new(),
         seeds: Vec::new(),
         sends_sole_requests: true,
+        is_search: true,
+        is_survey: false,
+        probes: false,
+        known_turns: Vec::new(),
         rewriter: trial.map(|trial| Arc::clone(&trial.rewriter)),
     }
 }
@@ -452,9 +465,7 @@ impl<'a> Explorer<'a> {
             policy: policy(case, limits, None),
             progress: Progress::default(),
             reduces: true,
-            analysis: None,
-            saved: None,
-            has_started: false,
+            surveyor: None,
             outcomes: None,
             witness: None,
             serial: None,
@@ -469,15 +480,15 @@ impl<'a> Explorer<'a> {
         interrupt: Interrupt<'_>,
         on_run: &mut dyn FnMut(&Counts),
     ) -> Result<Search, ProxyError> {
-        database.restores_tables = true;
-        let result = search_orders(database, self, interrupt, on_run);
-        (database.restores_tables, self.saved) = (false, None);
-        result
+        let baseline = &mut Baseline::default();
+        database.searching(|database| search_orders(database, self, baseline, interrupt, on_run))
     }
 
     fn restart(&mut self) {
         self.progress = Progress {
-            unfolding: Unfolding::new(self.case),
+            unfolding: Unfolding::new(self.case, self.surveyor.as_ref().map(|s| s.cache)),
+            // A survey need not find out, because it is never vacuous.
+            may_have_written: self.surveyor.is_some(),
             ..Progress::default()
         };
     }
@@ -496,6 +507,9 @@ impl<'a> Explorer<'a> {
             let reason = format!("limit of {} states", self.limits.states);
             return Err(Halt::Limit(reason));
         }
+        if let Some(surveyor) = &mut self.surveyor {
+            return surveyor.next_prefix(progress, self.limits.states, interrupt);
+        }
         loop {
             let bound = BOUNDS.get(progress.completed_bounds).copied();
             let prefix = (progress.unfolding).next_prefix(bound, self.limits.states, interrupt)?;
@@ -506,22 +520,41 @@ impl<'a> Explorer<'a> {
         }
     }
 
-    /// Puts the database into the initial state.
-    fn reset(&mut self, database: &mut Database, interrupt: Interrupt<'_>) -> Result<(), Halt> {
-        if self.saved.as_mut().and_then(SavedRows::restore).is_some() {
-            return Ok(());
+    /// Makes some moves again, with a [`Witness`] if possible, and returns the violation if there is one.
+    fn repeat(
+        &mut self,
+        database: &mut Database,
+        baseline: &Baseline,
+        moves: &[(usize, Move)],
+        interrupt: Interrupt<'_>,
+    ) -> Option<Violation> {
+        database.restore(self.case, interrupt).ok()?;
+        let (policy, mut histories) = (self.policy.clone(), Histories::default());
+        let mut run =
+            Execution::of_case(database, self.case, policy, &mut histories, interrupt).ok()?;
+        if let Some(analysis) = database.analysis.clone() {
+            run.start_witness(analysis, self.case.database);
         }
-        self.saved = None;
-        database.reset(self.case, interrupt)?;
-        if !std::mem::replace(&mut self.has_started, true) {
-            let session = database.connect_observer();
-            let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
-            self.analysis = Analysis::new(&mut session, self.case).map(Arc::new);
-            if self.analysis.is_some() && database.restores_tables {
-                self.saved = SavedRows::save(session, self.case.database);
-            }
-        }
-        Ok(())
+        // This run is no part of the search.
+        let progress = std::mem::take(&mut self.progress);
+        self.restart();
+        let repeated = self.run(&mut run, baseline, moves);
+        self.progress = progress;
+        repeated.ok()?
+    }
+
+    /// Adds the trace to the violation that [`repeat`](Self::repeat) has returned.
+    fn conclude(
+        &mut self,
+        database: &mut Database,
+        repeated: &mut Violation,
+        interrupt: Interrupt<'_>,
+    ) -> Option<Observed> {
+        let witness = self.witness.take()?;
+        database.restore(self.case, interrupt).ok()?;
+        let (trace, observed) = witness.conclude(database, &repeated.schedule.events, interrupt)?;
+        repeated.trace = Some(Box::new(trace));
+        Some(observed)
     }
 
     /// Repeats the last run with a [`Witness`]. If that takes the same course, it becomes the
@@ -533,22 +566,11 @@ impl<'a> Explorer<'a> {
         violation: &mut Violation,
         interrupt: Interrupt<'_>,
     ) -> Option<Observed> {
-        let analysis = self
-            .analysis
-            .clone()
-            .filter(|_| self.policy.rewriter.is_none())?;
-        self.reset(database, interrupt).ok()?;
-        let mut histories = Histories::default();
-        let mut run =
-            Execution::new(database, self.policy.clone(), &mut histories, interrupt).ok()?;
-        run.start_witness(analysis, self.case.database);
-        // This run is no part of the search.
-        let progress = std::mem::take(&mut self.progress);
-        self.restart();
-        let repeated = self.run(&mut run, baseline, &progress.moves);
-        self.progress = progress;
-        drop(run);
-        let (repeated, witness) = (repeated.ok()??, self.witness.take()?);
+        if database.analysis.is_none() || self.policy.rewriter.is_some() {
+            return None;
+        }
+        let moves = self.progress.moves.clone();
+        let mut repeated = self.repeat(database, baseline, &moves, interrupt)?;
         // Even a count of rows can differ, because the catalog lists the copies in `saved`.
         let course = |violation: &Violation| {
             let step = |e: &Event| (e.choice, e.outcome.as_ref().map(std::mem::discriminant));
@@ -558,11 +580,9 @@ impl<'a> Explorer<'a> {
         if course(&repeated) != course(violation) {
             return None;
         }
-        self.reset(database, interrupt).ok()?;
-        let (trace, observed) = witness.conclude(database, &repeated.schedule.events, interrupt)?;
+        let observed = self.conclude(database, &mut repeated, interrupt)?;
         *violation = Violation {
             stacks: std::mem::take(&mut violation.stacks),
-            trace: Some(Box::new(trace)),
             ..repeated
         };
         Some(observed)
@@ -588,6 +608,10 @@ impl<'a> Explorer<'a> {
         let progress = &self.progress;
         if let Some(gap) = &progress.gap {
             return Some(self.incomplete(IncompleteReason::Program(gap.clone())));
+        }
+        if self.surveyor.is_some() {
+            let reason = progress.invalid_sql.clone()?;
+            return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
         if let Some(reason) = http::rejected_request(self.case, &progress.accepted) {
             return Some(self.incomplete(IncompleteReason::Program(reason)));
@@ -620,6 +644,32 @@ impl<'a> Explorer<'a> {
             .then_some(VacuousReason::NoRowWritten)
     }
 
+    /// Runs an order from the initial state, again if the recorded reactions of a program do not suffice.
+    fn run_order(
+        &mut self,
+        database: &mut Database,
+        histories: &mut Histories,
+        baseline: &Baseline,
+        prefix: &[(usize, Move)],
+        interrupt: Interrupt<'_>,
+    ) -> Result<Option<Violation>, Halt> {
+        if self.surveyor.is_some() {
+            histories.reuse = Reuse::Always;
+        }
+        histories.exhausted.clear();
+        let executions = self.progress.counts.executions;
+        loop {
+            database.restore(self.case, interrupt)?;
+            let (policy, exhausted) = (self.policy.clone(), histories.exhausted.len());
+            let result = Execution::of_case(database, self.case, policy, histories, interrupt)
+                .and_then(|mut run| self.run(&mut run, baseline, prefix));
+            if histories.exhausted.len() == exhausted {
+                return result;
+            }
+            self.progress.counts.executions = executions;
+        }
+    }
+
     /// Performs the next run, and returns its violation if it has one.
     fn run(
         &mut self,
@@ -632,24 +682,30 @@ impl<'a> Explorer<'a> {
         // A function or a trigger can write although no reply says so.
         let is_open = !self.progress.may_have_written;
         let initial_version = is_open.then(|| run.data_version()).flatten();
-        // If the run stops early, nothing is known about what it has written.
-        let saved = self.saved.take();
-        run.tracker = (self.analysis.clone()).map(|analysis| Tracker::new(analysis, saved));
         run.start_processes(self.case)?;
         let finding = self.follow(run, &mut checks, prefix);
         let progress = &mut self.progress;
         let sent = run.events.iter().filter(|event| event.statement.is_some());
         progress.counts.statements += sent.count() as u64;
         progress.counts.waits += run.waits;
-        if let Some(Finding { property, detail }) = finding? {
-            let is_wanted = run.witness.is_none() && self.policy.rewriter.is_none();
+        let mut finding = finding?;
+        if let Some(surveyor) = &mut self.surveyor {
+            finding = surveyor.note(progress, run, &checks, finding, prefix.is_empty());
+        }
+        if let Some(Finding { property, detail }) = finding {
+            let is_wanted = (run.witness.is_none() || self.surveyor.is_some())
+                && self.policy.rewriter.is_none();
             let stacks = if is_wanted {
                 run.stacks(self.limits.is_interrupted)
             } else {
                 BTreeMap::new()
             };
             self.witness = run.finish_witness(self.case, &checks, &property);
-            let output = run.outputs()?;
+            let output = match run.histories.reuse {
+                // Nobody reads it, and the programs would have to run for it.
+                Reuse::Always => Vec::new(),
+                _ => run.outputs()?,
+            };
             return Ok(Some(Violation {
                 property,
                 detail,
@@ -678,10 +734,6 @@ impl<'a> Explorer<'a> {
             || initial_version != run.data_version();
         progress.may_have_contention |=
             run.waits > 0 || (run.tracker.as_ref()).is_none_or(Tracker::may_have_contention);
-        if let Some(saved) = run.tracker.take().and_then(Tracker::into_saved_rows) {
-            (0..run.connections.len()).try_for_each(|at| run.close_backend(at))?;
-            self.saved = Some(saved);
-        }
         // Parsing takes a weak table lock and reads the schema, so now its order matters.
         if run.has_locked_table && std::mem::take(&mut self.policy.unscheduled.parses) {
             return Err(Halt::Restart);
@@ -715,13 +767,17 @@ impl<'a> Explorer<'a> {
         };
         run.take_step(None);
         progress.moves.clear();
+        progress.first_events.clear();
+        let goes_on = self.surveyor.as_ref().is_some_and(Surveyor::goes_on);
+        let mut first = None;
         let mut has_had_rivals = false;
         let mut since = Instant::now();
         let timeout = self.limits.program_timeout * RUN_TIMEOUT_FACTOR;
         let max_choices = self.limits.depth.min(MAX_CHOICES) as usize;
         loop {
-            if let Some(finding) = checks.after_step(run)? {
-                return Ok(Some(finding));
+            first = first.or(checks.after_step(run)?);
+            if first.is_some() && !goes_on {
+                return Ok(first);
             }
             // A run that is no longer than an earlier one is slow at worst, as on a busy machine.
             if trace.steps.len() <= progress.longest_run {
@@ -736,7 +792,10 @@ impl<'a> Explorer<'a> {
                     break;
                 }
                 if let Some(finding) = await_timer(run, checks, &mut progress.gap)? {
-                    return Ok(Some(finding));
+                    if goes_on {
+                        progress.add(trace);
+                    }
+                    return Ok(first.or(Some(finding)));
                 }
                 // What a timer does counts as a part of the previous step.
                 run.take_step(None);
@@ -764,6 +823,7 @@ impl<'a> Explorer<'a> {
             let first_event = run.events.len();
             progress.counts.transitions += 1;
             progress.moves.push(choice);
+            progress.first_events.push(first_event);
             let waiters = run.connections.iter().filter(|c| c.is_busy());
             let mut waiters = Vec::from_iter(waiters.map(|connection| connection.process));
             run.perform(chosen)?;
@@ -790,7 +850,13 @@ impl<'a> Explorer<'a> {
             tracker.complete(&mut trace.steps);
         }
         progress.add(trace);
-        checks.at_end(run)
+        match checks.at_end(run) {
+            Err(Halt::Limit(reason)) if goes_on && checks.is_unstable() => {
+                progress.gap.get_or_insert(reason);
+                Ok(first)
+            }
+            last => Ok(survey::graver(run, checks, first, last?)),
+        }
     }
 }
 

@@ -1,7 +1,8 @@
 //! Finds the places from which programs sent the statements of a run.
 //!
 //! Each program is started once more with a probe, and is given the bytes that it got in the run. The
-//! server takes no part in that, so it cannot change a result.
+//! server takes no part in that, so it cannot change a result. A survey only repeats what it has
+//! found without a probe, so it can use one in the run itself, whatever values the programs generate.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -15,13 +16,15 @@ use super::execution::Execution;
 use super::runner::Reaction;
 
 /// The state of a program when one of its statements became an event.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Origin {
     event: usize,
     process: usize,
     peer: ConnectionId,
     /// The number of inputs that the program had got.
     inputs: usize,
+    /// Its call stack, if it has had a probe in the run itself.
+    stack: CallStack,
 }
 
 /// Returns the text without the characters of which generated values consist.
@@ -39,12 +42,15 @@ impl Execution<'_> {
     /// Notes that `event` is the statement for which the connection `at` waits.
     pub(super) fn note_origin(&mut self, event: usize, at: usize) {
         let (process, peer) = (self.connections[at].process, self.connections[at].peer);
-        if let Some(runner) = self.members[process].runner() {
+        if let Some(runner) = self.members[process].runner_mut() {
+            let statement = self.events[event].statement.as_ref();
+            let statement = statement.filter(|_| self.policy.probes);
             self.origins.push(Origin {
                 event,
                 process,
                 peer,
                 inputs: runner.history.len(),
+                stack: statement.map_or(CallStack::new(), |own| runner.stack(peer, &own.sql)),
             });
         }
     }
@@ -86,6 +92,9 @@ impl Execution<'_> {
         origins: &[&Origin],
         interrupt: Interrupt<'_>,
     ) -> Option<Vec<CallStack>> {
+        if self.policy.probes {
+            return Some(origins.iter().map(|origin| origin.stack.clone()).collect());
+        }
         let original = self.members[process].runner()?;
         let mut runner = original.probed().filter(|_| !origins.is_empty())?;
         let mut sent = BTreeMap::<ConnectionId, String>::new();

@@ -1,10 +1,13 @@
 //! Reads the committed contents of the user's tables.
 
+use std::sync::Arc;
+
 use rowlock_model::{DbError, ErrorClass, Row};
 use rowlock_oracle::Table;
 
 use super::Halt;
 use super::execution::Execution;
+use super::restore::SavedRows;
 
 /// Lists each table's name for users, and its `FROM` item. A table behind a
 /// [gate](crate::harness::gate) has been renamed.
@@ -34,17 +37,42 @@ fn unreadable(error: DbError) -> Halt {
 }
 
 impl Execution<'_> {
+    fn saved_rows(&mut self) -> Option<&mut SavedRows> {
+        self.tracker.as_mut()?.saved_rows()
+    }
+
+    fn may_have_written_to(&self, name: &str) -> bool {
+        (self.tracker.as_ref()).is_none_or(|tracker| tracker.may_have_written_to(name))
+    }
+
     /// Returns the name and the `FROM` item of each table.
     pub(super) fn list_tables(&mut self) -> Result<Vec<(String, String)>, DbError> {
+        if let Some(items) = self.saved_rows().and_then(|saved| saved.items.as_ref()) {
+            return Ok(items.to_vec());
+        }
         let sql = match self.database.mysql() {
             Some(_) => MYSQL_TABLES,
             None => POSTGRES_TABLES,
         };
         let result = self.observer.query(sql, &[])?;
         let rows = result.rows.iter();
-        Ok(Vec::from_iter(
-            rows.map(|row| (row[0].to_string(), row[1].to_string())),
-        ))
+        let items = Vec::from_iter(rows.map(|row| (row[0].to_string(), row[1].to_string())));
+        if let Some(saved) = self.saved_rows() {
+            saved.items = Some(items.as_slice().into());
+        }
+        Ok(items)
+    }
+
+    /// Returns all tables of a run that has written nothing yet.
+    pub(super) fn initial_tables(&mut self) -> Result<Arc<[Table]>, Halt> {
+        if let Some(tables) = self.saved_rows().and_then(|saved| saved.tables.clone()) {
+            return Ok(tables);
+        }
+        let tables: Arc<[Table]> = self.tables()?.into();
+        if let Some(saved) = self.saved_rows() {
+            saved.tables = Some(Arc::clone(&tables));
+        }
+        Ok(tables)
     }
 
     /// Returns all tables, sorted by name.
@@ -58,8 +86,16 @@ impl Execution<'_> {
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<Table>, Halt> {
         let mut tables = Vec::new();
+        let initial = self.saved_rows().and_then(|saved| saved.tables.clone());
         let listed = self.list_tables().map_err(unreadable)?.into_iter();
-        for (name, item) in listed.filter(|(name, _)| is_wanted(name)) {
+        for (at, (name, item)) in listed.enumerate().filter(|(_, (name, _))| is_wanted(name)) {
+            if let Some(initial) = initial
+                .as_ref()
+                .filter(|_| !self.may_have_written_to(&name))
+            {
+                tables.push(initial[at].clone());
+                continue;
+            }
             let result = self.observer.query(&format!("SELECT * FROM {item}"), &[]);
             let result = result.map_err(unreadable)?;
             tables.push(Table {
@@ -74,8 +110,19 @@ impl Execution<'_> {
     /// Returns a value that changes when a write is committed, or `None` if a table is locked. On
     /// MySQL, it does not change for a write of equal values.
     pub(super) fn data_version(&mut self) -> Option<Vec<Row>> {
-        let items = self.list_tables().ok()?.into_iter().map(|(_, item)| item);
-        let items: Vec<String> = items.collect();
+        let tables = self.list_tables().ok()?;
+        self.version_of(tables)
+    }
+
+    /// Like [`data_version`](Self::data_version), for the tables that the run may have written.
+    pub(super) fn written_version(&mut self) -> Option<Vec<Row>> {
+        let mut tables = self.list_tables().ok()?;
+        tables.retain(|(name, _)| self.may_have_written_to(name));
+        self.version_of(tables)
+    }
+
+    fn version_of(&mut self, tables: Vec<(String, String)>) -> Option<Vec<Row>> {
+        let items = Vec::from_iter(tables.into_iter().map(|(_, item)| item));
         let versions =
             |item: &String| format!("SELECT count(*), sum(xmin::text::int8) FROM {item}");
         let sql = match self.database.mysql() {

@@ -6,6 +6,7 @@
 //! or `nobody`. It does not inherit the environment, and it is stopped however this process ends,
 //! even by `kill -9`.
 
+mod install;
 mod mysql;
 mod pgbouncer;
 mod postgres;
@@ -26,6 +27,7 @@ use crate::session::DriverConnection;
 use process::{SupervisedProcess, run_tool};
 use user::User;
 
+pub use install::installation_advice;
 pub use mysql::{Flavor, MySqlServer};
 pub use pgbouncer::{PgBouncer, pgbouncer_installed};
 pub use postgres::PostgresServer;
@@ -149,24 +151,28 @@ fn version_matches(found: &str, requested: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
-/// Returns the server directories that `./provision` unpacked, sorted by path.
-fn provisioned() -> impl Iterator<Item = PathBuf> {
-    let variable = std::env::var_os("ROWLOCK_SERVERS").map(PathBuf::from);
-    let roots = match variable {
+/// Returns the directories that hold downloaded servers: the user's, then the system's.
+fn download_directories() -> Vec<PathBuf> {
+    match std::env::var_os("ROWLOCK_SERVERS").map(PathBuf::from) {
         Some(path) => vec![path],
         None => {
             let user_cache = cache_directory().map(|cache| cache.join("servers"));
             let system_cache = PathBuf::from("/var/cache/rowlock/servers");
             user_cache.into_iter().chain([system_cache]).collect()
         }
-    };
-    let mut found: Vec<PathBuf> = roots
+    }
+}
+
+/// Returns the downloaded servers, sorted by path: those that `./provision` unpacked, and conda
+/// environments.
+fn provisioned() -> impl Iterator<Item = PathBuf> {
+    let mut found: Vec<PathBuf> = download_directories()
         .iter()
         .filter_map(|path| std::fs::read_dir(path).ok())
         .flatten()
         .flatten()
         .map(|entry| entry.path())
-        .filter(|server| server.join("complete").exists())
+        .filter(|server| server.join("complete").exists() || server.join("conda-meta").exists())
         .collect();
     found.sort();
     found.into_iter()

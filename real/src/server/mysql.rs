@@ -74,15 +74,11 @@ impl Flavor {
     }
 
     fn not_installed(self, version: Option<&str>) -> ServerError {
-        let package = match self {
-            Flavor::MySql => "mysql-server-core",
-            Flavor::MariaDb => "mariadb-server-core",
-        };
+        let advice = super::installation_advice(self.dialect(), version);
         let version = version.map_or(String::new(), |v| format!(" {v}"));
         ServerError::NotInstalled(format!(
             "{}{version} is not installed: no matching `{}` found on the PATH, in \
-             /usr/sbin, in ${} or in the download directory; on Debian, run ./provision \
-             or apt-get install {package}",
+             /usr/sbin, in ${} or in the download directory; {advice}",
             self.name(),
             self.programs()[0],
             self.directory_variable()
@@ -309,7 +305,8 @@ fn programs(flavor: Flavor) -> Vec<(PathBuf, String)> {
         directories.extend(std::env::split_paths(&path));
     }
     directories.extend(DIRECTORIES.iter().map(PathBuf::from));
-    directories.extend(super::provisioned().map(|server| server.join("usr/sbin")));
+    directories
+        .extend(super::provisioned().flat_map(|tree| [tree.join("usr/sbin"), tree.join("bin")]));
     let mut seen = BTreeSet::new();
     let mut found = Vec::new();
     for directory in directories {

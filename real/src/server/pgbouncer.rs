@@ -106,8 +106,8 @@ pub fn pgbouncer_installed() -> bool {
 fn not_installed() -> ServerError {
     ServerError::NotInstalled(format!(
         "PgBouncer 1.21 or newer is not installed: `pgbouncer` not found in \
-         ${PROGRAM_VARIABLE}, on the PATH, in /usr/sbin or in the download directory; on \
-         Debian, run ./provision pgbouncer"
+         ${PROGRAM_VARIABLE}, on the PATH, in /usr/sbin or in the download directory; install \
+         the package pgbouncer with your package manager"
     ))
 }
 

@@ -232,7 +232,11 @@ impl PostgresServer {
 
     /// Returns the path of a program that is installed beside the server, such as `pg_dump`.
     pub(crate) fn program(&self, name: &str) -> PathBuf {
+        // A directory in `PATH` may have links to only some of the programs.
+        let server = self.binaries.join("postgres").canonicalize().ok();
+        let linked = server.map(|server| server.with_file_name(name));
         let path = self.binaries.join(name);
+        let path = linked.filter(|_| !path.is_file()).unwrap_or(path);
         std::path::absolute(&path).unwrap_or(path)
     }
 
@@ -265,8 +269,8 @@ fn find(requested: Option<&str>) -> Result<PathBuf, ServerError> {
     found.into_iter().find(matches).ok_or_else(|| {
         ServerError::NotInstalled(format!(
             "PostgreSQL {requested} is not installed: no matching `postgres` found on the PATH, \
-             under /usr/lib/postgresql, in ${DIRECTORY_VARIABLE} or in the download directory; \
-             ./provision can download versions 15 to 18"
+             under /usr/lib/postgresql, in ${DIRECTORY_VARIABLE} or in the download directory; {}",
+            super::installation_advice(Dialect::Postgres, Some(requested))
         ))
     })
 }
@@ -274,8 +278,8 @@ fn find(requested: Option<&str>) -> Result<PathBuf, ServerError> {
 fn not_installed() -> ServerError {
     ServerError::NotInstalled(format!(
         "PostgreSQL is not installed: `postgres` and `initdb` not found on the PATH, under \
-         /usr/lib/postgresql or in ${DIRECTORY_VARIABLE}; on Debian, run apt-get install \
-         postgresql"
+         /usr/lib/postgresql or in ${DIRECTORY_VARIABLE}; {}",
+        super::installation_advice(Dialect::Postgres, None)
     ))
 }
 
@@ -317,8 +321,7 @@ fn version(binaries: &Path) -> Option<String> {
 }
 
 /// Returns the directories that contain server binaries, in order of preference: the environment
-/// variable, `PATH`, packaged versions from newest to oldest, then those that `./provision`
-/// downloaded.
+/// variable, `PATH`, packaged versions from newest to oldest, then downloaded ones.
 fn directories() -> Vec<PathBuf> {
     let mut found = Vec::new();
     let mut seen = BTreeSet::new();
@@ -360,7 +363,7 @@ fn directories() -> Vec<PathBuf> {
         .rev()
         .map(|(_, directory)| directory)
         .chain([PathBuf::from("/usr/local/pgsql/bin")])
-        .chain(super::provisioned().map(|server| server.join("pgbin")))
+        .chain(super::provisioned().flat_map(|tree| [tree.join("pgbin"), tree.join("bin")]))
         .for_each(add);
     found
 }

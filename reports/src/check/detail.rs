@@ -76,7 +76,12 @@ pub fn before_fixes(
         + usize::from(report.replay_hint.is_some());
     let steps = match drawing {
         Drawing::Everything => terminal::counterexample(violation, options),
-        _ => brief::counterexample(violation, FINDING_LINES.saturating_sub(taken), options),
+        _ => brief::counterexample(
+            violation,
+            FINDING_LINES.saturating_sub(taken),
+            "-v",
+            options,
+        ),
     };
     let confirmation = confirmation.map_or_else(String::new, |text| format!("\n{text}\n"));
     let gap = if steps.is_empty() { "" } else { "\n" };
@@ -127,13 +132,17 @@ pub fn case(
 
 /// Renders a case in full and without color, for embedding in another format.
 pub(super) fn plain(report: &CaseReport) -> String {
-    let options = RenderOptions {
+    let text = case(report, 0, Drawing::Counterexample, &embedded());
+    text.trim_end().to_owned()
+}
+
+/// Returns the options for text that is embedded in another format.
+pub(crate) fn embedded() -> RenderOptions {
+    RenderOptions {
         width: EMBEDDED_WIDTH,
         palette: Palette::plain(),
         verbose: false,
-    };
-    let text = case(report, 0, Drawing::Counterexample, &options);
-    text.trim_end().to_owned()
+    }
 }
 
 /// The width of text that is embedded in another format.
@@ -301,7 +310,7 @@ fn undrawn_follow_up(report: &CaseReport, options: &RenderOptions) -> String {
 }
 
 /// Wraps `text` to the full width. The result has no final newline.
-pub(super) fn paragraph(text: &str, style: Style, options: &RenderOptions) -> String {
+pub(crate) fn paragraph(text: &str, style: Style, options: &RenderOptions) -> String {
     let lines = wrap(text, options.width, 2);
     let lines: Vec<String> = lines.iter().map(|line| paint(style, line)).collect();
     lines.join("\n")

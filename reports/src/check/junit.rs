@@ -67,7 +67,7 @@ fn test_case(report: &CaseReport) -> TestCase {
     case
 }
 
-fn non_success(status: Status, message: &str, description: &str) -> TestCaseStatus {
+pub(crate) fn non_success(status: Status, message: &str, description: &str) -> TestCaseStatus {
     let mut result = TestCaseStatus::non_success(match status {
         Status::Fail => NonSuccessKind::Failure,
         _ => NonSuccessKind::Error,

@@ -34,6 +34,11 @@ pub fn render(run: &RunReport, version: &str, resolve: Resolver<'_>) -> String {
             results.push(result(&annotation, violation, resolve));
         }
     }
+    log(&results, version, run.unchecked == 0)
+}
+
+/// Renders the log of a run that has these results.
+pub(crate) fn log(results: &[Value], version: &str, is_complete: bool) -> String {
     let rules = BTreeSet::from_iter(results.iter().filter_map(|r| r["ruleId"].as_str()));
     let rules = Vec::from_iter(rules.into_iter().map(|id| json!({ "id": id })));
     let log = json!({
@@ -41,14 +46,18 @@ pub fn render(run: &RunReport, version: &str, resolve: Resolver<'_>) -> String {
         "version": "2.1.0",
         "runs": [{
             "tool": { "driver": { "name": "Rowlock", "version": version, "rules": rules } },
-            "invocations": [{ "executionSuccessful": run.unchecked == 0 }],
+            "invocations": [{ "executionSuccessful": is_complete }],
             "results": results,
         }],
     });
     crate::json::line(&log) + "\n"
 }
 
-fn result(annotation: &Annotation, violation: Option<&Violation>, resolve: Resolver<'_>) -> Value {
+pub(crate) fn result(
+    annotation: &Annotation,
+    violation: Option<&Violation>,
+    resolve: Resolver<'_>,
+) -> Value {
     let level = match annotation.level {
         "notice" => "note",
         level => level,

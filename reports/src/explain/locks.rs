@@ -115,6 +115,8 @@ fn target(state: &ServerState, lock: &LockEntry) -> Phrase {
         (None, "row") => phrase!["the row ", object],
         (None, "tuple") => phrase!["the tuple ", object],
         (None, "advisory") => phrase!["the advisory key ", object],
+        (None, "USER LEVEL LOCK") => phrase!["the name ", object],
+        (None, "database") => phrase!["the database ", object],
         (None, _) => object.into(),
     }
 }
@@ -229,6 +231,14 @@ fn describe_wait(trace: &Trace, state: &ServerState, id: SessionId) -> Option<Ph
             reasons,
             "."
         ],
+    })
+}
+
+/// Returns whether `blocker` waits for the same object as `waiter`, and is ahead in its queue.
+pub(super) fn is_behind(state: &ServerState, waiter: SessionId, blocker: SessionId) -> bool {
+    request(state, waiter).is_some_and(|wanted| {
+        let mut ahead = state.locks.iter().take_while(|lock| *lock != wanted);
+        ahead.any(|l| l.session == Some(blocker) && !l.is_granted && is_same_object(l, wanted))
     })
 }
 

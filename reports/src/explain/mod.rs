@@ -6,7 +6,7 @@
 mod locks;
 mod sentence;
 
-use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, Pattern};
+use rowlock_model::cause::{Cause, Change, ChangeKind, Fact, LockFate, Pattern};
 use rowlock_model::inspection::{RowVersion, Trace};
 use rowlock_model::schedule::{Loss, SessionId};
 use rowlock_model::verdict::Violation;
@@ -102,15 +102,19 @@ fn row(table: &str, key: &[(String, String)]) -> Phrase {
     }
 }
 
+/// Returns the verb for a change, between spaces.
+fn verb(change: &Change) -> &'static str {
+    match change.kind {
+        ChangeKind::Insert => " inserted ",
+        ChangeKind::Update => " updated ",
+        ChangeKind::Delete => " deleted ",
+    }
+}
+
 /// Describes a change as a verb phrase, with its step.
 fn changed(change: &Change) -> Phrase {
-    let verb = match change.kind {
-        ChangeKind::Insert => "inserted ",
-        ChangeKind::Update => "updated ",
-        ChangeKind::Delete => "deleted ",
-    };
     phrase![
-        verb,
+        verb(change).trim_start(),
         row(&change.table, &change.key),
         " ",
         step(change.step)
@@ -128,8 +132,22 @@ impl Narrator<'_> {
         let first = cause.facts.iter().find_map(|fact| match fact {
             Fact::Missed { read: step, .. }
             | Fact::Preceded { read: step, .. }
-            | Fact::Fault(step) => Some(*step),
-            Fact::Expired { claim, .. } => Some(claim.step),
+            | Fact::Fault(step)
+            | Fact::Discarded(step)
+            | Fact::Failed(step)
+            | Fact::Unmatched { step, .. }
+            | Fact::Unchanged(step)
+            | Fact::Reused { read: step, .. }
+            | Fact::Skipped { read: step, .. }
+            | Fact::Held {
+                fate: LockFate::Refused(step),
+                ..
+            }
+            | Fact::Held { taken: step, .. } => Some(*step),
+            Fact::Expired { claim: change, .. } | Fact::Cascaded { change, .. } => {
+                Some(change.step)
+            }
+            Fact::Overwrote { change, .. } if pattern == Pattern::BlindWrite => Some(change.step),
             _ => None,
         });
         let about = |text: &str| first.map(|step| phrase![self.actor(step), text]);
@@ -151,7 +169,20 @@ impl Narrator<'_> {
             Pattern::GapLock => "an insert deadlocks on a locked gap between rows".into(),
             Pattern::ExpiredLease => about(" lost its claim when the time ran out")?,
             Pattern::CrashBetweenEffects => about(" did only a part of its work")?,
+            Pattern::LostReply if matches!(cause.facts[..], [Fact::Discarded(_), ..]) => {
+                about(" gave up on a statement that took effect")?
+            }
             Pattern::LostReply => about(" saw an error for a statement that took effect")?,
+            Pattern::StaleRead => about(" did not see a change that another had already made")?,
+            Pattern::BlindWrite => about(" overwrote a change without checking for it")?,
+            Pattern::UnmatchedWrite => about(" no longer found the row that it meant to change")?,
+            Pattern::UnchangedRow => about(" got 0 affected rows for a row that exists")?,
+            Pattern::ReusedId => about(" changed a new row that has the ID of a deleted one")?,
+            Pattern::Cascade => about(" also changed the rows that refer to a row")?,
+            Pattern::PartialCommit => about(" committed although a statement had failed")?,
+            Pattern::LockNotAvailable => about(" did not get a lock that another held")?,
+            Pattern::LostLock => about(" lost a lock that it had not released")?,
+            Pattern::LockTakenTwice => about(" got a lock that its connection already held")?,
         };
         let (initial, rest) = pattern.name().split_at(1);
         let name = format!("{}{rest}: ", initial.to_uppercase());
@@ -190,26 +221,13 @@ impl Narrator<'_> {
                 read,
                 other_read,
                 change,
-            } => {
-                let (reader, writer) = (self.actor(*read), self.actor(change.step));
-                let too = other_read.map(|at| phrase![", as ", writer.clone(), " did ", step(at)]);
-                let verb = match change.kind {
-                    ChangeKind::Insert => " inserts ",
-                    ChangeKind::Update => " updates ",
-                    ChangeKind::Delete => " deletes ",
-                };
-                let later = phrase![writer, verb, row(&change.table, &change.key), " only later"];
-                let remedy = phrase![
-                    ". If ",
-                    reader,
-                    " reads after that, the check does not fail"
-                ];
+            } => self.preceded(*read, *other_read, change)?,
+            // A stale read has this fact only for a row with a later generated key.
+            Fact::Saw { change, .. } if self.trace.cause.pattern == Some(Pattern::StaleRead) => {
                 phrase![
-                    self.reading(&[*read], change)?,
-                    too.unwrap_or_default(),
-                    ". ",
-                    later,
-                    remedy
+                    "The query did see that ",
+                    by_author(change),
+                    ". Keys are assigned before commit, so a larger key can become visible first"
                 ]
             }
             Fact::Saw { read, change } => {
@@ -243,10 +261,17 @@ impl Narrator<'_> {
                 phrase![self.actor(*at), what, step(*at)]
             }
             Fact::Wrote(changes) => {
-                phrase![
-                    "The check failed after ",
-                    list(changes.iter().map(by_author))
-                ]
+                let steps = changes
+                    .chunk_by(|a, b| (a.step, a.kind, &a.table) == (b.step, b.kind, &b.table));
+                let steps = steps.map(|rows| match rows {
+                    [change] => by_author(change),
+                    _ => {
+                        let (first, count) = (&rows[0], format!("{} rows of ", rows.len()));
+                        let what = phrase![verb(first), count.as_str(), code(&first.table)];
+                        phrase![self.actor(first.step), what, " ", step(first.step)]
+                    }
+                });
+                phrase!["The violation occurred after ", list(steps)]
             }
             Fact::Waits { .. } => self.wait(fact)?,
             Fact::Expired {
@@ -262,9 +287,166 @@ impl Narrator<'_> {
                 " took over the row ",
                 step(*takeover)
             ],
-            Fact::Fault(_) => return None,
+            Fact::Held { .. } => self.held(fact)?,
+            _ => self.result(fact)?,
         };
         Some(phrase![clause, "."])
+    }
+
+    /// Words a [`Fact::Preceded`].
+    fn preceded(&self, read: usize, other_read: Option<usize>, change: &Change) -> Option<Phrase> {
+        let (reader, writer) = (self.actor(read), self.actor(change.step));
+        let object = row(&change.table, &change.key);
+        let verb = match change.kind {
+            ChangeKind::Insert => " inserts ",
+            ChangeKind::Update => " updates ",
+            ChangeKind::Delete => " deletes ",
+        };
+        let (reads, object) = match other_read {
+            Some(other) if change.kind != ChangeKind::Insert => {
+                let object = match change.key[..] {
+                    [] => phrase!["the same row of ", code(&change.table)],
+                    _ => object,
+                };
+                let how = match self.has_no_row_lock(other) && self.has_no_row_lock(read) {
+                    true => " without keeping it locked, ",
+                    false => ", ",
+                };
+                let both = phrase![writer.clone(), " and ", reader.clone(), " both read "];
+                let steps = list([other, read].into_iter().map(step));
+                (phrase![both, object, how, steps], Phrase::from("it"))
+            }
+            _ => {
+                let too = other_read.map(|at| phrase![", as ", writer.clone(), " did ", step(at)]);
+                let reads = phrase![self.reading(&[read], change)?, too.unwrap_or_default()];
+                (reads, object)
+            }
+        };
+        let later = phrase![writer, verb, object, " only later. If "];
+        let remedy = " reads after that, the violation does not occur";
+        Some(phrase![reads, ". ", later, reader, remedy])
+    }
+
+    /// Returns whether the session of a step is known to hold no lock on any row after it.
+    fn has_no_row_lock(&self, step: usize) -> bool {
+        let is_own = |id| label(self.trace, id) == Some(&*self.frames[step].actor);
+        self.trace.states.get(step + 1).is_some_and(|state| {
+            let mut own = state.locks.iter().filter(|l| l.session.is_some_and(is_own));
+            own.all(|lock| lock.range.is_none() && !matches!(&*lock.kind, "row" | "database"))
+        })
+    }
+
+    /// Words a fact that gives the reason for the result or the effect of one statement.
+    fn result(&self, fact: &Fact) -> Option<Phrase> {
+        let by_author = |change: &Change| phrase![self.actor(change.step), " ", changed(change)];
+        let statement = |at: usize| phrase!["The statement of ", self.actor(at), " ", step(at)];
+        Some(match fact {
+            Fact::Discarded(at) => phrase![
+                statement(*at),
+                " took effect, but its result was discarded: the client had stopped waiting for it"
+            ],
+            Fact::Invisible { commit: None, .. } => "That change was not yet committed".into(),
+            Fact::Invisible {
+                commit: Some(commit),
+                ..
+            } => phrase![
+                "That change was committed ",
+                step(*commit),
+                ", but the query used an older snapshot"
+            ],
+            Fact::Unmatched { step: at, change } => {
+                let cause = match self.actor(*at) == self.actor(change.step) {
+                    true => phrase!["its own change ", step(change.step)],
+                    false => by_author(change),
+                };
+                let what = " affected no row: its condition no longer matched after ";
+                phrase![statement(*at), what, cause]
+            }
+            Fact::Unchanged(at) => phrase![
+                statement(*at),
+                " matched a row but changed no value, and the server counts only changed rows"
+            ],
+            Fact::Reused {
+                read,
+                changes: [deleted, inserted, change],
+            } => phrase![
+                self.reading(&[*read], deleted)?,
+                ", before ",
+                by_author(deleted),
+                ". ",
+                self.actor(inserted.step),
+                " inserted a new row with the same key ",
+                step(inserted.step),
+                ", which ",
+                self.actor(change.step),
+                verb(change),
+                step(change.step)
+            ],
+            Fact::Cascaded { change, parent } => {
+                let action = match change.kind {
+                    ChangeKind::Delete => code("ON DELETE CASCADE").into(),
+                    ChangeKind::Insert | ChangeKind::Update => Phrase::from("the action"),
+                };
+                let what = phrase![verb(change), row(&change.table, &change.key)];
+                let how = phrase![action, " of its foreign key to ", code(parent)];
+                phrase![statement(change.step), " also", what, ", through ", how]
+            }
+            Fact::Committed(at) => phrase![
+                "Only that statement was undone, and ",
+                self.actor(*at),
+                " committed the earlier ones ",
+                step(*at)
+            ],
+            Fact::Skipped { read, table, taken } => phrase![
+                statement(*read),
+                " skipped rows of ",
+                code(table),
+                " that ",
+                self.actor(*taken),
+                " had locked ",
+                step(*taken)
+            ],
+            _ => return None,
+        })
+    }
+
+    fn held(&self, fact: &Fact) -> Option<Phrase> {
+        let &Fact::Held {
+            state: index,
+            lock,
+            taken,
+            fate,
+        } = fact
+        else {
+            return None;
+        };
+        let state = self.trace.states.get(index)?;
+        let object = locks::named_target(state, state.locks.get(lock)?, false);
+        let fate = match fate {
+            LockFate::Kept => ", and never released it".into(),
+            // A state later than the second request is the one after a release.
+            LockFate::Retaken(at) if index > at => phrase![
+                " and again ",
+                step(at),
+                ". A lock must be released as often as it was taken, so it was still held after the release ",
+                step(index - 1)
+            ],
+            LockFate::Retaken(at) => phrase![
+                " and again ",
+                step(at),
+                ". A lock does not keep out the connection that holds it"
+            ],
+            LockFate::Refused(at) => {
+                phrase![", so ", self.actor(at), " did not get it ", step(at)]
+            }
+            LockFate::Lost { step: at, next } => {
+                let next = next.map(|at| phrase![", and ", self.actor(at), " took it ", step(at)]);
+                let released = phrase![". The server released the lock ", step(at)];
+                phrase![released, next.unwrap_or_default()]
+            }
+        };
+        let holder = self.actor(taken);
+        Some(phrase![holder, " locked ", object, " ", step(taken), fate])
     }
 
     fn wait(&self, fact: &Fact) -> Option<Phrase> {
@@ -272,20 +454,34 @@ impl Narrator<'_> {
             state,
             waiter,
             step: at,
-            blocker,
+            blocker: id,
             held,
         } = fact
         else {
             return None;
         };
         let state = self.trace.states.get(state)?;
-        let blocker = locks::who(self.trace, blocker);
+        let blocker = locks::who(self.trace, id);
         let waited = phrase![self.actor(at), " waited ", step(at)];
         let is_insert = locks::is_inserting(state, waiter);
         let Some((taken, lock)) = held else {
-            return Some(phrase![waited, " for ", blocker]);
+            let relation = match locks::is_behind(state, waiter, id) {
+                true => ", whose request for a lock was ahead in the queue",
+                false => "",
+            };
+            return Some(phrase![waited, " for ", blocker, relation]);
         };
-        let object = locks::named_target(state, state.locks.get(lock)?, is_insert);
+        let lock = state.locks.get(lock)?;
+        if lock.kind == "virtualxid" {
+            let transaction = phrase!["the transaction or statement that ", blocker, " had begun "];
+            return Some(phrase![
+                waited,
+                " for the end of ",
+                transaction,
+                step(taken)
+            ]);
+        }
+        let object = locks::named_target(state, lock, is_insert);
         let purpose = if is_insert {
             " to insert into "
         } else {

@@ -50,6 +50,13 @@ pub struct Fix {
     /// The number of its runs, if it was made on a real server. Its result is then weaker than `holds`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub runs: Option<u64>,
+    /// Whether those runs covered only the orders that interrupt one request once, and looked only for
+    /// this violation and for new ones.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_bounded: bool,
+    /// A sentence on what that server could not explore, and where a violation may therefore remain.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub left_out: Option<String>,
 }
 
 /// The kinds of [`Fix`].
@@ -193,6 +200,10 @@ impl Fix {
         let duties = Vec::from_iter(self.new_errors.iter().map(duty)).join(" and ");
         let (condition, states) = (self.condition(), pluralize(self.states, "state"));
         let result = match self.runs {
+            Some(runs) if self.is_bounded => format!(
+                "this race is gone from every order that interrupts one request once ({})",
+                pluralize(runs, "run")
+            ),
             Some(runs) => format!("there is no violation in {}", pluralize(runs, "run")),
             None if duties.is_empty() => format!("the check holds ({states})"),
             None => format!("the data is safe ({states})"),
@@ -207,11 +218,12 @@ impl Fix {
         };
         details.dedup();
         details.extend(spelling::line(self, orms));
+        let caveat = (self.left_out.as_ref()).map_or_else(String::new, |text| format!("; {text}"));
         Advice {
             is_fix: duties.is_empty(),
             sentence: match duties.is_empty() {
-                true => format!("{condition}, {result}"),
-                false => format!("{condition}, {result}, but the code must {duties}"),
+                true => format!("{condition}, {result}{caveat}"),
+                false => format!("{condition}, {result}, but the code must {duties}{caveat}"),
             },
             details,
         }

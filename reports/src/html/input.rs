@@ -12,6 +12,27 @@ use crate::status::Status;
 pub struct Report {
     /// The cases, in the order in which they were checked.
     pub cases: Vec<Case>,
+    /// The summary, if the cases are the findings of a scan.
+    pub scan: Option<ScanSummary>,
+}
+
+/// The coverage and the findings of a scan.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ScanSummary {
+    /// The result, in a sentence or two.
+    pub verdict: String,
+    /// The lines with the counts. Those that are indented are details of the preceding one.
+    pub counts: Vec<String>,
+}
+
+impl Report {
+    /// Returns what a case is called on the page.
+    pub(super) fn noun(&self) -> &'static str {
+        match self.scan {
+            Some(_) => "finding",
+            None => "case",
+        }
+    }
 }
 
 /// A scenario variant on one database at one isolation level, or a file that could not be loaded.

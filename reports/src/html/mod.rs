@@ -23,7 +23,9 @@ use base64::Engine;
 use maud::{DOCTYPE, PreEscaped, html};
 use sha2::{Digest, Sha256};
 
-pub use input::{Action, Case, Finding, RealOutcome, RealRun, Report, Run, RunKind, Step};
+pub use input::{
+    Action, Case, Finding, RealOutcome, RealRun, Report, Run, RunKind, ScanSummary, Step,
+};
 
 const STYLE: &str = include_str!("report.css");
 const SCRIPT: &str = include_str!("player.js");
@@ -57,7 +59,7 @@ pub fn render(report: &Report) -> String {
                         }
                         "Rowlock"
                     }
-                    a href="#cases" { "All cases (" (report.cases.len()) ")" }
+                    a href="#cases" { "All " (report.noun()) "s (" (report.cases.len()) ")" }
                     button #theme type="button" { "Switch theme" }
                 }
                 main {

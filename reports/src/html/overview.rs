@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 
-use super::{Case, Report, run};
+use super::{Case, Report, ScanSummary, run};
 use crate::layout::pluralize;
 use crate::status::Status;
 
@@ -30,11 +30,15 @@ pub(super) fn render(report: &Report) -> Markup {
     statuses.sort_unstable();
     html! {
         section #cases {
-            h1 tabindex="-1" { (pluralize(cases.len() as u64, "case")) }
-            ul.totals {
-                @for same in statuses.chunk_by(Status::eq).rev() {
-                    @let (tone, words) = badge(same[0]);
-                    li class={ "badge " (tone) } { (same.len()) " " (words) }
+            h1 tabindex="-1" { (pluralize(cases.len() as u64, report.noun())) }
+            @if let Some(scan) = &report.scan {
+                (summary(scan))
+            } @else {
+                ul.totals {
+                    @for same in statuses.chunk_by(Status::eq).rev() {
+                        @let (tone, words) = badge(same[0]);
+                        li class={ "badge " (tone) } { (same.len()) " " (words) }
+                    }
                 }
             }
             @if cases.len() > 1 { (filter(&statuses)) }
@@ -46,6 +50,21 @@ pub(super) fn render(report: &Report) -> Markup {
                         @if !first.title.is_empty() { p { (first.title) } }
                     }
                     @for &(case, first_run) in cases { (entry(case, first_run)) }
+                }
+            }
+        }
+    }
+}
+
+fn summary(scan: &ScanSummary) -> Markup {
+    html! {
+        div.card.scan {
+            p { b { (scan.verdict) } }
+            @for lines in scan.counts.chunk_by(|_, next| next.starts_with(' ')) {
+                @if lines.len() > 1 {
+                    details { summary { (lines[0]) } pre { (lines[1..].join("\n")) } }
+                } @else {
+                    p { (lines[0]) }
                 }
             }
         }

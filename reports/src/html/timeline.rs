@@ -23,13 +23,16 @@ enum Activity {
 pub(super) fn render(view: &View<'_>) -> Markup {
     let mut activities = vec![Activity::Idle; view.columns.len()];
     let folds = focus::folds(view.run);
+    let quiet = quiet_columns(view, &folds);
     html! {
         div.timeline.card role="region" aria-label="Timeline" tabindex="0" {
             table {
                 thead {
                     tr {
                         th scope="col" aria-label="Step" { "#" }
-                        @for label in &view.columns { th scope="col" { (view.session(label)) } }
+                        @for (label, is_quiet) in view.columns.iter().zip(&quiet) {
+                            th.quiet[*is_quiet] scope="col" { (view.session(label)) }
+                        }
                     }
                 }
                 @for (number, step) in (1_usize..).zip(&view.run.steps) {
@@ -39,7 +42,7 @@ pub(super) fn render(view: &View<'_>) -> Markup {
                     }
                     tbody.relevant[step.is_relevant].folded[fold.is_some()] data-step=(number) {
                         @for at in 0..step.actions.len() {
-                            (row(view, number, at, &mut activities))
+                            (row(view, number, at, &mut activities, &quiet))
                         }
                     }
                 }
@@ -52,6 +55,18 @@ pub(super) fn render(view: &View<'_>) -> Markup {
             }
         }
     }
+}
+
+/// Returns for each column whether it is hidden while the folds are closed, because they hold all its
+/// events.
+fn quiet_columns(view: &View<'_>, folds: &[RangeInclusive<usize>]) -> Vec<bool> {
+    let steps = (1..).zip(&view.run.steps);
+    let shown = steps.filter(|(number, _)| !folds.iter().any(|fold| fold.contains(number)));
+    let actions = Vec::from_iter(shown.flat_map(|(_, step)| &step.actions));
+    let is_quiet = |label: &&str| actions.iter().all(|action| action.frame.actor != *label);
+    // An event without a column, such as a crash, is drawn across the others.
+    let has_others = !view.columns.iter().all(is_quiet);
+    Vec::from_iter(view.columns.iter().map(|c| has_others && is_quiet(c)))
 }
 
 /// Renders the row that stands for folded steps, and shows or hides them.
@@ -71,7 +86,13 @@ fn fold_row(view: &View<'_>, steps: &RangeInclusive<usize>) -> Markup {
 }
 
 /// Renders the event at position `at` of a step, and updates the activity of its session.
-fn row(view: &View<'_>, number: usize, at: usize, activities: &mut [Activity]) -> Markup {
+fn row(
+    view: &View<'_>,
+    number: usize,
+    at: usize,
+    activities: &mut [Activity],
+    quiet: &[bool],
+) -> Markup {
     let action = &view.run.steps[number - 1].actions[at];
     let frame = &action.frame;
     let column = view.columns.iter().position(|label| *label == frame.actor);
@@ -101,7 +122,7 @@ fn row(view: &View<'_>, number: usize, at: usize, activities: &mut [Activity]) -
                     Activity::Blocked => " blocked",
                     Activity::Preempted => " preempted",
                 };
-                td class={ (view.color(label)) (transaction_line(view, number, at, label)) (span) } {
+                td class={ (view.color(label)) (transaction_line(view, number, at, label)) (span) @if quiet[index] { " quiet" } } {
                     @if column == Some(index) {
                         (event(action))
                     } @else if activities[index] == Activity::Blocked && at == 0 {

@@ -10,6 +10,7 @@ use rowlock_reports::check::{CaseReport, Finding};
 use rowlock_reports::html::{self, RealRun, Report};
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::replay::ReplayReport;
+use rowlock_reports::scan::{Findings, formats};
 use rowlock_reports::status::Status;
 use rowlock_reports::unforced::UnforcedReport;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
@@ -105,6 +106,13 @@ impl HtmlReport {
     /// Adds an error that is not specific to a case, such as a file that cannot be loaded.
     pub fn add_failure(&self, failure: &Failure) {
         self.update(|draft| draft.add_failure(failure));
+    }
+
+    /// Replaces the contents with the findings of a scan.
+    pub fn set_scan(&self, findings: &Findings<'_>) {
+        if let Some(mut draft) = self.draft() {
+            draft.report = formats::page(findings);
+        }
     }
 
     /// Adds an error that prevented checking a case or running one of its schedules.

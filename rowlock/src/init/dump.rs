@@ -19,7 +19,7 @@ use crate::{DatabaseName, DbError, Dialect, Session as _};
 const CLIENT_PARAMETERS: [&str; 4] = ["schema", "connection_limit", "pool_timeout", "pgbouncer"];
 
 /// An existing database.
-pub(super) enum Database {
+pub(crate) enum Database {
     Postgres(Url),
     /// MySQL or MariaDB.
     MySql(Url),
@@ -28,7 +28,7 @@ pub(super) enum Database {
 
 impl Database {
     /// Recognizes a URL or an SQLite database file. Returns `None` for any other path.
-    pub(super) fn parse(text: &str) -> Result<Option<Database>, Failure> {
+    pub(crate) fn parse(text: &str) -> Result<Option<Database>, Failure> {
         let path = Path::new(text);
         if path.exists() {
             return Ok(is_sqlite_file(path).then(|| Database::Sqlite(path.to_owned())));
@@ -70,7 +70,7 @@ impl Database {
     }
 
     /// Returns the statements that create the schema.
-    pub(super) fn dump(&self) -> Result<String, Failure> {
+    pub(crate) fn dump(&self) -> Result<String, Failure> {
         match self {
             Database::Postgres(url) => pg_dump(url),
             Database::MySql(url) => mysqldump(url),
@@ -132,9 +132,17 @@ fn pg_dump(url: &Url) -> Result<String, Failure> {
         "--no-tablespaces",
         "--no-password",
         "--encoding=UTF8",
+        "--lock-wait-timeout=5s",
         &format!("--dbname={public}"),
     ];
-    let dump = run(&["pg_dump"], &arguments, "PGPASSWORD", password(url))?;
+    let dump = |program: &str| run(&[program], &arguments, "PGPASSWORD", password(url));
+    // The one on the PATH may be missing, or older than the server.
+    let dump = dump("pg_dump").or_else(|error| {
+        let mut servers = crate::live::installed().into_iter();
+        let server = servers.find(|server| server.dialect == Dialect::Postgres);
+        let program = server.and_then(|server| Some(server.directory?.join("pg_dump")));
+        (program.and_then(|program| dump(program.to_str()?).ok())).ok_or(error)
+    })?;
     Ok(without_user_mappings(dump))
 }
 

@@ -3,7 +3,7 @@
 mod catalog;
 mod detect;
 mod draft;
-mod dump;
+pub(crate) mod dump;
 mod rows;
 
 use std::path::{Component, Path, PathBuf};

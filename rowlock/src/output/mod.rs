@@ -12,6 +12,7 @@ use rowlock_reports::sanitize;
 use rowlock_scenarios::Source;
 use rowlock_scenarios::schedule::ScheduleFile;
 
+use crate::run::Failure;
 use file::Access;
 
 static SECRETS: LazyLock<RwLock<Secrets>> = LazyLock::new(|| {
@@ -38,6 +39,13 @@ pub fn remember_passwords(text: &str) {
     *secrets = mem::take(&mut *secrets).with_passwords_in(text);
 }
 
+/// Adds a value that is known to be a password to the [`secrets`], unless it is an ordinary word.
+#[cfg(feature = "tools")]
+pub(crate) fn remember_password(value: &str) {
+    let mut secrets = SECRETS.write().unwrap_or_else(PoisonError::into_inner);
+    *secrets = mem::take(&mut *secrets).with_variable("PASSWORD", value);
+}
+
 /// Writes a report to `path`, with its passwords masked.
 ///
 /// # Errors
@@ -53,6 +61,15 @@ pub fn write_html_report(path: &Path, report: &Report) -> io::Result<()> {
 pub fn write_markup(path: &Path, document: &str) -> io::Result<()> {
     let document = sanitize::markup(document, &secrets());
     file::replace(path, document.as_bytes(), Access::Default)
+}
+
+/// Writes text that a function of [`sanitize`](crate::sanitize) has returned to `path`.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn write_sanitized(path: &Path, text: &str) -> Result<(), Failure> {
+    file::replace(path, text.as_bytes(), Access::Default)
+        .map_err(|error| Failure::Io(format!("{}: {error}", path.display())))
 }
 
 /// Writes a schedule to `path`. Masking a password in SQL changes what the SQL does, so the masked

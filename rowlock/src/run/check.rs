@@ -107,12 +107,13 @@ impl<'a> Checker<'a> {
             return self.add_all_pinned(selected, elapsed, report);
         }
         if let Some(violation) = report.violation().filter(|_| self.config.confirm) {
-            // The time limit is for the search, not for starting a server and waiting for it.
+            // The confirmation keeps to the time limit itself, without counting the server's start.
             let untimed = Limits {
                 time_ms: 0,
                 ..*limits
             };
-            match supervise::run(&untimed, || self.confirm(selected, violation)).flatten() {
+            match supervise::run(&untimed, || self.confirm(selected, violation, elapsed)).flatten()
+            {
                 Ok(confirmation) => report.confirmation = Some(confirmation),
                 Err(failure) => add_failure(report, failure),
             }

@@ -33,7 +33,7 @@
 //! ```
 
 #[cfg(feature = "live")]
-mod check;
+pub(crate) mod check;
 mod coverage;
 #[cfg(feature = "live")]
 mod cross_check;
@@ -41,7 +41,7 @@ mod failure;
 #[cfg(feature = "live")]
 mod fallback;
 #[cfg(feature = "live")]
-mod fixes;
+pub(crate) mod fixes;
 mod hints;
 #[cfg(feature = "live")]
 mod locations;

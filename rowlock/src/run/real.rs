@@ -56,7 +56,10 @@ fn get_or_open<'a, T, E: ToString>(
 
 /// Chooses the server for a case as `replay` does. If the target leaves the version open, it is that
 /// of the case, provided that it is installed.
-fn target_for(case: &Case, requested: Option<&LiveTarget>) -> Result<LiveTarget, Failure> {
+pub(crate) fn target_for(
+    case: &Case,
+    requested: Option<&LiveTarget>,
+) -> Result<LiveTarget, Failure> {
     let target = match requested {
         Some(target) => target.clone(),
         None => resolve_target(case.database.name())?,
@@ -71,37 +74,72 @@ fn target_for(case: &Case, requested: Option<&LiveTarget>) -> Result<LiveTarget,
 }
 
 /// Chooses the server that Rowlock may use without being asked to, which is never an existing one.
-pub(super) fn temporary_target(case: &Case) -> Result<LiveTarget, Failure> {
+pub(crate) fn temporary_target(case: &Case) -> Result<LiveTarget, Failure> {
     let product = case.database.name().parse::<LiveTarget>();
     let product = product.map_err(|error| Failure::Internal(error.to_string()))?;
     target_for(case, Some(&product))
 }
 
 /// A search on a real server.
-pub(super) struct ServerSearch {
-    pub(super) target: LiveTarget,
+pub(crate) struct ServerSearch {
+    pub(crate) target: LiveTarget,
     /// The case, with the built-in checks of the options.
-    pub(super) case: Case,
+    pub(crate) case: Case,
     /// Zero means no limit.
-    pub(super) time_limit: Duration,
+    pub(crate) time_limit: Duration,
     /// What has been removed from the case, without which the search cannot pass.
-    pub(super) left_out: Vec<String>,
+    pub(crate) left_out: Vec<String>,
     /// Why a server is used, unless the user has asked for it.
-    pub(super) note: Option<String>,
+    pub(crate) note: Option<String>,
+}
+
+impl ServerSearch {
+    /// Returns whether the simulator would look for races inside statements.
+    pub(super) fn wants_preemptions(&self, options: &super::ExploreOptions) -> bool {
+        options.granularity != Some(Granularity::Statement) && self.case.bounds.preemptions > 0
+    }
+}
+
+/// Says what a search on a real server has left out, if anything.
+pub(super) fn cannot_explore(parts: &[String]) -> Option<String> {
+    (!parts.is_empty()).then(|| format!("a real server cannot explore {}", parts.join(", ")))
+}
+
+/// The time limit of a case, and how much of it has been used.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct TimeLimit {
+    /// Zero means no limit.
+    total: Duration,
+    spent: Duration,
+}
+
+impl TimeLimit {
+    fn left(self) -> Duration {
+        match self.total {
+            Duration::ZERO => Duration::MAX,
+            total => total.saturating_sub(self.spent),
+        }
+    }
+
+    /// Returns a function that stops a run after Ctrl-C, or when the rest has passed from now.
+    fn interruption(self) -> impl Fn() -> ControlFlow<String> {
+        let start = Instant::now();
+        move || {
+            if supervise::is_interrupted() {
+                ControlFlow::Break("interrupted".to_owned())
+            } else if start.elapsed() > self.left() {
+                ControlFlow::Break(format!("time limit of {:?}", self.total))
+            } else {
+                ControlFlow::Continue(())
+            }
+        }
+    }
 }
 
 /// Returns a function that stops a run after Ctrl-C or at the time limit, if it is not zero.
-pub(super) fn interruption(time_limit: Duration) -> impl Fn() -> ControlFlow<String> {
-    let start = Instant::now();
-    move || {
-        if supervise::is_interrupted() {
-            ControlFlow::Break("interrupted".to_owned())
-        } else if !time_limit.is_zero() && start.elapsed() > time_limit {
-            ControlFlow::Break(format!("time limit of {time_limit:?}"))
-        } else {
-            ControlFlow::Continue(())
-        }
-    }
+pub(super) fn interruption(total: Duration) -> impl Fn() -> ControlFlow<String> {
+    let spent = Duration::ZERO;
+    TimeLimit { total, spent }.interruption()
 }
 
 /// Returns how long a program may sleep.
@@ -113,7 +151,7 @@ pub(super) fn program_timeout(options: &super::ExploreOptions) -> Duration {
     Duration::from_secs(10)
 }
 
-fn search_limits(options: &super::ExploreOptions) -> SearchLimits {
+pub(crate) fn search_limits(options: &super::ExploreOptions) -> SearchLimits {
     SearchLimits {
         states: options.limits.states,
         depth: options.limits.depth,
@@ -198,23 +236,16 @@ impl Checker<'_> {
         if let Search::NoViolation {
             inner_race, notes, ..
         } = &mut result
-            && config.explore.granularity != Some(Granularity::Statement)
-            && case.bounds.preemptions > 0
+            && search.wants_preemptions(&config.explore)
             && let Some(race) = inner_race.take()
         {
             // Whoever asks for a server gets its weaker verdict, but the simulator would preempt.
             match search.note {
                 Some(_) => search.left_out.push(race),
-                None => notes.push(format!("a real server cannot explore {race}")),
+                None => notes.extend(cannot_explore(&[race])),
             }
         }
-        let left_out = (!search.left_out.is_empty()).then(|| {
-            format!(
-                "a real server cannot explore {}",
-                search.left_out.join(", ")
-            )
-        });
-        let exploration = match (result, left_out) {
+        let exploration = match (result, cannot_explore(&search.left_out)) {
             (
                 Search::NoViolation {
                     orders,
@@ -285,37 +316,30 @@ impl Checker<'_> {
         (search, start): &(ServerSearch, Instant),
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        let stop = interruption(match search.time_limit {
-            Duration::ZERO => Duration::ZERO,
-            limit => (limit.saturating_sub(start.elapsed())).max(Duration::from_nanos(1)),
-        });
+        let (total, spent) = (search.time_limit, start.elapsed());
+        let stop = TimeLimit { total, spent }.interruption();
         let runs = report
             .exploration()
             .map_or(0, |found| found.counts.executions);
-        let limits = search_limits(&self.config.explore);
         let mut proxies = std::mem::take(&mut self.servers.proxies);
         let proxy = proxies.get_mut(&format!("{:?}", search.target));
         let result = proxy.and_then(|proxy| proxy.as_mut().ok()).map(|proxy| {
-            let server = Server::new(proxy, &search.case, limits, &stop, runs);
+            let server = Server::new(proxy, search, &self.config.explore, &stop, runs);
             self.add_fixes(selected, start.elapsed(), Some(server), report)
         });
         self.servers.proxies = proxies;
         result.unwrap_or(Ok(()))
     }
 
-    /// Reruns a counterexample of the simulator on a real server.
+    /// Reruns a counterexample of the simulator on a real server. Its search has `spent` this time.
     pub(crate) fn confirm(
         &mut self,
         selected: &SelectedCase<'_>,
         violation: &Violation,
+        spent: Duration,
     ) -> Result<ConfirmationReport, Failure> {
         let mut activity = format!("confirming a violation on {}", selected.case.database);
-        let events = violation.schedule.events.iter();
-        let waits = events.filter_map(|event| match event.choice {
-            rowlock_model::schedule::Choice::Advance(micros) => Some(micros),
-            _ => None,
-        });
-        let seconds = waits.fold(0, i64::saturating_add) / 1_000_000;
+        let seconds = clock_advance(violation).as_secs();
         if seconds > 0 && selected.case.has_programs() {
             activity += &format!(", which waits for up to {seconds} s of real time");
         }
@@ -327,7 +351,10 @@ impl Checker<'_> {
             ..selected.clone()
         };
         let (seed, sandbox) = (self.config.explore.program_seed, self.config.sandbox);
-        let (report, outcomes) = self.servers.confirm(&selected, violation, seed, sandbox)?;
+        let total = Duration::from_millis(self.config.explore.limits.time_ms);
+        let time = TimeLimit { total, spent };
+        let (report, outcomes) =
+            (self.servers).confirm(&selected, violation, seed, sandbox, time)?;
         self.config.html.add_confirmation(&report, &outcomes);
         Ok(report)
     }
@@ -341,12 +368,25 @@ impl Servers {
         violation: &Violation,
         program_seed: u64,
         sandbox: Sandbox,
+        time: TimeLimit,
     ) -> Result<(ConfirmationReport, Vec<Option<ObservedOutcome>>), Failure> {
         let case = selected.case;
         let target = target_for(case, None)?;
+        let wait = clock_advance(violation);
         let (server, run) = match selected.has_schedules() {
-            true => self.replay(selected, violation, &target, sandbox)?,
-            false => self.run_processes(case, violation, program_seed, &target, sandbox)?,
+            _ if wait > time.left() => {
+                let reason = format!(
+                    "the schedule waits for {:.1} s, which the time limit of {:?} does not allow",
+                    wait.as_secs_f64(),
+                    time.total
+                );
+                (
+                    case.version.to_string(),
+                    Confirmation::Inconclusive(reason).into(),
+                )
+            }
+            true => self.replay(selected, violation, &target, sandbox, time)?,
+            false => self.run_processes(case, violation, program_seed, &target, sandbox, time)?,
         };
         let report = ConfirmationReport {
             case: selected.named.clone(),
@@ -367,12 +407,13 @@ impl Servers {
         program_seed: u64,
         target: &LiveTarget,
         sandbox: Sandbox,
+        time: TimeLimit,
     ) -> Result<(String, ConfirmationRun), Failure> {
         let proxy = get_or_open(&mut self.proxies, target, |target| {
             Proxy::open(target, sandbox)
         })?;
         let server_ids = server_ids_in(case.database, &violation.schedule);
-        let stop = interruption(Duration::ZERO);
+        let stop = time.interruption();
         let confirmation = match proxy.confirm(case, violation, &server_ids, program_seed, &stop) {
             Ok(confirmation) => confirmation,
             Err(ProxyError::Server(message)) => return Err(Failure::Environment(message)),
@@ -388,12 +429,14 @@ impl Servers {
         violation: &Violation,
         target: &LiveTarget,
         sandbox: Sandbox,
+        time: TimeLimit,
     ) -> Result<(String, ConfirmationRun), Failure> {
         let case = selected.case;
         let harness = get_or_open(&mut self.harnesses, target, |target| {
             LiveHarness::open_with(target, sandbox)
         })?;
-        let mut run = match replay_violation(harness, selected, violation) {
+        let start = Instant::now();
+        let mut run = match replay_violation(harness, selected, violation, time) {
             Ok(run) => run,
             Err(ReplayError::Harness(error)) => return Err(Failure::Environment(error.message)),
             Err(error) => Confirmation::Inconclusive(error.to_string()).into(),
@@ -419,8 +462,10 @@ impl Servers {
                 LiveTarget::PostgresUrl(_) | LiveTarget::MySqlUrl(..)
             );
             self.harnesses.retain(|_, _| !is_shared);
+            let spent = time.spent + start.elapsed();
+            let time = TimeLimit { spent, ..time };
             // Scripts have no seeds.
-            let result = self.run_processes(case, violation, 0, target, sandbox);
+            let result = self.run_processes(case, violation, 0, target, sandbox, time);
             self.proxies.retain(|_, _| !is_shared);
             run.confirmation = result?.1.confirmation;
         } else {
@@ -429,6 +474,16 @@ impl Servers {
         }
         Ok((server, run))
     }
+}
+
+/// Returns how far a counterexample advances the clock. A real server has to wait for that long.
+fn clock_advance(violation: &Violation) -> Duration {
+    let events = violation.schedule.events.iter();
+    let waits = events.filter_map(|event| match event.choice {
+        rowlock_model::schedule::Choice::Advance(micros) => u64::try_from(micros).ok(),
+        _ => None,
+    });
+    Duration::from_micros(waits.fold(0, u64::saturating_add))
 }
 
 /// Says what a replay of the statements leaves open, if it does not show the violation itself.
@@ -454,13 +509,17 @@ fn replay_violation(
     harness: &mut LiveHarness,
     selected: &SelectedCase<'_>,
     violation: &Violation,
+    time: TimeLimit,
 ) -> Result<ConfirmationRun, ReplayError> {
+    // A replay cannot be interrupted, and each try waits for the clock again.
+    let fitting = (time.left().as_micros()).checked_div(clock_advance(violation).as_micros());
+    let max_tries = fitting.map_or(MAX_TRIES, |tries| tries.min(MAX_TRIES.into()) as u32);
     let file = schedule_file(selected.scenario, selected.case, violation);
     let script = ReplaySource::File(&file);
     let simulated = Some(database::harness(selected.case.version));
-    let (replay, tries) = match replay_with_retries(harness, simulated, script, MAX_TRIES) {
+    let (replay, tries) = match replay_with_retries(harness, simulated, script, max_tries) {
         Err(ReplayError::CannotForce(cause)) => {
-            let result = reproduce(harness, script, Some(selected.case), MAX_TRIES)?;
+            let result = reproduce(harness, script, Some(selected.case), max_tries)?;
             let (reproduced, rounds) = (result.reproduced, result.rounds);
             return Ok(Confirmation::Unforced {
                 reproduced,

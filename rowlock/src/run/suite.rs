@@ -288,7 +288,7 @@ pub(super) fn mode(config: &CheckOptions, selected: &SelectedCase<'_>) -> Explor
 pub(crate) type Search = Option<(Attempt, Duration)>;
 
 /// Runs the search or the swarm of one case, while no other case is being searched.
-pub(super) fn search_alone(
+pub(crate) fn search_alone(
     config: &CheckOptions,
     selected: &SelectedCase<'_>,
     bar: &dyn Observer,

@@ -67,6 +67,11 @@ impl Shard {
         count: 1,
     };
 
+    /// Returns whether the piece of work with this hash belongs to this shard.
+    pub(crate) fn owns(self, hash: u64) -> bool {
+        hash % u64::from(self.count) == u64::from(self.number - 1)
+    }
+
     /// Returns the number of tasks of this shard, and that of all shards together.
     pub fn task_counts(self, suite: &Suite<'_>) -> (usize, usize) {
         let (own, all) = self.tasks(suite);

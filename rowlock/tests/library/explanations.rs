@@ -224,7 +224,8 @@ fn a_row_that_is_used_twice_before_it_is_consumed_is_named() {
                 "{database}: {text}"
             );
             assert!(
-                text.contains("the `wallet` row with `id = 1` only later"),
+                text.contains("both read the `wallet` row with `id = 1` without keeping it locked")
+                    && text.contains("the violation does not occur"),
                 "{database}: {text}"
             );
             let sent = relevant_sql(&found);
@@ -381,13 +382,154 @@ fn faults_and_deadlines_are_named() {
     let expected = "\
 Expired lease: worker-1 lost its claim when the time ran out
 worker-1 updated the `payout` row with `id = 1` in step 1. Its deadline passed when the clock advanced by 30.000999s in step 3, and worker-2 took over the row in step 4.
-The check failed after worker-1 inserted a row of `sent` in step 2 and worker-2 inserted a row of `sent` in step 5.
+The violation occurred after worker-1 inserted a row of `sent` in step 2 and worker-2 inserted a row of `sent` in step 5.
 Crash between two effects: worker-1 did only a part of its work
 worker-1 updated the `payout` row with `id = 1` in step 2. Its deadline passed when the clock advanced by 30.000999s in step 7, and worker-2 took over the row in step 8.
-The check failed after worker-1 inserted a row of `sent` in step 3 and worker-2 inserted a row of `sent` in step 9.
+The violation occurred after worker-1 inserted a row of `sent` in step 3 and worker-2 inserted a row of `sent` in step 9.
 In this run, worker-1 crashed in step 4.
 ";
     assert_eq!(all, expected);
+}
+
+/// Returns the first counterexample of a file in the corpus.
+fn corpus_violation(name: &str) -> Violation {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../scenarios/{name}.toml"));
+    let source = Source::new(name, std::fs::read_to_string(path).unwrap());
+    let scenario = Scenario::parse(source).unwrap();
+    let mut cases = scenario.cases.iter();
+    let case = cases.find(|case| case.expect.to_string().starts_with("violated"));
+    explore(&scenario, case.unwrap()).unwrap()
+}
+
+#[test]
+fn the_result_of_the_decisive_statement_is_explained() {
+    // The file, its pattern, and a part of its explanation.
+    let cases = "\
+bugs/lock-leak-after-client-timeout | lost reply | key `9` in step 2, and never released it
+claims/a03-lost-reply-of-an-extension | lost reply | no longer matched after its own change
+bugs/sqlite-number-given-again | reused ID | a new row with the same key in step 3
+bugs/sqlite-table-made-anew-loses-children | foreign key cascade | step 5 also deleted the `token` row
+bugs/replace-parent-cascades | foreign key cascade | of its foreign key to `worker`
+bugs/index-concurrently-deadlock | lock order | statement that migrator-2 had begun in step 3
+bugs/migration-behind-an-idle-reader | lock not available | for migration, whose request
+claims/a30-foreign-key-hides-the-row | lock not available | that producer had locked in step 2
+claims/a25-probe-interference | lock not available | so claimer did not get it in step 3
+bugs/sqlite-reader-keeps-writer-from-committing | lock not available | script locked the database
+claims/a21-reentrant-through-a-pool | lock taken twice | in step 1 and again in step 3
+claims/a23-session-dies | lost lock | in step 4, and worker-2 took it in step 6
+claims/a18-guard-snapshot | stale read | committed in step 8, but the query used an older
+claims/a17-id-order-is-not-commit-order | stale read | was not yet committed
+claims/a17-id-order-is-not-commit-order | stale read | Keys are assigned before commit
+locks/victim-keeps-advisory-locks | lock taken twice | still held after the release in step 17
+bugs/leader-lock-stacks | lock taken twice | still held after the release in step 3
+claims/row-lock | check then act | both read the `job` row with `id = 1` without keeping it locked
+bugs/heartbeat-bumps-version | unmatched write | after H updated the `job` row
+bugs/heartbeat-in-the-same-second | unchanged row | step 2 matched a row
+bugs/stale-owner-completes | blind write | overwriting the `state` that B set
+bugs/mysql-lock-timeout-keeps-transaction | partial commit | committed the earlier ones in step 8
+bugs/row-moved-to-another-partition | serialization failure | got `error 40001";
+    for case in cases.lines() {
+        let parts = Vec::from_iter(case.split(" | "));
+        let found = corpus_violation(parts[0]);
+        let text = text(&found);
+        assert_eq!(pattern(&found), Some(parts[1]), "{case}: {text}");
+        assert!(text.contains(parts[2]), "{case}: {text}");
+    }
+}
+
+#[test]
+fn a_write_that_was_rolled_back_and_retried_is_not_a_stale_read() {
+    // On MySQL, the counted query also reads the row that the deadlock victim had updated.
+    let source = include_str!("../../../scenarios/locks/victim-keeps-advisory-locks.toml");
+    let scenario = Scenario::parse(Source::new("test.toml", source)).unwrap();
+    let found = explore(&scenario, &scenario.cases[1]).unwrap();
+    assert_eq!(
+        pattern(&found),
+        Some("lock taken twice"),
+        "{}",
+        text(&found)
+    );
+}
+
+#[test]
+fn rows_are_not_blamed_for_a_query_that_reads_none() {
+    let source = format!(
+        "title = 't'
+         databases = ['postgres']
+         setup = '''{SETUP}'''
+         never = [{{ name = 'p', event = 'left.n > 0' }}]
+         [[process]]
+         name = 'ann'
+         step = [{{ sql = 'SELECT balance FROM wallet WHERE id = 1' }},
+           {{ name = 'left', sql = 'SELECT count(*) AS n FROM pg_locks WHERE objid = 7' }}]
+         [[process]]
+         name = 'bob'
+         step = [{{ sql = 'BEGIN' }}, {{ sql = 'UPDATE wallet SET balance = 0' }},
+           {{ sql = 'SELECT pg_advisory_xact_lock(7)' }}, {{ sql = 'COMMIT' }}]"
+    );
+    let scenario = Scenario::parse(Source::new("test.toml", source)).unwrap();
+    assert_eq!(text(&explore(&scenario, &scenario.cases[0]).unwrap()), "");
+}
+
+#[test]
+fn a_key_that_the_statement_gives_is_not_called_assigned() {
+    let source = include_str!("../../../scenarios/claims/a17-id-order-is-not-commit-order.toml");
+    let given = source.replace(
+        "{ name = \"add\", sql = '''INSERT INTO job (body) VALUES ('x')''' },",
+        "{ sql = 'SELECT pg_advisory_lock(1)' },
+         { name = 'n', sql = \"SELECT nextval('job_id_seq') AS id\" },
+         { name = 'add', sql = 'INSERT INTO job (id) VALUES (:n.id)' },
+         { sql = 'SELECT pg_advisory_unlock(1)' },",
+    );
+    let scenario = Scenario::parse(Source::new("test.toml", given)).unwrap();
+    let text = text(&explore(&scenario, &scenario.cases[0]).unwrap());
+    assert!(text.contains("not yet committed"), "{text}");
+    assert!(!text.contains("Keys are assigned"), "{text}");
+}
+
+#[test]
+fn a_write_of_several_rows_is_not_told_as_one_of_them() {
+    let property = "never = [{ name = 'p', sql = 'SELECT 1 FROM wallet WHERE balance = 0' }]";
+    let steps = "{ sql = 'UPDATE wallet SET balance = 0 WHERE balance > 0' }";
+    let text = text(&violation("postgres", property, steps));
+    assert!(text.contains("updated 2 rows of `wallet`"), "{text}");
+}
+
+#[test]
+fn only_a_cascade_that_the_property_looks_at_is_named() {
+    let steps = "{ sql = 'DELETE FROM team' }, { sql = 'INSERT INTO booking VALUES (NULL)' }";
+    let explain = |query: &str| {
+        let text = format!(
+            "title = 't'
+             databases = ['postgres']
+             setup = '''{SETUP} CREATE TABLE team (id int PRIMARY KEY); INSERT INTO team VALUES (1);
+             CREATE TABLE member (team int REFERENCES team ON DELETE SET NULL);
+             INSERT INTO member VALUES (1);'''
+             never = [{{ name = 'p', sql = '{query}' }}]
+             process = [{{ name = 'ann', count = 2, step = [{steps}] }}]"
+        );
+        let scenario = Scenario::parse(Source::new("test.toml", text)).unwrap();
+        pattern(&explore(&scenario, &scenario.cases[0]).unwrap())
+    };
+    let orphans = explain("SELECT 1 FROM member WHERE team IS NULL");
+    assert_eq!(orphans, Some("foreign key cascade"));
+    assert_eq!(explain("SELECT 1 FROM booking"), None);
+}
+
+#[test]
+fn the_loser_of_a_conditional_write_is_not_blamed() {
+    let steps = "{ sql = 'UPDATE wallet SET balance = 0 WHERE id = 1 AND balance = 100' }";
+    assert_eq!(pattern(&violation("postgres", BALANCE, steps)), None);
+}
+
+#[test]
+fn the_path_of_a_scenario_leaves_room_for_its_statements() {
+    let source = include_str!("../../../scenarios/bugs/stock-written-back.toml");
+    let source = Source::new("scenarios/bugs/stock-written-back.toml", source);
+    let scenario = Scenario::parse(source).unwrap();
+    let options = CheckOptions::default();
+    let text = render(&check(&scenario, &scenario.cases[0], &options), false);
+    assert!(text.contains("line 19  order-1  SELECT stock - "), "{text}");
 }
 
 fn render(report: &CaseReport, verbose: bool) -> String {

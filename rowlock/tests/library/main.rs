@@ -23,6 +23,7 @@ use rowlock::run::{CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock::{Bounds, DbError, Explorer, Host, Session, Verify};
 
 const FRONT_PAGE: &str = include_str!("../../src/lib.rs");
+const BEFORE_CLAIM: u32 = line!();
 
 /// The example from the crate's documentation.
 async fn claim(session: &mut impl Session) -> Result<(), DbError> {
@@ -95,6 +96,9 @@ fn no_job_runs_twice() {
         .collect();
     // The paths that follow the timeline depend on the machine.
     let timeline = text.split("replay it:").next().unwrap_or_default().trim();
+    let place = |offset| format!("tests/library/main.rs:{}", BEFORE_CLAIM + offset);
+    let timeline = (timeline.replace(&place(5), "src/workers/claims.rs:12"))
+        .replace(&place(11), "src/workers/claims.rs:17");
     assert_eq!(timeline, documented.join("\n"), "the failure is:\n{text}");
     let file = text
         .split("ROWLOCK_REPLAY=")

@@ -1,4 +1,5 @@
-//! The expression language for conditions, variables and events, described in `docs/scenario.md`.
+//! The expression language for conditions, variables and events, described in
+//! `docs/reference/scenario.md`.
 //!
 //! An [`Expr`] is fully resolved: each name in it is a [`Name`] that an [`Environment`] can look
 //! up, and its types have been checked as far as is possible at parse time.

@@ -1,4 +1,5 @@
-//! The validated, resolved form of a scenario file. The format is described in `docs/scenario.md`.
+//! The validated, resolved form of a scenario file. The format is described in
+//! `docs/reference/scenario.md`.
 
 mod command_line;
 mod coordination;
@@ -82,8 +83,8 @@ impl Scenario {
 
     /// Converts a PostgreSQL isolation spec ([`crate::spec`]) into a scenario with one case per
     /// level in `levels`. Each session becomes a process that runs its setup, steps and teardown,
-    /// and no interleaving may produce an error. See `docs/isolation-suite.md` for how permutations
-    /// and teardowns are treated.
+    /// and no interleaving may produce an error. See `docs/internals/isolation-suite.md` for how
+    /// permutations and teardowns are treated.
     ///
     /// # Errors
     /// Returns every problem in the file with its location, including names that cannot be used in

@@ -1,9 +1,9 @@
 //! The known differences between a simulator and its server that can hide a violation.
 //!
-//! Each simulator lists its differences as data, from which `docs/compatibility.md` is generated. As
-//! with an [observation](crate::observation), it reports one at the point where a statement meets the
-//! condition, so the spelling of the statement does not matter and code that never runs reports
-//! nothing. The explorer turns the reports into notes.
+//! Each simulator lists its differences as data, from which `docs/reference/compatibility.md` is
+//! generated. As with an [observation](crate::observation), it reports one at the point where a
+//! statement meets the condition, so the spelling of the statement does not matter and code that
+//! never runs reports nothing. The explorer turns the reports into notes.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

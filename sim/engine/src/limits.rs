@@ -1,7 +1,7 @@
 //! Enforces the time and memory limits through [`interrupt`].
 //!
 //! This is the only place where the simulation reads a real clock. What it reads can only make a
-//! result `incomplete`. `docs/limits.md` describes how memory is measured.
+//! result `incomplete`. `docs/reference/limits.md` describes how memory is measured.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

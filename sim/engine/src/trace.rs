@@ -127,6 +127,8 @@ pub enum TraceEvent {
         /// The new version, or `None` for a delete.
         new: Option<Row>,
     },
+    /// The action of a foreign key is about to change a row.
+    Cascade(Cascade),
     /// A write was undone: either the creation of a new version or the deletion of an old one.
     /// After a rollback, this event is required only if other sessions can read uncommitted data.
     Undone {
@@ -156,6 +158,19 @@ pub enum TraceEvent {
     Deadlock(Rc<ServerState>),
     /// Rows were changed by an operation that is not traced.
     Untraced(&'static str),
+}
+
+/// A row to which the action of a foreign key applies.
+#[derive(Clone, Debug)]
+pub struct Cascade {
+    /// The ID of the row's table.
+    pub table: u32,
+    /// The image of its current version.
+    pub row: Row,
+    /// Whether the action deletes the row, as opposed to updating it.
+    pub deletes: bool,
+    /// The name of the referenced table.
+    pub parent: Arc<str>,
 }
 
 /// The inputs of a request that can vary between runs.

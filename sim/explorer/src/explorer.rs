@@ -82,6 +82,7 @@ pub struct Explorer {
     pub(crate) plan_mode: Option<PlanMode>,
     pub(crate) plan_share: Option<PlanShare>,
     pub(crate) records_traces: bool,
+    pub(crate) locator: Option<crate::recorder::stacks::Locator>,
     pub(crate) spawner: Option<Rc<dyn Spawner>>,
 }
 
@@ -157,6 +158,7 @@ impl Explorer {
             plan_mode: None,
             plan_share: None,
             records_traces: false,
+            locator: None,
             spawner: None,
         }
     }
@@ -569,6 +571,7 @@ impl Explorer {
                 plan_mode: self.plan_mode.unwrap_or_default(),
                 plan_share: self.plan_share,
                 records_traces: self.records_traces,
+                locator: self.locator,
                 plan: None,
                 parallelism,
             })),
@@ -693,6 +696,7 @@ pub(crate) struct ActiveExploration {
     pub(crate) plan_mode: PlanMode,
     pub(crate) plan_share: Option<PlanShare>,
     pub(crate) records_traces: bool,
+    pub(crate) locator: Option<crate::recorder::stacks::Locator>,
     /// The alternative plan in use.
     pub(crate) plan: Option<PlanChoice>,
     pub(crate) parallelism: Option<Parallelism>,

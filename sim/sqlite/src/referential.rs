@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use rowlock_engine::stack;
+use rowlock_engine::trace::{Cascade, TraceEvent};
 use rowlock_model::{Dialect, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ConflictAction, ForeignKey, ReferentialAction, Table};
 use rowlock_sql_mysql_sqlite::errors;
@@ -77,6 +78,17 @@ impl Exec<'_> {
                     ConflictAction::Abort,
                     foreign_key::restrict_error(),
                 ));
+            }
+            if let Some(tracing) = self.tracing.as_mut().filter(|_| !child.temporary) {
+                let rows = &self.image.data(child.id).rows;
+                for row in children.iter().filter_map(|rowid| rows.get(rowid)) {
+                    tracing.traces.push(TraceEvent::Cascade(Cascade {
+                        table: child.id.0,
+                        row: Row::clone(row),
+                        deletes: action == ReferentialAction::Cascade && new.is_none(),
+                        parent: Arc::clone(&table.name),
+                    }));
+                }
             }
             self.depth += 1;
             let result = stack::grow(|| {

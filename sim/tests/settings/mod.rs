@@ -254,6 +254,27 @@ fn what_is_not_modeled_is_unsupported() {
 }
 
 #[test]
+fn an_argument_that_is_not_modeled_has_the_position_of_its_call() {
+    let results = SERVERS[1].run(&[
+        "a: SET @x = x'41'",
+        "a: CREATE TABLE z (b BLOB, CHECK (JSON_ARRAY(b) IS NOT NULL))",
+        "a: CREATE VIEW w AS SELECT JSON_ARRAY(x'41') AS j",
+        "a: CREATE PROCEDURE p() SELECT INSTR(@x, 'a')",
+        "a: SELECT 1, INSTR(@x, 'a')",
+        "a: SELECT ABS(STRCMP(@x, 'a'))",
+        "a: SELECT JSON_ARRAY(x'41')",
+        // These calls are in the text of another statement.
+        "a: INSERT INTO z VALUES (x'41')",
+        "a: SELECT j FROM w",
+        "a: CALL p()",
+    ]);
+    let errors = results.iter().filter_map(|step| error_of(&step[0]));
+    let found = Vec::from_iter(errors.map(|error| (error.class, error.position)));
+    let expected = [Some(10), Some(11), Some(7), None, None, None];
+    assert_eq!(found, expected.map(|at| (ErrorClass::Unsupported, at)));
+}
+
+#[test]
 fn a_property_cannot_write() {
     for server in &SERVERS {
         let (mut db, _) = server.start();

@@ -27,6 +27,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::ExitStatus;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use rowlock_supervisor::{Config, Supervisor};
@@ -36,6 +37,9 @@ use serde::Deserialize;
 use crate::{Endpoint, ProgramError};
 
 const FORK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Keeps the two connections of one start adjacent when several threads use the same server.
+static CONNECTING: Mutex<()> = Mutex::new(());
 
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -69,7 +73,10 @@ impl Control {
             UnixStream::connect(socket)
                 .map_err(|e| failure(format!("cannot connect to `{}`: {e}", socket.display())))
         };
-        let (mut stream, output) = (connect()?, connect()?);
+        let (mut stream, output) = {
+            let _pair = CONNECTING.lock();
+            (connect()?, connect()?)
+        };
         let mut environment: BTreeMap<_, _> = endpoint.environment().into_iter().collect();
         let variables = variables.into_iter();
         environment.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));

@@ -92,10 +92,11 @@ impl Instance {
         };
         let http_port = http.as_ref().map(Client::port);
         let (mut relay, routes) = Relay::listen(services)?;
-        let probe = (*probing == Probing::On).then(Probe::create).transpose()?;
+        let loads_probe = *probing == Probing::On && !matches!(kind, Kind::Task(_));
+        let probe = loads_probe.then(Probe::create).transpose()?;
         let variables = probe.as_ref().map_or(Vec::new(), |p| p.variables(endpoint));
         let runner = match kind {
-            Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint)?),
+            Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint, *probing)?),
             kind => {
                 let network = allows_network.and_then(|all| {
                     network::restriction(endpoint.address(), services, routes, all)
@@ -133,10 +134,14 @@ impl Instance {
 
     /// Returns the place from which the idle program sent `sql` on a connection, where it still waits
     /// for the reply. Empty unless the program is [probed](Program::probed) and the place is certain.
-    pub fn stack(&mut self, connection: ConnectionId, sql: &str) -> CallStack {
-        match &mut self.probe {
-            Some(probe) => probe.stack(self.sockets.client_port(connection), sql),
-            None => CallStack::new(),
+    ///
+    /// A task cannot tell which reply it waits for, so its place is certain only if the request
+    /// `is_alone`, meaning that no other one awaits a reply.
+    pub fn stack(&mut self, connection: ConnectionId, sql: &str, is_alone: bool) -> CallStack {
+        match (&mut self.probe, &self.runner) {
+            (Some(probe), _) => probe.stack(self.sockets.client_port(connection), sql),
+            (None, Runner::Task(task)) if is_alone => task.stack(),
+            (None, _) => CallStack::new(),
         }
     }
 
@@ -146,6 +151,15 @@ impl Instance {
             Runner::Process(process) => process.supervisor(),
             Runner::Task(_) => None,
         }
+    }
+
+    /// Returns whether the first process of a command has exited with status 0. Its background
+    /// processes may still run.
+    pub fn has_succeeded(&mut self) -> bool {
+        let Runner::Process(process) = &mut self.runner else {
+            return false;
+        };
+        matches!(process.leader_exit(), Ok(Some(status)) if status.success())
     }
 
     /// Returns the program's distinct attempts to reach other servers, in order.

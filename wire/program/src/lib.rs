@@ -31,6 +31,7 @@ mod peer;
 mod probe;
 mod process;
 mod procfs;
+mod scanning;
 pub mod seed;
 mod service;
 mod sockets;
@@ -40,6 +41,7 @@ mod transport;
 mod tree;
 mod watchdog;
 
+use std::ffi::OsString;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -55,9 +57,11 @@ use crate::service::Service;
 pub use endpoint::{Endpoint, WireProtocol};
 pub use http::ServerState;
 pub use http::call::{Call, CallResponse};
+pub use http::proxy::{Exchange, HttpProxy};
 pub use instance::Instance;
 pub use network::Denial;
 pub use rowlock_supervisor::{Address, Environment, Supervisor};
+pub use scanning::Scanning;
 pub use supervised::Supervised;
 pub use task::report;
 pub use transport::Transport;
@@ -79,6 +83,7 @@ enum Kind {
     Command {
         argv: Vec<String>,
         directory: Option<PathBuf>,
+        variables: Vec<(&'static str, OsString)>,
     },
     Forked {
         socket: PathBuf,
@@ -110,7 +115,20 @@ impl Program {
     /// of [`Endpoint::configure`]. `PYTHONUNBUFFERED=1` is added unless that variable is already
     /// set, and so is `PYTHONHASHSEED=0` if the program has no seed.
     pub fn command(argv: Vec<String>, directory: Option<PathBuf>) -> Program {
-        Program::new(Kind::Command { argv, directory })
+        Program::new(Kind::Command {
+            argv,
+            directory,
+            variables: Vec::new(),
+        })
+    }
+
+    /// Adds a variable to the environment of a [command](Self::command).
+    #[must_use]
+    pub fn with_variable(mut self, name: &'static str, value: &str) -> Program {
+        if let Kind::Command { variables, .. } = &mut self.0 {
+            variables.push((name, value.into()));
+        }
+        self
     }
 
     /// A program that the fork server at the Unix socket `socket` starts by forking and calling
@@ -178,14 +196,14 @@ impl Program {
         }
     }
 
-    /// Returns whether the program is a command or a forked function, which can be
-    /// [probed](Self::probed).
+    /// Returns whether the program is a command or a forked function, whose [probe](Self::probed)
+    /// can tell its connections apart.
     pub fn supports_probe(&self) -> bool {
         matches!(self.launch(), Kind::Command { .. } | Kind::Forked { .. })
     }
 
-    /// Makes Python and Node.js report their call stacks to [`Instance::stack`]. This slows a program
-    /// down and may change its behavior, so no verdict may rest on such a run.
+    /// Makes Python, Node.js and tasks report their call stacks to [`Instance::stack`]. This slows a
+    /// program down and may change its behavior, so no verdict may rest on such a run.
     #[must_use]
     pub fn probed(mut self) -> Program {
         self.3 = Probing::On;

@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
 use rowlock_supervisor::{Address, Attempt, Network, Route};
 
+use crate::Scanning;
 use crate::service::Service;
 
 const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own databases here, because \
@@ -43,13 +44,17 @@ impl Denial {
         self.is_lookup() && *HAS_LOCAL_NAME
     }
 
-    /// Returns whether the program is a forked function.
-    pub fn is_function(&self) -> bool {
-        self.is_function
+    /// Returns whether only [`Denial::advice`] applies, and not the settings of a scenario or of
+    /// `rowlock run`. That is so for a forked function, and in a scan.
+    pub fn has_own_settings(&self) -> bool {
+        self.is_function || Scanning::current().is_some()
     }
 
     /// Returns what the user can do about it.
     pub fn advice(&self) -> &'static str {
+        if let Some(scanning) = Scanning::current() {
+            return scanning.advice(&self.attempt.address, self.is_function);
+        }
         match self.is_function {
             true => {
                 "use the DATABASE_URL that is set while the function runs, and replace a URL that \

@@ -66,13 +66,17 @@ impl Process {
             network,
         };
         match kind {
-            Kind::Command { argv, directory } => Process::spawn(
+            Kind::Command {
+                argv,
+                directory,
+                variables: own,
+            } => Process::spawn(
                 argv,
                 directory.as_deref(),
                 endpoint,
                 http_port,
                 config,
-                variables,
+                &[own, variables].concat(),
             ),
             Kind::Forked { socket, function } => {
                 Process::fork(socket, function, endpoint, http_port, config, variables)

@@ -232,7 +232,7 @@ impl Relay {
 }
 
 /// Copies bytes in both directions, on threads that end with the connection.
-fn join(program: TcpStream, service: TcpStream) -> io::Result<()> {
+pub(crate) fn join(program: TcpStream, service: TcpStream) -> io::Result<()> {
     program.set_nonblocking(false)?;
     service.set_read_timeout(None)?;
     service.set_nodelay(true)?;

@@ -12,13 +12,15 @@ use std::sync::{Arc, Mutex, Once, OnceLock, PoisonError};
 use std::thread;
 use std::time::Duration;
 
+use rowlock_model::call_stack::CallStack;
 use rustix::event::{PollFd, PollFlags};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
 use crate::instance::{Output, wait_for};
+use crate::probe::FutureProbe;
 use crate::procfs::{self, ThreadId};
-use crate::{Endpoint, Exit};
+use crate::{Endpoint, Exit, Probing};
 
 /// How long a drop waits for the thread. A thread that is blocked for longer is left behind, and
 /// stops when it next yields to its runtime.
@@ -57,6 +59,7 @@ struct Shared {
     exit: OnceLock<Exit>,
     panics: Mutex<Output>,
     events: Mutex<Vec<String>>,
+    probe: Option<FutureProbe>,
 }
 
 thread_local! {
@@ -88,12 +91,19 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    pub(crate) fn spawn(function: &Function, endpoint: Endpoint) -> io::Result<Task> {
+    pub(crate) fn spawn(
+        function: &Function,
+        endpoint: Endpoint,
+        probing: Probing,
+    ) -> io::Result<Task> {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         // Linux keeps 15 bytes of a name.
         let name = format!("client-{:x}", STARTED.fetch_add(1, SeqCst));
         capture_panic_messages();
-        let shared = Arc::new(Shared::default());
+        let shared = Arc::new(Shared {
+            probe: (probing == Probing::On).then(FutureProbe::default),
+            ..Shared::default()
+        });
         let (stop, stopped) = oneshot::channel();
         let (done, done_writer) = io::pipe()?;
         let body = {
@@ -102,7 +112,9 @@ impl Task {
                 CURRENT.with(|current| current.set(shared.clone()).ok());
                 shared.has_started.store(true, SeqCst);
                 let exit = match runtime(&name, &shared) {
-                    Ok(runtime) => run(runtime, &function, endpoint, stopped),
+                    Ok(runtime) => {
+                        run(runtime, &function, endpoint, shared.probe.as_ref(), stopped)
+                    }
                     Err(error) => Exit::Failure(format!("cannot create a runtime: {error}")),
                 };
                 let _ = shared.exit.set(exit);
@@ -128,6 +140,10 @@ impl Task {
     pub(crate) fn take_events(&self) -> Vec<String> {
         let events = self.shared.events.lock();
         std::mem::take(&mut events.unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(crate) fn stack(&self) -> CallStack {
+        (self.shared.probe.as_ref()).map_or(CallStack::new(), FutureProbe::stack)
     }
 
     pub(crate) fn is_parked(&self) -> bool {
@@ -192,14 +208,22 @@ fn run(
     runtime: Runtime,
     function: &Function,
     endpoint: Endpoint,
+    probe: Option<&FutureProbe>,
     stopped: oneshot::Receiver<()>,
 ) -> Exit {
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(async {
+            let main = (function.0)(endpoint.url());
+            let main = async {
+                match probe {
+                    Some(probe) => probe.watch(main).await,
+                    None => main.await,
+                }
+            };
             tokio::select! {
                 biased;
                 _ = stopped => Err("canceled".to_owned()),
-                result = (function.0)(endpoint.url()) => result,
+                result = main => result,
             }
         })
     }));

@@ -411,6 +411,10 @@ impl Run {
             None => self.active.push(self.active_since..=real_time_micros()),
         }
         let exit = self.exit.clone().filter(|_| !self.awaits_reply());
+        let waiting = self.links.values().filter(|link| link.awaits_reply);
+        let is_alone = waiting
+            .map(|link| link.connection.is_pipelining())
+            .eq([false]);
         let links = self.links.iter_mut();
         let mut new: Vec<_> = links
             .filter_map(|(id, link)| Some((link.new_request.take()?, &mut link.session, *id)))
@@ -425,7 +429,7 @@ impl Run {
             let session = *session.get_or_insert(self.sessions);
             self.sessions = self.sessions.max(session + 1);
             self.listens |= listens(&request);
-            let stack = self.instance.stack(id, sql_of(&request));
+            let stack = self.instance.stack(id, sql_of(&request), is_alone);
             stacks.extend((!stack.is_empty()).then_some((session, stack)));
             requests.push((
                 session,

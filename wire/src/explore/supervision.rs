@@ -74,7 +74,7 @@ pub(super) fn describe_denial(name: &str, denial: &Denial) -> Cutoff {
 }
 
 fn advise(start: &str, denial: &Denial) -> Note {
-    match denial.is_function() {
+    match denial.has_own_settings() {
         true => Note::assumption(format!("{start}{}", denial.advice())),
         false => Note::assumption(format!(
             "{start}use the DATABASE_URL that Rowlock sets; for another service, "

@@ -86,6 +86,11 @@ impl Inbox {
         self.group_ends > 0
     }
 
+    /// Returns the number of groups that have arrived completely.
+    pub(super) fn groups(&self) -> usize {
+        self.group_ends
+    }
+
     /// Returns the queued messages. A caller must not look beyond the end of the first group,
     /// because the presence of later messages depends on timing.
     pub(super) fn upcoming(&self) -> impl Iterator<Item = &Frontend> {

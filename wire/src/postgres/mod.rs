@@ -413,6 +413,12 @@ impl ClientConnection for Connection {
         Connection::take_output(self)
     }
 
+    fn is_pipelining(&self) -> bool {
+        // The message that ends the group of an extended query is still queued.
+        let is_extended = matches!(self.outstanding, Some((ClientRequest::Extended(..), _)));
+        self.inbox.groups() > usize::from(is_extended && self.script.is_none())
+    }
+
     fn notify(&mut self, notifications: &[Notification]) {
         Connection::notify(self, notifications);
     }

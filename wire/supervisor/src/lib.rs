@@ -14,10 +14,10 @@
 //! The memory of a program is accessed only through system calls that validate the addresses, so
 //! nothing that a program does can affect the memory of this process.
 
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 #[path = "linux/mod.rs"]
 mod platform;
-#[cfg(not(all(target_os = "linux", target_arch = "x86_64")))]
+#[cfg(not(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled"))))]
 #[path = "unavailable.rs"]
 mod platform;
 mod sys;

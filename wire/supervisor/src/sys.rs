@@ -30,10 +30,10 @@ pub fn inherit_descriptor(command: &mut Command, descriptor: OwnedFd, target: Ra
     unsafe { command.pre_exec(duplicate) };
 }
 
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 pub(crate) use linux::*;
 
-#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+#[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 mod linux {
     use std::ffi::CStr;
     use std::io;

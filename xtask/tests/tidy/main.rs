@@ -78,10 +78,49 @@ fn links(markdown: &str) -> Vec<String> {
         .split("](")
         .skip(1)
         .filter_map(|rest| rest.split(')').next());
-    let local = targets.filter(|t| !t.contains("://") && !t.starts_with('#'));
-    local
-        .map(|t| t.split('#').next().unwrap_or(t).to_owned())
-        .collect()
+    let local = targets.filter(|t| !t.contains("://"));
+    local.map(str::to_owned).collect()
+}
+
+/// Returns the anchors that GitHub and mdBook give to the headings of a document.
+fn anchors(markdown: &str) -> BTreeSet<String> {
+    let mut anchors = BTreeSet::new();
+    let mut fenced = false;
+    for line in markdown.lines() {
+        fenced ^= line.trim_start().starts_with("```");
+        if fenced || !line.starts_with('#') {
+            continue;
+        }
+        let title = line.trim_start_matches('#').trim().to_lowercase();
+        let mut name = title.replace(' ', "-");
+        name.retain(|c| c.is_alphanumeric() || "-_".contains(c));
+        let mut anchor = name.clone();
+        let mut repetition = 0;
+        while !anchors.insert(anchor) {
+            repetition += 1;
+            anchor = format!("{name}-{repetition}");
+        }
+    }
+    anchors
+}
+
+#[test]
+fn every_guide_is_in_the_index_and_the_book() {
+    let mut problems = Vec::new();
+    for index in ["docs/README.md", "docs/SUMMARY.md"] {
+        let listed = links(&read(Path::new(index)));
+        for file in with_extension("md") {
+            if let Ok(guide) = file.strip_prefix("docs")
+                && !["README.md", "SUMMARY.md"]
+                    .iter()
+                    .any(|name| guide == Path::new(name))
+                && !listed.iter().any(|link| guide == Path::new(link))
+            {
+                problems.push(format!("{index}: no link to {}", guide.display()));
+            }
+        }
+    }
+    report(&problems);
 }
 
 #[test]
@@ -122,7 +161,13 @@ fn paths_in_documents_exist() {
             }
         }
         for link in links(&text) {
-            if !directory.join(&link).exists() {
+            let (path, anchor) = link.split_once('#').unwrap_or((&link, ""));
+            let target = match path {
+                "" => root().join(&file),
+                _ => directory.join(path),
+            };
+            if !target.exists() || !(anchor.is_empty() || anchors(&read(&target)).contains(anchor))
+            {
                 problems.push(format!("{}: broken link to {link}", file.display()));
             }
         }

@@ -153,6 +153,23 @@ fn packaged_sources_include_only_packaged_files() {
     report(&problems);
 }
 
+/// Cargo needs the version again in each dependency on a published crate. The other packages read it.
+#[test]
+fn all_crates_have_the_version_of_the_workspace() {
+    let manifest: toml::Table = read(Path::new("Cargo.toml")).parse().unwrap();
+    let version = &manifest["workspace"]["package"]["version"];
+    let mut problems = Vec::new();
+    for (name, dependency) in manifest["workspace"]["dependencies"].as_table().unwrap() {
+        let differs = dependency.get("version").is_some_and(|v| v != version);
+        if differs && dependency.get("path").is_some() {
+            problems.push(format!(
+                "Cargo.toml: {name} must have the version {version}"
+            ));
+        }
+    }
+    report(&problems);
+}
+
 #[test]
 fn source_files_are_short() {
     let mut problems = Vec::new();

@@ -17,7 +17,8 @@
 //! Tests whose names end with `_deep` run many more inputs and must be requested by name:
 //! `cargo test -p rowlock-cli --test live -- --ignored expressions::mysql_deep`. `ROWLOCK_SEED`
 //! sets the seed and `ROWLOCK_INPUTS` the number of inputs. Such runs have no pin file, so they
-//! are checked against [`Bounds`]. `docs/compatibility.md` describes the known differences.
+//! are checked against [`Bounds`]. `docs/reference/compatibility.md` describes the known
+//! differences.
 
 mod expressions;
 mod free_running;

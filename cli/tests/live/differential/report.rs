@@ -8,8 +8,7 @@ use libtest_mimic::Failed;
 /// The maximum number of differences that a run without pins prints.
 const MAX_SHOWN: usize = 30;
 
-const PIN_HEADER: &str =
-    "# Generated with UPDATE_GOLDENFILES=1. See docs/compatibility.md before accepting a change.";
+const PIN_HEADER: &str = "# Generated with UPDATE_GOLDENFILES=1. See docs/reference/compatibility.md before accepting a change.";
 
 /// An input on which the server and the simulator disagree.
 #[derive(Default)]

@@ -3,17 +3,24 @@
 
 mod mysql;
 mod postgres;
+mod snapshot;
 
 use std::collections::BTreeMap;
 
 pub(super) use mysql::global_variables;
+pub(super) use postgres::dump as dump_postgres;
 use rowlock_model::DbError;
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Source};
 
+pub use snapshot::{Catalog, CatalogTable};
+
 use super::database::Database;
 use super::{Halt, Interrupt};
 use crate::client::Backend;
+
+/// Runs a query, and returns its rows as text or the message of its error.
+pub type Query<'a> = &'a mut dyn FnMut(&str) -> Result<Vec<Vec<String>>, String>;
 
 /// A checksum of the rows of each table and materialized view, by its name.
 type Checksums = BTreeMap<String, String>;
@@ -61,7 +68,7 @@ fn dump(database: &Database) -> Result<String, String> {
     let mut session = database.connect_observer().map_err(unreadable)?;
     match database.mysql() {
         Some(_) => mysql::dump(&mut session, database),
-        None => postgres::dump(&mut session, database.postgres()),
+        None => postgres::dump(&mut session, database.postgres(), true),
     }
 }
 
@@ -70,7 +77,7 @@ fn unreadable(error: DbError) -> String {
 }
 
 /// Runs a query whose columns are text.
-fn text_rows(session: &mut Backend, sql: &str) -> Result<Vec<Vec<String>>, String> {
+pub(super) fn text_rows(session: &mut Backend, sql: &str) -> Result<Vec<Vec<String>>, String> {
     let result = session.query(sql, &[]).map_err(unreadable)?;
     let rows = result.rows.iter();
     Ok(Vec::from_iter(
@@ -79,8 +86,8 @@ fn text_rows(session: &mut Backend, sql: &str) -> Result<Vec<Vec<String>>, Strin
 }
 
 /// Fails if the query `sql` lists something that a dump would omit.
-fn reject_omissions(session: &mut Backend, sql: &str) -> Result<(), String> {
-    match text_rows(session, sql)?.first() {
+fn reject_omissions(query: Query<'_>, sql: &str) -> Result<(), String> {
+    match query(sql)?.first() {
         Some(row) => Err(format!("a dump omits {}", row[0])),
         None => Ok(()),
     }

@@ -1,7 +1,7 @@
 //! Dumps a MySQL or MariaDB database with `SHOW CREATE`, because a server is often installed without
 //! `mysqldump`.
 
-use super::{Checksums, reject_omissions, text_rows, unreadable};
+use super::{Checksums, Query, reject_omissions, text_rows, unreadable};
 use crate::client::Backend;
 use crate::harness::restore::mysql_checksum;
 use crate::proxy::database::Database;
@@ -17,7 +17,7 @@ SELECT CAST(CONCAT('the event ', event_name) AS CHAR) FROM information_schema.ev
 
 /// Lists the kind and the name of each table, routine, view and trigger. Triggers that have the same
 /// event fire in the order of their creation.
-const OBJECTS: [&str; 4] = [
+pub(super) const OBJECTS: [&str; 4] = [
     "SELECT 'TABLE', CAST(table_name AS CHAR) FROM information_schema.tables
      WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE' ORDER BY 2",
     "SELECT CAST(routine_type AS CHAR), CAST(routine_name AS CHAR) FROM information_schema.routines
@@ -29,11 +29,13 @@ const OBJECTS: [&str; 4] = [
 ];
 
 /// Lists the table, the name and the type of each column that can be inserted into.
-const COLUMNS: &str = "
+pub(super) const COLUMNS: &str = "
 SELECT CAST(table_name AS CHAR), CAST(column_name AS CHAR), CAST(data_type AS CHAR)
 FROM information_schema.columns
-WHERE table_schema = DATABASE() AND COALESCE(generation_expression, '') = ''
-ORDER BY ordinal_position";
+WHERE table_schema = DATABASE() AND COALESCE(generation_expression, '') = '' AND table_name IN (
+    SELECT table_name FROM information_schema.tables
+    WHERE table_schema = DATABASE() AND table_type = 'BASE TABLE')
+ORDER BY 1, ordinal_position";
 
 /// The types whose values are bytes. A spatial column accepts its internal format.
 const BINARY_TYPES: &str = "binary varbinary tinyblob blob mediumblob longblob vector geometry point \
@@ -63,7 +65,8 @@ pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
 }
 
 pub(super) fn dump(session: &mut Backend, database: &Database) -> Result<String, String> {
-    reject_omissions(session, OMISSIONS)?;
+    let query = &mut |sql: &str| text_rows(session, sql);
+    reject_omissions(query, OMISSIONS)?;
     let variables = global_variables(database)?;
     let initial = database
         .initial_variables
@@ -72,19 +75,26 @@ pub(super) fn dump(session: &mut Backend, database: &Database) -> Result<String,
     if let Some(changed) = variables.iter().find(|v| !initial.contains(v)) {
         return Err(format!("a dump omits the global variable {}", changed[0]));
     }
-    text_rows(session, SQL_MODE)?;
-    let columns = text_rows(session, COLUMNS)?;
+    query(SQL_MODE)?;
+    let columns = query(COLUMNS)?;
+    objects(query, &columns)
+}
+
+/// Returns the script that creates all objects, with the rows of the tables that `columns` lists.
+pub(super) fn objects(query: Query<'_>, columns: &[Vec<String>]) -> Result<String, String> {
     let mut script = format!("SET foreign_key_checks = 0;\n{SQL_MODE};\n");
     for sql in OBJECTS {
         let mut views = Vec::new();
-        for object in text_rows(session, sql)? {
+        for object in query(sql)? {
             let (kind, name) = (&*object[0], quote(&object[1]));
-            let shown = text_rows(session, &format!("SHOW CREATE {kind} {name}"))?.concat();
+            let shown = query(&format!("SHOW CREATE {kind} {name}"))?.concat();
             match (kind, &shown[..]) {
                 ("TABLE", [_, definition]) => {
-                    let own = columns.iter().filter(|column| column[0] == object[1]);
+                    let own = Vec::from_iter(columns.iter().filter(|c| c[0] == object[1]));
                     script += &format!("{definition};\n");
-                    script += &inserts(session, &name, &Vec::from_iter(own))?;
+                    if !own.is_empty() {
+                        script += &inserts(query, &name, &own)?;
+                    }
                 }
                 ("VIEW", [_, definition, ..]) => views.push((name, definition.clone())),
                 // A stored program keeps the mode in which it was created.
@@ -109,12 +119,16 @@ pub(super) fn dump(session: &mut Backend, database: &Database) -> Result<String,
     Ok(script)
 }
 
-fn quote(name: &str) -> String {
+pub(super) fn quote(name: &str) -> String {
     format!("`{}`", name.replace('`', "``"))
 }
 
 /// Returns the statements that insert the rows of a table. `columns` are its rows of [`COLUMNS`].
-fn inserts(session: &mut Backend, table: &str, columns: &[&Vec<String>]) -> Result<String, String> {
+pub(super) fn inserts(
+    query: Query<'_>,
+    table: &str,
+    columns: &[&Vec<String>],
+) -> Result<String, String> {
     let names = Vec::from_iter(columns.iter().map(|column| quote(&column[1])));
     for (name, _) in (names.iter().zip(columns)).filter(|(_, column)| column[2] == "json") {
         // MySQL's JSON can hold dates and bytes. Their text, and the checksum, is that of a string.
@@ -122,7 +136,7 @@ fn inserts(session: &mut Backend, table: &str, columns: &[&Vec<String>]) -> Resu
             "SELECT 'the type of a JSON value' FROM {table} \
              WHERE {name} <> CAST(CAST({name} AS CHAR) AS JSON) LIMIT 1"
         );
-        reject_omissions(session, &sql)?;
+        reject_omissions(query, &sql)?;
     }
     let literals = names.iter().zip(columns).map(|(name, column)| {
         let literal = match &*column[2] {
@@ -140,10 +154,7 @@ fn inserts(session: &mut Backend, table: &str, columns: &[&Vec<String>]) -> Resu
     });
     // Without a primary key, the order of the rows is that of their insertion.
     let literals = Vec::from_iter(literals).join(", ");
-    let rows = text_rows(
-        session,
-        &format!("SELECT {literals} FROM {table} USE INDEX ()"),
-    )?;
+    let rows = query(&format!("SELECT {literals} FROM {table} USE INDEX ()"))?;
     let names = names.join(", ");
     let insert = |row: &Vec<String>| {
         format!(

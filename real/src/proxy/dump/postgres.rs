@@ -38,11 +38,15 @@ pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
     Ok(checksums)
 }
 
-pub(super) fn dump(session: &mut Backend, harness: &PostgresHarness) -> Result<String, String> {
+pub(in crate::proxy) fn dump(
+    session: &mut Backend,
+    harness: &PostgresHarness,
+    with_rows: bool,
+) -> Result<String, String> {
     let server = harness
         .server()
         .ok_or("the server is not a temporary one")?;
-    reject_omissions(session, OMISSIONS)?;
+    reject_omissions(&mut |sql| text_rows(session, sql), OMISSIONS)?;
     let directory = private_directory("dump").map_err(|error| error.to_string())?;
     let run = |program: &str, arguments: &[&str]| {
         let mut command = Command::new(server.program(program));
@@ -69,7 +73,12 @@ pub(super) fn dump(session: &mut Backend, harness: &PostgresHarness) -> Result<S
         "--username=postgres",
         harness.target().database(),
     ];
-    run("pg_dump", &arguments)?;
+    let sections: &[&str] = match with_rows {
+        true => &[],
+        // The holder of a lock may be waiting for the proxy.
+        false => &["--schema-only", "--lock-wait-timeout=5000"],
+    };
+    run("pg_dump", &[sections, &arguments].concat())?;
     let list = in_creation_order(&run("pg_restore", &["--list", "archive"])?);
     std::fs::write(directory.path().join("list"), list).map_err(|error| error.to_string())?;
     let arguments = [
@@ -80,8 +89,10 @@ pub(super) fn dump(session: &mut Backend, harness: &PostgresHarness) -> Result<S
         "archive",
     ];
     let mut script = run("pg_restore", &arguments)?;
-    for row in text_rows(session, STATISTICS)? {
-        script += &format!("{}\n", row[0]);
+    if with_rows {
+        for row in text_rows(session, STATISTICS)? {
+            script += &format!("{}\n", row[0]);
+        }
     }
     Ok(script)
 }

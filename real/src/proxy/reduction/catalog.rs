@@ -130,6 +130,8 @@ pub(super) struct Effects {
     /// Whether it takes locks that last until the end of the transaction.
     pub(super) takes_locks: bool,
     pub(super) may_end_transaction: bool,
+    /// Whether it continues an earlier query of its transaction.
+    pub(super) fetches: bool,
     pub(super) may_take_snapshot: bool,
     /// Whether it is one query, which on MySQL returns a row only if it has read a table.
     pub(super) shows_snapshot: bool,
@@ -338,7 +340,11 @@ impl Catalog {
         let command = tokens.iter().find_map(Token::word).unwrap_or_default();
         let has = |list: &str| mentions(tokens, list);
         let is_postgres = self.is_postgres();
-        if is_among(command, QUERIES) {
+        if is_postgres && is_among(command, "fetch move close") {
+            (effects.fetches, effects.may_take_snapshot) = (true, true);
+        } else if is_among(command, QUERIES) || (is_postgres && command == "declare") {
+            // The commit runs the rest of a cursor that outlasts it.
+            effects.takes_locks |= command == "declare";
             let creates_table = is_postgres && has("into") && !has("insert merge");
             effects.footprint.is_global |= creates_table;
             effects.may_take_snapshot = true;

@@ -115,6 +115,16 @@ impl Footprint {
         })
     }
 
+    /// Returns whether it uses a table, and apart from the clock nothing else.
+    pub(super) fn is_confined_to(&self, table: &str) -> bool {
+        let is_own = |object: &Object| match object {
+            Object::Data(own) | Object::Rows(own) | Object::Keys(own) => **own == *table,
+            _ => false,
+        };
+        let mut objects = (self.accesses.keys()).filter(|object| **object != Object::Clock);
+        !self.is_global && objects.clone().next().is_some() && objects.all(is_own)
+    }
+
     fn commits(&self) -> bool {
         self.accesses.iter().any(|(object, accesses)| {
             matches!(object, Object::Data(_)) && accesses.iter().any(|access| access.is_write)

@@ -13,6 +13,6 @@ mod tracker;
 mod unfolding;
 
 pub(super) use footprint::Footprint;
-pub(super) use token::fold;
+pub(super) use token::{fold, is_named};
 pub(super) use tracker::{Analysis, Reach, Tracker};
 pub(super) use unfolding::{Options, Step, Trace, Unfolding};

@@ -37,9 +37,18 @@ impl Token {
 pub(in crate::proxy) fn fold(name: &str) -> String {
     /// PostgreSQL truncates longer names (manual, "Identifiers and Key Words").
     const MAX_NAME_BYTES: usize = 63;
+    if name.is_ascii() {
+        return name[..name.len().min(MAX_NAME_BYTES)].to_ascii_lowercase();
+    }
     let fits = |(at, c): &(usize, char)| at + c.len_utf8() <= MAX_NAME_BYTES;
     let kept = name.char_indices().take_while(fits);
     kept.flat_map(|(_, c)| c.to_lowercase()).collect()
+}
+
+/// Returns whether the name of a table, which may have a schema, can stand for a folded one.
+pub(in crate::proxy) fn is_named(name: &str, folded: &str) -> bool {
+    let starts = name.match_indices('.').map(|(at, _)| at + 1);
+    starts.chain([0]).any(|at| fold(&name[at..]) == folded)
 }
 
 /// Returns the tokens of `sql`, or `None` if it can hide a name in an executable comment or an escape.

@@ -10,6 +10,7 @@ use rowlock_scenarios::scenario::{Test, When};
 use super::catalog::Catalog;
 use super::footprint::{Footprint, Object, Pattern};
 use super::roles::Roles;
+use super::token::is_named;
 use super::unfolding::Step;
 use crate::client::Backend;
 use crate::postgres::message::Reader;
@@ -181,6 +182,16 @@ impl Tracker {
         Some(saved)
     }
 
+    /// Returns the initial rows, as long as the tables that the run may have written are known.
+    pub(in crate::proxy) fn saved_rows(&mut self) -> Option<&mut SavedRows> {
+        self.saved.as_mut()
+    }
+
+    /// Returns whether the run may have written a table, whose name may have a schema.
+    pub(in crate::proxy) fn may_have_written_to(&self, name: &str) -> bool {
+        self.saved.is_none() || self.tables.keys().any(|table| is_named(name, table))
+    }
+
     /// Returns whether two processes may have competed for a row or a lock.
     pub(in crate::proxy) fn may_have_contention(&self) -> bool {
         let contends = |(process, own): (&usize, &Footprint)| {
@@ -283,7 +294,8 @@ impl Execution<'_> {
         if let Some(statement) = &request.statement {
             connection.scan_statement(statement);
         }
-        let catalog = &tracker.analysis.catalog;
+        let extent = |tracker: &Tracker| tracker.saved.as_ref().map(|_| tracker.tables.len());
+        let (catalog, before) = (&tracker.analysis.catalog, extent(tracker));
         let is_postgres = catalog.is_postgres();
         let kinds = match is_postgres {
             true => message_kinds(request),
@@ -346,10 +358,9 @@ impl Execution<'_> {
         for table in effects.pinned.intersection(&effects.written) {
             (tracker.updaters.entry(Arc::clone(table)).or_default()).insert(connection.process);
         }
-        let is_idle = connection.status == TransactionStatus::Idle && !connection.is_in_pipeline;
-        session.roles = is_idle.then_some(effects.roles);
+        session.roles = connection.is_idle().then_some(effects.roles);
         session.request = effects.footprint;
-        if request.continues {
+        if request.continues || effects.fetches {
             session.request.merge(&session.accessed);
         }
         // A commit can block in a deferred constraint.
@@ -366,6 +377,9 @@ impl Execution<'_> {
         }
         tracker.step.merge(&session.request);
         tracker.processes.insert(connection.process);
+        if extent(tracker) != before {
+            self.refresh_logged_version();
+        }
     }
 
     /// Describes a statement of the run that could race with another while it runs, if there is one.
@@ -405,7 +419,7 @@ impl Execution<'_> {
         if running.has_waited {
             tracker.step.write(Object::Waits);
         }
-        let is_idle = connection.status == TransactionStatus::Idle && !connection.is_in_pipeline;
+        let is_idle = connection.is_idle();
         let roles = session.roles.take().filter(|_| is_idle);
         (tracker.autocommits).extend(roles.map(|roles| (connection.process, roles)));
         if may_take_snapshot && !is_idle {

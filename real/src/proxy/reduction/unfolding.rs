@@ -121,6 +121,8 @@ pub(in crate::proxy) struct Unfolding {
     twins: Vec<usize>,
     max_crashes: u32,
     max_drops: u32,
+    /// See [`Survey::cache`](crate::proxy::Survey::cache).
+    cache: Option<&'static str>,
     traces: Vec<Trace>,
     model: Model,
     /// The values in the footprints of the first trace, and those that a later one had too.
@@ -134,7 +136,7 @@ pub(in crate::proxy) struct Unfolding {
 }
 
 impl Unfolding {
-    pub(in crate::proxy) fn new(case: &Case) -> Unfolding {
+    pub(in crate::proxy) fn new(case: &Case, cache: Option<&'static str>) -> Unfolding {
         let class = |at: usize| {
             let process = &case.processes[at];
             (&process.group, case.may_crash(process))
@@ -144,6 +146,7 @@ impl Unfolding {
             twins: Vec::from_iter((0..case.processes.len()).map(|at| twin(at).unwrap_or(at))),
             max_crashes: case.bounds.crashes,
             max_drops: case.bounds.drops,
+            cache,
             ..Unfolding::default()
         }
     }
@@ -451,9 +454,17 @@ impl Unfolding {
             None => false,
         };
         let can_continue = moves.iter().any(continues);
+        let uses_cache = |choice: &(usize, Move)| {
+            let event = self
+                .cache
+                .and_then(|table| Some((table, self.predict(state, *choice)?)));
+            event.is_some_and(|(table, event)| self.step(event).footprint.is_confined_to(table))
+        };
+        let must_continue = moves.iter().any(|m| continues(m) && uses_cache(m));
         let mut choices = Vec::new();
         let is_needed = |c: &&(usize, Move)| {
-            current.is_some_and(|(own, _)| own == c.0) || !self.has_earlier_twin(state, c.0)
+            current.is_some_and(|(own, _)| own == c.0)
+                || !(must_continue || self.has_earlier_twin(state, c.0))
         };
         for choice in moves.iter().filter(is_needed) {
             let cost = u32::from(can_continue && !continues(choice));

@@ -4,8 +4,8 @@ use rowlock_model::inspection::{LockEntry, ServerState, WaitEdge};
 use rowlock_model::observed::Subject;
 use rowlock_model::schedule::{Choice, Event, SessionId};
 use rowlock_model::{Dialect, ErrorClass, Outcome, Row};
+use rowlock_oracle::without;
 
-use super::rows::excess;
 use super::{Sent, Watched, Witness, query_rows};
 use crate::client::Backend;
 
@@ -52,8 +52,8 @@ impl Watched {
                 is_exclusive: !readable.contains(row),
             }
         };
-        let locked = excess(rows, &free);
-        (locked.len() <= MAX_LOCKS).then(|| locked.iter().map(lock).collect())
+        let locked = Vec::from_iter(without(rows, &free));
+        (locked.len() <= MAX_LOCKS).then(|| locked.into_iter().map(lock).collect())
     }
 }
 

@@ -16,9 +16,7 @@ use std::time::Duration;
 use rowlock_model::inspection::{TableState, Trace};
 use rowlock_model::observed::{Observed, RowChange, Subject};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
-use rowlock_model::{
-    BatchResult, Dialect, ErrorClass, Guarantee, Row, TransactionStatus, Value, sql_text,
-};
+use rowlock_model::{BatchResult, Dialect, ErrorClass, Guarantee, Row, Value, sql_text};
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
@@ -249,10 +247,8 @@ impl Execution<'_> {
             }
             let mut own = committed.iter().filter(|t| t.connection == *at);
             let commit = own.find(|transaction| !transaction.statements.is_empty());
-            let is_idle =
-                connection.status == TransactionStatus::Idle && !connection.is_in_pipeline;
             let is_victim = (running.result.error.iter()).any(|e| e.class == ErrorClass::Deadlock);
-            let ending = (commit.is_some() || is_idle || is_victim).then(|| Ending {
+            let ending = (commit.is_some() || connection.is_idle() || is_victim).then(|| Ending {
                 step,
                 is_commit: commit.is_some(),
                 snapshot: commit.filter(|t| t.has_written).map(|_| after),

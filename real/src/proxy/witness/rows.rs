@@ -1,10 +1,11 @@
 //! Relates the rows that each commit has changed to the statements that wrote and read them.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::observed::{Access, RowChange};
 use rowlock_model::{Row, Value};
+use rowlock_oracle::without;
 
 use super::{Sent, Watched, Witness};
 use crate::proxy::commits::WRITING_COMMANDS;
@@ -18,19 +19,6 @@ struct Write<'a> {
     snapshot: usize,
     /// The index of the first write to the same row.
     row: usize,
-}
-
-/// Returns the rows that `left` has more often than `right`.
-pub(super) fn excess(left: &[Row], right: &[Row]) -> Vec<Row> {
-    let mut counts: HashMap<&Row, isize> = HashMap::new();
-    (right.iter()).for_each(|row| *counts.entry(row).or_default() += 1);
-    let is_excess = |row: &&'_ Row| {
-        counts.get_mut(*row).is_none_or(|count| {
-            *count -= 1;
-            *count < 0
-        })
-    };
-    left.iter().filter(is_excess).cloned().collect()
 }
 
 /// Returns the positions of the values in which two versions differ.
@@ -57,9 +45,9 @@ impl Watched {
         [before, after]: [&[Row]; 2],
         may_insert: bool,
     ) -> Option<Vec<RowChange>> {
-        let (removed, mut added) = (excess(before, after), excess(after, before));
+        let mut added = Vec::from_iter(without(after, before).cloned());
         let mut changes = Vec::new();
-        for old in removed {
+        for old in without(before, after).cloned() {
             let at = added.iter().position(|new| self.is_same_row(&old, new));
             let (old, new) = (Some(old), at.map(|at| added.remove(at)));
             changes.push(RowChange { table, old, new });
@@ -184,8 +172,8 @@ fn decisive<'a>(writes: Vec<&'a Write<'a>>, before: &[Row], after: &[Row]) -> Ve
     if writes.len() == 1 {
         return writes;
     }
-    let results = [excess(before, after), excess(after, before)];
-    let shows = |result: &[Row], row: &Row, at: usize| result.iter().any(|r| r.contains(&row[at]));
+    let results = [without(before, after), without(after, before)].map(Vec::from_iter);
+    let shows = |result: &[&Row], row: &Row, at: usize| result.iter().any(|r| r.contains(&row[at]));
     let is_shown = |write: &&Write<'_>| match (&write.change.old, &write.change.new) {
         (Some(old), Some(new)) => {
             differing(old, new).any(|at| shows(&results[0], old, at) && shows(&results[1], new, at))
@@ -273,7 +261,7 @@ impl Witness {
         });
         let actual = &sent.result.replies.last().filter(|_| !sees_own_write)?.rows;
         let is_actual =
-            |rows: &Vec<Row>| rows.len() == actual.len() && excess(rows, actual).is_empty();
+            |rows: &Vec<Row>| rows.len() == actual.len() && without(rows, actual).next().is_none();
         (sent.results.as_ref()?.get(..=sent.snapshot)?.iter()).rposition(is_actual)
     }
 
@@ -307,7 +295,7 @@ impl Witness {
         }
         let mut rows = BTreeSet::new();
         for (snapshot, pair) in (1..).zip(results.windows(2)) {
-            if pair[0].len() != pair[1].len() || !excess(&pair[0], &pair[1]).is_empty() {
+            if pair[0].len() != pair[1].len() || without(&pair[0], &pair[1]).next().is_some() {
                 let own = writes
                     .iter()
                     .filter(|w| w.snapshot == snapshot && is_read(w.change.table));

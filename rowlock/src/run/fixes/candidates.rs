@@ -18,6 +18,14 @@ use super::statement::{Statement, plain, quote};
 /// The number of statements on which one kind of change is tried separately.
 const SINGLES_MAX: usize = 4;
 
+/// The tables that Django reads once and then keeps in memory, and the one that stands in for its cache
+/// in a scan. In production, requests do not send these reads, so a lock on them would protect nothing.
+const CACHED_TABLES: [&str; 3] = ["django_content_type", "django_site", "rowlock_cache"];
+
+fn is_cached(table: &str) -> bool {
+    CACHED_TABLES.contains(&plain(table).as_str())
+}
+
 /// A change to try.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Candidate {
@@ -54,7 +62,7 @@ struct Site {
     sql: Arc<str>,
     locations: Vec<String>,
     orm: Option<Orm>,
-    /// The index of its first table among the tables of the database.
+    /// The index of its first table among the tables of the database, unless that is cached.
     table: Option<usize>,
     is_in_transaction: bool,
     /// Whether a transaction that starts here has a clear end.
@@ -211,8 +219,12 @@ fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
 /// has no part in a race.
 fn suspects(violation: &Violation, dialect: Dialect) -> BTreeSet<usize> {
     let facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
-    let is_conflict =
-        |fact: &&Fact| !matches!(fact, Fact::Wrote(_) | Fact::Failed(_) | Fact::Fault(_));
+    let is_partial = (violation.trace.as_ref()).is_some_and(|trace| trace.cause.is_partial);
+    let is_conflict = |fact: &&Fact| match fact {
+        Fact::Wrote(_) | Fact::Failed(_) | Fact::Fault(_) => false,
+        Fact::Missed { .. } => true,
+        _ => !is_partial,
+    };
     let mut found = BTreeSet::from_iter(facts.filter(is_conflict).flat_map(Fact::steps));
     if found.is_empty() {
         found.extend(&violation.relevant_events);
@@ -271,7 +283,7 @@ fn sites(
             let Some(statement) = Statement::parse(&request.sql, dialect) else {
                 continue;
             };
-            let table = statement.table().and_then(|name| {
+            let table = (statement.table().filter(|name| !is_cached(name))).and_then(|name| {
                 (serial.tables().iter()).position(|table| plain(&table.name) == plain(name))
             });
             if table.is_some() && !statement.starts_with(&["SELECT"]) {
@@ -408,7 +420,9 @@ impl<'a> Finder<'a> {
         let applies = statement.starts_with(&["SELECT"]) && self.is_involved(site);
         let child = site.table.filter(|_| applies)?;
         let tables = self.serial.tables().iter().enumerate();
-        let tables = tables.filter(|(at, table)| *at != child && !table.rows.is_empty());
+        let tables = tables.filter(|(at, table)| {
+            *at != child && !table.rows.is_empty() && !is_cached(&table.name)
+        });
         statement.equalities().iter().find_map(|equality| {
             let column = plain(equality.column);
             let stem = column.strip_suffix("id").unwrap_or(&column);

@@ -23,7 +23,7 @@ use rowlock_reports::fixes::{Fix, Fixes, Orm};
 use rowlock_scenarios::scenario::{Body, Launch};
 
 use self::candidates::{Candidate, candidates};
-pub(super) use self::server::Server;
+pub(crate) use self::server::Server;
 use self::trial::Trials;
 use super::check::Checker;
 use super::suite::SelectedCase;
@@ -44,7 +44,7 @@ const FOUND_MAX: usize = 2;
 impl Checker<'_> {
     /// Adds the fixes for the violation of a case, if they are wanted. Its search took `elapsed`,
     /// on `server` if that is a real one.
-    pub(super) fn add_fixes(
+    pub(crate) fn add_fixes(
         &self,
         selected: &SelectedCase<'_>,
         elapsed: Duration,
@@ -193,6 +193,8 @@ fn judge(
         new_errors: new_errors.collect(),
         states: found.counts.states,
         runs: trials.is_real().then_some(found.counts.executions),
+        is_bounded: trials.is_survey(),
+        left_out: (found.notes.first().filter(|_| trials.is_real())).map(ToString::to_string),
     })
 }
 

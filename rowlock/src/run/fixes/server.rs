@@ -5,8 +5,12 @@ use std::ops::ControlFlow;
 
 use rowlock_explorer::SerialOutcomes;
 use rowlock_model::verdict::{Counts, Exploration, Verdict};
-use rowlock_real::proxy::{Errors, Interrupt, Proxy, Search, SearchLimits, Trial};
+use rowlock_real::proxy::{Errors, Goal, Interrupt, Proxy, Search, SearchLimits, Survey, Trial};
 use rowlock_scenarios::Case;
+
+use crate::Note;
+use crate::run::ExploreOptions;
+use crate::run::real::{ServerSearch, cannot_explore, search_limits};
 
 /// The number of runs that the search of one change may have: a constant, and a multiple of the runs
 /// of the finding. All searches together may have `SEARCHES` times as many.
@@ -14,33 +18,58 @@ const RUNS: (u64, u64) = (200, 4);
 const SEARCHES: u64 = 2;
 
 /// A real server whose last search was that of a finding.
-pub(in crate::run) struct Server<'a> {
+pub(crate) struct Server<'a> {
     proxy: &'a mut Proxy,
     /// The case as it was searched.
     pub(super) case: &'a Case,
+    left_out: &'a [String],
+    wants_preemptions: bool,
     limits: SearchLimits,
     interrupt: Interrupt<'a>,
     runs_max: u64,
     runs_left: u64,
+    /// The survey that has shown the violation, if it was one, and what a change must achieve in it.
+    pub(super) survey: Option<(&'a Survey, Goal<'a>)>,
+    /// The serial outcomes of that survey, and the errors of all its runs.
+    serial: Option<(SerialOutcomes, Errors)>,
 }
 
 impl<'a> Server<'a> {
     /// Describes a search that took `runs` to find a violation.
-    pub(in crate::run) fn new(
+    pub(crate) fn new(
         proxy: &'a mut Proxy,
-        case: &'a Case,
-        limits: SearchLimits,
+        search: &'a ServerSearch,
+        options: &ExploreOptions,
         interrupt: Interrupt<'a>,
         runs: u64,
     ) -> Server<'a> {
         let runs_max = RUNS.0 + RUNS.1 * runs;
         Server {
             proxy,
-            case,
-            limits,
+            case: &search.case,
+            left_out: &search.left_out,
+            wants_preemptions: search.wants_preemptions(options),
+            limits: search_limits(options),
             interrupt,
             runs_max,
             runs_left: runs_max * SEARCHES,
+            survey: None,
+            serial: None,
+        }
+    }
+
+    /// Declares that the search was a survey, which had these serial outcomes and errors.
+    pub(crate) fn surveying(
+        self,
+        survey: &'a Survey,
+        goal: Goal<'a>,
+        serial: (SerialOutcomes, Errors),
+    ) -> Server<'a> {
+        Server {
+            survey: Some((survey, goal)),
+            serial: Some(serial),
+            wants_preemptions: false,
+            ..self
         }
     }
 
@@ -54,13 +83,17 @@ impl<'a> Server<'a> {
         case: &Case,
         trial: &Trial<'_>,
     ) -> Option<(SerialOutcomes, Errors)> {
+        // The first call is for the unchanged case.
+        if let Some(known) = self.serial.take() {
+            return Some(known);
+        }
         (self.proxy)
             .serial_outcomes(case, trial, &self.limits, self.interrupt)
             .ok()
     }
 
     /// Searches a changed case, and also returns all errors. A complete search without a violation has
-    /// the verdict `holds`, which the report does not repeat.
+    /// the verdict `holds`, which the report does not repeat, and a note on what it has left out.
     pub(super) fn search(
         &mut self,
         case: &Case,
@@ -76,12 +109,21 @@ impl<'a> Server<'a> {
         self.runs_left = self.runs_left.saturating_sub(runs.get());
         Some(match result.ok()? {
             (Search::Other(exploration, _), errors) => (*exploration, errors),
-            (Search::NoViolation { counts, .. }, errors) => {
+            (
+                Search::NoViolation {
+                    counts, inner_race, ..
+                },
+                errors,
+            ) => {
+                let mut left_out = self.left_out.to_vec();
+                left_out.extend(inner_race.filter(|_| self.wants_preemptions));
+                let notes = Vec::from_iter(cannot_explore(&left_out).map(Note::assumption));
                 let scope = Proxy::scope(case, &self.proxy.version());
                 let exploration = Exploration::new(Verdict::Holds, scope);
                 (
                     Exploration {
                         counts,
+                        notes,
                         ..exploration
                     },
                     errors,

@@ -163,6 +163,10 @@ impl<'a, 'b> Trials<'a, 'b> {
         self.server.is_some()
     }
 
+    pub(super) fn is_survey(&self) -> bool {
+        (self.server.as_ref()).is_some_and(|server| server.survey.is_some())
+    }
+
     /// Returns whether the search of a change would be as thorough as that of the edited program. The
     /// proxy commits an added transaction when its program can no longer crash or lose the connection.
     pub(super) fn can_try(&self, candidate: &Candidate) -> bool {
@@ -236,6 +240,7 @@ impl<'a, 'b> Trials<'a, 'b> {
         let trial = Trial {
             rewriter: rules.clone(),
             setup: added_setup(candidate),
+            survey: self.server.as_ref()?.survey,
         };
         let (result, mut errors) = work(self.server.as_mut()?, &case, &trial)?;
         errors.retain(|code, _| !self.known.contains_key(code));

@@ -10,7 +10,7 @@
 //! Each SQL dialect translates a plan into a [`StatementFlow`]. A server passes it to its
 //! [`ColumnUsage`] before it executes the plan. The usage accumulates over all paths of a search,
 //! and yields a [`Projection`] of rows. Whenever the projection changes, the search restarts.
-//! `docs/soundness.md` explains why this loses no violation.
+//! `docs/internals/soundness.md` explains why this loses no violation.
 
 mod flow;
 mod guard;

@@ -49,7 +49,7 @@ pub(crate) struct Transaction {
     pub(crate) status: TransactionStatus,
     /// Maps each (chain, version) that it read to the event of the read.
     pub(crate) reads: BTreeMap<(usize, usize), u32>,
-    /// The later reads of those versions. They add no dependency, and only serve explanations.
+    /// The later reads of those versions. They add no dependency, so a search leaves this empty.
     pub(crate) rereads: Vec<((usize, usize), u32)>,
     pub(crate) scans: Vec<Scan>,
 }
@@ -128,6 +128,8 @@ struct TraceContext<'a> {
     base: u8,
     /// The chains that `SKIP LOCKED` skipped.
     skipped: Vec<usize>,
+    /// Whether the history serves an explanation, as opposed to checking guarantees.
+    explains: bool,
 }
 
 /// The history of the current path, with undo support.
@@ -193,6 +195,7 @@ impl History {
             initial: &mut self.initial,
             base,
             skipped: Vec::new(),
+            explains: self.guarantees.is_empty(),
         };
         for (session, trace) in traces {
             ended |= state.add(usize::from(session.0 - base), trace.clone(), context);
@@ -296,7 +299,8 @@ impl HistoryState {
                 let position = self.find(table, &row, context);
                 let at = self.open(conn);
                 let transaction = &mut self.transactions[at];
-                if *transaction.reads.entry(position).or_insert(event) != event {
+                if *transaction.reads.entry(position).or_insert(event) != event && context.explains
+                {
                     transaction.rereads.push((position, event));
                 }
             }
@@ -379,6 +383,7 @@ impl HistoryState {
             | TraceEvent::Started(_)
             | TraceEvent::Routed(_)
             | TraceEvent::RandomDraw(_)
+            | TraceEvent::Cascade(_)
             | TraceEvent::Deadlock(_)
             | TraceEvent::Untraced(_) => {}
         }

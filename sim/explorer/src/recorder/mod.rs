@@ -8,7 +8,7 @@ mod counterexample;
 mod cycle;
 mod observed;
 mod reorder;
-mod stacks;
+pub(crate) mod stacks;
 mod tables;
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use rowlock_model::Guarantee;
 use rowlock_model::inspection::{ServerState, Trace};
 use rowlock_model::schedule::SessionId;
 
-use self::cause::{Accesses, Server, Subject};
+use self::cause::{Accesses, Server, SideEffects, Subject};
 pub use self::observed::explain_observed;
 use self::reorder::Rerun;
 use self::tables::{Tables, join_updates, without_sessions};
@@ -46,6 +46,7 @@ pub struct Recorder {
     anomaly: Option<Guarantee>,
     /// See [`Trace::local_steps`].
     local_steps: Vec<usize>,
+    pub(crate) side_effects: SideEffects,
     /// The explorer's state before each step, if a violation is to be explained.
     pub(crate) marks: Vec<GlobalMark>,
 }
@@ -59,6 +60,10 @@ impl Recorder {
                 TraceEvent::Scan(scan) => _ = self.accessed_tables.insert(scan.table),
                 TraceEvent::Read { table, .. } | TraceEvent::Write { table, .. } => {
                     self.accessed_tables.insert(*table);
+                }
+                TraceEvent::Cascade(cascade) => {
+                    let step = self.states.len().saturating_sub(1);
+                    self.side_effects.cascades.push((step, cascade.clone()));
                 }
                 TraceEvent::Untraced(_) => self.is_history_incomplete = true,
                 TraceEvent::Deadlock(state) => self.deadlock = Some(ServerState::clone(state)),
@@ -127,7 +132,8 @@ impl Recorder {
             .map(|((subject, mut rerun), initial)| {
                 let server = Server::Simulated([initial, &last]);
                 let log = Accesses::new(rerun.events, history, &tables, &self.times, server);
-                cause::derive(&subject, &trace, &log, Some(&mut rerun))
+                let simulated = Some((&mut rerun, &self.side_effects));
+                cause::derive(&subject, &trace, &log, simulated)
             });
         let involved = found.as_ref().map(|found| &found.tables);
         trace.cycle = cycle::describe(history, self.anomaly, &trace.sessions, &tables, involved);

@@ -1,13 +1,27 @@
-//! Asks the external programs from where they sent the statements of a counterexample.
+//! Finds the places from which the processes sent the statements of a counterexample.
 
+use rowlock_model::call_stack::StackFrame;
 use rowlock_model::verdict::Violation;
 
-use crate::explorer::ActiveExploration;
+use crate::explorer::{ActiveExploration, Explorer};
+
+/// Returns the frame for a file and a line of Rust code, if they are the user's own.
+pub(crate) type Locator = fn(&str, u32) -> Option<StackFrame>;
+
+impl Explorer {
+    /// Makes [`record_traces`](Self::record_traces) locate the calls of the methods of sessions too.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn locate_calls(mut self, locator: Locator) -> Explorer {
+        self.locator = Some(locator);
+        self
+    }
+}
 
 impl ActiveExploration {
     /// Fills [`Violation::stacks`], unless a replay does not repeat the counterexample exactly.
     pub(super) fn add_stacks(&mut self, violation: &mut Violation) {
-        if !self.global.config.has_programs {
+        if !self.global.config.has_programs && self.locator.is_none() {
             return;
         }
         let schedule = &violation.schedule;
@@ -19,6 +33,10 @@ impl ActiveExploration {
         else {
             return;
         };
+        for (event, call) in &replayed.callers {
+            let frame = (self.locator).and_then(|locator| locator(call.file(), call.line()));
+            (violation.stacks).extend(frame.map(|frame| (*event, vec![frame])));
+        }
         let mut processes = 0..0;
         for spec in &self.specs {
             processes = processes.end..processes.end + spec.count;

@@ -1,6 +1,6 @@
 //! State-space reductions: sleep sets over footprints, and symmetry between identical processes.
 //!
-//! `docs/soundness.md` explains why each reduction preserves the verdict.
+//! `docs/internals/soundness.md` explains why each reduction preserves the verdict.
 
 pub(crate) mod abstraction;
 pub(crate) mod footprints;

@@ -20,7 +20,8 @@
 //! *Row order* and *absolute time* are part of a state only if some program observes them. The
 //! server implements this; see [`Abstraction`].
 //!
-//! `docs/soundness.md` explains why each reduction is sound and which test would fail otherwise.
+//! `docs/internals/soundness.md` explains why each reduction is sound and which test would fail
+//! otherwise.
 
 use rowlock_engine::database::{Abstraction, Footprint, MemoMode};
 use rowlock_engine::discovery;

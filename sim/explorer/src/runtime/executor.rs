@@ -70,6 +70,7 @@ pub(crate) enum ProcessInput {
 pub(crate) struct PendingHostRequest {
     pub(crate) id: u32,
     pub(crate) request: HostRequest,
+    pub(crate) caller: mailbox::Caller,
     pub(crate) label: Option<Label>,
     /// Whether its future was dropped, so that no task awaits the response.
     pub(crate) orphan: bool,
@@ -399,6 +400,7 @@ impl RunningProcess {
             .map(|slot| PendingHostRequest {
                 id: slot.id,
                 request: slot.request.clone(),
+                caller: slot.caller,
                 label: slot.label.clone(),
                 orphan: slot.orphan,
                 main: slot.task == 0,

@@ -17,7 +17,8 @@ use rowlock_model::{
 };
 
 use super::mailbox::{
-    self, Activity, EmittedEvent, HostRequest, HostResponse, Novelty, RequestOrigin, Sleep, Wake,
+    self, Activity, Caller, EmittedEvent, HostRequest, HostResponse, Novelty, RequestOrigin, Sleep,
+    Wake,
 };
 use super::rewriting::Link;
 
@@ -40,6 +41,7 @@ pub struct SimHost;
 /// A future that submits its request when first polled.
 struct RequestFuture {
     request: Option<HostRequest>,
+    caller: Caller,
     id: Option<u32>,
 }
 
@@ -47,8 +49,14 @@ impl RequestFuture {
     fn new(request: HostRequest) -> RequestFuture {
         RequestFuture {
             request: Some(request),
+            caller: Caller::default(),
             id: None,
         }
+    }
+
+    fn called_by(mut self, caller: Caller) -> RequestFuture {
+        self.caller = caller;
+        self
     }
 
     #[track_caller]
@@ -66,7 +74,8 @@ impl Future for RequestFuture {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<HostResponse> {
         if let Some(request) = self.request.take() {
-            self.id = mailbox::with(|mailbox| mailbox.submit(request, cx.waker().clone()));
+            self.id =
+                mailbox::with(|mailbox| mailbox.submit(request, self.caller, cx.waker().clone()));
             // A destructor of a discarded process may poll once to send a last statement, which
             // never runs. Any other use outside a process panics at the second poll.
             if self.id.is_none() {
@@ -101,15 +110,22 @@ impl SimSession {
         &self,
         sql: &str,
         args: &[Value],
+        caller: Caller,
     ) -> Result<QueryResult, DbError> {
-        match RequestFuture::new(HostRequest::Exec(self.local, sql.into(), args.into())).await {
+        let request = HostRequest::Exec(self.local, sql.into(), args.into());
+        match RequestFuture::new(request).called_by(caller).await {
             HostResponse::Exec(result) => result,
             other => unreachable!("unexpected response to a statement: {other:?}"),
         }
     }
 
-    pub(super) async fn send_batch(&self, sql: &str) -> Result<BatchResult, DbError> {
-        match RequestFuture::new(HostRequest::Batch(self.local, sql.into())).await {
+    pub(super) async fn send_batch(
+        &self,
+        sql: &str,
+        caller: Caller,
+    ) -> Result<BatchResult, DbError> {
+        let request = HostRequest::Batch(self.local, sql.into());
+        match RequestFuture::new(request).called_by(caller).await {
             HostResponse::Batch(result) => result,
             other => unreachable!("unexpected response to a script: {other:?}"),
         }
@@ -128,17 +144,32 @@ impl Session for SimSession {
         self.dialect
     }
 
-    async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        match self.link {
-            None => self.send_statement(sql, args).await,
-            Some(_) => Box::pin(self.rewritten_statement(sql, args)).await,
+    #[track_caller]
+    fn execute(
+        &mut self,
+        sql: &str,
+        args: &[Value],
+    ) -> impl Future<Output = Result<QueryResult, DbError>> + Send {
+        let caller = Caller(Some(Location::caller()));
+        async move {
+            match self.link {
+                None => self.send_statement(sql, args, caller).await,
+                Some(_) => Box::pin(self.rewritten_statement(sql, args)).await,
+            }
         }
     }
 
-    async fn batch_execute(&mut self, sql: &str) -> Result<BatchResult, DbError> {
-        match self.link {
-            None => self.send_batch(sql).await,
-            Some(_) => Box::pin(self.rewritten_batch(sql)).await,
+    #[track_caller]
+    fn batch_execute(
+        &mut self,
+        sql: &str,
+    ) -> impl Future<Output = Result<BatchResult, DbError>> + Send {
+        let caller = Caller(Some(Location::caller()));
+        async move {
+            match self.link {
+                None => self.send_batch(sql, caller).await,
+                Some(_) => Box::pin(self.rewritten_batch(sql)).await,
+            }
         }
     }
 

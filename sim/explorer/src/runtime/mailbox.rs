@@ -36,6 +36,19 @@ impl PartialEq for Origins {
 
 impl Eq for Origins {}
 
+/// The call of a session's method that made a request, if one did.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Caller(pub(crate) Option<&'static Location<'static>>);
+
+/// Like [`Origins`], it takes no part in the check for determinism.
+impl PartialEq for Caller {
+    fn eq(&self, _: &Caller) -> bool {
+        true
+    }
+}
+
+impl Eq for Caller {}
+
 /// The name of a step.
 pub(crate) type Label = Arc<str>;
 
@@ -244,6 +257,7 @@ pub(crate) struct Observed {
 pub(super) struct Slot {
     pub(super) id: u32,
     pub(super) request: HostRequest,
+    pub(super) caller: Caller,
     pub(super) task: usize,
     pub(super) label: Option<Label>,
     pub(super) waker: Waker,
@@ -323,7 +337,7 @@ impl Mailbox {
     }
 
     /// Registers a request for the task that is being polled, and returns its id.
-    pub(super) fn submit(&mut self, request: HostRequest, waker: Waker) -> u32 {
+    pub(super) fn submit(&mut self, request: HostRequest, caller: Caller, waker: Waker) -> u32 {
         let id = self.next_request_id;
         self.next_request_id += 1;
         if let Some(session) = request.session() {
@@ -339,6 +353,7 @@ impl Mailbox {
         self.slots.push(Slot {
             id,
             request,
+            caller,
             task: self.current_task,
             label,
             waker,

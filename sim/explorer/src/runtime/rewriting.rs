@@ -12,6 +12,7 @@ use rowlock_model::{
     BatchResult, DbError, ErrorClass, Host, QueryResult, TransactionStatus, Value,
 };
 
+use super::mailbox::Caller;
 use super::{SimHost, SimSession};
 
 /// The step name of the statements that the client has not sent.
@@ -77,7 +78,7 @@ impl SimSession {
     async fn run_added(&mut self, sql: &str) -> Result<(), DbError> {
         SimHost.name_step(ADDED_STEP);
         if self.link().step.is_some() {
-            return self.send_statement(sql, &[]).await.map(drop);
+            return self.send_statement(sql, &[], Caller(None)).await.map(drop);
         }
         let reply = self.send_request(ClientRequest::Query(sql.into())).await;
         reply.response.error().cloned().map_or(Ok(()), Err)
@@ -128,7 +129,7 @@ impl SimSession {
     ) -> Result<QueryResult, DbError> {
         let result = match self.prepare(sql, args).await {
             Ok(outgoing) => {
-                let mut result = self.send_statement(&outgoing.sql, args).await;
+                let mut result = self.send_statement(&outgoing.sql, args, Caller(None)).await;
                 restore_tags(result.iter_mut(), outgoing.tag);
                 result
             }
@@ -140,7 +141,10 @@ impl SimSession {
 
     pub(super) async fn rewritten_batch(&mut self, sql: &str) -> Result<BatchResult, DbError> {
         let (mut result, tag) = match self.prepare(sql, &[]).await {
-            Ok(outgoing) => (self.send_batch(&outgoing.sql).await, outgoing.tag),
+            Ok(outgoing) => (
+                self.send_batch(&outgoing.sql, Caller(None)).await,
+                outgoing.tag,
+            ),
             Err(error) => (failed_batch(error), None),
         };
         let error = result.as_ref().map_or_else(Some, |b| b.error.as_ref());

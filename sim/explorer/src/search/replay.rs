@@ -31,6 +31,9 @@ pub struct ReplayResult {
     /// process and the origin of the request.
     #[doc(hidden)]
     pub origins: Vec<(usize, usize, RequestOrigin)>,
+    /// The index of each event that is about a call of a session's method, with that call.
+    #[doc(hidden)]
+    pub callers: Vec<(usize, &'static std::panic::Location<'static>)>,
     /// Whether all processes had finished at the end.
     pub finished: bool,
     /// The label of a program that would have gone on polling, if the violation is one of the final state.
@@ -146,11 +149,13 @@ impl GlobalState {
                 .schedule
                 .events
                 .push(self.last_event(choice.uninterrupted()));
-            let origin = self.last_origin();
-            (replayed.origins).extend(origin.map(|(process, origin)| (at, process, origin)));
+            self.add_origin(at, &mut replayed);
             if let Some(recorder) = &mut recorder {
                 if matches!(choice, Choice::Step(..)) {
                     recorder.classify_step(at, &mut self.db, &self.traces);
+                }
+                if self.is_reply_discarded() {
+                    recorder.side_effects.discarded.push(at);
                 }
                 recorder.add_events(&self.traces);
                 recorder.add_state(&mut self.db);
@@ -269,11 +274,28 @@ impl GlobalState {
         }
     }
 
-    /// Returns the process and the origin of the request that the last choice was about.
-    fn last_origin(&self) -> Option<(usize, RequestOrigin)> {
-        let (process, (node, at)) = (usize::from(self.effects.process?), self.effects.request?);
+    /// Records the origin of the request that the last choice was about, which is `event`.
+    fn add_origin(&self, event: usize, replayed: &mut ReplayResult) {
+        let process = self.effects.process.map(usize::from);
+        let Some((process, (node, at))) = process.zip(self.effects.request) else {
+            return;
+        };
         let node = self.tries[self.config.actors[process].trie].node(node);
-        Some((process, node.request_origin(at)?))
+        (replayed.origins).extend(
+            node.request_origin(at)
+                .map(|origin| (event, process, origin)),
+        );
+        (replayed.callers).extend(node.caller(at).map(|caller| (event, caller)));
+    }
+
+    /// Returns whether the last choice answered a request for which no task was waiting.
+    fn is_reply_discarded(&self) -> bool {
+        let request = self.effects.process.zip(self.effects.request);
+        self.effects.response.is_some()
+            && request.is_some_and(|(process, (node, at))| {
+                let trie = &self.tries[self.config.actors[usize::from(process)].trie];
+                (trie.node(node).pending.get(at)).is_some_and(|pending| pending.orphan)
+            })
     }
 
     fn last_outcome(&self, session: Option<usize>) -> Option<Outcome> {

@@ -696,6 +696,11 @@ impl Node {
         origins.find_map(|(local, origin)| (local == session).then_some(*origin))
     }
 
+    /// Returns the call of a session's method that made the pending request at index `at`.
+    pub(crate) fn caller(&self, at: usize) -> Option<&'static std::panic::Location<'static>> {
+        self.poll_result.pending[at].caller.0
+    }
+
     /// Returns the original host request of the pending request at index `at`.
     pub(crate) fn host_request(&self, at: usize) -> &HostRequest {
         &self.poll_result.pending[at].request

@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 use std::rc::Rc;
 
+use rowlock_engine::trace::{Cascade, TraceEvent};
 use rowlock_model::schedule::SessionId;
 use rowlock_model::{DbError, Isolation, Row, Value};
 use rowlock_sql_mysql_sqlite::catalog::{ForeignKey, ReferentialAction};
@@ -416,6 +417,15 @@ impl Store {
             }
             (Some(_), ..) => Some(self.with_foreign_key_values(key, &old, None)),
         };
+        if self.world.trace.traces_rows() {
+            let cascade = Cascade {
+                table: child.table.id.0,
+                row: Row::clone(&old),
+                deletes: changed.is_none(),
+                parent: parent.table.name.clone(),
+            };
+            self.world.trace.push(session, TraceEvent::Cascade(cascade));
+        }
         progress.child = Some(Box::new(CascadedWrite {
             table: child.table.id,
             old,

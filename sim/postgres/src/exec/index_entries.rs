@@ -2,7 +2,7 @@
 //!
 //! The server stores the row first, and then adds one entry at a time, in the order in which the
 //! indexes were created. Other sessions can run in between. A statement has a preemption point there
-//! only if that can change a result; `docs/soundness.md` gives the reasons.
+//! only if that can change a result; `docs/internals/soundness.md` gives the reasons.
 
 use rowlock_model::preemption::PointKind;
 use rowlock_model::{Row, Value};

@@ -250,7 +250,7 @@ impl Exec<'_> {
             exec.before_statement(child, TriggerOp::Delete, &[])?;
             for (leaf, columns) in &leaves {
                 for version in exec.candidate_children(&leaf.table, columns, values)? {
-                    exec.delete_child(&leaf.table, columns, values, version)?;
+                    exec.delete_child(&leaf.table, key, columns, values, version)?;
                 }
             }
             exec.after_statement(child, TriggerOp::Delete, &[]);
@@ -261,6 +261,7 @@ impl Exec<'_> {
     fn delete_child(
         &mut self,
         child: &Table,
+        key: &ForeignKey,
         columns: &[usize],
         values: &[Value],
         mut version: VersionId,
@@ -268,6 +269,7 @@ impl Exec<'_> {
         if !self.is_child(version, columns, values)? {
             return Ok(());
         }
+        self.trace_cascade(key.parent, version, true);
         if child.has_triggers(Timing::Before, true, TriggerOp::Delete) {
             match self.lock_for_trigger(version, RowLock::Update)? {
                 RowWriteResult::Done(_) => {}
@@ -321,7 +323,7 @@ impl Exec<'_> {
             for (leaf, columns) in &leaves {
                 let set = leaf.to_leaf_assignments(&assignments);
                 for version in exec.candidate_children(&leaf.table, columns, values)? {
-                    exec.set_child(&leaf.table, columns, values, &set, version)?;
+                    exec.set_child(&leaf.table, key, columns, values, &set, version)?;
                 }
             }
             exec.after_statement(child, TriggerOp::Update, &columns_set);
@@ -332,6 +334,7 @@ impl Exec<'_> {
     fn set_child(
         &mut self,
         child: &Table,
+        key: &ForeignKey,
         columns: &[usize],
         values: &[Value],
         set: &[Assignment],
@@ -344,6 +347,7 @@ impl Exec<'_> {
         if !self.is_child(version, columns, values)? {
             return Ok(());
         }
+        self.trace_cascade(key.parent, version, false);
         let assigned = super::trigger::assigned_columns(set);
         if child.has_triggers(Timing::Before, true, TriggerOp::Update) {
             let strength = super::write::lock_mode_for_assignments(child, set);

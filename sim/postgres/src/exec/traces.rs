@@ -5,7 +5,7 @@
 //! turn out to have a newer version. A block that has to wait emits nothing, because it is rerun
 //! under the same snapshot.
 
-use rowlock_engine::trace::{ScanVisibility, TraceEvent, TracedScan};
+use rowlock_engine::trace::{Cascade, ScanVisibility, TraceEvent, TracedScan};
 use rowlock_model::{Row, Value};
 use rowlock_sql_postgres::plan::expr::{Aggregate, AggregateFunction, Expr};
 use rowlock_sql_postgres::plan::query::{LockWaitPolicy, Query, RowLock, Select, Source};
@@ -15,7 +15,7 @@ use super::order::RowComparator;
 use super::scan_predicate::{Cutoff, ScanState, sort_columns};
 use super::write::RowWriteResult;
 use super::{Exec, Flow, Stop};
-use crate::{LockOutcome, Store, VersionId};
+use crate::{LockOutcome, RelId, Store, VersionId};
 
 /// A row version that was bound to a range table entry.
 struct TracedRow {
@@ -167,6 +167,20 @@ impl Exec<'_> {
         }
         for trace in traces {
             self.store.world.trace.push(self.session, trace);
+        }
+    }
+
+    /// Traces that the action of a foreign key to `parent` applies to a row.
+    pub(super) fn trace_cascade(&mut self, parent: RelId, version: VersionId, deletes: bool) {
+        if self.store.is_traced() {
+            let TracedRow { table, row, .. } = self.store.traced_row(0, version);
+            let cascade = TraceEvent::Cascade(Cascade {
+                table,
+                row,
+                deletes,
+                parent: self.table(parent).name.clone(),
+            });
+            self.store.world.trace.push(self.session, cascade);
         }
     }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 use httparse::{Header, Status};
 use regex::{Captures, Regex};
 use rowlock_model::redact::{MASK, Secrets};
+use rowlock_scenarios::scenario::HttpRequest;
 
 use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, join_chunks, message};
 use crate::service::Service;
@@ -138,6 +139,19 @@ impl Call {
             Err(Problem::Incomplete) => Parsed::Incomplete,
             Err(Problem::Invalid(_)) => Parsed::Other,
         }
+    }
+
+    /// Returns it in the form that can be sent to a program, unless it is not text.
+    pub(super) fn to_request(&self) -> Option<HttpRequest> {
+        let text = |bytes: &[u8]| str::from_utf8(bytes).ok().map(str::to_owned);
+        let headers = self.message.headers.iter();
+        let headers = headers.map(|(name, value)| Some((name.clone(), text(value)?)));
+        Some(HttpRequest {
+            method: self.method.clone(),
+            path: self.target.clone(),
+            headers: headers.collect::<Option<_>>()?,
+            body: text(&self.message.body)?,
+        })
     }
 
     /// Returns the address of the service, as the user gave it.

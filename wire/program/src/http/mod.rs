@@ -3,6 +3,7 @@
 pub(crate) mod call;
 mod log;
 mod port;
+pub(crate) mod proxy;
 mod response;
 
 use std::collections::BTreeMap;

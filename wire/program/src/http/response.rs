@@ -95,6 +95,8 @@ pub(super) fn join_chunks(mut bytes: &[u8]) -> Result<Vec<u8>, Problem> {
     loop {
         let (start, size) = complete(httparse::parse_chunk_size(bytes))?;
         if size == 0 {
+            let mut trailer = [httparse::EMPTY_HEADER; HEADERS_MAX];
+            complete(httparse::parse_headers(&bytes[start..], &mut trailer))?;
             return Ok(body);
         }
         let size = usize::try_from(size).unwrap_or(usize::MAX);
@@ -145,7 +147,7 @@ mod tests {
 
     #[test]
     fn a_response_is_complete_only_with_its_last_byte() {
-        let chunks = "Transfer-Encoding: chunked\r\n\r\n2\r\na\n\r\n1;x=y\r\nb\r\n0\r\n";
+        let chunks = "Transfer-Encoding: chunked\r\n\r\n2\r\na\n\r\n1;x=y\r\nb\r\n0\r\n\r\n";
         let interim = "Link: </a>\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n";
         let cases = [
             ("GET", "200 OK", "content-length: 2\r\n\r\nab", "r: 200 ab"),

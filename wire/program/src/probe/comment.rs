@@ -7,6 +7,7 @@ use std::path::Path;
 use percent_encoding::percent_decode_str;
 use rowlock_model::call_stack::CallStack;
 use rowlock_model::{Dialect, sql_text};
+use rowlock_scenarios::source::file_frame;
 
 /// The keys whose values begin with `PATH:LINE`. Rails uses the second.
 const KEYS: [&str; 2] = ["file", "source_location"];
@@ -23,7 +24,7 @@ pub(crate) fn stack_in_comment(sql: &str, dialect: Dialect, directory: &Path) ->
         let value = percent_decode_str(&value).decode_utf8().ok()?;
         let mut fields = value.split(':');
         let (path, line) = (fields.next()?, fields.next()?.parse().ok()?);
-        super::frame(&directory.join(path), line, None).filter(|frame| !frame.excerpt.is_empty())
+        file_frame(&directory.join(path), line, None).filter(|frame| !frame.excerpt.is_empty())
     }));
     frames.dedup();
     // A request of several statements can name several places.

@@ -9,6 +9,7 @@
 //! if the call has ended. See [`Call`] for the others.
 
 mod comment;
+mod future;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -16,13 +17,13 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
 use std::path::Path;
 
-use rowlock_model::call_stack::{CallStack, Orm, StackFrame};
-use rowlock_scenarios::files::Project;
-use rowlock_scenarios::source::source_frame;
+use rowlock_model::call_stack::{CallStack, Orm};
+use rowlock_scenarios::source::file_frame;
 use serde::Deserialize;
 use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
+pub(crate) use self::future::FutureProbe;
 use crate::Endpoint;
 
 /// A call to a driver that is in progress.
@@ -37,7 +38,7 @@ struct Call {
     stack: Option<Vec<(String, u32, Option<String>)>>,
     /// The ORM that has made the call, if any.
     orm: Option<Orm>,
-    /// See [`StackFrame::library`].
+    /// See [`rowlock_model::call_stack::StackFrame::library`].
     library: Option<String>,
 }
 
@@ -130,7 +131,9 @@ impl Probe {
             stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
         let frames = common.filter(|_| !self.is_damaged).unwrap_or_default();
         let mut stack: CallStack = (frames.iter())
-            .map_while(|(path, line, function)| frame(Path::new(path), *line, function.clone()))
+            .map_while(|(path, line, function)| {
+                file_frame(Path::new(path), *line, function.clone())
+            })
             .collect();
         if let Some(innermost) = stack.first_mut() {
             let libraries = calls.clone().map(|call| call.library.as_ref());
@@ -154,26 +157,5 @@ impl Probe {
                 Err(_) => self.is_damaged = true,
             }
         }
-    }
-}
-
-/// Returns the frame for a line of a file, or `None` if there is no such line. Like any input, a program
-/// can have only the files of its project quoted, so the frame of another file has no excerpt.
-fn frame(path: &Path, line: u32, function: Option<String>) -> Option<StackFrame> {
-    // Opening a named pipe would block.
-    let path = path.canonicalize().ok().filter(|path| path.is_file())?;
-    let directory = std::env::current_dir().and_then(fs::canonicalize);
-    let relative = (directory.as_ref().ok()).and_then(|known| path.strip_prefix(known).ok());
-    let shown = relative.unwrap_or(&path).display().to_string();
-    match Project::of(Path::new(".")).read(&path) {
-        Ok(bytes) => source_frame(shown, &String::from_utf8_lossy(&bytes), line, function),
-        Err(_) => Some(StackFrame {
-            path: shown,
-            line,
-            function,
-            excerpt: Vec::new(),
-            orm: None,
-            library: None,
-        }),
     }
 }

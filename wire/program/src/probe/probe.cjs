@@ -115,20 +115,45 @@ function wrap(prototype, name, wrapper) {
   }
 }
 
+function runFrom(saved, callback) {
+  running.push(saved)
+  try {
+    return callback()
+  } finally {
+    running.pop()
+  }
+}
+
 // A pool calls back from the stack of whoever releases a connection.
 function keepOrigin(args, proceed) {
   const [callback, saved] = [args[0], origin()]
   if (typeof callback === 'function') {
     args[0] = function resumed(...results) {
-      running.push(saved)
-      try {
-        return callback.apply(this, results)
-      } finally {
-        running.pop()
-      }
+      return runFrom(saved, () => callback.apply(this, results))
     }
   }
   return proceed()
+}
+
+// Prisma collects queries until the next tick. That tick has an origin if all of them share it.
+const batches = new Set()
+
+function watchTick(args, proceed) {
+  const caller = callSites().find((site) => site.getFileName() !== __filename)
+  if (!caller?.getFileName()?.includes('/node_modules/@prisma/')) return proceed()
+  const [callback, batch] = [args[0], { origin: origin() }]
+  batches.add(batch)
+  args[0] = function resumed(...values) {
+    batches.delete(batch)
+    return runFrom(batch.origin, () => callback(...values))
+  }
+  return proceed()
+}
+
+function joinBatches({ stack, orm }) {
+  for (const batch of batches) {
+    if (orm === 'prisma' && `${stack}` !== `${batch.origin.stack}`) batch.origin = UNKNOWN
+  }
 }
 
 function watchPgQuery(args, proceed) {
@@ -191,9 +216,11 @@ if (promiseHooks) {
   process.setSourceMapsEnabled?.(true)
   wrap(Module.prototype, 'load', watchModule)
   wrap(net.Socket.prototype, 'write', watchWrite)
+  wrap(process, 'nextTick', watchTick)
   promiseHooks.createHook({
     init(promise) {
       origins.set(promise, origin())
+      joinBatches(origins.get(promise))
       if (promise.constructor?.name === 'Query') unsent.add(promise)
     },
     before: (promise) => void running.push(origins.get(promise) ?? UNKNOWN),

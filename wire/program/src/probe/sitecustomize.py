@@ -4,6 +4,7 @@ The interpreter loads it through PYTHONPATH. A forked function executes it with 
 globals of the module that calls the function. It must work on old versions of Python too.
 """
 
+import io
 import os
 import sys
 
@@ -19,6 +20,12 @@ INTERMEDIARIES = frozenset(
     tortoise""".split()
 )
 
+# Those of them that an application may have too, and that count only if they are installed.
+COMMON_NAMES = ("databases", "mysql", "playhouse", "pony", "tortoise")
+
+# The files that packages have installed in each directory of `sys.path`.
+INSTALLED = {}
+
 # The ORMs, by the start of the names of their modules. A cursor of Django takes only raw SQL.
 ORMS = (("django.db.models.", "django"), ("sqlalchemy.", "sqlalchemy"))
 
@@ -31,6 +38,9 @@ DISPATCHERS = (
 
 RUNTIME = os.path.dirname(os.__file__) + os.sep
 SCRIPTS = os.path.dirname(sys.executable or "")
+
+# Once asgiref is imported, a context variable with the stack that awaits the current thread.
+AWAITING = []
 
 
 def callers():
@@ -46,8 +56,35 @@ def callers():
             while inner is not None:
                 yield inner
                 inner = inner.f_back
+        # Django runs its asynchronous queries on another thread than the coroutine that awaits them.
+        if place == ("asgiref.sync", "thread_handler") and AWAITING and AWAITING[0].get():
+            yield from AWAITING[0].get()
+            return
         yield frame
         frame = frame.f_back
+
+
+def installed_files(directory):
+    if directory not in INSTALLED:
+        files = INSTALLED[directory] = set()
+        for name in os.listdir(directory) if os.access(directory + "/.", os.R_OK) else ():
+            record = os.path.join(directory, name, "RECORD")
+            if name.endswith(".dist-info") and os.access(record, os.R_OK):
+                # A test may have replaced the built-in function.
+                with io.open(record, encoding="utf-8", errors="replace") as lines:  # noqa: UP020
+                    files.update(line.rsplit(",", 2)[0] for line in lines)
+    return INSTALLED[directory]
+
+
+def packaged_name(path):
+    """Returns the path of a file below the directory in which it is installed, if it is."""
+    if {"site-packages", "dist-packages"}.intersection(path.split(os.sep)):
+        return path.split("-packages" + os.sep)[-1]
+    for directory in (os.path.abspath(entry) for entry in sys.path if isinstance(entry, str)):
+        name = path[len(directory) + 1 :]
+        if path.startswith(directory + os.sep) and name in installed_files(directory):
+            return name
+    return None
 
 
 def origin():
@@ -57,18 +94,23 @@ def origin():
         if code.co_filename.startswith("<") or frame.f_globals is globals() or not frame.f_lineno:
             continue
         module = str(frame.f_globals.get("__name__"))
+        # Rowlock's own frames, whether or not the package is installed.
+        if module.startswith("rowlock."):
+            continue
         if (module, code.co_name) in DISPATCHERS:
             own = own or packaged[:1]
             if not own:
                 return {"stack": []}
         path = os.path.abspath(code.co_filename)
         entry = (path, frame.f_lineno, None if code.co_name.startswith("<") else code.co_name)
-        if {"site-packages", "dist-packages"}.intersection(path.split(os.sep)):
-            if module.split(".")[0] not in INTERMEDIARIES:
-                packaged.append(entry)
+        package = module.split(".")[0]
+        if package in INTERMEDIARIES and (package not in COMMON_NAMES or packaged_name(path)):
+            continue
+        if packaged_name(path):
+            packaged.append(entry)
         elif not path.startswith(RUNTIME) and os.path.dirname(path) != SCRIPTS:
             if packaged and not own:
-                library = "%s:%d" % (packaged[0][0].split("-packages" + os.sep)[-1], packaged[0][1])
+                library = "%s:%d" % (packaged_name(packaged[0][0]), packaged[0][1])
             own.append(entry)
     return {"stack": own[:FRAMES_MAX] or packaged[:1], "orm": orm(), "library": library}
 
@@ -198,7 +240,24 @@ def watch_mysqlclient(module):
     watched("rollback", "rollback")
 
 
+def watch_asgiref(module):
+    import contextvars
+
+    original, stack = module.SyncToAsync.__call__, contextvars.ContextVar("stack", default=None)
+    AWAITING[:] = [stack]
+
+    async def call(self, *args, **kwargs):
+        token = stack.set(list(callers()))
+        try:
+            return await original(self, *args, **kwargs)
+        finally:
+            stack.reset(token)
+
+    module.SyncToAsync.__call__ = call
+
+
 WATCHERS = {
+    "asgiref.sync": watch_asgiref,
     "socket": lambda module: watch_writes(module.socket, "send", "sendall", "sendmsg"),
     "ssl": lambda module: watch_writes(module.SSLSocket, "send", "write"),
     "psycopg": watch_psycopg,

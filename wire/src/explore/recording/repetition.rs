@@ -56,7 +56,7 @@ enum Role {
     Preparation,
 }
 
-fn hash_of(what: impl Hash) -> u64 {
+pub(super) fn hash_of(what: impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     what.hash(&mut hasher);
     hasher.finish()

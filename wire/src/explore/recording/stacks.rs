@@ -19,7 +19,7 @@ impl Recording {
         let mut probed = BTreeMap::new();
         let nodes = BTreeSet::from_iter(origins.iter().map(|origin| origin.step));
         // A node comes after its ancestors, so one run covers those too.
-        for &node in nodes.iter().rev().filter(|_| self.program.supports_probe()) {
+        for &node in nodes.iter().rev() {
             if !probed.contains_key(&node) {
                 let path = &self.path_to(node)[1..];
                 let mut steps = self.probe(path).unwrap_or_default().into_iter();

@@ -4,11 +4,10 @@
 //! recorded histories are [rehearsed](super::rehearsal) with their replies at other times.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
-use std::hash::{DefaultHasher, Hash, Hasher};
 
 use rowlock_program::Exit;
 
-use super::repetition::{kind_of, values};
+use super::repetition::{hash_of, kind_of, values};
 use super::survey::bind_symbols;
 use super::{Input, NodeId, ROOT, Recording, Sharing};
 use crate::explore::run::Behavior;
@@ -59,16 +58,11 @@ struct Trial<'a> {
 
 /// Hashes each effect of a behavior, on whichever connection.
 fn effects(behavior: &Behavior, compares_values: bool) -> Vec<u64> {
-    fn hash(what: impl Hash) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        what.hash(&mut hasher);
-        hasher.finish()
-    }
     let requests = behavior.requests.iter().map(|(_, request)| request);
-    let requests = requests.map(|r| hash((kind_of(r), compares_values.then(|| values(r)))));
-    let events = behavior.events.iter().map(|line| hash(line.masked()));
-    let calls = behavior.calls.iter().map(|call| hash(call.form()));
-    let exit = (behavior.exit.iter()).map(|exit| hash(*exit == Exit::Success));
+    let requests = requests.map(|r| hash_of((kind_of(r), compares_values.then(|| values(r)))));
+    let events = behavior.events.iter().map(|line| hash_of(line.masked()));
+    let calls = behavior.calls.iter().map(|call| hash_of(call.form()));
+    let exit = (behavior.exit.iter()).map(|exit| hash_of(*exit == Exit::Success));
     requests.chain(events).chain(calls).chain(exit).collect()
 }
 

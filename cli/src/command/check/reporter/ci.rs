@@ -1,8 +1,5 @@
 //! The formats for CI services: `--format junit`, `--format sarif` and `--format github`.
 
-use std::path::Path;
-use std::{env, fs};
-
 use rowlock::report::{
     CaseReport, FileReport, Palette, RenderOptions, RunReport, github, junit, overview, sarif,
 };
@@ -11,7 +8,7 @@ use rowlock::run::Failure;
 use super::human::Human;
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::exit::Exit;
-use crate::output::Output;
+use crate::output::{Output, repository_path};
 
 /// The formats that consist of one document.
 #[derive(Clone, Copy)]
@@ -107,14 +104,4 @@ impl Reporter for Github<'_> {
     fn finish(&mut self, report: &RunReport, exit: Exit) -> Result<(), Failure> {
         self.log.finish(report, exit)
     }
-}
-
-/// Returns `path` relative to the checkout, because a job can run in a subdirectory. Returns `None`
-/// if there is no such file.
-fn repository_path(path: &str) -> Option<String> {
-    let file = fs::canonicalize(path).ok()?;
-    let root = env::var_os("GITHUB_WORKSPACE").unwrap_or_else(|| ".".into());
-    let root = fs::canonicalize(root).ok();
-    let relative = root.and_then(|root| file.strip_prefix(root).ok());
-    Some(relative.unwrap_or(Path::new(path)).display().to_string())
 }

@@ -1,5 +1,5 @@
 //! Runs files of PostgreSQL's regression suite on `rowlock serve` and on the server, statement by
-//! statement. `docs/compatibility.md` defines the outcomes.
+//! statement. `docs/reference/compatibility.md` defines the outcomes.
 //!
 //! | Variable | Meaning |
 //! | --- | --- |
@@ -300,9 +300,9 @@ fn table_row(name: &str, counts: Counts) -> String {
     format!("| {name} | {} | {cells} |\n", counts.iter().sum::<usize>())
 }
 
-/// Replaces the table in `docs/compatibility.md`.
+/// Replaces the table in `docs/reference/compatibility.md`.
 fn publish(table: &str) -> Result<(), Failed> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/compatibility.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/compatibility.md");
     let text = std::fs::read_to_string(&path)?;
     let (before, old) = text.split_once(HEADER).ok_or("the guide has no table")?;
     let (_, after) = old.split_once("\n\n").ok_or("the table has no end")?;

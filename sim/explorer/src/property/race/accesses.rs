@@ -7,14 +7,14 @@
 use std::sync::Arc;
 
 use rowlock_engine::database::Response;
-use rowlock_oracle::{Access, Overwrite, Run};
+use rowlock_oracle::{Access, Oracle, Overwrite, Run};
 
 use crate::state::global::GlobalState;
 
 impl GlobalState {
-    fn watched_tables(&self) -> Vec<Arc<str>> {
+    fn watched_tables(&self) -> impl Iterator<Item = &Arc<str>> {
         let oracle = self.race.as_ref().and_then(|race| race.oracle.as_ref());
-        oracle.map_or(Vec::new(), |oracle| oracle.watches().cloned().collect())
+        oracle.into_iter().flat_map(Oracle::watches)
     }
 
     /// Drops the accesses of the steps that have been undone. The path has `length` steps.
@@ -36,7 +36,7 @@ impl GlobalState {
 
     /// Records the response to a request that is still pending.
     pub(crate) fn record_response(&mut self, request: u32, conn: usize, response: &Response) {
-        if self.watched_tables().is_empty() {
+        if self.watched_tables().next().is_none() {
             return;
         }
         let results = match response {
@@ -54,7 +54,7 @@ impl GlobalState {
 
     /// Records that the current step of a process has committed a write.
     pub(super) fn record_commit(&mut self, process: usize) {
-        let watched = self.watched_tables();
+        let watched = Vec::from_iter(self.watched_tables().cloned());
         // The end of the run reports a table that cannot be read.
         if !watched.is_empty()
             && let Some(conn) = self.effects.session

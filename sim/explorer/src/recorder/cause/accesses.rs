@@ -1,12 +1,14 @@
 //! The reads and writes of a run, by step.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_engine::database::BoxedEngine;
+use rowlock_engine::database::{BoxedEngine, Progress, Request, Response};
 use rowlock_engine::trace::{ScanPredicate, TraceEvent, is_same_version};
 use rowlock_model::cause::{Change, ChangeKind};
+use rowlock_model::inspection::LockEntry;
 use rowlock_model::schedule::{Event, Statement};
-use rowlock_model::{Dialect, Outcome, Row};
+use rowlock_model::{Dialect, Outcome, QueryResult, Row};
 
 use super::start_of;
 use crate::property::dependency_graph::{HistoryState, Scan, TransactionStatus};
@@ -60,6 +62,8 @@ pub(in crate::recorder) struct Accesses<'a> {
     /// In the order of their steps.
     pub(super) writes: Vec<Write<'a>>,
     pub(super) reads: Vec<Read<'a>>,
+    /// The answers of [`Self::reflects`], by the query's step and the write's step, chain and version.
+    reflections: RefCell<BTreeMap<[usize; 4], Option<bool>>>,
 }
 
 impl Write<'_> {
@@ -97,6 +101,7 @@ impl<'a> Accesses<'a> {
             server,
             writes: writes(history),
             reads: reads(history, events),
+            reflections: RefCell::default(),
         };
         if log.reads.len().saturating_mul(log.writes.len()) > MAX_PAIRS {
             log.reads.clear();
@@ -175,6 +180,44 @@ impl<'a> Accesses<'a> {
         traced.map(|(_, events)| events).unwrap_or_default()
     }
 
+    /// Returns the locks that the statement of a step keeps if it runs alone after the setup, unless it
+    /// reads a table, whose rows could decide which locks it asks for.
+    pub(super) fn locks_alone(&self, step: usize) -> Option<Vec<LockEntry>> {
+        let mut db = self.simulators()?[0].clone();
+        let (_, events) = trace_and_commit(&mut db, self.statement(step)?)?;
+        let reads_table = events.iter().any(|e| matches!(e, TraceEvent::Scan(_)));
+        (!reads_table).then(|| db.inspect().locks)
+    }
+
+    /// Runs the statements of `steps` in one session after the setup. Returns the last result and the
+    /// locks that remain, or `None` unless all of them succeed.
+    pub(super) fn run_in_session(&self, steps: &[usize]) -> Option<(QueryResult, Vec<LockEntry>)> {
+        let mut db = self.simulators()?[0].clone();
+        let (session, mut last) = (db.connect(None), None);
+        for step in steps {
+            let statement = self.statement(*step)?;
+            let request = Request::Exec(db.prepare(&statement.sql), statement.args[..].into());
+            let Progress::Done(Response::Exec(Ok(result))) = db.submit(session, &request) else {
+                return None;
+            };
+            last = Some(result);
+        }
+        Some((last?, db.inspect().locks))
+    }
+
+    /// Returns whether a query finds nothing at the end of the run, once the sessions have ended.
+    pub(super) fn is_empty_without_sessions(&self, sql: &str) -> bool {
+        let traced =
+            (self.simulators()).and_then(|[_, db]| trace_statement(&mut db.clone(), sql, &[]));
+        traced.is_some_and(|(result, _)| result.rows.is_empty())
+    }
+
+    /// Returns whether the server reports only those rows of an update as affected that it changes.
+    pub(super) fn counts_changed_rows(&self) -> bool {
+        let dialect = self.simulators().map(|[db, _]| db.dialect());
+        matches!(dialect, Some(Dialect::MySql | Dialect::MariaDb))
+    }
+
     /// Returns whether a step ends a statement that only reads.
     pub(super) fn is_query(&self, step: usize) -> bool {
         rows_of(&self.events[step]).is_some() && self.writes.iter().all(|write| write.step != step)
@@ -184,6 +227,12 @@ impl<'a> Accesses<'a> {
     /// as opposed to only on other columns. Both statements are tried after the setup, and the answer
     /// is `None` unless they behave there as they did in the run.
     pub(super) fn reflects(&self, step: usize, write: &Write<'_>) -> Option<bool> {
+        let mut known = self.reflections.borrow_mut();
+        let answer = known.entry([step, write.step, write.chain, write.version]);
+        *answer.or_insert_with(|| self.try_reflects(step, write))
+    }
+
+    fn try_reflects(&self, step: usize, write: &Write<'_>) -> Option<bool> {
         let (replaced, changed) = (write.old?, write.changed_columns());
         if changed.is_empty() || !self.is_query(step) {
             return None;

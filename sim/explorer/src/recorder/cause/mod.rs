@@ -4,16 +4,19 @@
 //! at. It then finds the reads that preceded those effects and missed a write of another process
 //! (`races`), the faults that came between them (`faults`), or the cycle of waits (`waits`). If the
 //! property did not look at the row of such a read, other orders are tried to see which read matters
-//! (`reorder`). If the run still allows several explanations, it gives none.
+//! (`reorder`). If the run still allows several explanations, it gives none. Without a pattern, it
+//! looks for the reason why the statement at which the property failed got its result (`results`, `locks`).
 
 mod accesses;
 mod faults;
+mod locks;
 mod races;
+mod results;
 mod waits;
 
 use std::collections::BTreeSet;
 
-use rowlock_engine::trace::TraceEvent;
+use rowlock_engine::trace::{Cascade, TraceEvent};
 use rowlock_model::cause::{Cause, Fact, Pattern};
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::inspection::Trace;
@@ -44,6 +47,15 @@ pub(crate) enum Subject {
     Other,
 }
 
+/// What happened in a simulated run besides its reads, writes and results.
+#[derive(Debug, Default)]
+pub(crate) struct SideEffects {
+    /// The actions of foreign keys, each with its step.
+    pub(crate) cascades: Vec<(usize, Cascade)>,
+    /// The steps that answered a request for which no task was waiting.
+    pub(crate) discarded: Vec<usize>,
+}
+
 /// A cause, with what else the violation is known to depend on.
 #[derive(Debug, Default)]
 pub(super) struct Derivation {
@@ -63,13 +75,14 @@ struct Effects<'a> {
     failure: Option<usize>,
 }
 
-/// Derives the cause of a violation. `trace`, `log` and `rerun` belong to the same run.
+/// Derives the cause of a violation. `trace`, `log` and `simulated` belong to the same run.
 pub(super) fn derive(
     subject: &Subject,
     trace: &Trace,
     log: &Accesses<'_>,
-    rerun: Option<&mut Rerun<'_>>,
+    simulated: Option<(&mut Rerun<'_>, &SideEffects)>,
 ) -> Derivation {
+    let (rerun, side_effects) = simulated.unzip();
     let events = log.events;
     let effects = find_effects(subject, trace, log);
     let last = effects.steps.last().copied();
@@ -86,6 +99,16 @@ pub(super) fn derive(
             })
         }),
     };
+    if let Some(side_effects) = side_effects {
+        let run = results::Run {
+            subject,
+            effects: &effects,
+            trace,
+            log,
+            side_effects,
+        };
+        run.complete(&mut found);
+    }
     races::add_other_reads(&mut found, log);
     add_writes(&mut found, &effects, log);
     found.steps.extend(&effects.steps);
@@ -167,7 +190,7 @@ fn add_writes(found: &mut Derivation, effects: &Effects<'_>, log: &Accesses<'_>)
     let facts = &mut found.cause.facts;
     let mentioned: BTreeSet<usize> = facts.iter().flat_map(Fact::steps).collect();
     let mut writes = effects.writes.clone();
-    writes.dedup_by_key(|write| (write.step, write.table));
+    writes.dedup_by_key(|write| (write.step, write.chain));
     // A lost update accounts for its row, however often that was written.
     let is_lost = found.cause.pattern == Some(Pattern::LostUpdate);
     let is_told = |write: &&Write<'_>| {
@@ -202,7 +225,8 @@ fn start_of(events: &[Event], step: usize) -> usize {
             | Choice::Route(..)
             | Choice::Deadlock(_)
             | Choice::RunLate(_)
-    );
+    ) || (matches!(events[step].choice, Choice::Expire(_))
+        && error_class(&events[step]) == Some(ErrorClass::Contention));
     let sends = |event: &Event| {
         event.actor == events[step].actor && event.statement.is_some() && event.action().is_none()
     };

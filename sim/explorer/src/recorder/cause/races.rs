@@ -10,6 +10,7 @@ use rowlock_model::{ErrorClass, Guarantee, Outcome, Row};
 use super::accesses::{Accesses, Read, Target, Write};
 use super::{Derivation, Effects, error_class, faults, process, start_of};
 use crate::property::adya::{DependencyKind, Edge};
+use crate::property::dependency_graph::TransactionStatus;
 use crate::recorder::reorder::{Reordering, SeenWrite};
 
 /// The largest number of stale reads that are compared.
@@ -107,6 +108,14 @@ pub(super) fn explain<'a>(
     log: &'a Accesses<'a>,
     reorder: impl FnOnce() -> Reordering,
 ) -> Derivation {
+    // A query without tables or arguments, as of the server's locks, does not depend on any row.
+    if let [step] = Vec::from_iter(effects.steps.iter().copied())[..]
+        && log.is_query(step)
+        && log.statement(step).is_some_and(|sent| sent.args.is_empty())
+        && log.reads.iter().all(|read| read.step != step)
+    {
+        return Derivation::default();
+    }
     // The requests that one server handles at the same time differ only in their sessions.
     let parties: [fn(&Event) -> &str; 2] = [process, |event| &*event.actor];
     let mut searches = parties.into_iter().map(|party| {
@@ -140,17 +149,23 @@ pub(super) fn explain<'a>(
         && effects.steps.last() == Some(&read)
         && log.writes.iter().all(|write| write.step != read)
     {
-        found.cause.pattern = None;
+        found.cause.pattern = Some(Pattern::StaleRead);
+        found.cause.is_partial = true;
     }
     if let Some(step) = effects.failure {
+        found.cause.is_partial |= found.cause.facts.is_empty();
         found.cause.facts.push(Fact::Failed(step));
-        if found.cause.pattern == Some(Pattern::CheckThenAct) {
-            if error_class(&log.events[step]) == Some(ErrorClass::Serialization) {
-                found.cause.pattern = Some(Pattern::SerializationFailure);
-            } else if is_duplicate(&found, step, log) {
-                found.cause.pattern = Some(Pattern::CheckThenInsert);
+        let is_conflict = error_class(&log.events[step]) == Some(ErrorClass::Serialization);
+        found.cause.pattern = match found.cause.pattern {
+            None | Some(Pattern::CheckThenAct | Pattern::StaleRead) if is_conflict => {
+                Some(Pattern::SerializationFailure)
             }
-        }
+            Some(Pattern::CheckThenAct | Pattern::StaleRead) if is_duplicate(&found, step, log) => {
+                Some(Pattern::CheckThenInsert)
+            }
+            Some(Pattern::StaleRead) => None,
+            pattern => pattern,
+        };
     }
     found
 }
@@ -261,22 +276,27 @@ fn preceded(
     }
     let effect = *effects.steps.iter().rfind(|step| is_writers(**step))?;
     let rows = [write.old.as_ref(), write.new.as_ref()];
-    let is_check = |other: &&Read<'_>| {
-        let is_about_row = match other.target {
-            Target::Version { chain, version } => {
-                let image = log.history.chains[chain].versions.get(version);
-                let images = image.and_then(|version| version.row.as_ref()).zip(rows[0]);
-                images.is_some_and(|(image, old)| is_same_version(image, old))
-            }
-            Target::Scan(scan) => {
-                let result = |row: Option<&Row>| scan.condition.evaluate(row?);
-                scan.table == write.table && result(rows[0]) != result(rows[1])
-            }
-        };
-        other.step < effect && is_writers(other.step) && is_about_row
+    let is_about_row = |other: &&Read<'_>| match other.target {
+        Target::Version { chain, version } => {
+            let image = log.history.chains[chain].versions.get(version);
+            let images = image.and_then(|version| version.row.as_ref()).zip(rows[0]);
+            images.is_some_and(|(image, old)| is_same_version(image, old))
+        }
+        Target::Scan(scan) => {
+            let result = |row: Option<&Row>| scan.condition.evaluate(row?);
+            scan.table == write.table && rows[0].is_none() && result(rows[1]).is_some()
+        }
     };
+    let checks = log
+        .reads
+        .iter()
+        .filter(is_about_row)
+        .map(|other| other.step);
+    let is_shared = rows[0].is_none() || checks.clone().any(|step| step == read);
+    // The effect can be the query itself, as when it claims a row.
+    let is_check = |step: usize| step < effect || (step == effect && log.is_query(step));
+    let checks = checks.filter(|step| is_shared && is_check(*step) && is_writers(*step));
     let sql = |step| log.statement(step).map(|statement| &statement.sql);
-    let checks = log.reads.iter().filter(is_check).map(|other| other.step);
     let mut found = Derivation::default();
     found.cause.pattern = Some(Pattern::CheckThenAct);
     found.cause.facts.push(Fact::Preceded {
@@ -325,7 +345,7 @@ impl<'a> Search<'a, '_> {
             let Some(effect) = later.clone().next() else {
                 continue;
             };
-            if self.is_read_again(read, write, effect) {
+            if self.is_read_again(read, write, effect) || self.is_abandoned(read, effect) {
                 continue;
             }
             let missed = Link::Missed((read.step, read.transaction), write);
@@ -396,6 +416,27 @@ impl<'a> Search<'a, '_> {
         !log.reads.iter().any(is_reread)
             && (log.lost_columns(write, later).iter()).any(|at| !changed.contains(at))
             && log.reflects(read.step, write) == Some(true)
+    }
+
+    /// Returns whether a read left nothing behind for `effect`: its statement returned no rows, its
+    /// transaction was rolled back, and its session has since gone on to another one.
+    fn is_abandoned(&self, read: &Read<'_>, effect: usize) -> bool {
+        let (log, events) = (self.log, self.log.events);
+        let is_own = |step: usize| events[step].actor == events[read.step].actor;
+        let mut outcomes = (read.step..events.len()).filter(|step| is_own(*step));
+        let returns_rows = outcomes.find_map(|step| match &events[step].outcome {
+            Some(Outcome::Done(result)) => Some(!result.columns.is_empty()),
+            Some(Outcome::Failed(_)) => Some(false),
+            _ => None,
+        });
+        let is_next = |next: &Read<'_>| {
+            (read.step..=effect).contains(&next.step)
+                && is_own(next.step)
+                && next.transaction != read.transaction
+        };
+        returns_rows == Some(false)
+            && log.history.transactions[read.transaction].status == TransactionStatus::RolledBack
+            && log.reads.iter().any(is_next)
     }
 
     /// Returns whether a later query told the reader about `write` before its `effect`.

@@ -62,15 +62,23 @@ pub(super) fn remaining(trace: &Trace, events: &[Event]) -> Derivation {
     found
 }
 
-/// Describes an edge of the state with index `at`.
-fn wait(trace: &Trace, events: &[Event], at: usize, edge: &WaitEdge) -> Option<Fact> {
-    let last_step = |session: SessionId, before: usize| {
-        let (_, label) = trace.sessions.iter().find(|(id, _)| *id == session)?;
-        let executes = |event: &Event| {
-            *event.actor == **label && event.outcome.is_some() && event.action().is_none()
-        };
-        events.get(..before)?.iter().rposition(executes)
+/// Returns the last step before the step `before` in which a session executed something.
+pub(super) fn last_step(
+    trace: &Trace,
+    events: &[Event],
+    session: SessionId,
+    before: usize,
+) -> Option<usize> {
+    let (_, label) = trace.sessions.iter().find(|(id, _)| *id == session)?;
+    let executes = |event: &Event| {
+        *event.actor == **label && event.outcome.is_some() && event.action().is_none()
     };
+    events.get(..before)?.iter().rposition(executes)
+}
+
+/// Describes an edge of the state with index `at`.
+pub(super) fn wait(trace: &Trace, events: &[Event], at: usize, edge: &WaitEdge) -> Option<Fact> {
+    let last_step = |session, before| last_step(trace, events, session, before);
     let state = &trace.states[at];
     let held = contested(state, edge).and_then(|wanted| {
         let lock = held(state, edge.blocker, wanted)?;

@@ -12,7 +12,7 @@
 //! in *rounds*. Each thread publishes the paths on which it learns something. A round starts with
 //! new replicas that replay all such paths in the same order, and so make the same assumptions. It
 //! counts only if every replica's assumptions survive the paths of all the others.
-//! `docs/soundness.md` has the complete argument.
+//! `docs/internals/soundness.md` has the complete argument.
 
 mod replica;
 pub(crate) mod round;

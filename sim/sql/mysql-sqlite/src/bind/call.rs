@@ -157,7 +157,7 @@ impl Binder<'_> {
                 };
                 let args = vec![julian_now()];
                 return Ok(Some(self.with_kind(
-                    Expr::Call { function, args },
+                    self.call_at(function, args, at),
                     Kind::Any,
                     at,
                 )));

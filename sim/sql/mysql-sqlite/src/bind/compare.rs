@@ -7,7 +7,7 @@ use super::{Binder, Clause};
 use crate::errors;
 use crate::functions::{Function, temporal, zone};
 use crate::parse::ast::{self, Node, NodeKind};
-use crate::plan::expr::{Compare, Comparison, Expr};
+use crate::plan::expr::{CallSite, Compare, Comparison, Expr};
 use crate::plan::query::{Kind, SubPlan, SubqueryKind, Ty};
 use crate::plan::walk;
 use crate::types::Affinity;
@@ -19,6 +19,7 @@ fn operand(typed: TypedExpr, by: Comparison) -> Expr {
         (Comparison::Json, Kind::Text) => Expr::Call {
             function: Function::JsonQuote,
             args: vec![typed.expr],
+            at: CallSite(None),
         },
         _ => typed.expr,
     }

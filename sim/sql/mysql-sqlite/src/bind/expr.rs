@@ -9,7 +9,7 @@ use crate::errors;
 use crate::functions::Function;
 use crate::parse::ast::{Ident, Node, NodeKind, Query};
 use crate::plan::expr::{
-    Arithmetic, Binary, Compare, Expr, HostFunction, IntervalUnit, Match, Unary,
+    Arithmetic, Binary, CallSite, Compare, Expr, HostFunction, IntervalUnit, Match, Unary,
 };
 use crate::plan::query::{Kind, SubqueryKind, Ty};
 use crate::plan::walk;
@@ -279,7 +279,7 @@ impl Binder<'_> {
         }
         let mut args: Vec<Expr> = args.into_iter().map(|arg| arg.expr).collect();
         args.push(Expr::Const(Value::text(collation.name())));
-        Ok(self.typed(Expr::Call { function, args }, ty, at))
+        Ok(self.typed(self.call_at(function, args, at), ty, at))
     }
 
     /// Binds a pattern match such as `LIKE` or `REGEXP`.
@@ -382,10 +382,7 @@ impl Binder<'_> {
             return errors::unsupported("converting a TIME value to a date or datetime", at);
         }
         let args = vec![unit, from.expr, to.expr];
-        let call = Expr::Call {
-            function: crate::functions::Function::TimestampDiff,
-            args,
-        };
+        let call = self.call_at(Function::TimestampDiff, args, at);
         Ok(self.with_kind(call, Kind::Int, at))
     }
 
@@ -419,6 +416,12 @@ impl Binder<'_> {
 
     pub(super) fn typed(&self, expr: Expr, ty: Ty, at: usize) -> TypedExpr {
         TypedExpr { expr, ty, at }
+    }
+
+    /// Returns the call of a pure function at the offset `at`.
+    pub(super) fn call_at(&self, function: Function, args: Vec<Expr>, at: usize) -> Expr {
+        let at = CallSite((!self.is_stored && !self.in_view).then_some(at));
+        Expr::Call { function, args, at }
     }
 
     /// Gives an expression the type of a predicate.
@@ -524,12 +527,8 @@ impl Binder<'_> {
             return operand;
         };
         let labels = labels.iter().cloned().map(|l| Expr::Const(Value::Text(l)));
-        let expr = Expr::Call {
-            function: Function::EnumIndex,
-            args: std::iter::once(operand.expr.clone())
-                .chain(labels)
-                .collect(),
-        };
+        let args = std::iter::once(operand.expr.clone()).chain(labels);
+        let expr = self.call_at(Function::EnumIndex, args.collect(), operand.at);
         // MySQL uses floating-point arithmetic for the index.
         let ty = match self.dialect {
             Dialect::MariaDb => rules::int(2, self.dialect),

@@ -12,7 +12,7 @@ use super::rules::{self, TypedExpr};
 use crate::errors;
 use crate::functions::{Function, json};
 use crate::parse::ast::Call;
-use crate::plan::expr::{Binary, CastTarget, Compare, Expr};
+use crate::plan::expr::{Binary, CallSite, CastTarget, Compare, Expr};
 use crate::plan::query::{Kind, Ty};
 use crate::plan::walk;
 use crate::types::{Collation, DeclaredType};
@@ -282,7 +282,7 @@ impl Binder<'_> {
             }
             _ => args.into_iter().map(|arg| arg.expr).collect(),
         };
-        let call = Expr::Call { function, args };
+        let call = self.call_at(function, args, at);
         let Kind::Decimal(scale) = ty.kind else {
             return Ok(self.typed(call, ty, at));
         };
@@ -335,10 +335,7 @@ impl Binder<'_> {
             .collect();
         let mut all = vec![Expr::Const(Value::text(mask))];
         all.extend(args.into_iter().map(|arg| arg.expr));
-        let expr = Expr::Call {
-            function,
-            args: all,
-        };
+        let expr = self.call_at(function, all, call.name.at);
         Ok(self.typed(expr, ty, call.name.at))
     }
 
@@ -519,7 +516,7 @@ impl Binder<'_> {
         {
             args[position] = julian_now();
         }
-        self.with_kind(Expr::Call { function, args }, Kind::Any, at)
+        self.with_kind(self.call_at(function, args, at), Kind::Any, at)
     }
 }
 
@@ -571,6 +568,7 @@ pub(super) fn with_fractional_digits(value: TypedExpr) -> Expr {
         Kind::DateTime(fsp) | Kind::Time(fsp) if fsp > 0 => Expr::Call {
             function: Function::TimeText,
             args: vec![value.expr, Expr::Const(Value::Int(i64::from(fsp)))],
+            at: CallSite(None),
         },
         _ => value.expr,
     }

@@ -102,6 +102,7 @@ pub fn bind_in_trigger(
     within_limits(|| {
         let mut binder = Binder::new(parsed, catalog, &[]);
         binder.trigger = Some(Arc::clone(table));
+        binder.is_stored = true;
         let (kind, columns, tag) = binder.statement(&parsed.tree)?;
         Ok(binder.finish(kind, columns, tag))
     })
@@ -210,6 +211,8 @@ struct Binder<'c> {
     in_exists: bool,
     /// Whether the definition of a view is being bound, so that positions refer to its text.
     in_view: bool,
+    /// Whether the expressions are stored, and so evaluated for statements with another text.
+    is_stored: bool,
     /// The views that are being expanded, outermost first.
     open_views: Vec<Arc<str>>,
     /// The depth of the node being bound, with views expanded.
@@ -252,6 +255,13 @@ impl<'c> Binder<'c> {
             in_write: false,
             in_exists: false,
             in_view: false,
+            is_stored: parsed.scope.is_some()
+                || matches!(
+                    parsed.tree,
+                    ast::Statement::CreateTable(_)
+                        | ast::Statement::CreateIndex(_)
+                        | ast::Statement::AlterTable { .. }
+                ),
             open_views: Vec::new(),
             depth: 0,
             plan_hints: plan_hints::of(parsed),

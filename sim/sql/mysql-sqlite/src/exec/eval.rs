@@ -3,7 +3,7 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use rowlock_model::{DbError, Dialect, Row, Value};
+use rowlock_model::{DbError, Dialect, ErrorClass, Row, Value};
 
 use super::storage::{Host, Stop};
 use super::time_zone::convert_unix_time;
@@ -11,7 +11,7 @@ use crate::functions::arithmetic::{binary, cast, date_add, unary};
 use crate::functions::{Function, zone};
 use crate::limits;
 use crate::plan::expr::{
-    Arithmetic, Binary, Compare, Comparison, Expr, IntervalUnit, Match, Unary,
+    Arithmetic, Binary, CallSite, Compare, Comparison, Expr, IntervalUnit, Match, Unary,
 };
 use crate::plan::query::{Cte, SubPlan};
 use crate::types::{Affinity, Collation};
@@ -224,15 +224,9 @@ fn eval_by_kind<E: Env>(expr: &Expr, frame: &Frame<'_>, env: &mut E) -> Result<V
             let value = eval(expr, frame, env)?;
             cast(value, to, env.dialect())
         }
-        Expr::Call { function, args } => {
+        Expr::Call { function, args, at } => {
             let values = eval_args(args, frame, env)?;
-            match function {
-                Function::UnixTimestamp | Function::FromUnixtime => {
-                    convert_unix_time(*function, values, env)
-                }
-                _ if !functions::size::admit(*function, &values, env)? => Ok(Value::Null),
-                _ => functions::call(*function, &values, env.dialect()),
-            }
+            eval_call(*function, values, env).map_err(|stop| locate(stop, *at))
         }
         Expr::Host { function, args } => {
             let values = eval_args(args, frame, env)?;
@@ -396,6 +390,24 @@ fn eval_date_add<E: Env>(
     let amount = eval(&sides.1, frame, env)?;
     zone::reject_suffix(&date)?;
     Ok(date_add(&date, &amount, unit, subtract, env.dialect()))
+}
+
+fn eval_call<E: Env>(function: Function, args: Vec<Value>, env: &mut E) -> Result<Value, Stop> {
+    match function {
+        Function::UnixTimestamp | Function::FromUnixtime => convert_unix_time(function, args, env),
+        _ if !functions::size::admit(function, &args, env)? => Ok(Value::Null),
+        _ => functions::call(function, &args, env.dialect()),
+    }
+}
+
+/// Gives an error about arguments that are not modeled the position of their call.
+fn locate(mut stop: Stop, at: CallSite) -> Stop {
+    if let Stop::Error(error) = &mut stop
+        && error.class == ErrorClass::Unsupported
+    {
+        error.position = at.0;
+    }
+    stop
 }
 
 /// Evaluates the arguments of a call from left to right.

@@ -9,6 +9,17 @@ use super::query::{SortKey, SubPlan};
 use crate::catalog::ConflictAction;
 use crate::types::{Affinity, Collation, DeclaredType};
 
+/// The byte offset of a call, if it is in the text that the client has sent. All are equal, so that
+/// an expression equals its repetition in `GROUP BY`.
+#[derive(Clone, Copy, Debug)]
+pub struct CallSite(pub Option<usize>);
+
+impl PartialEq for CallSite {
+    fn eq(&self, _: &CallSite) -> bool {
+        true
+    }
+}
+
 /// An expression.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Expr {
@@ -177,6 +188,8 @@ pub enum Expr {
         function: crate::functions::Function,
         /// The arguments.
         args: Vec<Expr>,
+        /// Where arguments that are not modeled are reported.
+        at: CallSite,
     },
     /// A function that depends on or changes the state of the server or session.
     Host {

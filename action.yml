@@ -1,0 +1,100 @@
+name: Rowlock
+description: Finds race conditions from your tests, annotates their source lines, and uploads an HTML report
+
+inputs:
+  command:
+    description: >-
+      The scan, which starts with `rowlock scan` or contains `--rowlock-scan`. Quotes group its words,
+      but no shell expands them. The action adds the options for the format and the HTML report.
+    default: pytest --rowlock-scan
+  installer:
+    description: "`pip`, which installs into the environment of `python`, or `npm`"
+    default: pip
+  version:
+    description: The version of Rowlock to install from the registry. Give either this or `package`.
+  package:
+    description: >-
+      Local files to install, one pattern on each line: a wheel, or the npm package and that of the
+      platform. They are relative to the workspace.
+  working-directory:
+    description: The directory in which the scan runs
+    default: .
+  artifact:
+    description: The name of the artifact with the HTML report, which must be unique in a workflow run
+    default: rowlock-report
+
+# Inputs reach the scripts only through the environment, so they are never parsed as shell code.
+runs:
+  using: composite
+  steps:
+    - name: Install Rowlock
+      shell: bash
+      env:
+        INPUT_INSTALLER: ${{ inputs.installer }}
+        INPUT_VERSION: ${{ inputs.version }}
+        INPUT_PACKAGE: ${{ inputs.package }}
+      run: |
+        fail() { echo "::error title=Rowlock::$1" && exit 2; }
+        case $INPUT_INSTALLER in
+        pip) install=(python -m pip install --disable-pip-version-check) release=rowlock== offline=--no-index ;;
+        npm)
+          prefix=$(mktemp -d "$RUNNER_TEMP/rowlock.XXXXXX")
+          install=(npm install --prefix "$prefix" --ignore-scripts --no-audit --no-fund)
+          release=rowlock@ offline=--offline
+          echo "$prefix/node_modules/.bin" >>"$GITHUB_PATH"
+          ;;
+        *) fail "The input 'installer' must be pip or npm" ;;
+        esac
+
+        if [[ $INPUT_VERSION && -z $INPUT_PACKAGE ]]; then
+          # Both installers would also accept a URL here.
+          [[ $INPUT_VERSION =~ ^[0-9]+\.[0-9]+\.[0-9]+(-?(a|alpha|b|beta|rc)\.?[0-9]+)?$ ]] ||
+            fail "The input 'version' must have the form 1.2.3"
+          install+=("$release$INPUT_VERSION")
+        elif [[ $INPUT_PACKAGE && -z $INPUT_VERSION ]]; then
+          install+=("$offline")
+          IFS=$'\n'
+          for file in $INPUT_PACKAGE; do
+            [[ $file == /* ]] || file=$PWD/$file
+            [[ -f $file ]] || fail "A line of the input 'package' matches no file"
+            install+=("$file")
+          done
+        else
+          fail "Give either the input 'version' or the input 'package'"
+        fi
+        "${install[@]}"
+
+    - name: Scan
+      id: scan
+      shell: bash
+      working-directory: ${{ inputs.working-directory }}
+      env:
+        INPUT_COMMAND: ${{ inputs.command }}
+      run: |
+        fail() { echo "::error title=Rowlock::$1" && exit 2; }
+        directory=$(mktemp -d "$RUNNER_TEMP/rowlock.XXXXXX")
+        report=$directory/rowlock.html
+        echo "report=$report" >>"$GITHUB_OUTPUT"
+
+        # xargs removes quotes as a shell does, but expands nothing.
+        xargs printf '%s\0' <<<"${INPUT_COMMAND//\\$'\n'/}" >"$directory/words" ||
+          fail "The input 'command' has an unmatched quote"
+        words=() is_scan=''
+        while IFS= read -r -d '' word; do
+          words+=("$word")
+          if [[ ${words[*]} == 'rowlock scan' ]]; then
+            words+=(--format=github "--html=$report") is_scan=1
+          elif [[ $word == --rowlock-scan && -z $is_scan ]]; then
+            words+=(--rowlock-format=github "--rowlock-html=$report") is_scan=1
+          fi
+        done <"$directory/words"
+        [[ $is_scan ]] || fail "The input 'command' must start with 'rowlock scan' or contain '--rowlock-scan'"
+        "${words[@]}"
+
+    - name: Upload the HTML report
+      if: ${{ !cancelled() && steps.scan.outputs.report }}
+      uses: actions/upload-artifact@v5
+      with:
+        name: ${{ inputs.artifact }}
+        path: ${{ steps.scan.outputs.report }}
+        if-no-files-found: warn

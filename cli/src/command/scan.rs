@@ -1,0 +1,318 @@
+//! `rowlock scan`: races the requests that a project's tests send.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use rowlock::live::resolve_target;
+use rowlock::replay::Target;
+use rowlock::report::github::Annotation;
+use rowlock::report::scan::{Findings, Race, Sighting, formats, text};
+use rowlock::report::text::pluralize;
+use rowlock::report::{HtmlReport, Palette, RenderOptions, Status, write_sanitized};
+use rowlock::run::{CheckOptions, Failure};
+use rowlock::scan::{self, Baseline, ScanOptions, Settings, Traffic};
+use rowlock::shard::Shard;
+use rowlock::{DatabaseName, Dialect, sanitize, supervise};
+
+use super::run::addresses;
+use crate::args::{self, CheckFormat};
+use crate::exit::Exit;
+use crate::output::{Output, repository_path};
+use crate::progress::ScanProgress;
+use crate::{config, interrupt};
+
+/// Find race conditions from the requests that your tests send
+///
+/// Starts the application on a temporary database, and records the HTTP requests that a command sends
+/// to it. Each request that writes is then sent twice at once, and together with the related requests
+/// of its test. The result must be one that the requests also give one after another.
+///
+/// For Django, Flask and FastAPI, `pytest --rowlock-scan` does this with the existing tests, and
+/// accepts the options below as --rowlock-NAME. Settings are also read from `[tool.rowlock.scan]` in
+/// pyproject.toml, or from `[scan]` in rowlock.toml.
+#[derive(Debug, clap::Args)]
+#[command(
+    override_usage = "rowlock scan [OPTIONS] --server <COMMAND> -- <TRAFFIC>...",
+    after_help = "\
+Examples:
+  pytest --rowlock-scan
+  rowlock scan --setup schema.sql --server 'node server.js' -- npm test
+  rowlock scan --setup-command 'npm run migrate' --server 'npm start' -- sh smoke.sh"
+)]
+pub(crate) struct Args {
+    /// Shell command that starts the application. It must listen on the port in PORT, and connect to
+    /// DATABASE_URL
+    #[arg(long, value_name = "COMMAND", required_unless_present = "capture")]
+    server: Option<String>,
+    /// The command that sends the requests, such as end-to-end tests, and its arguments. It gets their
+    /// address in BASE_URL, and in place of {url}
+    #[arg(
+        trailing_var_arg = true,
+        value_name = "TRAFFIC",
+        required_unless_present = "capture"
+    )]
+    traffic: Vec<String>,
+    /// SQL file or migrations directory that creates the initial state (repeatable)
+    #[arg(long, value_name = "PATH")]
+    setup: Vec<PathBuf>,
+    /// Shell command that runs once before --setup, such as the application's migrations
+    #[arg(long, value_name = "COMMAND")]
+    setup_command: Option<String>,
+    /// Port to which the traffic command sends its requests, if it cannot be told another one
+    #[arg(long, value_name = "N")]
+    port: Option<u16>,
+    /// Receive the requests from the pytest plugin on this socket
+    #[arg(long, hide = true, value_name = "SOCKET")]
+    #[arg(conflicts_with_all = ["server", "traffic", "setup", "setup_command", "port"])]
+    capture: Option<PathBuf>,
+    /// Service that the application may use, as HOST:PORT or a URL (repeatable). Plain HTTP calls to a
+    /// loopback address are explored
+    #[arg(long, value_name = "ADDRESS")]
+    allow_service: Vec<String>,
+    /// Service that the application may use, and that does not affect the result (repeatable)
+    #[arg(long, value_name = "ADDRESS")]
+    ignore_service: Vec<String>,
+    #[command(flatten)]
+    sandbox: args::SandboxOption,
+    #[command(flatten)]
+    search: Search,
+    #[command(flatten)]
+    report: Report,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Races")]
+struct Search {
+    /// Database of the races: postgres, mysql or mariadb (a temporary server), optionally with a
+    /// version, or a simulator such as sim:postgres [default: that of the tests, or PostgreSQL]
+    #[arg(long, value_name = "DATABASE")]
+    on: Option<String>,
+    /// Whether the races run on a temporary server without --on: `auto` uses one if it is installed,
+    /// and otherwise the simulator
+    #[arg(
+        long,
+        value_name = "WHEN",
+        default_value = "auto",
+        env = "ROWLOCK_REAL_SERVER"
+    )]
+    real_server: args::RealServer,
+    /// Race only the routes that match, such as 'POST /orders/*'; the method is optional (repeatable)
+    #[arg(long, value_name = "PATTERN")]
+    only: Vec<String>,
+    /// Do not race the routes that match (repeatable)
+    #[arg(long, value_name = "PATTERN")]
+    ignore_route: Vec<String>,
+    /// Table or column that may differ from a run of the requests one after another (repeatable)
+    #[arg(long, value_name = "TABLE[.COLUMN]")]
+    ignore: Vec<String>,
+    /// Race every request that writes, even one like an earlier one, and more pairs
+    #[arg(long)]
+    thorough: bool,
+    /// Whether to try the usual fixes: `auto` does so for each new finding
+    #[arg(
+        long,
+        value_name = "WHEN",
+        default_value = "auto",
+        env = "ROWLOCK_FIXES"
+    )]
+    fixes: args::TryFixes,
+    /// Time budget of the whole scan, such as 30s or 5min. The orders that expose most races come first
+    #[arg(long, value_name = "DURATION")]
+    max_time: Option<String>,
+    /// Number of races that run in parallel [default: the number of cores]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..))]
+    jobs: Option<u16>,
+    /// Run and report only part I of N of the races, such as 1/4
+    #[arg(long, value_name = "I/N")]
+    shard: Option<Shard>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Report")]
+struct Report {
+    /// File of the accepted findings, which do not fail the scan [default: rowlock-baseline.txt, if it
+    /// exists]
+    #[arg(long, value_name = "FILE")]
+    baseline: Option<PathBuf>,
+    /// Accept all findings, by adding them to the baseline
+    #[arg(long)]
+    update_baseline: bool,
+    /// Output format
+    #[arg(long, value_name = "FORMAT", default_value = "human")]
+    format: CheckFormat,
+    /// Write the format to this file, and the text to standard output
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
+    /// Also write an HTML report that steps through each finding
+    #[arg(long, value_name = "FILE")]
+    html: Option<PathBuf>,
+}
+
+/// Records the requests, races them and reports the findings.
+pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
+    let report = &args.report;
+    let settings = Settings::read(Path::new(""))?;
+    let path = (report.baseline.clone()).or(settings.baseline.clone());
+    if let Some(path) = path
+        .as_ref()
+        .filter(|p| !p.exists() && !report.update_baseline)
+    {
+        return Err(Failure::Usage(format!(
+            "the baseline {} does not exist; --update-baseline creates it",
+            path.display()
+        )));
+    }
+    let path = path.unwrap_or_else(|| Baseline::FILE.into());
+    let mut accepted = Baseline::read(&path)?.keys();
+    let options = options(&args, settings, accepted.clone())?;
+    if let Some(file) = &report.output {
+        // A wrong path fails before the scan, and an earlier result is not mistaken for this one.
+        write_sanitized(file, "")?;
+    }
+    let html = HtmlReport::new(report.html.clone());
+    let is_human = report.format == CheckFormat::Human || report.output.is_some();
+    output.with_html(&html, is_human, || {
+        interrupt::install_handler();
+        let progress = ScanProgress::new(output);
+        let scan = match &args.capture {
+            Some(socket) => scan::capture(socket, &options, &progress),
+            None => scan::record(&traffic(&args), &options, &progress),
+        }?;
+        drop(progress);
+        let mut added = None;
+        if report.update_baseline {
+            let (keys, count) = Baseline::update(&path, &scan)?;
+            (accepted, added) = (keys, Some(count));
+        }
+        let mut findings = Findings::new(&scan, &accepted);
+        findings.is_interrupted = supervise::is_interrupted();
+        html.set_scan(&findings);
+        let exit = print(&findings, report, output)?;
+        if let Some(count) = added {
+            let lines = pluralize(count as u64, "line");
+            let line = format!("Added {lines} to {}", path.display());
+            match is_human {
+                true => output.line(&line)?,
+                false => output.error_line(&line),
+            }
+        }
+        Ok(exit)
+    })
+}
+
+fn traffic(args: &Args) -> Traffic {
+    Traffic {
+        server: args.server.clone().unwrap_or_default(),
+        command: args.traffic.clone(),
+        setup: args.setup.clone(),
+        setup_command: args.setup_command.clone(),
+        port: args.port,
+    }
+}
+
+/// Combines the command line with the settings. Lists are joined, and otherwise an option prevails.
+fn options(
+    args: &Args,
+    settings: Settings,
+    accepted: BTreeSet<String>,
+) -> Result<ScanOptions, Failure> {
+    let search = &args.search;
+    let mut check = CheckOptions {
+        real_server: search.real_server.into(),
+        fixes: search.fixes.into(),
+        sandbox: args.sandbox.into(),
+        jobs: search.jobs.map(usize::from),
+        ..CheckOptions::default()
+    };
+    check.explore.allow_programs = true;
+    check.explore.programs.is_interrupted = supervise::is_interrupted;
+    check.explore.limits.time_ms = match &search.max_time {
+        Some(time) => config::parse_max_time(time)?,
+        None => settings.max_time.map_or(0, |time| time.as_millis() as u64),
+    };
+    let mut database = None;
+    if let Some(on) = &search.on {
+        let name = if config::is_real_server(on) {
+            let real = check.real.insert(resolve_target(on)?);
+            DatabaseName::new(real.dialect(), Target::Live(real.clone()).version())
+        } else {
+            config::parse_simulated(on)?
+        };
+        if name.dialect() == Dialect::Sqlite {
+            let message = "--on: a scan needs PostgreSQL, MySQL or MariaDB";
+            return Err(Failure::Usage(message.to_owned()));
+        }
+        database = Some(name.dialect());
+        check.filter.databases.push(name);
+    }
+    let mut services = settings.services;
+    (services.allowed).extend(addresses("--allow-service", &args.allow_service)?);
+    (services.ignored).extend(addresses("--ignore-service", &args.ignore_service)?);
+    let accepts_all = args.report.update_baseline;
+    Ok(ScanOptions {
+        database,
+        is_simulated: database.is_some() && check.real.is_none(),
+        check,
+        ignore: [settings.ignore, search.ignore.clone()].concat(),
+        ignored_routes: [settings.ignored_routes, search.ignore_route.clone()].concat(),
+        only: search.only.clone(),
+        services,
+        shard: search.shard,
+        is_thorough: search.thorough,
+        is_accepted: Some(Arc::new(move |race: &Race, sighting: &Sighting| {
+            accepts_all || accepted.contains(&sighting.key(race))
+        })),
+    })
+}
+
+/// Prints the findings in the requested format, and returns the exit status for them.
+fn print(findings: &Findings<'_>, report: &Report, output: &Output) -> Result<Exit, Failure> {
+    let exit = match findings.status() {
+        Status::Fail => Exit::Failed,
+        Status::Inconclusive => Exit::Inconclusive,
+        _ => Exit::Passed,
+    };
+    let version = env!("CARGO_PKG_VERSION");
+    let plain = RenderOptions {
+        palette: Palette::plain(),
+        ..output.render_options
+    };
+    let document = match report.format {
+        CheckFormat::Human => sanitize::text(&text::render(findings, &plain), false),
+        CheckFormat::Json => sanitize::json(&formats::json(findings, exit.number())),
+        CheckFormat::Junit => sanitize::xml(&formats::junit(findings)),
+        CheckFormat::Sarif => sanitize::json(&formats::sarif(findings, version, &repository_path)),
+        CheckFormat::Github => String::from_iter(
+            annotations(findings).map(|annotation| sanitize::annotation(&annotation) + "\n"),
+        ),
+    };
+    let human = || output.write(&text::render(findings, &output.render_options));
+    match (&report.output, report.format) {
+        (Some(file), _) => write_sanitized(file, &document).and(human())?,
+        (None, CheckFormat::Human) => human()?,
+        (None, CheckFormat::Github) => {
+            human()?;
+            annotations(findings).try_for_each(|annotation| output.annotation(&annotation))?;
+        }
+        (None, CheckFormat::Json) => output.json(&document)?,
+        (None, format) => {
+            match format {
+                CheckFormat::Junit => output.xml(&document)?,
+                _ => output.json(&document)?,
+            }
+            // The log of a job then explains its exit code.
+            output.error_line(text::summary(findings, &plain).trim_end());
+        }
+    }
+    Ok(exit)
+}
+
+fn annotations(findings: &Findings<'_>) -> impl Iterator<Item = Annotation> {
+    formats::annotations(findings)
+        .into_iter()
+        .map(|mut annotation| {
+            annotation.file = annotation.file.as_deref().and_then(repository_path);
+            annotation
+        })
+}

@@ -1,0 +1,272 @@
+//! Tests how a scan races its requests. The application and the traffic command are this test binary,
+//! which [plays a role](play_role) if it is asked to.
+
+use std::hash::{BuildHasher, RandomState};
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::{env, fs, process};
+
+use libtest_mimic::{Failed, Trial};
+use rowlock::Dialect;
+use rowlock::live::Installed;
+use tokio_postgres::{NoTls, SimpleQueryMessage};
+
+/// In the order of their names, a row would precede the one that it refers to.
+const SETUP: &str = "
+CREATE TABLE team (id int PRIMARY KEY);
+CREATE TABLE counter (id int PRIMARY KEY, team int REFERENCES team, n int);
+CREATE TABLE member (id int PRIMARY KEY);
+CREATE TABLE token (id serial, value text);
+CREATE TABLE visit ();
+CREATE TABLE audit (id serial, what text);
+CREATE TABLE payment (id serial, state text);
+CREATE TABLE invoice (id serial, state text);
+CREATE TABLE stock (n int);
+CREATE TABLE quota (n int);
+INSERT INTO stock VALUES (0);
+INSERT INTO quota VALUES (0);
+CREATE TABLE comment (content_type_id int);
+CREATE TABLE django_content_type (id int PRIMARY KEY);
+INSERT INTO django_content_type VALUES (1);
+INSERT INTO team VALUES (1);
+INSERT INTO counter VALUES (1, 1, 0);";
+
+const STARTUP: &str = "CREATE TABLE IF NOT EXISTS team (id int); UPDATE counter SET n = n + 100";
+
+/// The statements of each path. `:last` is the last value received, and `stop` ends a request if that
+/// is 1. `claim TABLE` checks a version and receives 1 or 0. `refuse` answers 409 after a 0.
+const HANDLERS: [(&str, &str); 12] = [
+    (
+        "/invite",
+        "INSERT INTO member VALUES (2) ON CONFLICT DO NOTHING; UPDATE stock SET n = 5",
+    ),
+    (
+        "/accept",
+        "SELECT count(*) FROM member WHERE id = 2; refuse; UPDATE stock SET n = 7; \
+         INSERT INTO visit DEFAULT VALUES",
+    ),
+    (
+        "/audit",
+        "SELECT n FROM counter; claim counter; INSERT INTO audit (what) VALUES ('won :last'); refuse",
+    ),
+    (
+        "/pay",
+        "SELECT n FROM stock; claim stock; INSERT INTO payment (state) VALUES ('paid'); refuse",
+    ),
+    (
+        "/bill",
+        "INSERT INTO invoice (state) VALUES ('open'); SELECT n FROM quota; claim quota; refuse; \
+         UPDATE invoice SET state = 'sent' WHERE id = lastval()",
+    ),
+    (
+        "/busy",
+        "BEGIN; SELECT n FROM counter FOR UPDATE NOWAIT; UPDATE counter SET n = :last + 1; COMMIT",
+    ),
+    (
+        "/comment",
+        "SELECT id FROM django_content_type WHERE id = 1; \
+         SELECT count(*) FROM comment WHERE content_type_id = 1; stop; \
+         INSERT INTO comment VALUES (1)",
+    ),
+    (
+        "/join",
+        "SELECT n FROM counter WHERE id = 1; UPDATE counter SET n = :last + 1 WHERE id = 1; \
+         SELECT count(*) FROM member; stop; INSERT INTO member VALUES (1)",
+    ),
+    (
+        "/count",
+        "SELECT n FROM counter WHERE id = 1; UPDATE counter SET n = :last + 1 WHERE id = 1",
+    ),
+    (
+        "/token",
+        "INSERT INTO token (value) VALUES (':token'); SELECT count(*) FROM token; \
+         DECLARE c CURSOR WITH HOLD FOR TABLE team; FETCH c; CLOSE c; \
+         UPDATE token SET value = 'used' WHERE value = ':token'; \
+         INSERT INTO token (value) VALUES (':token')",
+    ),
+    ("/broken", "DELETE FROM team WHERE id = 0; SELECT 1 / 0"),
+    ("/warm", "INSERT INTO visit DEFAULT VALUES"),
+];
+
+pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
+    let is_installed = installed.iter().any(|s| s.dialect == Dialect::Postgres);
+    let trials = [
+        Trial::test("races::on_a_server", on_a_server),
+        Trial::test("races::on_the_simulator", on_the_simulator),
+        Trial::test("races::refusals", refusals),
+        Trial::test("races::cached_reads", cached_reads),
+        Trial::test("races::dependent_requests", dependent_requests),
+    ];
+    let is_ignored = !is_installed && !crate::is_live_required();
+    trials
+        .map(|trial| trial.with_ignored_flag(is_ignored))
+        .into()
+}
+
+/// Runs the application or the traffic command and exits, if the first argument names one.
+pub(crate) fn play_role() {
+    let arguments = Vec::from_iter(env::args().skip(1));
+    let address = format!("127.0.0.1:{}", env::var("PORT").unwrap_or_default());
+    match arguments.first().map(String::as_str) {
+        Some("--racing-application") => {
+            (arguments[1..].iter()).for_each(|sql| assert_eq!(execute(sql), 200));
+            let mut is_warm = false;
+            for stream in TcpListener::bind(address).unwrap().incoming() {
+                is_warm |= handle(stream.unwrap(), is_warm).is_some();
+            }
+        }
+        Some("--racing-traffic") => {
+            for path in &arguments[1..] {
+                let mut stream = TcpStream::connect(&address).unwrap();
+                write!(stream, "POST {path} HTTP/1.1\r\nConnection: close\r\n\r\n").unwrap();
+                stream.read_to_end(&mut Vec::new()).unwrap();
+            }
+            process::exit(0);
+        }
+        _ => {}
+    }
+}
+
+/// Returns the status of the response.
+#[tokio::main(flavor = "current_thread")]
+async fn execute(script: &str) -> u16 {
+    let url = env::var("DATABASE_URL").unwrap();
+    let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
+    tokio::spawn(connection);
+    let (token, mut last) = (
+        format!("t{:x}", RandomState::new().hash_one(0)),
+        String::new(),
+    );
+    for sql in script.split("; ") {
+        let sql = match (sql, &*last) {
+            ("stop", "1") => break,
+            ("refuse", "0") => return 409,
+            ("stop" | "refuse", _) => continue,
+            _ => match sql.strip_prefix("claim ") {
+                Some(table) => &format!(
+                    "WITH won AS (UPDATE {table} SET n = n + 1 WHERE n = :last RETURNING 1) \
+                     SELECT count(*) FROM won"
+                ),
+                None => sql,
+            },
+        };
+        let sql = sql.replace(":last", &last).replace(":token", &token);
+        let Ok(messages) = client.simple_query(&sql).await else {
+            return if sql.ends_with("NOWAIT") { 503 } else { 500 };
+        };
+        for message in messages {
+            if let SimpleQueryMessage::Row(row) = message {
+                last = row.get(0).unwrap().to_owned();
+            }
+        }
+    }
+    200
+}
+
+/// `/warm` is refused unless the process has had an earlier request.
+fn handle(mut stream: TcpStream, is_warm: bool) -> Option<()> {
+    let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+    let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
+    let path = head.first()?.split(' ').nth(1)?;
+    let (_, script) = HANDLERS.iter().find(|(own, _)| *own == path)?;
+    let status = match path {
+        "/warm" if !is_warm => 401,
+        _ => execute(script),
+    };
+    write!(
+        stream,
+        "HTTP/1.1 {status} X\r\nContent-Length: 4\r\n\r\ncold"
+    )
+    .ok()
+}
+
+/// Scans some paths, and checks that there is a finding and that the output has the `expected` texts.
+/// It must lack those that follow a `!`.
+fn scan(options: &[&str], startup: &str, paths: &[&str], expected: &[&str]) -> Result<(), Failed> {
+    let directory = tempfile::tempdir()?;
+    fs::write(directory.path().join("setup.sql"), SETUP)?;
+    let binary = env::current_exe()?;
+    let server = format!(
+        "exec '{}' --racing-application '{startup}'",
+        binary.display()
+    );
+    let output = crate::rowlock_command()
+        .args(["scan", "-v", "--setup", "setup.sql", "--server", &server])
+        .args(options)
+        .arg("--")
+        .arg(binary)
+        .arg("--racing-traffic")
+        .args(paths)
+        .env_remove("ROWLOCK_POSTGRES_URL")
+        .env_remove("ROWLOCK_REAL_SERVER")
+        .current_dir(&directory)
+        .output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert_eq!(output.status.code(), Some(1), "{text}");
+    assert!(!words.contains("when it was repeated"), "{text}");
+    for part in expected {
+        let is_met = match part.strip_prefix('!') {
+            Some(unwanted) => !words.contains(unwanted),
+            None => words.contains(part),
+        };
+        assert!(is_met, "{part}\n{text}");
+    }
+    Ok(())
+}
+
+fn on_a_server() -> Result<(), Failed> {
+    let expected = [
+        "Raced: 3 requests sent twice",
+        // The start of the servers has not changed the rows.
+        "counter.n is 101 instead of 102",
+        "violates unique constraint \"member_pkey\"",
+        "2 findings (wrong data: 1, failed request: 1)",
+        "confirmed on PostgreSQL",
+        "this race is gone from every order that interrupts one request once",
+        "POST /warm got status 200 in the test, but status 401 when it was sent again: cold",
+    ];
+    let options = ["--fixes", "auto", "--ignore", "no_such_table"];
+    scan(
+        &options,
+        STARTUP,
+        &["/join", "/broken", "/token", "/warm"],
+        &expected,
+    )
+}
+
+fn refusals() -> Result<(), Failed> {
+    let expected = [
+        "Raced: 4 requests sent twice",
+        "in POST /pay",
+        "in POST /bill",
+        "2 findings (wrong data: 2)",
+    ];
+    let paths = ["/audit", "/pay", "/bill", "/busy"];
+    scan(&[], "SELECT 1", &paths, &expected)
+}
+
+/// Nobody can accept an invitation that is still being made.
+fn dependent_requests() -> Result<(), Failed> {
+    let (paths, pair) = (
+        ["/invite", "/accept", "/count"],
+        "POST /invite with POST /accept",
+    );
+    scan(&["--thorough"], "SELECT 1", &paths, &[pair])?;
+    scan(&[], "SELECT 1", &paths, &[&format!("!{pair}")])
+}
+
+fn cached_reads() -> Result<(), Failed> {
+    let expected = ["comment has 1 row too many", "!FOR UPDATE"];
+    scan(&["--fixes", "auto"], "SELECT 1", &["/comment"], &expected)
+}
+
+fn on_the_simulator() -> Result<(), Failed> {
+    let expected = ["counter.n is 1 instead of 2", "simulated PostgreSQL"];
+    scan(
+        &["--on", "sim:postgres"],
+        "SELECT 1",
+        &["/count"],
+        &expected,
+    )
+}

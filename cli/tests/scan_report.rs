@@ -1,0 +1,396 @@
+//! Tests the reports, the baseline and the settings of `rowlock scan`.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use expect_test::expect;
+use rowlock::internals::model::call_stack::StackFrame;
+use rowlock::internals::reports::html;
+use rowlock::report::scan::{
+    Class, Coverage, Findings, Race, RaceReport, ScanReport, Sighting, formats, text,
+};
+use rowlock::report::{CaseReport, Palette, RenderOptions, Status};
+use rowlock::run::{CheckOptions, RealServer, Scenario, Source, TryFixes, check};
+use rowlock::scan::{Baseline, Settings};
+use serde_json::Value;
+
+use crate::programs::{assert_reports, directory, rowlock};
+
+const LOST_UPDATE: &str = r#"
+title = "Two withdrawals"
+databases = ["postgres"]
+guarantees = ["no race"]
+setup = "CREATE TABLE account (id int PRIMARY KEY, balance int); INSERT INTO account VALUES (1, 100)"
+
+[[process]]
+name = "request"
+count = 2
+step = [
+    { sql = "BEGIN" },
+    { name = "read", sql = "SELECT balance FROM account WHERE id = 1" },
+    { sql = "UPDATE account SET balance = :read.balance - 30 WHERE id = 1" },
+    { sql = "COMMIT" },
+]
+"#;
+
+fn lost_update() -> CaseReport {
+    let scenario = Scenario::parse(Source::new("bank.py", LOST_UPDATE)).unwrap();
+    let options = CheckOptions {
+        real_server: RealServer::Never,
+        fixes: TryFixes::Always,
+        ..CheckOptions::default()
+    };
+    check(&scenario, &scenario.cases[0], &options)
+}
+
+fn sighting(class: Class, table: &str, place: Option<(u32, &str)>) -> Sighting {
+    Sighting {
+        class,
+        tables: vec![table.to_owned()],
+        place: place.map(|(line, function)| StackFrame {
+            path: "bank.py".to_owned(),
+            line,
+            function: Some(function.to_owned()).filter(|name| !name.is_empty()),
+            excerpt: vec![(12, "    account.save()".to_owned())],
+            orm: None,
+            library: None,
+        }),
+        detail: format!("{table} differs"),
+        answers: vec!["200".to_owned(), "200".to_owned()],
+        report: None,
+    }
+}
+
+fn race(routes: &[&str], sightings: Vec<Sighting>) -> RaceReport {
+    let race = Race {
+        routes: routes.iter().map(ToString::to_string).collect(),
+        test: "test_bank.py::test_it".to_owned(),
+        command: format!("pytest --rowlock-scan --rowlock-only '{}'", routes[0]),
+    };
+    RaceReport {
+        sightings,
+        coverage: Coverage::Complete,
+        server: Some("PostgreSQL 18.1".to_owned()),
+        runs: 5,
+        ..RaceReport::skipped(race, String::new())
+    }
+}
+
+fn scan_of(races: Vec<RaceReport>) -> ScanReport {
+    ScanReport {
+        tests: 4,
+        requests: 20,
+        writing: 9,
+        distinct: 6,
+        alike: 3,
+        races,
+        ..ScanReport::default()
+    }
+}
+
+/// Returns a scan with every class and every kind of coverage. `shift` is added to the line numbers.
+fn bank(shift: u32) -> ScanReport {
+    let wrong = |table| sighting(Class::WrongRows, table, Some((12 + shift, "withdraw")));
+    let explained = Sighting {
+        report: Some(lost_update()),
+        ..wrong("account")
+    };
+    let with = |coverage, route| RaceReport {
+        coverage,
+        ..race(&[route], Vec::new())
+    };
+    scan_of(vec![
+        race(
+            &["POST /users"],
+            vec![sighting(Class::Error, "users", Some((3 + shift, "")))],
+        ),
+        race(&["POST /deposit", "POST /withdraw"], vec![wrong("ledger")]),
+        race(&["POST /withdraw"], vec![explained]),
+        race(
+            &["DELETE /cards/{id}"],
+            vec![sighting(Class::AcceptedTwice, "card", None)],
+        ),
+        with(Coverage::Skipped("it hangs".to_owned()), "POST /upload"),
+        with(Coverage::CutShort("time is up".to_owned()), "POST /import"),
+    ])
+}
+
+fn render(findings: &Findings<'_>, verbose: bool) -> String {
+    let options = RenderOptions {
+        width: 100,
+        palette: Palette::plain(),
+        verbose,
+    };
+    text::render(findings, &options)
+}
+
+#[test]
+fn findings_are_grouped_by_line_and_ranked() {
+    let scan = bank(0);
+    let findings = Findings::new(&scan, &BTreeSet::new());
+    assert_eq!(findings.status(), Status::Fail);
+    expect![[r#"
+        1. Wrong data (lost update) in POST /withdraw, at bank.py:12
+          account differs
+          code: account.save()
+          test: test_bank.py::test_it
+          sent twice at once, request-1 got 200 and request-2 got 200
+
+          request-1 read `account` in step 2, before request-2 updated the `account` row with `id = 1` in
+            step 5.
+          request-1 updated the `account` row with `id = 1` in step 7, overwriting the `balance` that
+            request-2 set in step 5.
+
+           2  bank.py:12  request-1  SELECT balance FROM account WHERE id = 1 → 1 row (100)
+           4  bank.py:12  request-2  SELECT balance FROM account WHERE id = 1 → 1 row (100)
+           5  bank.py:13  request-2  UPDATE account SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
+           7  bank.py:13  request-1  UPDATE account SET balance = $1 - 30 WHERE id = 1 [100] → 1 affected
+
+          found on PostgreSQL 18.1
+          fix: with FOR UPDATE on step `read` of `request`, the check holds (19 states)
+          also in: POST /deposit with POST /withdraw
+          also affects: ledger
+          repeat it: pytest --rowlock-scan --rowlock-only 'POST /withdraw'
+
+        2. Failed request in POST /users, at bank.py:3
+          users differs
+          test: test_bank.py::test_it
+          sent twice at once, request-1 got 200 and request-2 got 200
+          repeat it: pytest --rowlock-scan --rowlock-only 'POST /users'
+
+        Recorded: 20 requests from 4 tests; 9 writing, 6 of them distinct
+        Raced: 4 requests sent twice and 1 pair of requests, in 30 runs
+        Skipped: 1 of 6; -v lists the routes
+          1: it hangs
+        Cut short: 1 of 6; -v lists the routes
+          1: time is up
+        Not failing: 1 finding in which both requests succeed and the data is right; -v lists them
+
+        2 findings (wrong data: 1, failed request: 1). To accept what you will not fix, use
+          --update-baseline (with pytest, --rowlock-update-baseline).
+    "#]].assert_eq(&render(&findings, false));
+}
+
+#[test]
+fn a_pass_states_its_bound_and_its_gaps() {
+    let scan = bank(0);
+    let directory = directory();
+    let (mut keys, _) = Baseline::update(&directory.path().join("accepted.txt"), &scan).unwrap();
+    keys.insert("error gone old.py:f".to_owned());
+    let findings = Findings::new(&scan, &keys);
+    assert_eq!(findings.status(), Status::Pass);
+    expect![[r#"
+        In the baseline:
+          Wrong data (lost update) in POST /withdraw, at bank.py:12: account differs
+          Failed request in POST /users, at bank.py:3: users differs
+
+        Both requests succeed, and the data is right:
+          Accepted twice in DELETE /cards/{id}: card differs
+
+        Recorded: 20 requests from 4 tests; 9 writing, 6 of them distinct
+        Raced: 4 requests sent twice and 1 pair of requests, in 30 runs
+        Skipped: 1 of 6
+          1: it hangs
+            POST /upload (test_bank.py::test_it)
+        Cut short: 1 of 6
+          1: time is up
+            POST /import (test_bank.py::test_it)
+        Not failing: 1 finding in which both requests succeed and the data is right
+        Baseline: 2 findings accepted; 1 line matched nothing in this scan
+
+        No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
+          Skipped or cut short: 2 of 6. Left out as similar to an earlier one: 3 requests (see --thorough).
+    "#]].assert_eq(&render(&findings, true));
+}
+
+#[test]
+fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
+    let none = BTreeSet::new();
+    let clean = || scan_of(vec![race(&["POST /a"], Vec::new())]);
+    assert_eq!(Findings::new(&clean(), &none).status(), Status::Pass);
+    let skipped = RaceReport::skipped(clean().races[0].race.clone(), "it hangs".to_owned());
+    let failed = ScanReport {
+        problem: Some("the traffic command failed\n  1 test failed".to_owned()),
+        ..clean()
+    };
+    let empty_shard = scan_of(Vec::new());
+    assert_eq!(Findings::new(&empty_shard, &none).status(), Status::Pass);
+    let all_ignored = ScanReport {
+        distinct: 0,
+        ..empty_shard
+    };
+    let mut cut_short = clean();
+    cut_short.races[0].coverage = Coverage::CutShort("time is up".to_owned());
+    for (scan, is_interrupted, expected) in [
+        (cut_short, false, "no race ran to its end"),
+        (ScanReport::default(), false, "no request was recorded"),
+        (all_ignored, false, "left out every request"),
+        (scan_of(vec![skipped]), false, "every request was skipped"),
+        (failed, false, "1 test failed"),
+        (clean(), true, "interrupted"),
+    ] {
+        let findings = Findings {
+            is_interrupted,
+            ..Findings::new(&scan, &none)
+        };
+        assert_eq!(findings.status(), Status::Inconclusive);
+        let text = render(&findings, false);
+        assert!(text.contains(expected), "{text}");
+        assert!(!text.contains("No race found"), "{text}");
+        assert!(formats::junit(&findings).contains("errors=\"1\""));
+        assert_eq!(formats::annotations(&findings)[0].level, "error");
+    }
+}
+
+#[test]
+fn the_formats_for_tools_point_at_the_source_line() {
+    let scan = bank(0);
+    let findings = Findings::new(&scan, &BTreeSet::new());
+    let annotations = formats::annotations(&findings).into_iter();
+    let heads = annotations.map(|a| format!("{} {:?} {:?} {}\n", a.level, a.file, a.line, a.title));
+    expect![[r#"
+        error Some("bank.py") Some(12) Wrong data (lost update) in POST /withdraw
+        error Some("bank.py") Some(3) Failed request in POST /users
+        notice None None Some requests were skipped or cut short
+    "#]]
+    .assert_eq(&String::from_iter(heads));
+
+    let sarif = formats::sarif(&findings, "1.0", &|path| Some(path.to_owned()));
+    let sarif: Value = serde_json::from_str(&sarif).unwrap();
+    let result = &sarif["runs"][0]["results"][0];
+    assert_eq!(result["ruleId"], "scan/wrong-rows");
+    let place = &result["locations"][0]["physicalLocation"];
+    assert_eq!(place["region"]["startLine"], 12);
+    assert!(result["codeFlows"].is_array());
+
+    let junit = formats::junit(&findings);
+    let tags = junit.lines().map(str::trim);
+    let tags = tags.filter(|tag| tag.starts_with("<test") || tag.starts_with("<skipped"));
+    expect![[r#"
+        <testsuites name="rowlock" tests="5" skipped="1" failures="2" errors="0">
+        <testsuite name="rowlock scan" tests="5" skipped="1" errors="0" failures="2">
+        <testcase name="Wrong data (lost update) in POST /withdraw, at bank.py:12" classname="test_bank.py::test_it" file="bank.py" line="12">
+        <testcase name="Failed request in POST /users, at bank.py:3" classname="test_bank.py::test_it" file="bank.py" line="3">
+        <testcase name="DELETE /cards/{id}" classname="test_bank.py::test_it"/>
+        <testcase name="POST /upload" classname="test_bank.py::test_it">
+        <skipped message="it hangs"/>
+        <testcase name="POST /import" classname="test_bank.py::test_it">"#]].assert_eq(&Vec::from_iter(tags).join("\n"));
+
+    let json = formats::json(&findings, 1);
+    let (first, rest) = json.split_once('\n').unwrap();
+    let first: Value = serde_json::from_str(first).unwrap();
+    assert_eq!(first["pattern"], "lost update");
+    assert_eq!(first["fixes"]["found"][0]["kind"], "lock");
+    expect![[r#"
+        {"schema":1,"type":"finding","status":"new","class":"error","key":"error users bank.py POST /users","routes":["POST /users"],"test":"test_bank.py::test_it","tables":["users"],"location":{"file":"bank.py","line":3},"detail":"users differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'POST /users'"}
+        {"schema":1,"type":"finding","status":"minor","class":"accepted-twice","key":"accepted-twice card DELETE /cards/{id}","routes":["DELETE /cards/{id}"],"test":"test_bank.py::test_it","tables":["card"],"detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
+        {"reason":"it hangs","routes":["POST /upload"],"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
+        {"reason":"time is up","routes":["POST /import"],"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
+        {"accepted":0,"cut_short":1,"distinct":6,"exit_code":1,"message":"2 findings (wrong data: 1, failed request: 1). To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","minor":1,"new":2,"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"skipped":1,"tests":4,"type":"summary","unmatched":0,"writing":9}
+    "#]].assert_eq(rest);
+
+    let page = html::render(&formats::page(&findings));
+    for part in ["2 findings", "bank.py:12", "it hangs", "Checked fixes"] {
+        assert!(page.contains(part), "{part}");
+    }
+}
+
+#[test]
+fn a_baseline_survives_new_lines_and_partial_updates() {
+    let directory = directory();
+    let path = directory.path().join(Baseline::FILE);
+    assert_eq!(Baseline::update(&path, &bank(0)).unwrap().1, 3);
+    let text = fs::read_to_string(&path).unwrap();
+    let edited = text.replace(
+        "wrong-rows ledger bank.py:withdraw",
+        "# See the ticket.\r\nwrong-rows  ledger bank.py:withdraw  # rare",
+    );
+    fs::write(&path, edited).unwrap();
+    let keys = Baseline::read(&path).unwrap().keys();
+    let shifted = bank(7);
+    let findings = Findings::new(&shifted, &keys);
+    assert_eq!((findings.new.len(), findings.unmatched), (0, 0));
+
+    // Another table at an accepted line, and another anonymous handler in an accepted file, are new.
+    let partial = scan_of(vec![race(
+        &["POST /a#b"],
+        vec![
+            sighting(Class::WrongRows, "audit", Some((12, "withdraw"))),
+            sighting(Class::Error, "users", Some((40, ""))),
+            sighting(Class::EffectTwice, "mail", Some((50, "send"))),
+        ],
+    )]);
+    assert_eq!(Findings::new(&partial, &keys).new.len(), 3);
+    Baseline::update(&path, &partial).unwrap();
+    assert_eq!(Baseline::update(&path, &partial).unwrap().1, 0);
+    expect![[r#"
+        # The findings of `rowlock scan` that are accepted: class, tables, and function or route.
+        # Add a reason after a `#`. Delete a line to have its finding reported again.
+        effect-twice mail POST /a%23b
+        error users bank.py POST /a%23b
+        error users bank.py POST /users
+        wrong-rows account bank.py:withdraw
+        wrong-rows audit bank.py:withdraw
+        # See the ticket.
+        wrong-rows  ledger bank.py:withdraw  # rare
+    "#]]
+    .assert_eq(&fs::read_to_string(&path).unwrap());
+}
+
+#[test]
+fn settings_come_from_either_file() {
+    let keys = "ignore = ['a.b']\nignore-routes = ['/admin/*']\nbaseline = 'ci/races.txt'\n\
+                max-time = '2min'\nallow-services = ['localhost:1']\nignore-services = []\n";
+    for (file, table) in [
+        ("pyproject.toml", "[tool.ruff]\nx = 1\n[tool.rowlock.scan]"),
+        ("rowlock.toml", "[scan]"),
+    ] {
+        let directory = directory();
+        fs::write(directory.path().join(file), format!("{table}\n{keys}")).unwrap();
+        let settings = Settings::read(directory.path()).unwrap();
+        assert_eq!(settings.ignore, ["a.b"]);
+        assert_eq!(settings.ignored_routes, ["/admin/*"]);
+        let baseline = directory.path().join("ci/races.txt");
+        assert_eq!(settings.baseline, Some(baseline));
+        assert_eq!(settings.max_time, Some(Duration::from_secs(120)));
+        assert_eq!(settings.services.allowed.len(), 1);
+    }
+}
+
+#[test]
+fn a_mistake_in_a_file_is_reported_at_its_place_before_anything_runs() {
+    let scan = |directory: &Path| rowlock(directory, &["scan", "--server", "false", "--", "false"]);
+    for (file, content, expected) in [
+        (
+            "pyproject.toml",
+            "[tool.rowlock.scan]\nignore_routes = []",
+            ["pyproject.toml:2:1", "`ignore-routes`"],
+        ),
+        (
+            "rowlock.toml",
+            "[scan]\nmax-time = 'soon'",
+            ["rowlock.toml:2:12", "invalid duration"],
+        ),
+        (
+            "rowlock.toml",
+            "[scan]\nbaseline = '../elsewhere.txt'",
+            ["rowlock.toml:2:12", "outside"],
+        ),
+        (
+            "rowlock.toml",
+            "[scan]\nbaseline = 'missing.txt'",
+            ["missing.txt does not exist", "--update-baseline"],
+        ),
+        (
+            Baseline::FILE,
+            "error a b.py:f\n<<<<<<< HEAD",
+            ["rowlock-baseline.txt:2:1", "not an entry"],
+        ),
+    ] {
+        let directory = directory();
+        fs::write(directory.path().join(file), content).unwrap();
+        assert_reports(&scan(directory.path()), 2, &expected);
+    }
+}

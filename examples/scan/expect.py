@@ -1,0 +1,35 @@
+"""Checks the JSON report of a scan against the `Race:` comments in the source of an example.
+
+Usage: python expect.py REPORT [SOURCE]
+
+Without a source, the report must have no finding.
+"""
+
+import json
+import sys
+from pathlib import Path
+
+CLASSES = {
+    "deadlock": "error",
+    "double refund": "wrong-rows",
+    "limit exceeded": "wrong-rows",
+    "lost update": "wrong-rows",
+    "unique violation": "error",
+}
+
+expected = []
+for source in map(Path, sys.argv[2:]):
+    for number, line in enumerate(source.read_text().splitlines(), 1):
+        if race := line.partition(" Race: ")[2]:
+            expected.append((source.name, number, CLASSES[race], "confirmed"))
+    assert len(expected) == len(CLASSES)
+
+*objects, summary = map(json.loads, Path(sys.argv[1]).read_text().splitlines())
+found = []
+for each in objects:
+    assert each["type"] == "finding", f"a race was not completed: {each}"
+    place = each.get("location") or {"file": "", "line": 0}
+    found.append((Path(place["file"]).name, place["line"], each["class"], each["confirmation"]))
+assert sorted(found) == expected, f"expected {expected}, found {sorted(found)}"
+assert summary["raced"] >= len(CLASSES) and summary["exit_code"] == bool(expected), summary
+print(summary["message"])

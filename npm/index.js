@@ -1,0 +1,188 @@
+// Runs `rowlock run --format json` and reads its result. index.d.ts documents the functions.
+"use strict";
+
+const { spawn } = require("node:child_process");
+const fs = require("node:fs");
+const os = require("node:os");
+const path = require("node:path");
+const { fileURLToPath } = require("node:url");
+const { findBinary } = require("./binary.js");
+
+// Passed, failed and inconclusive. The other exit codes mean that the check did not run.
+const VERDICT_EXIT_CODES = [0, 1, 3];
+const CONTROL_CHARACTERS = /[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;
+
+class RowlockError extends Error {
+  name = "RowlockError";
+}
+
+const flag = (option) => (value) => (value ? [option] : []);
+const each = (option, format = String) => (value) => [value].flat().map((item) => `${option}=${format(item)}`);
+const duration = (seconds) => `${Math.round(seconds * 1000)}ms`;
+const filePath = (file) => (typeof file === "string" ? file : fileURLToPath(file));
+
+function request({ method, path, body = "", ...others }) {
+  const [other] = Object.keys(others);
+  if (other) throw new TypeError(`a request has no key ${other}; it has method, path and body`);
+  // The command would take the rest of the path for the body.
+  if (/\s/.test(path)) throw new TypeError("the path of a request must be percent-encoded");
+  return `${method} ${path} ${typeof body === "string" ? body : JSON.stringify(body)}`;
+}
+
+/** For each option, a function from its value to the arguments of `rowlock run`. */
+const ARGUMENTS = {
+  setup: each("--setup", filePath),
+  setupCommand: each("--setup-command"),
+  rows: each("--rows"),
+  count: each("--count"),
+  mayFail: flag("--may-fail"),
+  idleAfter: each("--idle-after", duration),
+  allowServices: each("--allow-service"),
+  ignoreServices: each("--ignore-service"),
+  allowNetwork: flag("--allow-network"),
+  requests: each("--request", request),
+  headers: (headers) => Object.entries(headers).map(([name, value]) => `--header=${name}: ${value}`),
+  singleServer: flag("--single-server"),
+  never: each("--never"),
+  atEnd: each("--at-end"),
+  neverReports: each("--never-reports"),
+  atMostOnce: each("--at-most-once"),
+  atLeastOnce: each("--at-least-once"),
+  guarantees: (names) => (names.length > 0 ? [`--guarantee=${[names].flat().join(",")}`] : []),
+  ignore: each("--ignore"),
+  crashes: each("--crashes"),
+  drops: each("--drops"),
+  delays: each("--delays"),
+  maxDelay: each("--max-delay", duration),
+  isolation: each("--isolation"),
+  on: each("--on"),
+  confirm: flag("--confirm"),
+  maxTime: each("--max-time", duration),
+  options: (words) => words,
+};
+
+function toArguments([name, value]) {
+  // A misspelled property would otherwise go unchecked, and the test would pass.
+  if (!Object.hasOwn(ARGUMENTS, name)) throw new TypeError(`there is no option ${name}`);
+  return value === undefined ? [] : ARGUMENTS[name](value);
+}
+
+// The errors of `execFile` quote the arguments, which may hold credentials.
+function execute(words, { cwd, env, signal }) {
+  return new Promise((resolve, reject) => {
+    const child = spawn(findBinary(), words, {
+      cwd,
+      env: { ...process.env, ...env },
+      signal,
+      stdio: ["ignore", "pipe", "pipe"],
+    });
+    const output = { stdout: "", stderr: "" };
+    for (const stream of ["stdout", "stderr"]) {
+      child[stream].setEncoding("utf8").on("data", (text) => (output[stream] += text));
+    }
+    child.on("error", (error) => {
+      reject(signal?.aborted ? error : new RowlockError(`cannot start rowlock in ${cwd}: ${error.code}`));
+    });
+    child.on("close", (code, killedBy) => resolve({ ...output, status: code ?? killedBy }));
+  });
+}
+
+/** Returns the JSON objects that the command printed for one case, by type. */
+function parseObjects(stdout) {
+  const objects = {};
+  for (const line of stdout.split("\n").filter(Boolean)) {
+    const object = JSON.parse(line);
+    if (object.type === "case" && objects.case) {
+      throw new RowlockError("the options select several cases, but a check has one result");
+    }
+    objects[object.type] = object;
+  }
+  return objects;
+}
+
+function describe({ case: found, counterexample }) {
+  const notes = (found.notes ?? []).map((note) => `note: ${note}`);
+  if (counterexample) return [counterexample.text, ...notes].join("\n").trim();
+  const lines = [
+    found.found,
+    !found.found.includes(found.detail ?? "") && found.detail,
+    found.counts && found.program_runs && `states: ${found.counts.states}, program runs: ${found.program_runs}`,
+    found.scope && `scope: ${found.scope}`,
+    ...notes,
+    ...(found.warnings ?? []).map(({ property }) => `warning: with another query plan, violated: ${property}`),
+  ];
+  return lines.filter(Boolean).join("\n");
+}
+
+function makeResult(objects, diagnostics, htmlReport) {
+  const { case: found, confirmation, fixes } = objects;
+  const counts = Object.entries(found.counts ?? {}).filter(([, count]) => /^\d+$/.test(count));
+  const parts = [
+    diagnostics.trim(),
+    describe(objects),
+    confirmation?.message,
+    fixes?.text?.trim(),
+    htmlReport && `HTML report: ${htmlReport}`,
+  ];
+  return {
+    verdict: found.verdict,
+    property: found.property,
+    detail: found.detail,
+    confirmation: confirmation?.verdict,
+    programRuns: found.program_runs,
+    counts: Object.fromEntries(counts.map(([name, count]) => [name, Number(count)])),
+    notes: found.notes ?? [],
+    report: parts.filter(Boolean).join("\n\n").replace(CONTROL_CHARACTERS, "\ufffd"),
+    htmlReport,
+  };
+}
+
+const passes = ({ verdict }) => verdict === "holds" || verdict === "no violation";
+const summary = ({ verdict, property }) => (property ? `${verdict}: ${property}` : verdict);
+
+async function check({ command, cwd = process.cwd(), env, html, signal, ...others }) {
+  if (!command?.length) throw new TypeError("there is nothing to check; give a command");
+  const program = typeof command === "string" ? ["sh", "-c", command] : command;
+  const words = Object.entries(others).flatMap(toArguments);
+  cwd = filePath(cwd);
+  const temporary = html ? undefined : fs.mkdtempSync(path.join(os.tmpdir(), "rowlock-"));
+  const report = html ? path.resolve(cwd, filePath(html)) : path.join(temporary, "report.html");
+  let htmlReport;
+  try {
+    const run = ["run", "--format=json", "--draw", "--color=never", `--html=${report}`, ...words];
+    const { status, stdout, stderr } = await execute([...run, "--", ...program], { cwd, env, signal });
+    const diagnostics = stderr.replace(`HTML report: ${report}\n`, "");
+    const objects = VERDICT_EXIT_CODES.includes(status) ? parseObjects(stdout) : {};
+    if (!objects.case || (passes(objects.case) && status !== 0)) {
+      throw new RowlockError(`rowlock exited with status ${status}\n${diagnostics}`);
+    }
+    if (objects.case.verdict === "violated") htmlReport = report;
+    return makeResult(objects, diagnostics, htmlReport);
+  } finally {
+    if (temporary && !htmlReport) fs.rmSync(temporary, { recursive: true, force: true });
+  }
+}
+
+// For an `AssertionError`, Jest would add a comparison of `undefined` with `undefined`.
+function fail(problem, result) {
+  throw new Error(`${problem}\n\n${result.report}`);
+}
+
+async function assertHolds(options) {
+  const result = await check(options);
+  if (!passes(result)) fail(`expected holds, found ${summary(result)}`, result);
+  return result;
+}
+
+async function assertViolated(options, name) {
+  const result = await check(options);
+  if (result.verdict !== "violated" || ![undefined, result.property].includes(name)) {
+    fail(`expected ${name === undefined ? "a violation" : `violated: ${name}`}, found ${summary(result)}`, result);
+  }
+  if (![undefined, "confirmed", "reproduced"].includes(result.confirmation)) {
+    fail("the real server did not confirm the violation", result);
+  }
+  return result;
+}
+
+module.exports = { check, assertHolds, assertViolated, RowlockError };

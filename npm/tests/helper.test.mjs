@@ -1,0 +1,84 @@
+import assert from "node:assert/strict";
+import { existsSync, rmSync } from "node:fs";
+import { createRequire } from "node:module";
+import { dirname } from "node:path";
+import { test } from "node:test";
+import { RowlockError, assertHolds, assertViolated, check } from "../index.js";
+
+const cwd = new URL("../../examples/", import.meta.url);
+const claim = {
+  cwd,
+  command: ["node", "drivers/claim.js"],
+  setup: "drivers/schema.sql",
+  never: "SELECT id FROM job WHERE runs > 1",
+  delays: 0,
+  maxTime: 80,
+};
+const locked = { ...claim, command: "node drivers/claim.js --lock" };
+
+test("CommonJS gets the same functions", () => {
+  assert.equal(createRequire(import.meta.url)("..").assertHolds, assertHolds);
+});
+
+test("a race fails assertHolds with the counterexample", async () => {
+  const error = await assertHolds(claim).catch((error) => error);
+  assert.match(error.message, /^expected holds, found violated: never/);
+  assert.match(error.message, /claim\.js:10 .*UPDATE job/);
+  const [, report] = error.message.match(/\nHTML report: (.*)$/);
+  assert.ok(existsSync(report));
+  rmSync(dirname(report), { recursive: true });
+});
+
+test("its fix holds", async () => {
+  const result = await assertHolds(locked);
+  assert.equal(result.verdict, "holds");
+  assert.match(result.report, /\nscope: /);
+  assert.ok(result.programRuns > 0 && result.counts.states > 0);
+  assert.equal(result.htmlReport, undefined);
+});
+
+test("an inconclusive verdict fails both assertions", async () => {
+  const limited = { ...locked, options: ["--max-states=1"] };
+  await assert.rejects(assertHolds(limited), { message: /^expected holds, found incomplete/ });
+  await assert.rejects(assertViolated(limited), { message: /^expected a violation, found incomplete/ });
+});
+
+test("requests race on a server", async () => {
+  const options = {
+    cwd,
+    command: ["node", "scan/express/app.js"],
+    setup: new URL("scan/express/schema.sql", cwd),
+    rows: "INSERT INTO account (email) VALUES ('eve@example.com')",
+    requests: { method: "POST", path: "/accounts/1/deposits", body: { amount: 5 } },
+    headers: { Accept: "application/json" },
+    guarantees: ["no race"],
+    maxTime: 80,
+  };
+  const result = await assertViolated(options, "no race");
+  assert.match(result.report, /lost update/i);
+  rmSync(dirname(result.htmlReport), { recursive: true });
+});
+
+test("the command accepts every option, and an invalid setup is an error", async () => {
+  const options = {
+    ...claim,
+    ...{ setupCommand: "true", rows: ["NOT SQL"], count: 3, mayFail: true, idleAfter: 0.5, allowNetwork: true },
+    ...{ allowServices: ["localhost:1"], ignoreServices: "localhost:2", atEnd: "SELECT 1", ignore: "job.runs" },
+    ...{ neverReports: "a", atMostOnce: "b", atLeastOnce: "c", guarantees: ["no race", "no leak"] },
+    ...{ requests: [{ method: "GET", path: "/" }], singleServer: true, crashes: 1, drops: 1, maxDelay: 2 },
+    ...{ isolation: "repeatable read", on: "sim:postgres", confirm: true, html: undefined },
+  };
+  await assert.rejects(check(options), (error) => error instanceof RowlockError && /NOT SQL/.test(error.message));
+});
+
+test("a misspelled option is not ignored", async () => {
+  await assert.rejects(check({ ...claim, at_end: "SELECT 1" }), { message: "there is no option at_end" });
+  const requests = { method: "GET", path: "/", headers: {} };
+  await assert.rejects(check({ ...claim, requests }), { message: /has no key headers/ });
+});
+
+test("a failure to start does not quote the arguments", async () => {
+  const error = await check({ ...claim, cwd: "missing", on: "postgres://u:secret@h/d" }).catch((error) => error);
+  assert.ok(error instanceof RowlockError);
+  assert.doesNotMatch(JSON.stringify(error, Object.getOwnPropertyNames(error)), /secret/);
+});

@@ -1,0 +1,37 @@
+import assert from "node:assert/strict";
+import { spawn, spawnSync } from "node:child_process";
+import { once } from "node:events";
+import { test } from "node:test";
+import { fileURLToPath } from "node:url";
+
+const launcher = fileURLToPath(new URL("../cli.js", import.meta.url));
+const options = (executable) => ({ env: { ...process.env, ROWLOCK_BIN: executable }, encoding: "utf8" });
+const run = (executable, ...args) => spawnSync(process.execPath, [launcher, ...args], options(executable));
+
+test("the launcher ends as the executable does", () => {
+  const exited = run("sh", "-c", 'echo "$0"; exit 3', "a b");
+  assert.deepEqual([exited.status, exited.stdout], [3, "a b\n"]);
+  assert.equal(run("sh", "-c", "kill -TERM $$").signal, "SIGTERM");
+});
+
+for (const signal of ["INT", "TERM", "HUP"]) {
+  test(`the launcher passes on SIG${signal}`, async () => {
+    const script = `trap 'kill $!; exit 7' ${signal}; sleep 20 & echo; wait`;
+    const child = spawn(process.execPath, [launcher, "-c", script], options("sh"));
+    await once(child.stdout, "data");
+    child.kill(`SIG${signal}`);
+    assert.deepEqual(await once(child, "exit"), [7, null]);
+  });
+}
+
+test("a missing executable is explained, and is not a finding", () => {
+  const windows = "--import=data:text/javascript,Object.defineProperty(process,'platform',{value:'win32'})";
+  for (const [result, message] of [
+    [run(""), /^error: the package rowlock-\w+-\w+, .* is not installed/],
+    [run(launcher), /^error: ROWLOCK_BIN is .*, which is not a rowlock executable/],
+    [spawnSync(process.execPath, [windows, launcher], options("")), /^error: there is no .* for win32-/],
+  ]) {
+    assert.match(result.stderr, message);
+    assert.equal(result.status, 4);
+  }
+});

@@ -1,0 +1,131 @@
+"""The adapter for Starlette, on which FastAPI is built."""
+
+from __future__ import annotations
+
+import asyncio
+import contextvars
+import functools
+import threading
+import traceback
+from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import Future
+from importlib import import_module
+from typing import Any
+
+from rowlock._scan import sqlalchemy
+from rowlock._scan.recorder import Request, Response
+
+_Message = dict[str, Any]
+_Application = Callable[[Any, Any], Awaitable[None]]
+
+# How long a run waits for the tasks that the request has started, some of which never end.
+_TASKS_SECONDS = 3
+_FIRST_ERROR_STATUS = 400
+
+
+def install() -> None:
+    starlette = import_module("starlette.applications").Starlette
+    original = starlette.__call__
+
+    @functools.wraps(original)
+    async def call(app: Any, scope: _Message, receive: Any, send: Any) -> None:
+        application = functools.partial(original, app, scope)
+        if scope.get("type") != "http":
+            return await original(app, scope, receive, send)  # type: ignore[no-any-return]
+        path = scope.get("path", "")
+        with Request(scope.get("method", "GET"), path, on_any_thread=True) as request:
+            if asyncio.events._get_running_loop() is None:
+                request.skip("its test does not run on asyncio")
+            try:
+                await _record(request, application, receive, send)
+            finally:
+                with request.guard():
+                    request.route = _route(path, scope.get("path_params", {}))
+                    request.contents += [
+                        scope.get("query_string", b""),
+                        dict(scope.get("headers", ())).get(b"authorization", b""),
+                        "".join(request.hints.get("body", ())).encode("latin-1"),
+                    ]
+
+    starlette.__call__ = call
+
+
+async def _record(request: Request, application: _Application, receive: Any, send: Any) -> None:
+    if not request.is_wanted:
+        return await application(receive, send)
+    request.pause(lambda: _replay(application, "".join(request.hints["body"]).encode("latin-1")))
+    # Reading the body in advance could block, so the fork learns it afterward.
+    body = request.hints["body"] = []
+
+    async def receive_and_record() -> Any:
+        message = await receive()
+        with request.guard():
+            body.append(bytes(message.get("body", b"")).decode("latin-1"))
+        return message
+
+    async def record_and_send(message: _Message) -> None:
+        if message.get("type") == "http.response.start":
+            request.status = int(message["status"])
+        await send(message)
+
+    await application(receive_and_record, record_and_send)
+
+
+def _route(path: str, parameters: Mapping[str, object]) -> str:
+    """Puts placeholders into a path. The matched route would lack the prefixes of its routers."""
+    head, tail = path, ""
+    for name, value in reversed(list(parameters.items())):
+        text = str(value)
+        # A whole segment is the more likely place.
+        start = f"{head}/".rfind(f"/{text}/") + 1 or head.rfind(text)
+        if text and start >= 0:
+            head, tail = head[:start], f"{{{name}}}{head[start + len(text) :]}{tail}"
+    return head + tail
+
+
+def _replay(application: _Application, body: bytes) -> Response:
+    """Uses a new thread, because this one is in the middle of a task of the test's event loop."""
+    result: Future[Response] = Future()
+
+    def run() -> None:
+        try:
+            result.set_result(asyncio.run(_serve(application, body)))
+        except BaseException as error:
+            result.set_exception(error)
+
+    threading.Thread(target=contextvars.copy_context().run, args=[run]).start()
+    return result.result()
+
+
+async def _serve(application: _Application, body: bytes) -> Response:
+    unread = [{"type": "http.request", "body": body}]
+    response = Response(500)
+    is_complete = asyncio.Event()
+
+    async def receive() -> Mapping[str, object]:
+        if unread:
+            return unread.pop()
+        await is_complete.wait()
+        return {"type": "http.disconnect"}
+
+    async def send(message: _Message) -> None:
+        nonlocal response
+        if message["type"] == "http.response.start":
+            headers = {name.lower(): value for name, value in message.get("headers", ())}
+            response = Response(message["status"], headers.get(b"location", b"").decode("latin-1"))
+        elif message["type"] == "http.response.body":
+            response = response._replace(body=response.body or bytes(message.get("body", b"")))
+            if not message.get("more_body"):
+                is_complete.set()
+
+    has_succeeded = False
+    try:
+        await application(receive, send)
+        has_succeeded = response.status < _FIRST_ERROR_STATUS
+    except Exception:
+        # A server keeps the response that was sent before a background task failed.
+        traceback.print_exc()
+    if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
+        await asyncio.wait(tasks, timeout=_TASKS_SECONDS)
+    await sqlalchemy.finish_async(commits=has_succeeded)
+    return response

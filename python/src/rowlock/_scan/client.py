@@ -1,0 +1,94 @@
+"""The client of ``rowlock scan --capture``. ``rowlock/src/scan/protocol.rs`` has the protocol."""
+
+from __future__ import annotations
+
+import _socket
+import contextlib
+import json
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+# Bound here, since tests replace the attributes of modules.
+_Socket = _socket.socket
+_encode, _decode = json.JSONEncoder().encode, json.JSONDecoder().decode
+
+SOCKET = "scan"
+_STATE_TIMEOUT_SECONDS = 120
+
+
+class ScanError(Exception):
+    """The command has refused a message, or cannot be reached."""
+
+
+class Client:
+    """A connection that is opened on first use, and again after an interrupted exchange.
+
+    Attributes:
+        directory: Holds the sockets of the command and of the forks.
+        owner: The process that has started the command.
+        failure: Why the command cannot be reached, once that has happened.
+    """
+
+    def __init__(self, directory: Path, owner: int) -> None:
+        self.directory, self.owner = directory, owner
+        self.failure: str | None = None
+        self._socket: _socket.socket | None = None
+        self._input = bytearray()
+        self._target: str | None = None
+
+    def target(self) -> str | None:
+        """Returns the database that ``--on`` names."""
+        with self._connection(_STATE_TIMEOUT_SECONDS):
+            return self._target
+
+    def send(
+        self, message: Mapping[str, object], answer: Callable[[Any], object] | None = None
+    ) -> Any:
+        """Returns the final reply. Only a message that leads to questions has a time limit."""
+        with self._connection(_STATE_TIMEOUT_SECONDS if answer else None) as socket:
+            while True:
+                socket.sendall(_encode(message).encode() + b"\n")
+                reply = self._receive(socket)
+                if "ask" not in reply or answer is None:
+                    break
+                try:
+                    message = {"ok": answer(reply)}
+                except Exception as error:
+                    message = {"error": f"{type(error).__name__}: {str(error).strip()}"}
+        if "ok" not in reply:
+            raise ScanError(reply.get("error"))
+        return reply["ok"]
+
+    def close(self) -> None:
+        if self._socket is not None:
+            self._socket.close()
+        self._socket, self._input = None, bytearray()
+
+    @contextlib.contextmanager
+    def _connection(self, timeout: float | None) -> Iterator[_socket.socket]:
+        if self.failure:
+            raise ScanError(self.failure)
+        try:
+            if self._socket is None:
+                self._socket = _Socket(_socket.AF_UNIX)
+                self._socket.settimeout(_STATE_TIMEOUT_SECONDS)
+                self._socket.connect(f"{self.directory}/{SOCKET}")
+                self._target = self._receive(self._socket)["database"]
+            self._socket.settimeout(timeout)
+            yield self._socket
+        except BaseException as error:
+            self.close()
+            if not isinstance(error, (OSError, ValueError)):
+                raise
+            self.failure = f"the connection to rowlock was lost ({error})"
+            raise ScanError(self.failure) from None
+
+    def _receive(self, socket: _socket.socket) -> Any:
+        while (end := self._input.find(b"\n")) < 0:
+            if not (data := socket.recv(1 << 16)):
+                raise ConnectionError("it has closed the connection")
+            self._input += data
+        line = self._input[:end].decode()
+        del self._input[: end + 1]
+        return _decode(line)

@@ -1,0 +1,338 @@
+"""The adapter for Django: its handler, which every test client uses, and its ORM."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import re
+import sys
+import traceback
+from collections.abc import Callable, Iterable, Sequence
+from decimal import Decimal
+from typing import Any
+from urllib.parse import quote, urlencode
+
+from asgiref.sync import async_to_sync, sync_to_async
+from django.apps import apps
+from django.conf import settings
+from django.core.exceptions import ImproperlyConfigured
+from django.core.handlers.base import BaseHandler
+from django.core.mail.backends import locmem
+from django.core.signals import got_request_exception
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.utils import CursorWrapper
+from django.db.utils import load_backend
+from django.template import engines, loader
+from django.test.signals import template_rendered
+from django.urls import get_resolver
+
+from rowlock import _django, report
+from rowlock._drivers import vendor_of
+from rowlock._scan import cache
+from rowlock._scan.paused import unmocked
+from rowlock._scan.recorder import Database, Request, Response, Skip, databases, record, session
+
+_VENDORS = {"postgresql": "postgres", "mysql": "mysql", "sqlite": "sqlite"}
+_DRIVERS = {"postgresql": "psycopg", "mysql": "mysqlclient"}
+
+# The versions for which a schema is generated without asking a server.
+_POSTGRES_VERSION = 150000
+_MYSQL_VERSIONS = {"mysql": "8.4.0", "mariadb": "10.11.0-MariaDB"}
+
+_ATOMIC = "Django ran each request in one transaction, because of {}."
+_NOT_ATOMIC = (
+    "Django ran the requests without ATOMIC_REQUESTS, as in the test settings. If production has "
+    "it, add --rowlock-atomic-requests."
+)
+
+_get_response = BaseHandler.get_response
+_get_response_async = BaseHandler.get_response_async
+_execute = CursorWrapper._execute_with_wrappers
+
+
+def install() -> None:
+    BaseHandler.get_response = _handle
+    BaseHandler.get_response_async = _handle_async
+    CursorWrapper._execute_with_wrappers = _record_and_execute
+    template_rendered.connect(_note_template)
+    databases.append(_Orm())
+
+
+@functools.wraps(_get_response)
+def _handle(handler: Any, request: Any) -> Any:
+    __tracebackhide__ = True
+    with Request(request.method, request.path) as recorded:
+        recorded.pause(lambda: _finish(_get_response(handler, request)))
+        try:
+            response = _get_response(handler, request)
+            recorded.status = response.status_code
+            return response
+        finally:
+            _describe(recorded, request)
+
+
+@functools.wraps(_get_response_async)
+async def _handle_async(handler: Any, request: Any) -> Any:
+    __tracebackhide__ = True
+
+    def replay() -> Response:
+        return _finish(async_to_sync(_get_response_async)(handler, request))
+
+    with Request(request.method, request.path, on_any_thread=True) as recorded:
+        if recorded.is_wanted:
+            # The test's connection belongs to the thread that runs synchronous code.
+            await sync_to_async(recorded.pause)(replay)
+        try:
+            response = await _get_response_async(handler, request)
+            recorded.status = response.status_code
+            return response
+        finally:
+            _describe(recorded, request)
+
+
+def _finish(response: Any) -> Response:
+    body = b"" if response.streaming else response.content
+    response.close()
+    return Response(response.status_code, response.get("Location"), body)
+
+
+def _describe(recorded: Request, request: Any) -> None:
+    with recorded.guard():
+        recorded.hints["path"] = request.path_info
+        if route := getattr(request.resolver_match, "route", None):
+            recorded.route = _readable(route)
+        recorded.note_contents(request.META)
+        # An asynchronous request has its body only if the application has read it.
+        recorded.contents.append(getattr(request, "_body", b""))
+        if hasattr(request, "_post"):
+            recorded.contents.append(urlencode(request._post, errors="replace"))
+
+
+def _readable(route: str) -> str:
+    """Turns a mixture of ``path`` and ``re_path`` patterns into ``/orders/{id}/refund``."""
+    text, depth = "", 0
+    token = r"\\.|\[(?:\\.|[^\]])*\]|\((?:\?P<\w+>)?|<[^<>]*>|."
+    for each in re.findall(token, route, re.DOTALL):
+        if each[0] == "(":
+            text += "" if depth else "{" + each[4:-1] + "}"
+            depth += 1
+        elif depth:
+            depth -= each == ")"
+        elif each[0] == "<":
+            text += "{" + each[1:-1].rpartition(":")[2] + "}"
+        elif each not in ("^", "$", "?", r"\A", r"\Z"):
+            text += each.removeprefix("\\")
+    return "/" + text
+
+
+def _note_template(template: Any, **_: object) -> None:
+    for request in list(session.running):
+        if isinstance(name := getattr(template, "name", None), str):
+            request.hints.setdefault("templates", {})[name] = None
+
+
+@functools.wraps(_execute)
+def _record_and_execute(cursor: Any, sql: Any, *args: Any, **kwargs: Any) -> Any:
+    __tracebackhide__ = True
+    if session.running and (request := record(sql if isinstance(sql, str) else repr(sql))):
+        with request.guard():
+            test = cursor.db.settings_dict["TEST"]
+            if DEFAULT_DB_ALIAS not in (cursor.db.alias, test.get("MIRROR")):
+                raise Skip(f"it uses a second database, `{cursor.db.alias}`")
+    return _execute(cursor, sql, *args, **kwargs)
+
+
+class _Orm(Database):
+    def vendor(self) -> str | None:
+        if not settings.configured:
+            return None
+        try:
+            connection = connections[DEFAULT_DB_ALIAS]
+            connection.ensure_connection()
+        except Exception:
+            # There is no database, or the test may not use it.
+            return None
+        if connection.vendor not in _VENDORS:
+            raise Skip(f"Rowlock does not support {connection.display_name}")
+        return _VENDORS[connection.vendor]
+
+    def query(self, sql: str) -> Iterable[Sequence[object]]:
+        connection = connections[DEFAULT_DB_ALIAS]
+        raw = connection.connection
+        with contextlib.closing(raw.cursor()) as cursor, contextlib.ExitStack() as restore:
+            if connection.vendor == "postgresql":
+                if raw.info.transaction_status:
+                    # An error must not abort the test's transaction.
+                    cursor.execute("SAVEPOINT rowlock")
+                    restore.callback(cursor.execute, "ROLLBACK TO rowlock; RELEASE rowlock")
+                else:
+                    restore.callback(raw.rollback)
+            cursor.execute(sql)
+            return list(cursor.fetchall())
+
+    def servers(self) -> Iterable[tuple[str | None, object, object]]:
+        for each in connections.all():
+            # A service file or `OPTIONS` may decide where the driver connects to.
+            if each.vendor == "postgresql" and each.connection and not each.connection.closed:
+                yield "postgres", each.connection.info.host, each.connection.info.port
+                continue
+            keys = {**each.settings_dict, **each.settings_dict["OPTIONS"]}
+            host, port = (keys.get(key) or keys.get(key.upper()) for key in ("host", "port"))
+            yield _VENDORS.get(each.vendor), host, port
+
+    def url(self) -> str:
+        connection = connections[DEFAULT_DB_ALIAS]
+        info = connection.connection.info
+        options = {k: v for k, v in connection.settings_dict["OPTIONS"].items() if k[:3] == "ssl"}
+        user, password, host, name = (
+            quote(each or "", safe="")
+            for each in (info.user, info.password, info.host, info.dbname)
+        )
+        host = f"[{info.host}]" if ":" in info.host else host
+        login = f"{user}:{password}" if password else user
+        url = f"postgresql://{login}@{host}:{info.port}/{name}"
+        return f"{url}?{urlencode(options, quote_via=quote)}" if options else url
+
+    def schema(self, target: str) -> str:
+        connection = connections[DEFAULT_DB_ALIAS]
+        with contextlib.closing(connection.create_cursor()) as cursor:
+            tables = set(connection.introspection.table_names(cursor))
+        models = [each for each in apps.get_models() if not each._meta.proxy]
+        editor = _offline_editor(target)
+        with editor:
+            for model in sorted(models, key=lambda each: not each._meta.managed):
+                if model._meta.db_table in tables:
+                    tables.remove(model._meta.db_table)
+                    editor.create_model(model)
+        script = "\n".join(editor.collected_sql)
+        if (connection.vendor, target) == ("sqlite", "postgres"):
+            # Without a unique index that only a migration creates, races would be invented. The
+            # names that Django generates end in `_uniq`, and their length depends on the database.
+            rows = self.query("SELECT name, tbl_name, sql FROM sqlite_master WHERE type = 'index'")
+            for name, table, sql in (map(str, row) for row in rows):
+                is_known = f'"{name}"' in script or name.endswith("_uniq") or table in tables
+                if sql.startswith("CREATE UNIQUE") and not is_known:
+                    script += f"\n{sql};"
+        return script
+
+    def additions(self, target: str) -> dict[str, str]:
+        _backend(target)
+        if connections.settings[DEFAULT_DB_ALIAS]["ATOMIC_REQUESTS"]:
+            session.notes.add(_ATOMIC.format("ATOMIC_REQUESTS in the test settings"))
+        elif session.has_atomic_requests:
+            session.notes.add(_ATOMIC.format("--rowlock-atomic-requests"))
+        else:
+            session.notes.add(_NOT_ATOMIC)
+        return {"setup": cache.setup(target), "rows": cache.rows()}
+
+    def prepare(self, target: str, request: Request) -> Callable[[], None]:
+        # A traceback should not end in this module.
+        CursorWrapper._execute_with_wrappers = _execute
+        _django.preload(target)
+        _load(target, request.hints)
+        for each in connections.settings.values():
+            # A pool would open connections that the request does not need.
+            each["OPTIONS"] = {k: v for k, v in each["OPTIONS"].items() if k != "pool"}
+        if session.has_atomic_requests:
+            connections.settings[DEFAULT_DB_ALIAS]["ATOMIC_REQUESTS"] = True
+        # An exception becomes a 500, as in production, but its mail is no effect of the request.
+        settings.DEBUG_PROPAGATE_EXCEPTIONS, settings.ADMINS = False, []
+        got_request_exception.connect(_print_exception)
+        _report_effects()
+        cache.install()
+        # Every run begins with `_django.redirect`, whose new connections have no atomic blocks.
+        return lambda: None
+
+
+def _backend(target: str) -> Any:
+    """Returns the module of the backend with which the races run."""
+    connection, vendor = connections[DEFAULT_DB_ALIAS], vendor_of(target)
+    own = connection.settings_dict["ENGINE"]
+    try:
+        return load_backend(own if connection.vendor == vendor else f"django.db.backends.{vendor}")
+    except ImproperlyConfigured:
+        raise Skip(f"the races run on {target}, so Django needs {_DRIVERS[vendor]}") from None
+
+
+def _unconnected(target: str) -> Any:
+    defaults = {**connections.settings[DEFAULT_DB_ALIAS], "NAME": "rowlock", "OPTIONS": {}}
+    return _backend(target).DatabaseWrapper(defaults, "rowlock")
+
+
+def _offline_editor(target: str) -> Any:
+    """Returns a schema editor that collects its statements, and never connects."""
+
+    def refuse() -> None:
+        raise Skip("the schema cannot be generated from the models without a server")
+
+    connection = _unconnected(target)
+    connection.ensure_connection = connection.connect = refuse
+    connection.features.supports_comments = connection.features.supports_comments_inline = False
+    connection.pg_version = _POSTGRES_VERSION
+    connection.mysql_server_data = {
+        "version": _MYSQL_VERSIONS.get(target),
+        "sql_mode": "",
+        "default_storage_engine": "InnoDB",
+        "sql_auto_is_null": False,
+        "lower_case_table_names": False,
+        "has_zoneinfo_database": True,
+    }
+    connection.introspection.get_storage_engine = lambda *_: "InnoDB"
+    editor = connection.schema_editor(collect_sql=True, atomic=False)
+    if target != "postgres":
+        editor.quote_value = _mysql_literal
+        # MySQL's editor asks the server for the storage engine here.
+        connection.cursor = contextlib.nullcontext
+    connection.ops.compose_sql = lambda sql, values: (
+        sql % tuple(map(editor.quote_value, values)) if values else sql.replace("%%", "%")
+    )
+    return editor
+
+
+def _mysql_literal(value: object) -> str:
+    if value is None or isinstance(value, (int, float, Decimal)):
+        return "NULL" if value is None else str(value)
+    if isinstance(value, bytes):
+        return f"x'{value.hex()}'"
+    return "'" + str(value).replace("\\", "\\\\").replace("'", "''") + "'"
+
+
+def _load(target: str, hints: dict[str, Any]) -> None:
+    """Fills the caches that the request would fill in each run."""
+    from django.forms.renderers import get_default_renderer
+
+    with contextlib.suppress(Exception):
+        _unconnected(target).get_connection_params()
+    with contextlib.suppress(Exception):
+        engines.all()
+    with contextlib.suppress(Exception):
+        get_resolver().resolve(hints["path"])
+        get_resolver().reverse_dict  # noqa: B018
+    for name in hints.get("templates", ()):
+        # Widgets have a template engine of their own.
+        for templates in (loader, get_default_renderer()):
+            with contextlib.suppress(Exception):
+                templates.get_template(name)
+
+
+def _print_exception(**_: object) -> None:
+    traceback.print_exc()
+
+
+def _report(event: str) -> None:
+    with unmocked():
+        report(event)
+
+
+def _report_effects() -> None:
+    send_messages = locmem.EmailBackend.send_messages
+
+    def send_and_report(backend: Any, messages: Any) -> Any:
+        count = send_messages(backend, messages)
+        for _ in range(count):
+            _report("mail sent")
+        return count
+
+    locmem.EmailBackend.send_messages = send_and_report
+    if signals := sys.modules.get("django.contrib.auth.signals"):
+        signals.user_logged_in.connect(lambda **_: _report("user logged in"), weak=False)

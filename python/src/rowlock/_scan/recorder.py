@@ -1,0 +1,354 @@
+"""Records the requests of the running test. This is the interface for the adapters.
+
+An adapter is a module with a function ``install()``, which `plugin` calls once, after the tests
+have imported the adapter's framework.
+
+A *framework* adapter wraps the function through which every request enters the application::
+
+    with Request(method, path) as request:
+        request.pause(replay)  # `replay` runs only in forks, and returns a `Response`
+        response = original(...)
+        request.status, request.route = ...
+
+A *database* adapter appends a `Database` to `databases`, and calls `record` for each statement.
+
+Neither `Request` nor `record` raises an `Exception`. An adapter's own code must not do so either in
+the test process: wrap it in ``with request.guard():``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import contextvars
+import io
+import itertools
+import os
+import sys
+import threading
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import CodeType, FrameType
+from typing import Any
+
+from rowlock._scan import paused
+from rowlock._scan.client import Client, ScanError
+from rowlock._scan.paused import PausedFork, Response
+
+__all__ = ["Database", "Request", "Response", "Skip", "databases", "record", "session"]
+
+# Each fork keeps a copy of every page that the test process changes afterward.
+_FORKS_MAX = 64
+
+# Passwords are not looked for beyond this.
+_CONTENT_BYTES_MAX = 1 << 20
+
+
+class Skip(Exception):
+    """The request cannot be raced. The message is the reason, for the report."""
+
+
+class Database:
+    """An ORM. The parameter `target` names the server of the races: postgres, mysql or mariadb."""
+
+    def vendor(self) -> str | None:
+        """Returns postgres, mysql or sqlite, or None if the test does not use this ORM.
+
+        It is called first for each request, and may choose the connection for the other methods.
+        """
+        raise NotImplementedError
+
+    def defers(self, request: Request) -> bool:
+        """Returns whether the adapter calls `Request.read_state` itself, at the first statement.
+
+        It is called if no adapter has a `vendor`, and suits an ORM that has no default connection.
+        """
+        return False
+
+    def query(self, sql: str) -> Iterable[Sequence[object]]:
+        """Reads on the test's own connection, unseen by the ORM, and leaves it as it was."""
+        raise NotImplementedError
+
+    def url(self) -> str:
+        """Returns the URL of the test database, with its password, for ``pg_dump``."""
+        raise NotImplementedError
+
+    def servers(self) -> Iterable[tuple[str | None, object, object]]:
+        """Returns the vendor, host and port of each database of the tests, without connecting."""
+        raise NotImplementedError
+
+    def schema(self, target: str) -> str:
+        """Returns a script that creates the tables of the models. It must not connect."""
+        raise NotImplementedError
+
+    def additions(self, target: str) -> dict[str, str]:
+        """Returns the scripts ``setup`` and ``rows`` for tables that only the races have."""
+        return {}
+
+    def prepare(self, target: str, request: Request) -> Callable[[], None]:
+        """Does once, in the paused fork, what each run would otherwise have to repeat.
+
+        The function that it returns is called in each run, before the request. That points the ORM
+        at ``DATABASE_URL``, and must neither use nor close an inherited connection.
+        """
+        raise NotImplementedError
+
+
+@dataclass
+class Test:
+    """The running test."""
+
+    file: str = ""
+    function: CodeType | None = None
+    thread: int = field(default_factory=threading.get_ident)
+    requests: list[Request] = field(default_factory=list)
+    has_changed_files: bool = False
+
+
+class Session:
+    """The scan, as seen from one process that runs tests."""
+
+    def __init__(self) -> None:
+        self.client: Client | None = None
+        self.test: Test | None = None
+        self.running: list[Request] = []
+        self.has_atomic_requests = False
+        # Sentences for the end of the report.
+        self.notes: set[str] = set()
+
+    def leave(self) -> None:
+        """Stops recording in a fork, whether it is the scan's or the test's own."""
+        self.test = None
+        self.running.clear()
+
+    def audit(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """An audit hook that notices the requests that change files."""
+        if self.running and self.test and paused.changed_file(event, arguments):
+            if any(request.is_recording for request in self.running):
+                self.test.has_changed_files = True
+
+
+session = Session()
+databases: list[Database] = []
+
+# The variables from which a driver takes the host and the port, and the usual port.
+_DEFAULTS = {
+    "postgres": ("PGHOST", "PGPORT", 5432),
+    "mysql": ("MYSQL_HOST", "MYSQL_TCP_PORT", 3306),
+}
+_mysql_sockets: dict[tuple[str, ...], list[str]] = {}
+
+_current: contextvars.ContextVar[Request | None] = contextvars.ContextVar("request", default=None)
+
+
+class Request:
+    """A request of a test. One that is nested in another, or sent outside a test, is ignored.
+
+    Attributes:
+        status: The status of the response. It remains 500 if the application raises an exception.
+        route: The path with placeholders, such as ``/orders/{id}``. By default, the path.
+        hints: What the request has loaded, in values that JSON can hold. The paused fork gets the
+            final content before `Database.prepare`. The core takes care of modules.
+        contents: The query, the body and the header ``Authorization``, whose passwords are masked.
+    """
+
+    def __init__(self, method: str, path: str, *, on_any_thread: bool = False) -> None:
+        """`on_any_thread` is for clients that run the application on a thread of their own."""
+        self.method, self.path, self.route, self.status = method, path, path, 500
+        self.hints: dict[str, Any] = {}
+        self.statements: list[str] = []
+        self.contents: list[str | bytes] = []
+        self.state: int | None = None
+        self.fork: PausedFork | None = None
+        self.reason: str | None = None
+        self.is_recording = False
+        self._on_any_thread = on_any_thread
+        self._test: Test | None = None
+        self._frame: FrameType | None = None
+
+    def __enter__(self) -> Request:
+        outer, test = _current.get(), session.test
+        if test is None or outer in session.running:
+            return self
+        self._test, self._frame = test, sys._getframe(1)
+        self._token = _current.set(self)
+        test.requests.append(self)
+        session.running.append(self)
+        if not self._on_any_thread and threading.get_ident() != test.thread:
+            self.skip("the test sends it from another thread")
+        if len(session.running) > 1:
+            for request in list(session.running):
+                request.skip("the test sends it while another request is running")
+        self.is_recording = True
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._test is None:
+            return
+        self.is_recording, self._frame = False, None
+        with self.guard(), paused.unmocked():
+            session.running.remove(self)
+            if self.fork and self.statements and not self.reason:
+                self.fork.advise(self.hints)
+            else:
+                self.discard()
+        with contextlib.suppress(ValueError):
+            _current.reset(self._token)
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether the request may still be raced."""
+        return self._test is not None and self.reason is None
+
+    def pause(self, replay: Callable[[], Response]) -> None:
+        """Takes the rows and forks. Call it where `Database.query` can run, before the request.
+
+        `replay` runs once in each run, as the only thread, with the context variables and the mocks
+        of this moment and without a running event loop. It may raise an exception for a 500.
+        """
+        if not self.is_wanted:
+            return
+        self.is_recording = False
+        try:
+            with self.guard():
+                self._pause(replay)
+        except BaseException:
+            # The numbers of the states are lost with the connection.
+            for request in self._test.requests if self._test else ():
+                request.skip("its test was interrupted")
+            raise
+        finally:
+            self.is_recording = True
+
+    def _pause(self, replay: Callable[[], Response]) -> None:
+        client, test = session.client, self._test
+        if client is None or test is None:
+            raise Skip("the scan has stopped")
+        if sum(request.fork is not None for request in test.requests) >= _FORKS_MAX:
+            raise Skip(f"its test has sent {_FORKS_MAX} requests before it")
+        if database := next((each for each in databases if each.vendor()), None):
+            self.read_state(database)
+        elif not (database := next((each for each in databases if each.defers(self)), None)):
+            raise Skip("the scan did not find the database of its test")
+
+        def prepare(hints: dict[str, Any]) -> Callable[[], None]:
+            self.hints = hints
+            return database.prepare(hints["target"], self)
+
+        self.fork = PausedFork(client.directory, client.owner, prepare, replay)
+
+    def read_state(self, database: Database) -> None:
+        """Has the command read the rows and the schema. Call it within `guard`."""
+        client, vendor = session.client, database.vendor()
+        if client is None or vendor is None:
+            raise Skip("the scan has stopped")
+
+        def answer(question: dict[str, str]) -> object:
+            if question["ask"] == "query":
+                return [[_text(value) for value in row] for row in database.query(question["sql"])]
+            if question["ask"] == "url":
+                return database.url()
+            return database.schema(question["database"])
+
+        target = client.target() or ("postgres" if vendor == "sqlite" else vendor)
+        message = {"type": "state", "database": vendor, **database.additions(target)}
+        self.state = client.send({**message, "addresses": _addresses(database)}, answer)
+        self.hints["target"] = target
+
+    def note_contents(self, environ: Mapping[str, Any]) -> None:
+        """Takes `contents` from a WSGI environment, without moving in the stream of the body."""
+        self.contents += [environ.get(key) or "" for key in ("QUERY_STRING", "HTTP_AUTHORIZATION")]
+        # The test clients of Django and Flask keep the body in memory.
+        stream = environ.get("wsgi.input")
+        for each in [stream, *getattr(stream, "__dict__", {}).values()]:
+            if isinstance(each, io.BytesIO) and not each.closed:
+                self.contents.append(each.getvalue())
+
+    def skip(self, reason: str) -> None:
+        """Keeps the request out of the races. The first reason is reported."""
+        self.reason = self.reason or reason
+
+    @contextlib.contextmanager
+    def guard(self) -> Iterator[None]:
+        """Turns an exception into the reason to skip the request."""
+        try:
+            yield
+        except (Skip, ScanError) as error:
+            self.skip(str(error))
+        except Exception as error:
+            self.skip(f"it could not be recorded ({type(error).__name__}: {error})")
+
+    def discard(self) -> None:
+        if self.fork:
+            self.fork.stop()
+            self.fork = None
+
+    def message(self) -> dict[str, object]:
+        return {
+            "method": self.method,
+            "path": self.path,
+            "route": self.route,
+            "status": self.status,
+            "statements": self.statements,
+            "contents": [_text(_bytes(each)[:_CONTENT_BYTES_MAX]) for each in self.contents],
+            "state": self.state,
+            "socket": self.fork and os.fspath(self.fork.socket),
+            "skip": self.reason or (None if self.fork else "it does not use the database"),
+        }
+
+    def _is_called_by_test(self, frame: FrameType | None) -> bool:
+        """Returns whether the stack has a mock's side effect, or a function local to the test."""
+        test = self._test
+        while test and frame is not None and frame is not self._frame:
+            code, frame = frame.f_code, frame.f_back
+            if code.co_filename == test.file:
+                caller = frame and frame.f_globals.get("__name__")
+                if caller in ("unittest.mock", "mock.mock") or _contains(test.function, code):
+                    return True
+        return False
+
+
+def record(sql: str) -> Request | None:
+    """Adds a statement to the running request, and returns that request if there is one."""
+    request = _current.get()
+    if request is None or not request.is_recording:
+        # A thread that the request has started does not have its context.
+        request = next((each for each in list(session.running) if each.is_recording), None)
+    if request is not None:
+        request.statements.append(sql)
+        if request.is_wanted and request._is_called_by_test(sys._getframe(1)):
+            request.skip("a function of the test runs SQL during the request")
+    return request
+
+
+def _addresses(database: Database) -> list[str]:
+    """Returns the addresses of the tests' database servers, which no race may reach."""
+    found = []
+    for vendor, host, port in database.servers():
+        if vendor not in _DEFAULTS:
+            continue
+        host_variable, port_variable, default = _DEFAULTS[vendor]
+        hosts = str(host or os.environ.get(host_variable) or "localhost").split(",")
+        ports = str(port or os.environ.get(port_variable) or default).split(",")
+        for name, number in itertools.product(hosts, ports):
+            # A server with a Unix socket may listen on its port too.
+            found.append(f"{'localhost' if name.startswith('/') else name}:{number}")
+    if database.vendor() == "mysql":
+        if (key := tuple(found)) not in _mysql_sockets:
+            _mysql_sockets[key] = [str(_text(row[0])) for row in database.query("SELECT @@socket")]
+        found += _mysql_sockets[key]
+    return found
+
+
+def _bytes(value: str | bytes) -> bytes:
+    return value.encode(errors="replace") if isinstance(value, str) else value
+
+
+def _contains(outer: CodeType | None, inner: CodeType) -> bool:
+    nested = [each for each in getattr(outer, "co_consts", ()) if isinstance(each, CodeType)]
+    return any(each is inner or _contains(each, inner) for each in nested)
+
+
+def _text(value: object) -> str | None:
+    if isinstance(value, (bytes, bytearray, memoryview)):
+        return bytes(value).decode(errors="replace")
+    return None if value is None else str(value)

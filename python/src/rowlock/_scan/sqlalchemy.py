@@ -1,0 +1,319 @@
+"""The adapter for SQLAlchemy, and so for Flask-SQLAlchemy and SQLModel.
+
+Nothing shows in advance which engine or connection a request will use. So the rows are read just
+before its first statement, on the connection of that statement. That also works for asynchronous
+drivers, whose calls SQLAlchemy makes synchronous at that point.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import sys
+from collections.abc import Callable, Iterable, Sequence
+from importlib import import_module
+from typing import Any
+
+from rowlock import _sqlalchemy
+from rowlock._drivers import vendor_of
+from rowlock._scan.recorder import Database, Request, Skip, databases, record
+
+_VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
+
+# In a fork, the sessions and connections that the test has lent to the application.
+_lent: list[Any] = []
+
+
+def install() -> None:
+    sqlalchemy, adapter = import_module("sqlalchemy"), _Adapter()
+    session = import_module("sqlalchemy.orm").Session
+    sqlalchemy.event.listen(sqlalchemy.Engine, "before_cursor_execute", adapter.before_statement)
+    sqlalchemy.event.listen(session, "before_flush", adapter.before_flush)
+    sqlalchemy.event.listen(session, "after_flush_postexec", adapter.after_flush)
+    databases.append(adapter)
+
+
+class _Adapter(Database):
+    def __init__(self) -> None:
+        self._request: Request | None = None
+        # The database of the request's first statement.
+        self._address: object = None
+        # The connection and the cursor of that statement, while the rows are read.
+        self._connection: Any = None
+        self._cursor: Any = None
+        # The changes that the test has left unflushed, by the key of its session.
+        self._unflushed: dict[int, object] = {}
+        self._is_flushing_for_test = False
+
+    def defers(self, request: Request) -> bool:
+        self._request, self._address, self._is_flushing_for_test = request, None, False
+        self._unflushed = {
+            session.hash_key: changes for session in _sessions() if (changes := _changes(session))
+        }
+        return True
+
+    def before_statement(self, connection: Any, cursor: Any, sql: str, *_: object) -> None:
+        request = self._request
+        if not (request and request.is_recording) or self._is_flushing_for_test:
+            return
+        if record(sql) is not request or not request.is_wanted:
+            return
+        with request.guard():
+            address = _address(connection.engine)
+            if self._address is None:
+                self._address, self._connection, self._cursor = address, connection, cursor
+                try:
+                    self._read_state(request)
+                finally:
+                    self._connection = self._cursor = None
+            elif address != self._address:
+                raise Skip("it uses more than one database")
+
+    def _read_state(self, request: Request) -> None:
+        dialect = self._connection.dialect
+        if self.vendor() is None:
+            raise Skip(f"the scan does not support its database, {dialect.name}")
+        request.read_state(self)
+        if self.vendor() == "sqlite":
+            request.hints["is_sqlite"] = True
+            if problem := _load_driver(request.hints["target"], dialect.is_async):
+                raise Skip(problem)
+
+    def before_flush(self, session: Any, *_: object) -> None:
+        """Counts what the test has left in a shared session among the initial rows."""
+        request, changes = self._request, self._unflushed.pop(session.hash_key, None)
+        if changes and request and request.is_recording:
+            with request.guard():
+                if self._address is not None or changes != _changes(session):
+                    raise Skip("it saves changes that the test has not flushed, along with its own")
+                self._is_flushing_for_test = True
+
+    def after_flush(self, *_: object) -> None:
+        self._is_flushing_for_test = False
+
+    def vendor(self) -> str | None:
+        return None if self._connection is None else _VENDORS.get(self._connection.dialect.name)
+
+    def query(self, sql: str) -> Iterable[Sequence[object]]:
+        proxy = self._connection.connection
+        with contextlib.ExitStack() as stack:
+            cursor = stack.enter_context(contextlib.closing(proxy.dbapi_connection.cursor()))
+            if self.vendor() == "sqlite":
+                pass
+            elif not self._is_in_transaction(proxy.driver_connection, cursor):
+                stack.callback(proxy.dbapi_connection.rollback)
+            elif self.vendor() == "postgres":
+                cursor.execute("SAVEPOINT rowlock")
+                stack.callback(cursor.execute, "RELEASE SAVEPOINT rowlock")
+                stack.callback(cursor.execute, "ROLLBACK TO SAVEPOINT rowlock")
+            cursor.execute(sql)
+            return list(cursor.fetchall()) if cursor.description else []
+
+    def _is_in_transaction(self, driver: Any, cursor: Any) -> bool:
+        if self.vendor() == "mysql":
+            # Not every driver knows, but the server refuses this statement in a transaction.
+            try:
+                cursor.execute("SET TRANSACTION READ WRITE")
+            except Exception:
+                return True
+            return False
+        if hasattr(driver, "is_in_transaction"):
+            return bool(driver.is_in_transaction())
+        if hasattr(driver, "info"):
+            # A rollback would invalidate the server-side cursor that psycopg2 has just made.
+            is_named = getattr(self._cursor, "name", None) and not driver.autocommit
+            return bool(driver.info.transaction_status or is_named)
+        return bool(driver._in_transaction)
+
+    def servers(self) -> Iterable[tuple[str | None, object, object]]:
+        url = self._connection.engine.url
+        yield self.vendor(), url.query.get("host", url.host), url.query.get("port", url.port)
+        # `connect_args` or a creator may decide where the driver connects to.
+        driver = self._connection.connection.driver_connection
+        peer = driver.info if self.vendor() == "postgres" and hasattr(driver, "info") else driver
+        if isinstance(port := getattr(peer, "port", None), int):
+            yield self.vendor(), getattr(peer, "host", None), port
+
+    def url(self) -> str:
+        url = self._connection.engine.url
+        # The other parameters are those of a particular driver.
+        query = {key: url.query[key] for key in ("host", "port", "sslmode") if key in url.query}
+        return str(url.set("postgresql", query=query).render_as_string(hide_password=False))
+
+    def schema(self, target: str) -> str:
+        sqlalchemy = import_module("sqlalchemy")
+        statements: list[str] = []
+
+        def add(statement: Any, *_: object, **__: object) -> None:
+            statements.append(f"{statement.compile(dialect=engine.dialect)};\n")
+
+        # With this style, a percent sign is not doubled.
+        engine = sqlalchemy.create_mock_engine(f"{vendor_of(target)}://", add, paramstyle="named")
+        self._models().create_all(engine, checkfirst=False)
+        return "".join(statements)
+
+    def _models(self) -> Any:
+        """Returns a copy of the tables, which has none of the application's event listeners."""
+        mappers = import_module("sqlalchemy.orm.mapper")
+        mapped = {
+            mapper.local_table for each in mappers._all_registries() for mapper in each.mappers
+        }
+        candidates: dict[str, list[Any]] = {}
+        for metadata in _sqlalchemy.instances("sqlalchemy", "MetaData"):
+            for name, table in getattr(metadata, "tables", {}).items():
+                candidates.setdefault(name, []).append(table)
+        if self.vendor() == "sqlite":
+            sql = "SELECT m.name, c.name FROM sqlite_master m, pragma_table_info(m.name) c"
+            sql += " WHERE m.type = 'table'"
+        else:
+            sql = "SELECT table_name::text, column_name::text FROM information_schema.columns"
+            sql += " WHERE table_schema = current_schema()"
+        columns: dict[object, set[object]] = {}
+        for name, column in self.query(sql):
+            columns.setdefault(name, set()).add(column)
+
+        def fit(table: Any) -> tuple[bool, bool]:
+            # Migrations and reflection make further tables of the same name.
+            return {each.name for each in table.columns} == columns[table.name], table in mapped
+
+        copy = import_module("sqlalchemy").MetaData()
+        for name in sorted(candidates.keys() & columns.keys()):
+            table = max(candidates[name], key=fit)
+            copy.naming_convention = table.metadata.naming_convention
+            table.to_metadata(copy)
+        if not copy.tables:
+            raise LookupError("no model describes the tables of the first database that it uses")
+        return copy
+
+    def prepare(self, target: str, request: Request) -> Callable[[], None]:
+        self._request, self._unflushed = None, {}
+        with contextlib.suppress(Exception):
+            import_module("sqlalchemy.orm").configure_mappers()
+        if request.hints.get("is_sqlite"):
+            _forget_sqlite_listeners()
+        connections = _sqlalchemy.instances("sqlalchemy", "Connection")
+        connections = [each for each in connections if getattr(each, "_dbapi_connection", None)]
+        _free_sessions(connections)
+        redirect = _sqlalchemy.prepare(target)
+
+        def start() -> None:
+            redirect()
+            for connection in connections:
+                _sqlalchemy.keep(vars(connection).copy())
+                # In this state, it takes a new connection from its engine when it is used.
+                connection._dbapi_connection = connection._trans_context_manager = None
+                connection._transaction = connection._nested_transaction = None
+                connection.dialect = connection.engine.dialect
+                _lent.append(connection)
+
+        return start
+
+
+def finish(commits: bool) -> None:
+    """Ends the transactions on what the test has lent, as the code that it replaces would."""
+    with contextlib.ExitStack() as stack:
+        for each in list(_lent):
+            if each.in_transaction():
+                stack.callback(each.close)
+                if commits:
+                    each.commit()
+
+
+async def finish_async(commits: bool) -> None:
+    """Like `finish`, for synchronous and asynchronous drivers."""
+    if _lent and "sqlalchemy.ext.asyncio" in sys.modules and "greenlet" in sys.modules:
+        await import_module("sqlalchemy.util").greenlet_spawn(finish, commits)
+    else:
+        finish(commits)
+
+
+@functools.cache
+def _load_driver(target: str, is_async: bool) -> str | None:
+    """Saves each run from importing it. Returns the reason if that fails."""
+    try:
+        _sqlalchemy.load_driver(target, is_async)
+    except ImportError as error:
+        return f"its test uses SQLite, and to race on {target}, {error}"
+    return None
+
+
+def _address(engine: Any) -> object:
+    url = engine.url
+    is_in_memory = url.database in (None, "", ":memory:")
+    return id(engine.pool) if is_in_memory else (url.host, url.port, url.database)
+
+
+def _sessions() -> list[Any]:
+    return list(import_module("sqlalchemy.orm.session")._sessions.values())
+
+
+def _changes(session: Any) -> object:
+    """Returns a value that describes what a flush would write, and is false if that is nothing."""
+    states = {*session._new, *session._deleted, *session.identity_map._modified}
+    return {
+        (id(state), state in session._deleted): {key: id(each) for key, each in state.dict.items()}
+        for state in states
+    }
+
+
+def _forget_sqlite_listeners() -> None:
+    """Removes the usual ``PRAGMA foreign_keys`` and ``BEGIN``, which only SQLite needs."""
+    import_module("sqlalchemy").Pool.dispatch.connect.clear()
+    for engine in _sqlalchemy.instances("sqlalchemy", "Engine"):
+        if "pool" in vars(engine) and engine.dialect.name == "sqlite":
+            engine.dispatch.begin.for_modify(engine.dispatch).clear()
+
+
+def _free_sessions(connections: list[Any]) -> None:
+    """Takes the sessions out of the test's transactions, without sending anything."""
+    orm, asyncio = import_module("sqlalchemy.orm"), sys.modules.get("sqlalchemy.ext.asyncio")
+    for registry in _sqlalchemy.instances("sqlalchemy.orm", "scoped_session"):
+        _restore_methods(registry)
+    for session in _sessions():
+        _sqlalchemy.keep(vars(session).copy())
+        session._transaction = session._nested_transaction = session._trans_context_manager = None
+        session.autobegin = True
+        session._expunge_states(list(session._new))
+        session._deleted.clear()
+        _restore_methods(session)
+        # In production a request finds no object in its session, and so reads current rows.
+        if proxy := asyncio and asyncio.async_session(session):
+            _restore_methods(proxy)
+            _detach_objects(session)
+        else:
+            session.expire_all()
+        _lent.append(session)
+    connect = orm.SessionTransaction._connection_for_bind
+
+    def connect_to_engine(transaction: Any, bind: Any, *arguments: Any, **keywords: Any) -> Any:
+        if bind in connections:
+            bind = bind.engine
+            if transaction.session not in _lent:
+                _lent.append(transaction.session)
+        return connect(transaction, bind, *arguments, **keywords)
+
+    orm.SessionTransaction._connection_for_bind = connect_to_engine
+
+
+def _restore_methods(session: Any) -> None:
+    """Undoes ``session.commit = session.flush``, with which tests keep their transaction open."""
+    for name in ("commit", "rollback", "close", "remove"):
+        vars(session).pop(name, None)
+
+
+def _detach_objects(session: Any) -> None:
+    """Asynchronous code cannot read an expired object, such as a user that the test supplies."""
+    sqlalchemy = import_module("sqlalchemy")
+    objects = list(session.identity_map.values())
+    for each in objects:
+        state = sqlalchemy.inspect(each)
+        state._commit_all(state.dict, session.identity_map)
+    session.expunge_all()
+
+    def attach_changed(_: object) -> None:
+        for each in objects:
+            state = sqlalchemy.inspect(each)
+            if state.detached and state.modified:
+                (session.merge if state.key in session.identity_map else session.add)(each)
+
+    sqlalchemy.event.listen(session, "before_commit", attach_changed)

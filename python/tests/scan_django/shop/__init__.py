@@ -1,0 +1,1 @@
+"""A Django application with races. ``FIXED=1`` removes them."""

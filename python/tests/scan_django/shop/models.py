@@ -1,0 +1,9 @@
+from django.db import models
+
+
+class Item(models.Model):
+    stock = models.IntegerField(db_default=5)
+
+
+class Payout(models.Model):
+    code = models.CharField(max_length=20)

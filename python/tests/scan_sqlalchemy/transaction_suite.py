@@ -1,0 +1,38 @@
+"""Tests in an outer transaction, whose session replaces one that commits after each request."""
+
+import contextlib
+
+import pytest
+from counters import Base, Counter, database_url, starlette_app
+from sqlalchemy import create_engine, select
+from sqlalchemy.orm import Session
+from starlette.testclient import TestClient
+
+engine = create_engine(database_url())
+
+
+@pytest.fixture
+def session():
+    Base.metadata.create_all(engine)
+    with engine.connect() as connection:
+        connection.begin()
+        yield Session(connection, join_transaction_mode="create_savepoint")
+    with engine.begin() as connection:
+        assert connection.execute(select(Counter)).all() == []
+        Base.metadata.drop_all(connection)
+
+
+async def run(request, function):
+    return function(request.state.session)
+
+
+@pytest.mark.parametrize("action", ["add", "locked"])
+def test_add(session, action):
+    @contextlib.asynccontextmanager
+    async def lifespan(_app):
+        yield {"session": session}
+
+    # The row is not even flushed.
+    session.add(Counter(id=1, value=5))
+    with TestClient(starlette_app(run, lifespan=lifespan)) as client:
+        assert client.post(f"/counters/1/{action}", json=2).json() == 7

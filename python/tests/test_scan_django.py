@@ -1,0 +1,143 @@
+"""Scans the ordinary tests in ``scan_django``."""
+
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import psutil
+import pytest
+from test_scan_sqlalchemy import postgres  # noqa: F401
+
+SOURCE = Path(__file__).with_name("scan_django")
+
+
+@pytest.fixture
+def scan(tmp_path, real_server):
+    """Returns a function that runs pytest, and returns its result and the objects of the report."""
+    project = shutil.copytree(SOURCE, tmp_path / "project")
+    report = tmp_path / "report.json"
+
+    def run(tests, *options, **variables):
+        command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-q", "-Werror"]
+        command += ["suite.py", "-k", tests, "--rowlock-scan", "--rowlock-on=postgres"]
+        command += ["--rowlock-format=json", f"--rowlock-output={report}", *options]
+        variables = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **variables}
+        report.write_text("")
+        result = subprocess.run(
+            command, cwd=project, env=variables, capture_output=True, text=True, timeout=120
+        )
+        print(result.stdout, result.stderr)
+        processes = psutil.process_iter(["cwd"])
+        assert [each for each in processes if each.info["cwd"] == str(project)] == []
+        return result, [json.loads(line) for line in report.read_text().splitlines()]
+
+    run.project = project
+    return run
+
+
+def by_route(objects, kind):
+    return {each["routes"][0]: each for each in objects if each["type"] == kind}
+
+
+def source_of(finding):
+    return (SOURCE / "shop/urls.py").read_text().splitlines()[finding["location"]["line"] - 1]
+
+
+def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
+    result, objects = scan("not Trouble", "--rowlock-jobs=2")
+    assert "9 passed" in result.stdout
+    assert result.returncode == 1
+    assert "without ATOMIC_REQUESTS" in result.stdout
+    found = by_route(objects, "finding")
+    # The cache guards `/pay`.
+    assert {route: (each["class"], each["confirmation"]) for route, each in found.items()} == {
+        "POST /items/{key}/buy": ("wrong-rows", "confirmed"),
+        "POST /items/{key}/restock": ("wrong-rows", "confirmed"),
+        "POST /items/{key}/close": ("effect-twice", "confirmed"),
+    }
+    assert source_of(found["POST /items/{key}/buy"]).endswith("# lost update")
+    assert source_of(found["POST /items/{key}/restock"]).endswith("# lost asynchronous update")
+    assert found["POST /items/{key}/buy"]["command"].startswith(
+        "pytest suite.py::Shop::test_buy -prowlock.pytest_plugin -q -Werror --rowlock-scan "
+    )
+    skipped = {route: each["reason"] for route, each in by_route(objects, "skipped").items()}
+    assert "no response" in skipped.pop("POST /hang")
+    assert skipped == {
+        "POST /mocked": "a function of the test runs SQL during the request",
+        "POST /threaded": "the test sends it from another thread",
+    }
+    assert objects[-1]["raced"] == 5
+
+
+def test_the_fixed_application_is_silent(scan):
+    tests = "test_buy or test_close or test_restock"
+    result, objects = scan(tests, "--rowlock-atomic-requests", FIXED="1")
+    assert result.returncode == 0
+    assert "in one transaction, because of --rowlock-atomic-requests" in result.stdout
+    assert [each["type"] for each in objects] == ["summary"]
+    assert objects[-1]["raced"] == 3
+
+
+def test_a_baseline_survives_unrelated_lines_and_another_database(scan, postgres):  # noqa: F811
+    result, _ = scan("test_buy", "--rowlock-update-baseline", POSTGRES_HOST=postgres.query["host"])
+    assert result.returncode == 0
+    views = scan.project / "shop/urls.py"
+    views.write_text("\n\n" + views.read_text())
+    result, objects = scan("test_buy")
+    assert result.returncode == 0
+    assert (objects[-1]["new"], objects[-1]["accepted"]) == (0, 1)
+
+
+def test_the_database_of_the_tests_cannot_be_allowed(scan, postgres):  # noqa: F811
+    host = postgres.query["host"]
+    options = [f"--rowlock-ignore-service={host}/.s.PGSQL.5432"]
+    result, objects = scan("test_buy", *options, POSTGRES_HOST=host)
+    assert result.returncode == 3
+    assert "is the database server of the tests" in objects[0]["reason"]
+    assert objects[-1]["raced"] == 0
+
+
+def test_the_password_of_a_request_is_masked(scan):
+    result, objects = scan("test_join", "--rowlock-fixes=never")
+    assert "***" in result.stdout
+    assert "hunter2" not in result.stdout + json.dumps(objects)
+
+
+def test_a_failing_test_is_not_scanned(scan):
+    result, objects = scan("test_failing")
+    assert result.returncode == pytest.ExitCode.TESTS_FAILED
+    assert objects[-1]["requests"] == 0
+
+
+def test_an_interrupt_stops_everything(scan):
+    result, _ = scan("test_hang or test_interrupt")
+    assert result.returncode == pytest.ExitCode.INTERRUPTED
+
+
+def test_the_tests_pass_if_rowlock_dies(scan, tmp_path):
+    command = tmp_path / "rowlock"
+    command.write_text('#!/bin/sh\ntouch "${2#--capture=}"; exit 101\n')
+    command.chmod(0o755)
+    result, _ = scan("test_buy", ROWLOCK_BIN=str(command))
+    assert "1 passed" in result.stdout
+    assert "error: the scan is incomplete" in result.stdout
+    assert result.returncode == 3
+
+
+def test_a_killed_scan_leaves_no_directory(scan):
+    with tempfile.TemporaryDirectory() as directory:
+        command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "--rowlock-scan"]
+        (scan.project / "test_kill.py").write_text("import os\nos.kill(os.getpid(), 15)\n")
+        variables = {**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "TMPDIR": directory}
+        result = subprocess.run([*command, "test_kill.py"], cwd=scan.project, env=variables)
+        assert result.returncode == -signal.SIGTERM
+        deadline = time.monotonic() + 10
+        while os.listdir(directory) and time.monotonic() < deadline:
+            time.sleep(0.05)
+        assert os.listdir(directory) == []

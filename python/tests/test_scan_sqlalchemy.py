@@ -1,0 +1,112 @@
+"""Scans the ordinary tests in ``scan_sqlalchemy``. ``examples/test`` does so for FastAPI."""
+
+import contextlib
+import json
+import os
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import pytest
+from sqlalchemy import NullPool, create_engine
+from sqlalchemy.exc import OperationalError
+
+from rowlock import find_binary
+
+SOURCE = Path(__file__).with_name("scan_sqlalchemy")
+
+# The servers refuse to run as root.
+USER = "nobody" if os.geteuid() == 0 else None
+
+
+def programs(server):
+    servers = subprocess.check_output([find_binary(), "servers"], text=True)
+    found = re.findall(rf"^{server} +\w+ [\d.]+ +(/.*)", servers, re.MULTILINE)
+    if not found and os.environ.get("ROWLOCK_REQUIRE_LIVE", "0") == "0":
+        pytest.skip(f"{server} is not installed")
+    return Path(found[0])
+
+
+@contextlib.contextmanager
+def serving(initialize, start, url):
+    """Runs a server for the tests' own database. ``{}`` stands for its directory."""
+    with tempfile.TemporaryDirectory() as directory:
+        os.chmod(directory, 0o777)
+        initialize, start = ([str(x).format(directory) for x in xs] for xs in (initialize, start))
+        subprocess.run(initialize, cwd=directory, user=USER, check=True)
+        with subprocess.Popen(start, cwd=directory, user=USER) as server:
+            try:
+                engine = create_engine(url.format(directory), poolclass=NullPool)
+                while server.poll() is None:
+                    with contextlib.suppress(OperationalError), engine.connect():
+                        break
+                    time.sleep(0.05)
+                yield engine
+            finally:
+                server.send_signal(signal.SIGQUIT)
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    directory = programs("postgres")
+    initialize = [directory / "initdb", "--no-sync", "-Atrust", "-Uapp", "-EUTF8", "--locale=C"]
+    start = [directory / "postgres", "-D", "{}/data", "-F", "-k", "{}", "-h", "", "-p", "5432"]
+    url = "postgresql+psycopg://app@/postgres?host={}&port=5432"
+    with serving([*initialize, "{}/data"], start, url) as engine:
+        yield engine.url
+
+
+@pytest.fixture
+def mysql():
+    mysqld = [programs("mysql") / "mysqld", "--no-defaults", "--datadir={}/data", "--skip-log-bin"]
+    mysqld += ["--innodb-flush-method=nosync", "--innodb-doublewrite=0", "--secure-file-priv=NULL"]
+    start = [*mysqld, "--socket={}/socket", "--skip-networking", "--mysqlx=0"]
+    url = "mysql+pymysql://root@/?unix_socket={}/socket"
+    with serving([*mysqld, "--initialize-insecure"], start, url) as engine:
+        with engine.connect() as connection:
+            connection.exec_driver_sql("CREATE DATABASE app")
+        yield engine.url.set(database="app")
+
+
+@pytest.fixture
+def assert_finds_the_lost_update(tmp_path):
+    def scan(suite, url, on="postgres"):
+        report = tmp_path / "report.json"
+        command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
+        command += [suite, "--rowlock-scan", f"--rowlock-on={on}", "--rowlock-jobs=1"]
+        command += ["--rowlock-format=json", f"--rowlock-output={report}"]
+        variables = {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "TEST_DATABASE_URL": str(url)}
+        output = subprocess.run(
+            command, cwd=SOURCE, env=os.environ | variables, stdout=subprocess.PIPE, text=True
+        ).stdout
+        print(output)
+        assert re.search(r"= 2 passed\b", output) and " error" not in output.splitlines()[-1]
+        finding, summary = map(json.loads, report.read_text().splitlines())
+        assert finding["routes"] == ["POST /counters/{key}/add"]
+        assert (finding["class"], finding["confirmation"]) == ("wrong-rows", "confirmed")
+        assert "7 instead of 9" in finding["detail"]
+        lines = (SOURCE / "counters.py").read_text().splitlines()
+        assert lines[finding["location"]["line"] - 1].endswith("# The late write")
+        assert summary["raced"] == 2
+
+    return scan
+
+
+def test_flask_with_tests_on_sqlite(assert_finds_the_lost_update, real_server):
+    assert_finds_the_lost_update("flask_suite.py", "sqlite://")
+
+
+def test_an_asynchronous_session_with_uncommitted_rows(assert_finds_the_lost_update, postgres):
+    assert_finds_the_lost_update("async_suite.py", postgres.set("postgresql+asyncpg"))
+
+
+def test_an_outer_transaction_with_unflushed_rows(assert_finds_the_lost_update, postgres):
+    assert_finds_the_lost_update("transaction_suite.py", postgres)
+
+
+def test_mysql(assert_finds_the_lost_update, mysql):
+    assert_finds_the_lost_update("transaction_suite.py", mysql, on="mysql")

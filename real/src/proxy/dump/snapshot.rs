@@ -1,0 +1,312 @@
+//! Reads the rows of a database through a connection that belongs to someone else. It sees the
+//! uncommitted rows of that connection, and sends nothing but queries.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use rowlock_model::Dialect;
+use rowlock_oracle::Table;
+
+use super::{Query, mysql};
+
+/// The number of rows of one table above which a database is not copied.
+const MAX_ROWS: usize = 50_000;
+
+/// The number of expressions in one query. SQLite allows 500 terms in a compound one.
+const EXPRESSIONS_PER_QUERY: usize = 200;
+
+/// Lists the table, the name and the type of each column that can be inserted into, the table's
+/// qualified name, and whether the column is `GENERATED ALWAYS AS IDENTITY`.
+const POSTGRES_COLUMNS: &str = "
+SELECT relname::text, attname::text, atttypid::regtype::text,
+    relnamespace::regnamespace::text || '.' || quote_ident(relname), (attidentity = 'a')::int::text
+FROM pg_catalog.pg_class c JOIN pg_catalog.pg_attribute ON attrelid = c.oid
+WHERE c.oid >= 16384 AND relkind = 'r' AND relpersistence <> 't'
+    AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
+    AND c.oid NOT IN (SELECT objid FROM pg_catalog.pg_depend WHERE objid >= 16384 AND deptype = 'e')
+ORDER BY 4, attnum";
+
+/// Lists the sequences, the functions that can write, and the indexes.
+const POSTGRES_OBJECTS: &str = "
+SELECT CASE relkind WHEN 'S' THEN 'SEQUENCE' ELSE 'INDEX' END,
+    relnamespace::regnamespace::text || '.' || quote_ident(relname)
+FROM pg_catalog.pg_class
+WHERE oid >= 16384 AND relkind IN ('S', 'i') AND relpersistence <> 't'
+    AND relnamespace <> 'pg_toast'::regnamespace
+UNION ALL
+SELECT 'FUNCTION', proname::text FROM pg_catalog.pg_proc
+WHERE oid >= 16384 AND provolatile = 'v'
+    AND oid NOT IN (SELECT objid FROM pg_catalog.pg_depend WHERE objid >= 16384 AND deptype = 'e')
+ORDER BY 1, 2";
+
+/// Like [`POSTGRES_COLUMNS`]. The last value tells whether the column is part of the primary key.
+const SQLITE_COLUMNS: &str = "
+SELECT m.name, c.name, lower(c.type), '', CAST(c.pk > 0 AS text)
+FROM sqlite_master m, pragma_table_info(m.name) c WHERE m.type = 'table' ORDER BY 1, c.cid";
+
+/// The table in which SQLite keeps the last key of each `AUTOINCREMENT` column.
+const SQLITE_SEQUENCES: &str = "sqlite_sequence";
+
+/// The tables of a database, and its other objects that show whether the schema has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Catalog {
+    dialect: Dialect,
+    tables: Vec<CatalogTable>,
+    /// The kind and the name of each.
+    objects: Vec<Vec<String>>,
+}
+
+/// A table in a [`Catalog`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CatalogTable {
+    /// Its rows of the query for columns, of which there is at least one.
+    columns: Vec<Vec<String>>,
+}
+
+impl CatalogTable {
+    /// Returns its name, without a schema and without quotes.
+    pub fn name(&self) -> &str {
+        &self.columns[0][0]
+    }
+
+    /// Returns the names of the columns that can be inserted into.
+    pub fn columns(&self) -> impl Iterator<Item = &str> {
+        self.columns.iter().map(|column| &*column[1])
+    }
+
+    /// Returns those that `no race` compares, given the tables and columns that it is told to ignore.
+    pub fn compared_columns(&self, ignore: &[String]) -> Vec<Arc<str>> {
+        let table = Table {
+            name: self.name().into(),
+            columns: self.columns().map(Arc::from).collect(),
+            rows: Vec::new(),
+        };
+        rowlock_oracle::compared_columns(&table, ignore)
+    }
+
+    /// Returns the columns for which the last value of the query is true.
+    fn flagged(&self) -> impl Iterator<Item = &Vec<String>> {
+        self.columns.iter().filter(|column| column[4] == "1")
+    }
+}
+
+fn quote(name: &str, dialect: Dialect) -> String {
+    match dialect {
+        Dialect::MySql | Dialect::MariaDb => mysql::quote(name),
+        Dialect::Postgres | Dialect::Sqlite => format!("\"{}\"", name.replace('"', "\"\"")),
+    }
+}
+
+fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Runs a query, and checks the width of its rows, which another program has passed on.
+fn rows_of(query: Query<'_>, sql: &str, width: usize) -> Result<Vec<Vec<String>>, String> {
+    let rows = query(sql)?;
+    match rows.iter().all(|row| row.len() == width) {
+        true => Ok(rows),
+        false => Err("a query has returned the wrong number of columns".to_owned()),
+    }
+}
+
+/// Returns the value of each expression.
+fn evaluate(query: Query<'_>, expressions: &[String]) -> Result<Vec<String>, String> {
+    let mut values = Vec::new();
+    for chunk in expressions.chunks(EXPRESSIONS_PER_QUERY) {
+        let sql = format!("SELECT {}", chunk.join(", "));
+        values.extend(rows_of(query, &sql, chunk.len())?.concat());
+    }
+    Ok(values)
+}
+
+impl Catalog {
+    /// Reads the catalog. For [`Dialect::MySql`], it finds out whether the server is MariaDB.
+    ///
+    /// # Errors
+    /// Returns the message of a query that has failed.
+    pub fn read(mut dialect: Dialect, query: Query<'_>) -> Result<Catalog, String> {
+        let (columns, objects) = match dialect {
+            Dialect::Postgres => (
+                rows_of(query, POSTGRES_COLUMNS, 5)?,
+                rows_of(query, POSTGRES_OBJECTS, 2)?,
+            ),
+            Dialect::Sqlite => (rows_of(query, SQLITE_COLUMNS, 5)?, Vec::new()),
+            Dialect::MySql | Dialect::MariaDb => {
+                if query("SELECT VERSION()")?
+                    .concat()
+                    .concat()
+                    .contains("MariaDB")
+                {
+                    dialect = Dialect::MariaDb;
+                }
+                (
+                    rows_of(query, mysql::COLUMNS, 3)?,
+                    rows_of(query, mysql::OBJECTS[1], 2)?,
+                )
+            }
+        };
+        let tables = columns.chunk_by(|a, b| (&a[0], a.get(3)) == (&b[0], b.get(3)));
+        let tables = tables.map(|columns| CatalogTable {
+            columns: columns.to_vec(),
+        });
+        Ok(Catalog {
+            dialect,
+            tables: tables.collect(),
+            objects,
+        })
+    }
+
+    /// Returns the kind of the database.
+    pub fn dialect(&self) -> Dialect {
+        self.dialect
+    }
+
+    /// Returns its tables, sorted by name.
+    pub fn tables(&self) -> &[CatalogTable] {
+        &self.tables
+    }
+
+    /// Returns the names of the stored functions and procedures that may write.
+    pub fn routines(&self) -> impl Iterator<Item = &str> {
+        self.objects_of("FUNCTION")
+            .chain(self.objects_of("PROCEDURE"))
+    }
+
+    fn objects_of(&self, kind: &'static str) -> impl Iterator<Item = &str> {
+        let objects = self.objects.iter().filter(move |object| object[0] == kind);
+        objects.map(|object| &*object[1])
+    }
+
+    /// Returns the script that creates the objects of a MySQL or MariaDB database, without rows.
+    ///
+    /// # Errors
+    /// Returns the message of a query that has failed.
+    pub fn mysql_schema(query: Query<'_>) -> Result<String, String> {
+        mysql::objects(query, &[])
+    }
+
+    /// Returns a script that inserts the current rows of the `wanted` tables into empty ones, and sets
+    /// the sequences. It must run with foreign keys and triggers turned off. `target` is its dialect,
+    /// which is that of the database unless that is SQLite.
+    ///
+    /// # Errors
+    /// Returns the message of a query that has failed, or names a table with more than 50,000 rows.
+    pub fn rows(
+        &self,
+        wanted: &dyn Fn(&CatalogTable) -> bool,
+        target: Dialect,
+        query: Query<'_>,
+    ) -> Result<String, String> {
+        let tables = Vec::from_iter(self.tables.iter().filter(|table| wanted(table)));
+        let count = |table: &&CatalogTable| {
+            let (item, limit) = (self.item(table), MAX_ROWS + 1);
+            format!("(SELECT count(*) FROM (SELECT 1 FROM {item} LIMIT {limit}) AS t)")
+        };
+        let counts = evaluate(query, &Vec::from_iter(tables.iter().map(count)))?;
+        let mut script = String::new();
+        for (table, count) in tables.iter().zip(counts) {
+            script += &match (count.parse::<usize>(), self.dialect) {
+                (Ok(0), _) => continue,
+                (Ok(1..=MAX_ROWS), Dialect::MySql | Dialect::MariaDb) => {
+                    mysql::inserts(query, &self.item(table), &Vec::from_iter(&table.columns))?
+                }
+                (Ok(1..=MAX_ROWS), _) => self.insert(table, target, query)?,
+                _ => return Err(format!("`{}` has more than 50,000 rows", table.name())),
+            };
+        }
+        let sequences = match (self.dialect, target) {
+            (Dialect::Postgres, _) => Vec::from_iter(self.objects_of("SEQUENCE").map(set_sequence)),
+            (Dialect::Sqlite, Dialect::Postgres) => {
+                Vec::from_iter(tables.iter().filter_map(|table| self.set_serial(table)))
+            }
+            _ => Vec::new(),
+        };
+        let sequences = evaluate(query, &sequences)?;
+        for chunk in sequences.chunks(EXPRESSIONS_PER_QUERY) {
+            script += &format!("SELECT {};\n", chunk.join(", "));
+        }
+        Ok(script)
+    }
+
+    /// Returns the `FROM` item of a table.
+    fn item(&self, table: &CatalogTable) -> String {
+        match self.dialect {
+            Dialect::Postgres => format!("ONLY {}", table.columns[0][3]),
+            dialect => quote(table.name(), dialect),
+        }
+    }
+
+    /// Returns the statement that inserts the rows of a table of PostgreSQL or SQLite. Every value is
+    /// a string, which the server converts to the type of its column.
+    fn insert(
+        &self,
+        table: &CatalogTable,
+        target: Dialect,
+        query: Query<'_>,
+    ) -> Result<String, String> {
+        let value = |column: &str| {
+            let name = quote(column, self.dialect);
+            let (bytes, text) = match (self.dialect, target) {
+                (Dialect::Postgres, _) => return format!("quote_nullable({name}::text)"),
+                (_, Dialect::Postgres) => (r"'''\x'", format!("CAST({name} AS text)")),
+                _ => ("'x'''", format!(r"replace({name}, '\', '\\')")),
+            };
+            format!(
+                "CASE typeof({name}) WHEN 'blob' THEN {bytes} || hex({name}) || '''' \
+                 ELSE quote({text}) END"
+            )
+        };
+        let values = Vec::from_iter(table.columns().map(value)).join(", ");
+        let rows = query(&format!("SELECT {values} FROM {}", self.item(table)))?;
+        if rows.is_empty() {
+            return Ok(String::new());
+        }
+        let rows = Vec::from_iter(rows.iter().map(|row| format!("({})", row.join(", "))));
+        let columns = Vec::from_iter(table.columns().map(|name| quote(name, target))).join(", ");
+        let (name, clause) = match (self.dialect, table.flagged().next()) {
+            (Dialect::Postgres, None) => (table.columns[0][3].clone(), ""),
+            (Dialect::Postgres, _) => (table.columns[0][3].clone(), " OVERRIDING SYSTEM VALUE"),
+            _ => (quote(table.name(), target), ""),
+        };
+        Ok(format!(
+            "INSERT INTO {name} ({columns}){clause} VALUES\n{};\n",
+            rows.join(",\n")
+        ))
+    }
+
+    /// Returns an expression of SQLite whose value is a call that makes PostgreSQL generate the same
+    /// next key for a table, if it has an integer one. The call does nothing without a sequence.
+    fn set_serial(&self, table: &CatalogTable) -> Option<String> {
+        let [key] = Vec::from_iter(table.flagged())[..] else {
+            return None;
+        };
+        let names = BTreeSet::from_iter(self.tables.iter().map(CatalogTable::name));
+        let last = match names.contains(SQLITE_SEQUENCES) {
+            true => format!(
+                "(SELECT seq FROM {SQLITE_SEQUENCES} WHERE name = {})",
+                literal(table.name())
+            ),
+            false => "NULL".to_owned(),
+        };
+        let (name, column) = (self.item(table), quote(&key[1], self.dialect));
+        let sequence = format!(
+            "pg_get_serial_sequence({}, {})",
+            literal(&name),
+            literal(&key[1])
+        );
+        let start = literal(&format!("setval({sequence}, "));
+        matches!(&*key[2], "integer" | "bigint" | "smallint" | "int").then(|| {
+            format!(
+                "(SELECT {start} || (max(coalesce({last}, max({column}), 0), 0) + 1) || ', false)' \
+                 FROM {name})"
+            )
+        })
+    }
+}
+
+/// Returns an expression of PostgreSQL whose value is a call that restores a sequence.
+fn set_sequence(name: &str) -> String {
+    let start = literal(&format!("setval({}, ", literal(name)));
+    format!("(SELECT {start} || last_value || ', ' || is_called || ')' FROM {name})")
+}

@@ -1,0 +1,252 @@
+//! A scan in the formats for other tools, and as the input of the HTML report.
+
+use quick_junit::{Report, TestCase, TestCaseStatus, TestSuite};
+use serde::Serialize;
+use serde_json::json;
+
+use super::findings::{cut, skip};
+use super::{Finding, Findings, RaceReport, text};
+use crate::check::detail::embedded;
+use crate::check::github::Annotation;
+use crate::check::junit::non_success;
+use crate::check::sarif::{self, Resolver};
+use crate::fixes::Fixes;
+use crate::html;
+use crate::json::{ExplanationKeys, FrameObject, SCHEMA, line};
+use crate::real::ConfirmationReport;
+use crate::status::Status;
+
+fn annotation(finding: &Finding<'_>) -> Annotation {
+    let location = finding.location();
+    Annotation {
+        level: "error",
+        file: location.map(|(file, _)| file.to_owned()),
+        line: location.and_then(|(_, line)| line),
+        title: format!("{} in {}", finding.kind(), finding.race.race.name()),
+        message: text::plain(finding),
+    }
+}
+
+/// Returns the annotation for a scan that is inconclusive or has not covered every race.
+fn gaps(findings: &Findings<'_>) -> Option<Annotation> {
+    let has_gap = |race| skip(race).or(cut(race)).is_some();
+    let (level, title) = match findings.status() {
+        Status::Inconclusive => ("error", "The scan is inconclusive"),
+        _ if findings.scan.races.iter().any(has_gap) => {
+            ("notice", "Some requests were skipped or cut short")
+        }
+        _ => return None,
+    };
+    Some(Annotation {
+        level,
+        file: None,
+        line: None,
+        title: title.to_owned(),
+        message: text::summary(findings, &embedded()).trim_end().to_owned(),
+    })
+}
+
+/// Returns an error for each new finding, and one more annotation if something was not raced.
+pub fn annotations(findings: &Findings<'_>) -> Vec<Annotation> {
+    let new = findings.new.iter().map(annotation);
+    new.chain(gaps(findings)).collect()
+}
+
+/// Renders a SARIF log with a result for each new finding, as one line. `version` is that of Rowlock.
+pub fn sarif(findings: &Findings<'_>, version: &str, resolve: Resolver<'_>) -> String {
+    let results = findings.new.iter().map(|finding| {
+        let mut result = sarif::result(&annotation(finding), finding.violation(), resolve);
+        result["ruleId"] = format!("scan/{}", finding.sighting.class.name()).into();
+        result
+    });
+    let is_complete = findings.is_whole() && findings.status() != Status::Inconclusive;
+    sarif::log(&Vec::from_iter(results), version, is_complete)
+}
+
+/// Renders JUnit XML, with a failure for each new finding, and a test case for each race that has none.
+pub fn junit(findings: &Findings<'_>) -> String {
+    let mut cases = Vec::new();
+    for finding in &findings.new {
+        let status = non_success(
+            Status::Fail,
+            &finding.sighting.detail,
+            &text::plain(finding),
+        );
+        let mut case = TestCase::new(finding.headline(), status);
+        case.set_classname(&finding.race.race.test);
+        if let Some((file, line)) = finding.location() {
+            case.extra.insert("file".into(), file.into());
+            (case.extra).extend(line.map(|line| ("line".into(), line.to_string().into())));
+        }
+        cases.push(case);
+    }
+    let failed = Vec::from_iter(findings.new.iter().flat_map(|finding| {
+        let others = finding.others.iter().map(|(race, _)| *race);
+        others.chain([finding.race])
+    }));
+    let has_failed = |race: &RaceReport| failed.iter().any(|other| std::ptr::eq(*other, race));
+    for race in findings.scan.races.iter().filter(|race| !has_failed(race)) {
+        let mut case = TestCase::new(race.race.name(), TestCaseStatus::success());
+        case.set_classname(&race.race.test);
+        if let Some(reason) = skip(race) {
+            case.status = TestCaseStatus::skipped();
+            case.status.set_message(reason);
+        } else if let Some(reason) = cut(race) {
+            case.set_system_out(format!("cut short: {reason}"));
+        }
+        cases.push(case);
+    }
+    let summary = text::summary(findings, &embedded());
+    if findings.status() == Status::Inconclusive {
+        let status = non_success(Status::Inconclusive, &text::verdict(findings), &summary);
+        cases.push(TestCase::new("scan", status));
+    }
+    let mut suite = TestSuite::new("rowlock scan");
+    suite.add_test_cases(cases).set_system_out(summary);
+    let mut report = Report::new("rowlock");
+    report.add_test_suite(suite);
+    report.to_string().expect("writing to memory cannot fail")
+}
+
+#[derive(Serialize)]
+struct FindingObject<'a> {
+    schema: u32,
+    r#type: &'static str,
+    status: &'static str,
+    class: &'static str,
+    key: String,
+    routes: &'a [String],
+    test: &'a str,
+    tables: &'a [String],
+    #[serde(skip_serializing_if = "Option::is_none")]
+    location: Option<FrameObject<'a>>,
+    detail: &'a str,
+    answers: &'a [String],
+    #[serde(flatten)]
+    explanation: Option<ExplanationKeys<'a>>,
+    server: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    confirmation: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fixes: Option<&'a Fixes>,
+    other_routes: Vec<String>,
+    command: &'a str,
+}
+
+fn confirmation<'a>(finding: &Finding<'a>) -> Option<&'a ConfirmationReport> {
+    finding.sighting.report.as_ref()?.confirmation.as_ref()
+}
+
+fn fixes<'a>(finding: &Finding<'a>) -> Option<&'a Fixes> {
+    finding.sighting.report.as_ref()?.fixes.as_ref()
+}
+
+fn finding_object(finding: &Finding<'_>, status: &'static str) -> String {
+    let (race, sighting) = (&finding.race.race, finding.sighting);
+    line(&FindingObject {
+        schema: SCHEMA,
+        r#type: "finding",
+        status,
+        class: sighting.class.name(),
+        key: sighting.key(race),
+        routes: &race.routes,
+        test: &race.test,
+        tables: &sighting.tables,
+        location: finding.place().map(FrameObject::new),
+        detail: &sighting.detail,
+        answers: &sighting.answers,
+        explanation: finding.violation().and_then(ExplanationKeys::new),
+        server: finding.race.server.as_deref(),
+        confirmation: confirmation(finding).map(ConfirmationReport::verdict),
+        fixes: fixes(finding),
+        other_routes: finding.other_races(),
+        command: &race.command,
+    })
+}
+
+/// Renders JSON lines: the findings (`"type": "finding"`), the races that were not covered
+/// (`"skipped"` or `"cut-short"`), and the `"summary"`.
+pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
+    let scan = findings.scan;
+    let mut lines = Vec::new();
+    let lists = [
+        ("new", &findings.new),
+        ("accepted", &findings.accepted),
+        ("minor", &findings.minor),
+    ];
+    for (status, list) in lists {
+        lines.extend(list.iter().map(|finding| finding_object(finding, status)));
+    }
+    for race in &scan.races {
+        let gap = (skip(race).map(|reason| ("skipped", reason)))
+            .or(cut(race).map(|reason| ("cut-short", reason)));
+        lines.extend(gap.map(|(kind, reason)| {
+            line(&json!({
+                "schema": SCHEMA,
+                "type": kind,
+                "routes": race.race.routes,
+                "test": race.race.test,
+                "reason": reason,
+            }))
+        }));
+    }
+    lines.push(line(&json!({
+        "schema": SCHEMA,
+        "type": "summary",
+        "tests": scan.tests,
+        "requests": scan.requests,
+        "writing": scan.writing,
+        "distinct": scan.distinct,
+        "raced": findings.raced().count(),
+        "skipped": scan.races.iter().filter_map(skip).count(),
+        "cut_short": scan.races.iter().filter_map(cut).count(),
+        "runs": scan.races.iter().map(|race| race.runs).sum::<u64>(),
+        "new": findings.new.len(),
+        "accepted": findings.accepted.len(),
+        "minor": findings.minor.len(),
+        "unmatched": findings.unmatched,
+        "problem": scan.problem,
+        "message": text::verdict(findings),
+        "exit_code": exit_code,
+    })));
+    lines.join("\n") + "\n"
+}
+
+/// Returns the HTML report, which has a case for each new finding.
+pub fn page(findings: &Findings<'_>) -> html::Report {
+    html::Report {
+        cases: findings.new.iter().map(case).collect(),
+        scan: Some(html::ScanSummary {
+            verdict: text::verdict(findings),
+            counts: text::counts(findings, true),
+        }),
+    }
+}
+
+fn case(finding: &Finding<'_>) -> html::Case {
+    let (race, sighting) = (&finding.race.race, finding.sighting);
+    let run = finding.violation().map(|violation| html::Run {
+        title: finding.kind(),
+        real: confirmation(finding).map(|confirmation| html::RealRun {
+            server: confirmation.server.clone(),
+            is_confirmed: confirmation.status() == Status::Pass,
+            summary: confirmation.verdict().to_owned(),
+        }),
+        command: Some(race.command.clone()),
+        ..html::Run::from_violation(violation)
+    });
+    let mut notes = vec![text::answers(finding)];
+    notes.extend(text::others(finding, true));
+    html::Case {
+        file: (finding.place()).map_or_else(|| race.name(), ToString::to_string),
+        title: race.test.clone(),
+        variant: Some(race.name()),
+        database: finding.race.server.clone().unwrap_or_default(),
+        status: Status::Fail,
+        verdict: format!("{}: {}", finding.kind(), sighting.detail),
+        notes,
+        fixes: fixes(finding).cloned(),
+        runs: run.into_iter().collect(),
+        ..html::Case::default()
+    }
+}

@@ -1,0 +1,136 @@
+//! The results of `rowlock scan`, and their renderers.
+
+mod findings;
+pub mod formats;
+pub mod text;
+
+use rowlock_model::call_stack::StackFrame;
+
+use crate::check::CaseReport;
+
+pub use findings::{Finding, Findings};
+
+/// The results of a scan.
+#[derive(Clone, Debug, Default)]
+pub struct ScanReport {
+    /// The number of tests that have sent a request.
+    pub tests: usize,
+    /// The number of their requests.
+    pub requests: usize,
+    /// The number of those that write.
+    pub writing: usize,
+    /// The number of those that differ in their route or in the shapes of their statements.
+    pub distinct: usize,
+    /// The number of those that were not raced against themselves because an earlier one is like them.
+    pub alike: usize,
+    /// The races, in the order of the tests. Those of other shards and of ignored routes are left out.
+    pub races: Vec<RaceReport>,
+    /// The ignored names that match no table and no column of any recorded schema.
+    pub unknown_ignored: Vec<String>,
+    /// Why requests may be missing, such as a failure of the traffic command, followed by its output.
+    /// Such a scan does not pass.
+    pub problem: Option<String>,
+}
+
+/// Two concurrent requests.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Race {
+    /// The method and the route of each, such as `POST /orders/{id}/refund`. There is only one if a
+    /// request races against a copy of itself.
+    pub routes: Vec<String>,
+    /// The name of the test that has sent them.
+    pub test: String,
+    /// The command line that repeats this race alone.
+    pub command: String,
+}
+
+/// The result of one race.
+#[derive(Clone, Debug)]
+pub struct RaceReport {
+    /// The requests.
+    pub race: Race,
+    /// The violations that differ in their class, their place or their tables.
+    pub sightings: Vec<Sighting>,
+    /// How far the search has come.
+    pub coverage: Coverage,
+    /// The server, such as `PostgreSQL 18.1` or `simulated PostgreSQL 18`, unless none was used.
+    pub server: Option<String>,
+    /// The number of concurrent runs.
+    pub runs: u64,
+}
+
+impl RaceReport {
+    /// Returns the report of a race that has not run.
+    pub fn skipped(race: Race, reason: String) -> RaceReport {
+        RaceReport {
+            race,
+            sightings: Vec::new(),
+            coverage: Coverage::Skipped(reason),
+            server: None,
+            runs: 0,
+        }
+    }
+}
+
+/// How far the search of a race has come.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Coverage {
+    /// It has covered every order of statements in which one request is interrupted at most once.
+    Complete,
+    /// It has covered only some of them, for this reason.
+    CutShort(String),
+    /// The requests were not raced, for this reason.
+    Skipped(String),
+}
+
+/// The consequence of a violation, from the most severe to the least.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Class {
+    /// No serial order leaves these rows.
+    WrongRows,
+    /// The rows are those of a serial order, but a mail, a login or a call happens more often.
+    EffectTwice,
+    /// A request fails with an unhandled error or a deadlock, or leaks a lock.
+    Error,
+    /// More requests report success than in a serial order, and nothing else differs.
+    AcceptedTwice,
+}
+
+/// A violation in one race.
+#[derive(Clone, Debug)]
+pub struct Sighting {
+    /// Its consequence.
+    pub class: Class,
+    /// The tables whose rows are wrong, or on which the error depends, sorted by name.
+    pub tables: Vec<String>,
+    /// The line of the late write, or of the statement that failed, if it is known.
+    pub place: Option<StackFrame>,
+    /// The difference from the serial orders, in one sentence.
+    pub detail: String,
+    /// The answer that each of the two requests got in the concurrent run, in the order of the routes:
+    /// its status and the target of a redirect, such as `302 /orders/*`. Never a body or a cookie.
+    pub answers: Vec<String>,
+    /// The counterexample with its confirmation and its fixes. [`Class::AcceptedTwice`] has none.
+    pub report: Option<CaseReport>,
+}
+
+/// The key that the sightings of one finding share.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Group {
+    /// The class, and the path and number of a source line.
+    Line(Class, String, u32),
+    /// The class, the routes, and the tables.
+    Routes(Class, Vec<String>, Vec<String>),
+}
+
+impl Sighting {
+    /// Returns the finding to which it belongs.
+    pub fn group(&self, race: &Race) -> Group {
+        match (self.class, &self.place) {
+            (Class::WrongRows | Class::Error, Some(place)) => {
+                Group::Line(self.class, place.path.clone(), place.line)
+            }
+            _ => Group::Routes(self.class, race.routes.clone(), self.tables.clone()),
+        }
+    }
+}

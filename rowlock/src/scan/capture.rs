@@ -1,0 +1,76 @@
+//! The recorded requests of a test.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use super::state::State;
+use crate::run::HttpRequest;
+
+/// The requests that one test has sent, one after another.
+#[derive(Debug)]
+pub(crate) struct Test {
+    pub(crate) name: String,
+    /// A command line that scans this test. The name of the option that selects a route follows it.
+    pub(crate) command: (String, &'static str),
+    pub(crate) requests: Vec<Captured>,
+}
+
+/// A request of a test, and what it did there.
+#[derive(Debug)]
+pub(crate) struct Captured {
+    pub(crate) method: String,
+    /// The path, without the query.
+    pub(crate) path: String,
+    /// The path with a placeholder for each parameter, such as `/orders/{id}/refund`.
+    pub(crate) route: String,
+    /// The status of its response.
+    pub(crate) status: u16,
+    /// The text of its statements, in which only names and keywords matter.
+    pub(crate) statements: Vec<String>,
+    /// How to send it again, or why that is impossible.
+    pub(crate) replay: Result<Replay, String>,
+}
+
+impl Captured {
+    /// Returns the method and the route, such as `POST /orders/{id}/refund`.
+    pub(crate) fn endpoint(&self) -> String {
+        format!("{} {}", self.method, self.route)
+    }
+}
+
+/// The state and the server for sending a request again.
+#[derive(Debug)]
+pub(crate) struct Replay {
+    /// The database before the request.
+    pub(crate) state: Arc<State>,
+    pub(crate) handler: Handler,
+}
+
+/// An HTTP server that handles a request.
+#[derive(Debug)]
+pub(crate) enum Handler {
+    /// The function [`PausedFork::FUNCTION`], which handles its own request whatever it receives.
+    Fork(PausedFork),
+    /// The application's command, with its arguments, and the request to send to it.
+    Command(Arc<[String]>, HttpRequest),
+}
+
+/// A copy of the test process that was made just before a request, and is a fork server. It exits
+/// once its socket is gone.
+#[derive(Debug)]
+pub(crate) struct PausedFork {
+    pub(crate) socket: PathBuf,
+    /// The passwords in its request.
+    pub(crate) passwords: Vec<String>,
+}
+
+impl PausedFork {
+    pub(crate) const FUNCTION: &str = "request";
+}
+
+impl Drop for PausedFork {
+    fn drop(&mut self) {
+        // The test process also stops its forks when it ends.
+        let _ = std::fs::remove_file(&self.socket);
+    }
+}

@@ -1,0 +1,87 @@
+//! Finds races among the requests of an ordinary test suite, as `rowlock scan` does.
+//!
+//! A recorder observes each request together with the rows before it: [`capture`] for a plugin of a test
+//! runner, and [`record`] for HTTP traffic. Each distinct request that writes then races against a copy
+//! of itself, and against the requests of its test that use a common table. `docs/how-to/scan.md` describes
+//! this for users.
+
+mod baseline;
+mod capture;
+mod passwords;
+mod plan;
+mod protocol;
+mod queue;
+mod race;
+mod record;
+mod settings;
+mod shape;
+mod state;
+
+use std::sync::Arc;
+
+pub use baseline::Baseline;
+pub use protocol::capture;
+pub use record::{Traffic, record};
+use rowlock_reports::scan::{Race, Sighting};
+pub use settings::Settings;
+
+use crate::Dialect;
+use crate::run::{CheckOptions, Services};
+use crate::shard::Shard;
+
+/// Tells whether the baseline accepts a sighting.
+pub type Acceptance = Arc<dyn Fn(&Race, &Sighting) -> bool + Send + Sync>;
+
+/// The options of a scan.
+#[derive(Clone, Default)]
+pub struct ScanOptions {
+    /// The options that it shares with a check. The time limit is the budget of all races together, and
+    /// `jobs` defaults to the number of cores.
+    pub check: CheckOptions,
+    /// The database to race on. By default, it is that of the tests, or PostgreSQL if they use SQLite.
+    pub database: Option<Dialect>,
+    /// Whether to race on the simulator even if a server is installed.
+    pub is_simulated: bool,
+    /// The tables and columns that are not compared, each as `TABLE` or `TABLE.COLUMN`.
+    pub ignore: Vec<String>,
+    /// The requests that are not raced. A pattern is a route or a path, optionally after a method and a
+    /// space, in which `*` stands for any characters.
+    pub ignored_routes: Vec<String>,
+    /// If there are any such patterns, only the requests that match one are raced.
+    pub only: Vec<String>,
+    /// The services that the application may connect to.
+    pub services: Services,
+    /// The part of the races to run.
+    pub shard: Option<Shard>,
+    /// Whether every request that writes is raced, and requests that only read are paired.
+    pub is_thorough: bool,
+    /// Selects the sightings for which no fixes are tried.
+    pub is_accepted: Option<Acceptance>,
+}
+
+impl ScanOptions {
+    /// Returns what is not compared, which includes the table that stands in for caches and the time of
+    /// a user's last login. With its question mark, an entry need not name anything.
+    fn all_ignored(&self) -> Vec<String> {
+        let own = self.ignore.iter().map(String::as_str);
+        let all = own.chain(["rowlock_cache", "*.last_login"]);
+        all.map(|name| format!("{name}?")).collect()
+    }
+}
+
+impl std::fmt::Debug for ScanOptions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ScanOptions").finish_non_exhaustive()
+    }
+}
+
+/// Receives the progress of a scan, from any of its threads. `()` ignores it.
+pub trait ScanObserver: Sync {
+    /// Is called when the number of races that are done, or of all that have been planned, changes.
+    fn races(&self, _done: usize, _planned: usize) {}
+
+    /// Is called when the tests have ended, after which nothing else writes to the terminal.
+    fn recorded(&self) {}
+}
+
+impl ScanObserver for () {}

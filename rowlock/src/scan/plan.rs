@@ -1,0 +1,408 @@
+//! Selects the races that the requests of each test call for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use rowlock_reports::scan::{Race, RaceReport, ScanReport};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::ScanOptions;
+use super::capture::{Captured, Replay, Test};
+use super::race::Job;
+use super::shape::{Shape, Usage, Vocabulary};
+
+/// The number of earlier requests of its test with which a request is paired, at most.
+const WINDOW: usize = 8;
+
+/// The number of pairs that are raced if they are alike and both of their requests have the same
+/// route. Such pairs differ in their arguments, as two transfers in opposite directions do.
+const PAIRS_OF_ONE_ROUTE: usize = 3;
+
+/// Remembers what has been raced.
+#[derive(Debug)]
+pub(super) struct Planner<'a> {
+    options: &'a ScanOptions,
+    /// The counts so far.
+    report: ScanReport,
+    /// The identity of each distinct request, with its report if no such request can be sent again.
+    distinct: BTreeMap<String, Option<RaceReport>>,
+    /// The number of pairs with each identity.
+    pairs: BTreeMap<String, usize>,
+    /// The routes of the pages that have made each write.
+    page_writes: BTreeMap<Shape, BTreeSet<String>>,
+}
+
+/// A request that can be sent again.
+struct Candidate {
+    request: Arc<Captured>,
+    usage: Usage,
+}
+
+impl Candidate {
+    fn writes(&self) -> bool {
+        !self.usage.writes.is_empty()
+    }
+
+    /// Returns whether both write a common table that is compared.
+    fn overlaps(&self, other: &Candidate) -> bool {
+        !self.usage.written.is_disjoint(&other.usage.written)
+    }
+
+    fn is_page(&self) -> bool {
+        matches!(&*self.request.method, "GET" | "HEAD" | "OPTIONS")
+    }
+
+    /// Returns whether a race with another request is worth its time. Most pages read tables that some
+    /// request writes, but change nothing because of what they read.
+    fn may_race(&self, other: &Candidate, is_thorough: bool) -> bool {
+        // One that has written nothing may have been refused because of the other.
+        let is_action = |each: &Candidate| {
+            !each.is_page() && (!each.usage.written.is_empty() || each.request.status >= 400)
+        };
+        !self.usage.conflicts(&other.usage).is_empty()
+            && (is_thorough
+                || self.request.endpoint() == other.request.endpoint()
+                || self.overlaps(other) && !(self.is_page() && other.is_page())
+                || is_action(self) && is_action(other))
+    }
+}
+
+/// Returns whether a pattern matches a text. `*` stands for any characters.
+fn matches(pattern: &str, text: &str) -> bool {
+    match pattern.split_once('*') {
+        None => pattern == text,
+        Some((start, rest)) => text.strip_prefix(start).is_some_and(|text| {
+            (0..=text.len()).any(|at| text.get(at..).is_some_and(|end| matches(rest, end)))
+        }),
+    }
+}
+
+/// Returns whether a pattern matches the route or the path of a request, with or without its method.
+fn is_named(patterns: &[String], request: &Captured) -> bool {
+    let paths = [&request.route, &request.path];
+    patterns.iter().any(|pattern| {
+        let with_method = |path| matches(pattern, &format!("{} {path}", request.method));
+        (paths.iter()).any(|path| matches(pattern, path) || with_method(path))
+    })
+}
+
+fn race(test: &(String, (String, &str)), requests: &[&Arc<Captured>]) -> Race {
+    let routes = Vec::from_iter(requests.iter().map(|request| request.endpoint()));
+    let (name, (command, option)) = test;
+    let only = |route: &String| format!(" {option} '{}'", route.replace('\'', r"'\''"));
+    let only = BTreeSet::from_iter(routes.iter().map(only));
+    Race {
+        command: command.clone() + &String::from_iter(only),
+        test: name.clone(),
+        routes,
+    }
+}
+
+impl<'a> Planner<'a> {
+    pub(super) fn new(options: &'a ScanOptions) -> Planner<'a> {
+        Planner {
+            options,
+            report: ScanReport::default(),
+            distinct: BTreeMap::new(),
+            pairs: BTreeMap::new(),
+            page_writes: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the counts, and the reports of the requests that could never be sent again.
+    pub(super) fn report(&self) -> ScanReport {
+        ScanReport {
+            distinct: self.distinct.len(),
+            races: self.distinct.values().flatten().cloned().collect(),
+            ..self.report.clone()
+        }
+    }
+
+    fn owns(&self, identity: &str) -> bool {
+        (self.options.shard).is_none_or(|shard| shard.owns(xxh3_64(identity.as_bytes())))
+    }
+
+    /// Returns the races of a test that are not like an earlier one.
+    pub(super) fn plan(&mut self, test: Test) -> Vec<Job> {
+        let (options, origin) = (self.options, (test.name, test.command));
+        self.report.tests += 1;
+        self.report.requests += test.requests.len();
+        let (mut jobs, mut earlier) = (Vec::new(), Vec::<Candidate>::new());
+        for request in test.requests.into_iter().map(Arc::new) {
+            let candidate = self.examine(request);
+            self.report.writing += usize::from(candidate.writes());
+            let request = &candidate.request;
+            if is_named(&options.ignored_routes, request)
+                || !(options.only.is_empty() || is_named(&options.only, request))
+            {
+                continue;
+            }
+            jobs.extend(self.against_itself(&origin, &candidate));
+            if request.replay.is_ok() {
+                let is_rival = |first: &&Candidate| first.may_race(&candidate, options.is_thorough);
+                let rivals = Vec::from_iter(earlier.iter().filter(is_rival));
+                for (at, first) in rivals.iter().enumerate().rev().take(WINDOW) {
+                    jobs.extend(self.pair(&origin, [first, &candidate], at + 1 < rivals.len()));
+                }
+                earlier.push(candidate);
+            }
+        }
+        jobs
+    }
+
+    fn examine(&mut self, request: Arc<Captured>) -> Candidate {
+        let unknown = Vocabulary::of_tables(&[], &[]);
+        let known = (request.replay.as_ref()).map_or(&unknown, |replay| &replay.state.vocabulary);
+        // A write that several pages make, such as the time of the last visit, is no reason for a pair.
+        let is_bookkeeping =
+            |shape: &Shape| self.page_writes.get(shape).is_some_and(|r| r.len() > 1);
+        let usage = Usage::of(&request.statements, known, is_bookkeeping);
+        let candidate = Candidate { request, usage };
+        for shape in candidate
+            .usage
+            .writes
+            .iter()
+            .filter(|_| candidate.is_page())
+        {
+            let routes = self.page_writes.entry(shape.clone()).or_default();
+            routes.insert(candidate.request.route.clone());
+        }
+        candidate
+    }
+
+    fn against_itself(
+        &mut self,
+        test: &(String, (String, &str)),
+        candidate: &Candidate,
+    ) -> Option<Job> {
+        let Candidate { request, usage } = Some(candidate).filter(|c| c.writes())?;
+        let identity = format!("{} {:?}", request.endpoint(), usage.writes);
+        let is_own = self.owns(&identity);
+        let state = match &request.replay {
+            Ok(replay) => Arc::clone(&replay.state),
+            Err(reason) => {
+                let skipped = RaceReport::skipped(race(test, &[request]), reason.clone());
+                let report = is_own.then_some(skipped);
+                self.distinct.entry(identity).or_insert(report);
+                return None;
+            }
+        };
+        let is_new = !matches!(self.distinct.insert(identity, None), Some(None));
+        let is_wanted = is_new || self.options.is_thorough;
+        self.report.alike += usize::from(!is_wanted);
+        (is_wanted && is_own).then(|| Job {
+            race: race(test, &[request]),
+            requests: vec![Arc::clone(request)],
+            state,
+            known_order: vec![0],
+            needs_independence: false,
+            is_tentative: false,
+        })
+    }
+
+    /// Returns the races of two requests, from the state before each. `has_gap` is whether a request
+    /// between them may have affected the second one.
+    fn pair(
+        &mut self,
+        test: &(String, (String, &str)),
+        [first, second]: [&Candidate; 2],
+        has_gap: bool,
+    ) -> Vec<Job> {
+        let (Ok(before_first), Ok(before_second)) = (&first.request.replay, &second.request.replay)
+        else {
+            return Vec::new();
+        };
+        let is_thorough = self.options.is_thorough;
+        let mut starts: Vec<(&Replay, Vec<usize>)> = vec![(before_first, vec![0, 1])];
+        // From the later state, the first request has been done already.
+        if before_first.state.rows != before_second.state.rows
+            && (first.overlaps(second) || is_thorough)
+        {
+            starts.push((before_second, vec![1]));
+        }
+        let conflicts = first.usage.conflicts(&second.usage);
+        let describe = |Candidate { request, usage }: &Candidate| {
+            let (endpoint, is_refused) = (request.endpoint(), request.status >= 400);
+            let written = &usage.written & &conflicts;
+            format!("{endpoint} {is_refused} {written:?}")
+        };
+        let requests = [&first.request, &second.request];
+        let has_one_route = requests[0].endpoint() == requests[1].endpoint();
+        let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
+        let has_succeeded = second.request.status < 400 && !second.usage.written.is_empty();
+        let may_depend = has_succeeded && !has_one_route && !is_thorough;
+        let mut jobs = Vec::new();
+        for (replay, known_order) in starts {
+            let identity = format!("{} {} {known_order:?}", describe(first), describe(second));
+            let is_own = self.owns(&identity);
+            let count = self.pairs.entry(identity).or_default();
+            *count += 1;
+            if is_own && (*count <= limit || is_thorough) {
+                jobs.push(Job {
+                    race: race(test, &requests),
+                    requests: requests.map(Arc::clone).to_vec(),
+                    state: Arc::clone(&replay.state),
+                    needs_independence: known_order.len() > 1 && may_depend,
+                    is_tentative: known_order.len() > 1 && (has_gap || may_depend),
+                    known_order,
+                });
+            }
+        }
+        jobs
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::capture::Handler;
+    use super::super::state::State;
+    use super::*;
+    use crate::Dialect;
+    use crate::run::HttpRequest;
+
+    const BUY: &str = "UPDATE seat SET owner = 1";
+    const LOOK: &str = "SELECT * FROM seat";
+
+    /// Each request is a method, a route and a statement. It changes the rows if it writes.
+    fn test(requests: &[(&str, &str, &str)]) -> Test {
+        let mut rows = String::new();
+        let captured = |&(method, route, sql): &(&str, &str, &str)| {
+            let state = Arc::new(State {
+                database: Dialect::Postgres,
+                schema: "".into(),
+                rows: rows.clone(),
+                vocabulary: Arc::new(Vocabulary::of_tables(&["seat", "note"], &["owner"])),
+            });
+            rows += if sql == LOOK { "" } else { sql };
+            let handler = Handler::Command([].into(), HttpRequest::default());
+            Captured {
+                method: method.to_owned(),
+                path: route.to_owned(),
+                route: route.to_owned(),
+                status: 200,
+                statements: vec![sql.to_owned()],
+                replay: Ok(Replay { state, handler }),
+            }
+        };
+        Test {
+            name: "test".to_owned(),
+            command: ("scan".to_owned(), "--only"),
+            requests: requests.iter().map(captured).collect(),
+        }
+    }
+
+    fn plan(planner: &mut Planner<'_>, test: Test) -> Vec<String> {
+        let describe = |job: Job| format!("{} {:?}", job.race.routes.join(", "), job.known_order);
+        planner.plan(test).into_iter().map(describe).collect()
+    }
+
+    #[test]
+    fn a_refused_request_is_paired_from_the_earlier_state() {
+        let options = ScanOptions::default();
+        let requests = [
+            ("POST", "/buy", BUY),
+            ("GET", "/seats", LOOK),
+            ("POST", "/notes", "DELETE FROM note"),
+            ("POST", "/buy", LOOK),
+        ];
+        let expected = [
+            "POST /buy [0]",
+            "POST /notes [0]",
+            "POST /buy, POST /buy [0, 1]",
+        ];
+        assert_eq!(plan(&mut Planner::new(&options), test(&requests)), expected);
+    }
+
+    #[test]
+    fn writers_are_paired_from_both_states_and_only_once() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let requests = [("GET", "/a", BUY), ("POST", "/b", BUY)];
+        let expected = [
+            "GET /a [0]",
+            "POST /b [0]",
+            "GET /a, POST /b [0, 1]",
+            "GET /a, POST /b [1]",
+        ];
+        assert_eq!(plan(&mut planner, test(&requests)), expected);
+        assert_eq!(plan(&mut planner, test(&requests)), [""; 0]);
+        let report = planner.report();
+        assert_eq!((report.tests, report.writing, report.distinct), (2, 4, 2));
+    }
+
+    #[test]
+    fn an_action_is_paired_with_a_write_that_it_reads_but_a_page_is_not() {
+        let options = ScanOptions::default();
+        let note = "INSERT INTO note SELECT * FROM seat";
+        for (method, pairs) in [("POST", 1), ("GET", 0)] {
+            let requests = [("POST", "/buy", BUY), (method, "/notes", note)];
+            let planned = plan(&mut Planner::new(&options), test(&requests));
+            assert_eq!(planned.len(), 2 + pairs, "{planned:?}");
+        }
+    }
+
+    #[test]
+    fn a_write_that_several_pages_make_pairs_nothing() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let pages = [("GET", "/a", BUY), ("GET", "/b", BUY)];
+        assert_eq!(
+            plan(&mut planner, test(&pages)),
+            ["GET /a [0]", "GET /b [0]"]
+        );
+        let requests = [("GET", "/a", BUY), ("POST", "/c", BUY)];
+        assert_eq!(plan(&mut planner, test(&requests)), ["POST /c [0]"]);
+    }
+
+    #[test]
+    fn a_request_like_an_earlier_one_is_counted_unless_the_scan_is_thorough() {
+        for (is_thorough, expected) in [(false, (0, 1)), (true, (1, 0))] {
+            let options = ScanOptions {
+                is_thorough,
+                ..ScanOptions::default()
+            };
+            let mut planner = Planner::new(&options);
+            plan(&mut planner, test(&[("POST", "/buy", BUY)]));
+            let again = plan(&mut planner, test(&[("POST", "/buy", BUY)]));
+            assert_eq!((again.len(), planner.report().alike), expected);
+        }
+    }
+
+    #[test]
+    fn the_shards_divide_the_races() {
+        let routes = ["/a", "/b", "/c", "/d"].map(|route| ("POST", route, BUY));
+        let of_shard = |shard: Option<&str>| {
+            let options = ScanOptions {
+                shard: shard.map(|shard| shard.parse().unwrap()),
+                ..ScanOptions::default()
+            };
+            plan(&mut Planner::new(&options), test(&routes))
+        };
+        let (parts, mut all) = (
+            [of_shard(Some("1/2")), of_shard(Some("2/2"))],
+            of_shard(None),
+        );
+        assert!(parts.iter().all(|part| !part.is_empty()));
+        let mut joined = parts.concat();
+        joined.sort();
+        all.sort();
+        assert_eq!(joined, all);
+    }
+
+    #[test]
+    fn a_pattern_may_omit_the_method() {
+        let options = ScanOptions {
+            ignored_routes: vec!["/admin/*".to_owned(), "DELETE *".to_owned()],
+            ..ScanOptions::default()
+        };
+        let requests = [
+            ("POST", "/admin/x", BUY),
+            ("DELETE", "/a", BUY),
+            ("POST", "/a", BUY),
+        ];
+        assert_eq!(
+            plan(&mut Planner::new(&options), test(&requests)),
+            ["POST /a [0]"]
+        );
+    }
+}

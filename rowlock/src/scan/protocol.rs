@@ -1,0 +1,288 @@
+//! Receives the requests of tests from a plugin of a test runner, such as `pytest --rowlock-scan`.
+//!
+//! The plugin connects to a Unix socket, once for each process that runs tests, and both sides send one
+//! JSON object per line. Rowlock begins with `{"database": NAME}`, the value of `--on` or null. Each
+//! [`Message`] then gets one [`Reply`]. Before that, Rowlock may send [`Question`]s, each of which gets
+//! a reply too.
+
+use std::io::{self, BufRead, BufReader, Write};
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::parent_id;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::thread;
+use std::time::Duration;
+
+use rowlock_reports::scan::ScanReport;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::capture::{Captured, Handler, PausedFork, Replay, Test};
+use super::queue::{Pace, Scan, run};
+use super::state::{Additions, Source, State};
+use super::{ScanObserver, ScanOptions, passwords};
+use crate::init::dump::Database;
+use crate::run::Failure;
+use crate::{Dialect, supervise};
+
+/// The interval at which Rowlock looks for a connection, and for the death of the test runner.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Deserialize)]
+#[serde(tag = "type", rename_all = "lowercase")]
+enum Message {
+    /// Precedes a request. The reply is a number that names the state until the next `Test`.
+    State {
+        /// The kind of the tests' database.
+        database: String,
+        /// The addresses of the tests' database servers, as `HOST:PORT` or the path of a Unix socket.
+        #[serde(default)]
+        addresses: Vec<String>,
+        #[serde(flatten)]
+        additions: Additions,
+    },
+    /// Follows a test that has passed. The reply comes when the tests may go on.
+    Test {
+        name: String,
+        /// The command line that scans this test.
+        command: String,
+        /// Whether its races must be over before the tests go on.
+        waits: bool,
+        requests: Vec<Request>,
+    },
+    /// Follows the last test of all processes.
+    End,
+}
+
+#[derive(Deserialize)]
+struct Request {
+    method: String,
+    path: String,
+    route: String,
+    status: u16,
+    statements: Vec<String>,
+    state: Option<usize>,
+    /// The socket of its [`PausedFork`].
+    socket: Option<PathBuf>,
+    /// The reason for which it cannot be raced.
+    skip: Option<String>,
+    /// Its query, its body and its header `Authorization`, in which passwords are looked for.
+    #[serde(default)]
+    contents: Vec<String>,
+}
+
+#[derive(Serialize)]
+#[serde(tag = "ask", rename_all = "lowercase")]
+enum Question<'a> {
+    /// Asks for the rows of a query on the test's own connection, as strings or nulls.
+    Query { sql: &'a str },
+    /// Asks for the URL of the tests' database.
+    Url,
+    /// Asks for a script that creates the tables of the models in a database of this kind.
+    Schema { database: &'a str },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+enum Reply<T> {
+    Ok(T),
+    Error(String),
+}
+
+struct Client(BufReader<UnixStream>);
+
+impl Client {
+    fn send(&mut self, message: &impl Serialize) -> io::Result<()> {
+        let line = serde_json::to_string(message)? + "\n";
+        self.0.get_mut().write_all(line.as_bytes())
+    }
+
+    /// Returns `None` if the connection has been closed.
+    fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
+        let mut line = String::new();
+        self.0.read_line(&mut line)?;
+        match line.ends_with('\n') {
+            true => Ok(Some(serde_json::from_str(&line)?)),
+            false => Ok(None),
+        }
+    }
+
+    fn ask<T: DeserializeOwned>(&mut self, question: &Question<'_>) -> Result<T, String> {
+        match self.send(question).and_then(|()| self.receive()) {
+            Ok(Some(Reply::Ok(value))) => Ok(value),
+            Ok(Some(Reply::Error(message))) => Err(message),
+            Ok(None) => Err("the test process has ended".to_owned()),
+            Err(error) => Err(error.to_string()),
+        }
+    }
+
+    /// Serves the connection until it is closed. Returns whether the tests have ended.
+    fn serve(&mut self, scan: &Scan<'_>, database: Option<Dialect>) -> io::Result<bool> {
+        self.send(&serde_json::json!({ "database": database.map(Dialect::name) }))?;
+        let mut states = Vec::new();
+        while let Some(message) = self.receive()? {
+            match message {
+                Message::State {
+                    database,
+                    addresses,
+                    additions,
+                } => {
+                    let dialect = database.parse().map_err(io::Error::other)?;
+                    let state = (scan.protect(&addresses).map_err(|to| refusal(&to)))
+                        .and_then(|()| scan.states.read(dialect, self, additions));
+                    let reply = match state {
+                        Ok(state) => {
+                            states.push(state);
+                            Reply::Ok(states.len() - 1)
+                        }
+                        Err(reason) => Reply::Error(reason),
+                    };
+                    self.send(&reply)?;
+                }
+                Message::Test {
+                    name,
+                    command,
+                    waits,
+                    requests,
+                } => {
+                    let states = std::mem::take(&mut states);
+                    let test = Test {
+                        name,
+                        command: (command, "--rowlock-only"),
+                        requests: requests.into_iter().map(|r| r.capture(&states)).collect(),
+                    };
+                    scan.add(test, if waits { Pace::Now } else { Pace::Soon });
+                    self.send(&Reply::Ok(()))?;
+                }
+                Message::End => return self.send(&Reply::Ok(())).map(|()| true),
+            }
+        }
+        Ok(false)
+    }
+}
+
+fn refusal(service: &str) -> String {
+    format!(
+        "{service} is the database server of the tests, whose rows a race could change; remove it \
+         from the allowed and the ignored services"
+    )
+}
+
+impl Source for Client {
+    fn query(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String> {
+        let rows: Vec<Vec<Option<String>>> = self.ask(&Question::Query { sql })?;
+        let text = |value: Option<String>| value.unwrap_or_else(|| "NULL".to_owned());
+        let rows = rows.into_iter();
+        Ok(Vec::from_iter(
+            rows.map(|row| row.into_iter().map(text).collect()),
+        ))
+    }
+
+    fn dump_schema(&mut self) -> Result<String, String> {
+        let url: String = self.ask(&Question::Url)?;
+        let dump = Database::parse(&url).and_then(|found| found.map(|d| d.dump()).transpose());
+        (dump.map_err(|failure| failure.to_string())?)
+            .ok_or_else(|| "the address of the tests' database is unknown".to_owned())
+    }
+
+    fn model_schema(&mut self, target: Dialect) -> Result<String, String> {
+        let database = target.name();
+        self.ask(&Question::Schema { database })
+    }
+}
+
+impl Request {
+    fn capture(self, states: &[Arc<State>]) -> Captured {
+        let passwords = Vec::from_iter(self.contents.iter().flat_map(|text| passwords::find(text)));
+        let fork = self.socket.map(|socket| PausedFork { socket, passwords });
+        let state = self.state.and_then(|at| states.get(at)).cloned();
+        Captured {
+            method: self.method,
+            path: self.path,
+            route: self.route,
+            status: self.status,
+            statements: self.statements,
+            replay: match (self.skip, state.zip(fork.map(Handler::Fork))) {
+                (None, Some((state, handler))) => Ok(Replay { state, handler }),
+                (reason, _) => Err(reason.unwrap_or_else(|| "it was not recorded".to_owned())),
+            },
+        }
+    }
+}
+
+/// Races the requests that the plugin of a test runner reports on a Unix socket, which this creates.
+/// The test runner must be the parent of this process. Its death interrupts the scan.
+///
+/// # Errors
+/// Fails if the socket cannot be created, if the plugin violates the protocol, or if no race can run.
+pub fn capture(
+    socket: &Path,
+    options: &ScanOptions,
+    progress: &dyn ScanObserver,
+) -> Result<ScanReport, Failure> {
+    let failed = |error| Failure::Environment(format!("{}: {error}", socket.display()));
+    let listener = UnixListener::bind(socket).map_err(failed)?;
+    listener.set_nonblocking(true).map_err(failed)?;
+    let (parent, is_done) = (parent_id(), AtomicBool::new(false));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Relaxed) {
+                if parent_id() != parent {
+                    return supervise::interrupt();
+                }
+                thread::sleep(POLL_INTERVAL);
+            }
+        });
+        let recorder = |scan: &Scan<'_>| accept(&listener, scan, options.database).map_err(failed);
+        let report = supervise::catch(|| run(options, progress, recorder));
+        is_done.store(true, Relaxed);
+        report.flatten()
+    })
+}
+
+/// Serves each connection on a thread, until the tests have ended.
+fn accept(listener: &UnixListener, scan: &Scan<'_>, database: Option<Dialect>) -> io::Result<()> {
+    thread::scope(|scope| {
+        let (mut clients, mut streams) = (Vec::new(), Vec::new());
+        let mut has_ended = || -> io::Result<bool> {
+            match listener.accept() {
+                Ok((stream, _)) => {
+                    stream.set_nonblocking(false)?;
+                    streams.push(stream.try_clone()?);
+                    let mut client = Client(BufReader::new(stream));
+                    clients.push(scope.spawn(move || client.serve(scan, database)));
+                }
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                Err(_) => thread::sleep(POLL_INTERVAL),
+            }
+            let mut has_ended = supervise::is_interrupted();
+            for client in clients.extract_if(.., |client| client.is_finished()) {
+                has_ended |= match client.join() {
+                    // A process that has crashed leaves the others running.
+                    Ok(Err(error)) if is_disconnection(&error) => false,
+                    Ok(result) => result?,
+                    Err(_) => return Err(io::Error::other("a thread of Rowlock has panicked")),
+                };
+            }
+            Ok(has_ended)
+        };
+        let result = loop {
+            match has_ended() {
+                Ok(false) => {}
+                other => break other.map(drop),
+            }
+        };
+        for stream in streams {
+            // It fails if the client has left.
+            let _ = stream.shutdown(Shutdown::Both);
+        }
+        result
+    })
+}
+
+fn is_disconnection(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset};
+    matches!(error.kind(), BrokenPipe | ConnectionReset)
+}

@@ -1,0 +1,196 @@
+//! Records the HTTP requests that any command sends to an application, for `rowlock scan --server`.
+
+mod route;
+mod session;
+
+use std::ops::ControlFlow;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use rowlock_program::{HttpProxy, Program};
+use rowlock_real::proxy::{Proxy, ProxyError};
+use rowlock_reports::scan::ScanReport;
+
+use self::session::{Recording, Session};
+use super::capture::Test;
+use super::queue::{self, Pace};
+use super::state::States;
+use super::{ScanObserver, ScanOptions};
+use crate::live::Target;
+use crate::run::real::{target_for, temporary_target};
+use crate::run::{Case, Failure, ProgramScenario, RealServer, Services};
+use crate::{Dialect, input, supervise};
+
+/// An application, and the command that sends requests to it.
+#[derive(Clone, Debug, Default)]
+pub struct Traffic {
+    /// The shell command that starts the application. It must listen on 127.0.0.1, at the port that it
+    /// gets in the variable `PORT` and in place of `{port}`.
+    pub server: String,
+    /// The program that sends the requests, followed by its arguments. It gets their address in the
+    /// variables `BASE_URL` and `PORT`, and in place of `{url}` and `{port}`.
+    pub command: Vec<String>,
+    /// The SQL files and directories of migrations that run before the application starts.
+    pub setup: Vec<PathBuf>,
+    /// A shell command that runs before those.
+    pub setup_command: Option<String>,
+    /// The port to which the requests are sent, if it is fixed.
+    pub port: Option<u16>,
+}
+
+/// Runs an application and its traffic on a temporary server, and then races the requests.
+///
+/// # Errors
+/// Fails if the database server or the application does not start, if the setup fails, or if no request
+/// arrives. A failure of the traffic command is otherwise part of the report.
+pub fn record(
+    traffic: &Traffic,
+    options: &ScanOptions,
+    progress: &dyn ScanObserver,
+) -> Result<ScanReport, Failure> {
+    let (before, after) = command_line(traffic, options);
+    let mut problem = None;
+    let mut report = queue::run(options, progress, |scan| {
+        let own = std::env::var("DATABASE_URL").ok();
+        scan.protect(own.as_slice()).map_err(|service| {
+            Failure::Usage(format!(
+                "{service} is the database server of your DATABASE_URL, whose rows a race could \
+                 change; remove it from the allowed and the ignored services"
+            ))
+        })?;
+        // The races come later, because other instances of the application could disturb the traffic.
+        let recording = run(traffic, options, &scan.states)?;
+        if recording.tests.is_empty() {
+            return Err(Failure::Usage(recording.problem.unwrap_or_default()));
+        }
+        problem = recording.problem;
+        let mut last = 0;
+        for requests in recording.tests {
+            let first = last + 1;
+            last += requests.len();
+            let test = Test {
+                name: match first == last {
+                    true => format!("request {first}"),
+                    false => format!("requests {first} to {last}"),
+                },
+                command: (before.clone(), "--only"),
+                requests,
+            };
+            scan.add(test, Pace::Later);
+        }
+        Ok(())
+    })?;
+    report.problem = problem;
+    (report.races.iter_mut()).for_each(|raced| raced.race.command += &after);
+    Ok(report)
+}
+
+fn failure(error: ProxyError) -> Failure {
+    match error {
+        ProxyError::Server(message) => Failure::Environment(message),
+        ProxyError::Invalid(message) => Failure::Usage(message),
+        ProxyError::Unsupported(message) => Failure::Incomplete(message),
+    }
+}
+
+fn shell(command: &str) -> Vec<String> {
+    ["sh", "-c", command].map(str::to_owned).into()
+}
+
+/// Returns the server to record on: that of the races, unless that is an existing one.
+fn target(options: &ScanOptions, case: &Case) -> Result<Target, Failure> {
+    match &options.check.real {
+        Some(target @ (Target::Postgres | Target::PostgresVersion(_) | Target::MySql(..))) => {
+            target_for(case, Some(target))
+        }
+        None if options.check.real_server == RealServer::Never => Err(Failure::Usage(
+            "--server records on a temporary server, which `--real-server never` rules out".into(),
+        )),
+        _ => temporary_target(case),
+    }
+}
+
+/// Returns a case that has the setup.
+fn setup_case(traffic: &Traffic, options: &ScanOptions) -> Result<Case, Failure> {
+    let dialect = options.database.unwrap_or(Dialect::Postgres);
+    let scenario = ProgramScenario {
+        databases: vec![(dialect, input::read_setup(&traffic.setup, &[], dialect)?)],
+        setup_command: (traffic.setup_command.as_deref()).map_or(Vec::new(), shell),
+        process: "server".to_owned(),
+        command: shell(&traffic.server),
+        count: 1,
+        services: options.services.clone(),
+        ..ProgramScenario::default()
+    };
+    let (named, defaults) = (&options.check.filter.databases, input::default_versions()?);
+    let scenario = input::on_versions(named, defaults, |versions| scenario.build(versions));
+    let mut scenario = scenario.map_err(|error| Failure::Files(input::diagnostics(&error)))?;
+    Ok(scenario.cases.remove(0))
+}
+
+fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Recording, Failure> {
+    let case = setup_case(traffic, options)?;
+    let target = target(options, &case)?;
+    let http = HttpProxy::listen(traffic.port.unwrap_or(0)).map_err(|error| {
+        let port = traffic
+            .port
+            .map_or(String::new(), |n| format!(" on port {n}"));
+        Failure::Environment(format!("cannot listen for requests{port}: {error}"))
+    })?;
+    let program = |argv: &[String], port: u16, services: &Services| {
+        let argv = argv.iter().map(|w| w.replace("{port}", &port.to_string()));
+        (Program::command(argv.collect(), None).using(services))
+            .with_variable("PORT", &port.to_string())
+    };
+    let mut services = case.setup_services();
+    let command: Arc<[String]> = shell(&traffic.server).into();
+    let server = program(&command, http.server_port(), &services);
+    services.ignored.push(http.service());
+    let url = format!("http://{}", http.service());
+    let argv = Vec::from_iter(traffic.command.iter().map(|w| w.replace("{url}", &url)));
+    let client = program(&argv, http.port(), &services).with_variable("BASE_URL", &url);
+
+    let interrupt = || match supervise::is_interrupted() {
+        true => ControlFlow::Break("interrupted".to_owned()),
+        false => ControlFlow::Continue(()),
+    };
+    let mut proxy = Proxy::open(&target, options.check.sandbox).map_err(failure)?;
+    let recorded = proxy.host(&case, &interrupt, |live| {
+        Session::start(live, &http, states, target.dialect(), (server, command))?.record(client)
+    });
+    recorded.map_err(failure)?
+}
+
+/// Returns the command line of the scan, divided where further options can be added.
+fn command_line(traffic: &Traffic, options: &ScanOptions) -> (String, String) {
+    let quote = |word: &str| {
+        let is_plain = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
+        match !word.is_empty() && word.chars().all(is_plain) {
+            true => word.to_owned(),
+            false => format!("'{}'", word.replace('\'', r"'\''")),
+        }
+    };
+    let mut line = format!("rowlock scan --server {}", quote(&traffic.server));
+    let mut add = |option: &str, value: &dyn std::fmt::Display| {
+        line += &format!(" --{option} {}", quote(&value.to_string()));
+    };
+    (traffic.setup_command.iter()).for_each(|command| add("setup-command", command));
+    (traffic.setup.iter()).for_each(|path| add("setup", &path.display()));
+    (traffic.port.iter()).for_each(|port| add("port", port));
+    if let Some(database) = options.database {
+        let prefix = if options.is_simulated { "sim:" } else { "" };
+        let version = (options.check.filter.databases.iter()).find_map(|name| name.version());
+        let version = version.map_or(String::new(), |version| format!(":{}", version.number()));
+        add("on", &format!("{prefix}{}{version}", database.name()));
+    }
+    (options.ignore.iter()).for_each(|name| add("ignore", name));
+    (options.services.allowed.iter()).for_each(|address| add("allow-service", address));
+    (options.services.ignored.iter()).for_each(|address| add("ignore-service", address));
+    line += if options.is_thorough {
+        " --thorough"
+    } else {
+        ""
+    };
+    let words = Vec::from_iter(traffic.command.iter().map(|word| quote(word)));
+    (line, format!(" -- {}", words.join(" ")))
+}

@@ -1,0 +1,145 @@
+//! The settings of a project for its scans.
+
+use std::io::ErrorKind;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use rowlock_reports::Diagnostic;
+use rowlock_scenarios::Source;
+use rowlock_scenarios::files::Project;
+use serde::Deserialize;
+use toml::Spanned;
+
+use super::Baseline;
+use crate::input::read_source;
+use crate::run::{Failure, ServiceAddress, Services, parse_duration};
+
+/// The table `[tool.rowlock.scan]` of `pyproject.toml`, or `[scan]` of `rowlock.toml`.
+#[derive(Clone, Debug, Default)]
+pub struct Settings {
+    /// The tables and columns that may differ from a serial run.
+    pub ignore: Vec<String>,
+    /// The patterns of the routes that are not raced.
+    pub ignored_routes: Vec<String>,
+    /// The baseline that the table names, or else [`Baseline::FILE`] if it exists.
+    pub baseline: Option<PathBuf>,
+    /// The time budget.
+    pub max_time: Option<Duration>,
+    /// The services that the application may use.
+    pub services: Services,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "kebab-case")]
+#[serde(expecting = "a table")]
+struct Keys {
+    ignore: Vec<String>,
+    ignore_routes: Vec<String>,
+    baseline: Option<Spanned<String>>,
+    max_time: Option<Spanned<String>>,
+    allow_services: Vec<Spanned<String>>,
+    ignore_services: Vec<Spanned<String>>,
+}
+
+/// A `rowlock.toml`, which can also be a scenario.
+#[derive(Deserialize)]
+struct Own {
+    scan: Option<Keys>,
+}
+
+#[derive(Deserialize)]
+struct PyProject {
+    tool: Option<Tools>,
+}
+
+#[derive(Deserialize)]
+struct Tools {
+    rowlock: Option<Tool>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields, expecting = "a table")]
+struct Tool {
+    scan: Option<Keys>,
+}
+
+type Parser = fn(&str) -> Result<Option<Keys>, toml::de::Error>;
+
+const FILES: [(&str, Parser); 2] = [
+    ("rowlock.toml", |text| Ok(toml::from_str::<Own>(text)?.scan)),
+    ("pyproject.toml", |text| {
+        let tools = toml::from_str::<PyProject>(text)?.tool;
+        Ok(tools.and_then(|tools| tools.rowlock?.scan))
+    }),
+];
+
+impl Settings {
+    /// Reads the settings of the project in `directory`, which is empty for the working directory.
+    ///
+    /// # Errors
+    /// Fails if a file is invalid, has an unknown key, or names a baseline outside the project, and if
+    /// both files have the table.
+    pub fn read(directory: &Path) -> Result<Settings, Failure> {
+        let project = Project::of(&Path::new(".").join(directory));
+        let existing = |name: &str| {
+            let path = directory.join(name);
+            match project.resolve(&path) {
+                Ok(_) => Ok(Some(path)),
+                Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+                Err(error) => Err(error.to_string()),
+            }
+        };
+        let find = |name: &str| {
+            existing(name).map_err(|error| Failure::Files(vec![Diagnostic::file(name, error)]))
+        };
+        let mut tables = Vec::new();
+        for (name, parse) in FILES {
+            let Some(path) = find(name)? else { continue };
+            let source = read_source(&path).map_err(|problem| Failure::Files(vec![*problem]))?;
+            let keys = parse(&source.text).map_err(|e| problem(&source, e.span(), e.message()))?;
+            tables.extend(keys.map(|keys| (source, keys)));
+        }
+        let (source, keys) = tables
+            .pop()
+            .unwrap_or((Source::new("", ""), Keys::default()));
+        if !tables.is_empty() {
+            let message = "rowlock.toml also has settings for the scan; keep them in one file";
+            return Err(problem(&source, None, message));
+        }
+        let addresses = |values: &[Spanned<String>]| -> Result<Vec<ServiceAddress>, Failure> {
+            (values.iter().map(|text| value(&source, text, str::parse))).collect()
+        };
+        let baseline = |name: &str| existing(name).map(|_| directory.join(name));
+        let max_time = (keys.max_time.as_ref()).map(|text| value(&source, text, parse_duration));
+        Ok(Settings {
+            baseline: match &keys.baseline {
+                Some(name) => Some(value(&source, name, baseline)?),
+                None => find(Baseline::FILE)?,
+            },
+            max_time: max_time.transpose()?,
+            services: Services {
+                allowed: addresses(&keys.allow_services)?,
+                ignored: addresses(&keys.ignore_services)?,
+            },
+            ignore: keys.ignore,
+            ignored_routes: keys.ignore_routes,
+        })
+    }
+}
+
+fn value<T>(
+    source: &Source,
+    text: &Spanned<String>,
+    parse: impl FnOnce(&str) -> Result<T, String>,
+) -> Result<T, Failure> {
+    parse(text.get_ref()).map_err(|error| problem(source, Some(text.span()), &error))
+}
+
+fn problem(source: &Source, span: Option<Range<usize>>, message: &str) -> Failure {
+    Failure::Files(vec![Diagnostic {
+        source: source.text.to_string(),
+        span,
+        ..Diagnostic::file(&*source.path, message)
+    }])
+}

@@ -1,0 +1,183 @@
+//! The database before a request, as scripts that create it on another server.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use rowlock_real::proxy::Catalog;
+
+use super::shape::{Vocabulary, names};
+use crate::Dialect;
+
+/// The contents of a database.
+#[derive(Debug)]
+pub(crate) struct State {
+    /// The dialect of the scripts, which is never SQLite.
+    pub(crate) database: Dialect,
+    /// The script that creates the empty tables. Equal schemas share it.
+    pub(crate) schema: Arc<str>,
+    /// The script that fills them, and sets the sequences. It must run with foreign keys and triggers
+    /// turned off.
+    pub(crate) rows: String,
+    pub(super) vocabulary: Arc<Vocabulary>,
+}
+
+/// A connection to the database that the tests use. Each error is a sentence for the user.
+pub(crate) trait Source {
+    /// Runs a query, and returns its rows as text.
+    fn query(&mut self, sql: &str) -> Result<Vec<Vec<String>>, String>;
+
+    /// Returns a dump of the schema, if the database is PostgreSQL.
+    fn dump_schema(&mut self) -> Result<String, String>;
+
+    /// Returns a script that creates the tables of the application's models in another database.
+    fn model_schema(&mut self, _target: Dialect) -> Result<String, String> {
+        Err("the schema of the database cannot be read".to_owned())
+    }
+}
+
+/// The scripts that a recorder adds to a database, such as a table that stands for a cache.
+#[derive(Debug, Default, serde::Deserialize)]
+#[serde(default)]
+pub(crate) struct Additions {
+    pub(crate) setup: Option<String>,
+    pub(crate) rows: Option<String>,
+}
+
+#[derive(Debug)]
+struct Schema {
+    script: Arc<str>,
+    /// The names of the tables that the script creates.
+    tables: BTreeSet<String>,
+    vocabulary: Arc<Vocabulary>,
+}
+
+/// A catalog, the setup that was added to it, and its schema or the reason that it has none.
+type Known = (Catalog, Option<String>, Result<Arc<Schema>, String>);
+
+/// Reads states, and each schema only once.
+#[derive(Debug)]
+pub(crate) struct States {
+    /// The database that the user has named.
+    target: Option<Dialect>,
+    ignore: Vec<String>,
+    known: Mutex<Vec<Known>>,
+}
+
+impl States {
+    pub(super) fn new(target: Option<Dialect>, ignore: Vec<String>) -> States {
+        States {
+            target,
+            ignore,
+            known: Mutex::default(),
+        }
+    }
+
+    /// Reads the current state of a database of the given kind.
+    ///
+    /// # Errors
+    /// Returns the reason for which requests from this state cannot be raced.
+    pub(crate) fn read(
+        &self,
+        dialect: Dialect,
+        source: &mut dyn Source,
+        additions: Additions,
+    ) -> Result<Arc<State>, String> {
+        let unreadable = |error| format!("the rows of the test cannot be read: {error}");
+        let catalog = Catalog::read(dialect, &mut |sql| source.query(sql)).map_err(unreadable)?;
+        let database = match (catalog.dialect(), self.target) {
+            (Dialect::Sqlite, target) => target.unwrap_or(Dialect::Postgres),
+            (own, None) => own,
+            (own, Some(target)) if (own == Dialect::Postgres) == (target == Dialect::Postgres) => {
+                target
+            }
+            (own, Some(target)) => {
+                return Err(format!("the tests use {own}, but --on names {target}"));
+            }
+        };
+        let schema = self.schema(&catalog, database, source, additions.setup)?;
+        let rows = catalog.rows(
+            &|table| schema.tables.contains(table.name()),
+            database,
+            &mut |sql| source.query(sql),
+        );
+        Ok(Arc::new(State {
+            database,
+            schema: Arc::clone(&schema.script),
+            rows: rows.map_err(unreadable)? + additions.rows.as_deref().unwrap_or_default(),
+            vocabulary: Arc::clone(&schema.vocabulary),
+        }))
+    }
+
+    /// Returns the entries of `--ignore` that name nothing in any schema that has been read.
+    pub(super) fn unknown(&self, ignore: &[String]) -> Vec<String> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_named = |entry: &str| {
+            let mut tables = known.iter().flat_map(|(catalog, ..)| catalog.tables());
+            tables.any(|table| match table.compared_columns(&[]) {
+                // It is ignored anyway.
+                all if all.is_empty() => {
+                    (entry.split('.')).any(|part| part.eq_ignore_ascii_case(table.name()))
+                }
+                all => table.compared_columns(&[entry.to_owned()]) != all,
+            })
+        };
+        // The catalog has its tables without their schemas.
+        let is_known = |entry: &str| {
+            is_named(entry) || (entry.split_once('.')).is_some_and(|(_, rest)| is_named(rest))
+        };
+        let unknown = (ignore.iter()).filter(|entry| !known.is_empty() && !is_known(entry));
+        unknown.cloned().collect()
+    }
+
+    fn schema(
+        &self,
+        catalog: &Catalog,
+        target: Dialect,
+        source: &mut dyn Source,
+        setup: Option<String>,
+    ) -> Result<Arc<Schema>, String> {
+        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((.., schema)) = known.iter().find(|k| (&k.0, &k.1) == (catalog, &setup)) {
+            return schema.clone();
+        }
+        let schema = read_schema(catalog, target, source).map(|script| {
+            // A dump ends with an empty search path.
+            let added = setup.iter().map(|setup| format!("{setup}\n;\n"));
+            Arc::new(Schema {
+                tables: tables_in(&script, target, catalog),
+                script: (added.collect::<String>() + &script).into(),
+                vocabulary: Arc::new(Vocabulary::new(catalog, &self.ignore)),
+            })
+        });
+        known.push((catalog.clone(), setup, schema.clone()));
+        schema
+    }
+}
+
+/// Returns the tables of a catalog that a script names.
+fn tables_in(script: &str, dialect: Dialect, catalog: &Catalog) -> BTreeSet<String> {
+    let named = BTreeSet::from_iter(names(script, dialect));
+    let tables = catalog.tables().iter().map(|table| table.name().to_owned());
+    BTreeSet::from_iter(tables.filter(|name| named.contains(&name.to_lowercase())))
+}
+
+fn read_schema(
+    catalog: &Catalog,
+    target: Dialect,
+    source: &mut dyn Source,
+) -> Result<String, String> {
+    match catalog.dialect() {
+        Dialect::Sqlite => source.model_schema(target),
+        Dialect::MySql | Dialect::MariaDb => Catalog::mysql_schema(&mut |sql| source.query(sql)),
+        Dialect::Postgres => {
+            let all = BTreeSet::from_iter(catalog.tables().iter().map(|table| table.name()));
+            let dump = source.dump_schema().and_then(|dump| {
+                match tables_in(&dump, target, catalog).len() == all.len() {
+                    true => Ok(dump),
+                    false => Err("the test has not committed its tables".to_owned()),
+                }
+            });
+            dump.or_else(|error| source.model_schema(target).map_err(|_| error))
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Explains a violation by a lock that a session did not get, lost, kept or took twice.
+
+use std::collections::BTreeSet;
+
+use rowlock_model::ErrorClass;
+use rowlock_model::cause::{Fact, LockFate, Pattern};
+use rowlock_model::inspection::{LockEntry, ServerState, WaitEdge};
+use rowlock_model::schedule::Choice;
+
+use super::accesses::Target;
+use super::results::{Found, Run};
+use super::{Subject, error_class, process, waits};
+
+/// Returns whether a lock is on a key or a name whose meaning is up to the program.
+fn is_advisory(lock: &LockEntry) -> bool {
+    matches!(&*lock.kind, "advisory" | "USER LEVEL LOCK")
+}
+
+fn is_on_row(lock: &LockEntry) -> bool {
+    lock.kind == "row" || lock.range.as_ref().is_some_and(|range| range.covers_record)
+}
+
+/// Returns the granted locks of a state with their indexes.
+fn granted(state: &ServerState) -> impl Iterator<Item = (usize, &LockEntry)> {
+    let locks = state.locks.iter().enumerate();
+    locks.filter(|(_, lock)| lock.is_granted)
+}
+
+/// Returns the granted locks of a state that are on the same object as `lock`.
+fn on_object<'a>(
+    state: &'a ServerState,
+    lock: &'a LockEntry,
+) -> impl Iterator<Item = (usize, &'a LockEntry)> {
+    granted(state).filter(|(_, other)| (&other.kind, &other.object) == (&lock.kind, &lock.object))
+}
+
+impl Run<'_> {
+    /// Returns the step that took a lock of the state with index `at`.
+    fn taken(&self, at: usize, lock: &LockEntry) -> Option<usize> {
+        let is_same = |other: &LockEntry| other.session == lock.session && other.mode == lock.mode;
+        let lacks = |state: &ServerState| !on_object(state, lock).any(|(_, other)| is_same(other));
+        let without = self.trace.states.get(..at)?.iter().rposition(lacks)?;
+        waits::last_step(self.trace, self.log.events, lock.session?, without + 1)
+    }
+
+    fn held(&self, state: usize, lock: usize, fate: LockFate) -> Option<Fact> {
+        let taken = self.taken(state, self.trace.states.get(state)?.locks.get(lock)?)?;
+        Some(Fact::Held {
+            state,
+            lock,
+            taken,
+            fate,
+        })
+    }
+
+    /// Explains a statement that timed out by the chain of waits in front of it.
+    pub(super) fn timeout(&self) -> Found {
+        let (step, events) = (self.effects.failure?, self.log.events);
+        let is_timeout = matches!(events[step].choice, Choice::Expire(_));
+        let state = self.trace.states.get(step).filter(|_| is_timeout)?;
+        let (mut facts, mut waiters) = (Vec::new(), BTreeSet::new());
+        let mut waiter = self.session(step)?;
+        while let Some(edge) = state.waits.iter().find(|edge| edge.waiter == waiter)
+            && waiters.insert(waiter)
+        {
+            let mut fact = waits::wait(self.trace, events, step, edge)?;
+            // A blocker that waits for the same object may hold only a lock that blocks nobody.
+            let is_queued =
+                |next: &WaitEdge| next.waiter == edge.blocker && next.object == edge.object;
+            if let Fact::Waits { held, .. } = &mut fact {
+                *held = held.filter(|_| !state.waits.iter().any(is_queued));
+            }
+            facts.push(fact);
+            waiter = edge.blocker;
+        }
+        (!facts.is_empty()).then_some((Pattern::LockNotAvailable, facts))
+    }
+
+    /// Explains a query that found no row because it skipped those that one step had locked.
+    pub(super) fn skipped(&self) -> Found {
+        let read = self.decisive()?;
+        self.result(read).filter(|result| result.rows.is_empty())?;
+        let table = self.log.reads.iter().find_map(|other| match other.target {
+            Target::Scan(scan) if other.step == read => {
+                (scan.overrides.values().any(Option::is_none)).then_some(scan.table)
+            }
+            _ => None,
+        });
+        let (table, own) = (self.log.tables.name(table?)?, self.session(read));
+        let is_on_table = |lock: &LockEntry| match &lock.range {
+            Some(range) => range.table == table,
+            None => (lock.object.rsplit_once(' ')).is_some_and(|(name, _)| name == table),
+        };
+        let locks = granted(self.trace.states.get(read)?).map(|(_, lock)| lock);
+        let locks =
+            locks.filter(|lock| lock.session != own && is_on_row(lock) && is_on_table(lock));
+        let steps = BTreeSet::from_iter(locks.map(|lock| self.taken(read, lock)));
+        let [Some(taken)] = Vec::from_iter(steps)[..] else {
+            return None;
+        };
+        let table = table.to_owned();
+        let fact = Fact::Skipped { read, table, taken };
+        Some((Pattern::LockNotAvailable, vec![fact]))
+    }
+
+    /// Explains a request, without a wait, for an advisory lock or for a lock on a whole database.
+    pub(super) fn lock_request(&self) -> Found {
+        let step = self.decisive()?;
+        let (own, states) = (Some(self.session(step)?), &self.trace.states);
+        let (before, after) = (states.get(step)?, states.get(step + 1)?);
+        let refused = |lock| {
+            let fact = self.held(step, lock, LockFate::Refused(step))?;
+            Some((Pattern::LockNotAvailable, vec![fact]))
+        };
+        if error_class(&self.log.events[step]) == Some(ErrorClass::Contention) {
+            let mut others =
+                granted(before).filter(|(_, l)| l.kind == "database" && l.session != own);
+            return refused(others.next().filter(|_| others.next().is_none())?.0);
+        }
+        self.result(step)?;
+        granted(before).find(|(_, lock)| is_advisory(lock))?;
+        let wanted = self.log.locks_alone(step)?;
+        let wanted = wanted.iter().find(|lock| is_advisory(lock))?;
+        let holds = |state| on_object(state, wanted).find(|(_, lock)| lock.session == own);
+        match (holds(before), holds(after)) {
+            (Some((lock, _)), Some(_)) => {
+                let fact = self.held(step, lock, LockFate::Retaken(step))?;
+                Some((Pattern::LockTakenTwice, vec![fact]))
+            }
+            (None, None) => {
+                let (index, lock) = on_object(before, wanted).next()?;
+                let (pattern, facts) = refused(index)?;
+                Some(match self.stacked(step, lock) {
+                    Some((_, fact)) => (Pattern::LockTakenTwice, [vec![fact], facts].concat()),
+                    None => (pattern, facts),
+                })
+            }
+            _ => None,
+        }
+    }
+
+    /// Finds that a lock of the state with index `at` outlasted a release because it was taken twice.
+    /// Returns the steps that took it, took it again and released it, and the fact.
+    fn stacked(&self, at: usize, lock: &LockEntry) -> Option<([usize; 3], Fact)> {
+        let (log, taken) = (self.log, self.taken(at, lock)?);
+        let holds = |steps: &[usize]| {
+            let (_, locks) = log.run_in_session(steps)?;
+            Some((locks.iter()).any(|l| (&l.kind, &l.object) == (&lock.kind, &lock.object)))
+        };
+        let mut later = (taken + 1..at).filter(|step| {
+            log.events[*step].actor == log.events[taken].actor
+                && log.is_query(*step)
+                && log.reads.iter().all(|read| read.step != *step)
+        });
+        let again = later.find(|step| holds(&[*step]) == Some(true))?;
+        let release = later.find(|step| holds(&[taken, *step]) == Some(false))?;
+        let steps = [taken, again, release];
+        let (index, _) = on_object(self.trace.states.get(release + 1)?, lock)
+            .find(|(_, other)| other.session == lock.session)?;
+        let fact = self.held(release + 1, index, LockFate::Retaken(again))?;
+        holds(&steps)?.then_some((steps, fact))
+    }
+
+    /// Explains a query whose result would differ if its session had taken an advisory lock only once.
+    pub(super) fn stacked_lock(&self) -> Found {
+        let step = self.decisive().filter(|step| self.log.is_query(*step))?;
+        let (own, rows) = (self.session(step), &self.result(step)?.rows);
+        let is_same = |steps: &[usize]| Some(self.log.run_in_session(steps)?.0.rows == *rows);
+        let mut locks = granted(self.trace.states.get(step)?)
+            .filter(|(_, lock)| is_advisory(lock) && lock.session == own);
+        locks.find_map(|(_, lock)| {
+            let ([taken, again, release], fact) = self.stacked(step, lock)?;
+            let matters =
+                is_same(&[taken, again, release, step])? && !is_same(&[taken, release, step])?;
+            matters.then(|| (Pattern::LockTakenTwice, vec![fact]))
+        })
+    }
+
+    /// Finds a lock that the server took from a session, before an effect that the lock should have
+    /// protected or kept out.
+    pub(super) fn lost_lock(&self) -> Found {
+        let (events, states) = (self.log.events, &self.trace.states);
+        let is_fault =
+            |at: &usize| matches!(events[*at].choice, Choice::Kill(_) | Choice::Expire(_));
+        let fact = (0..events.len()).filter(is_fault).find_map(|step| {
+            let (own, after) = (Some(self.session(step)?), states.get(step + 1)?);
+            let is_holder = |at: &usize| process(&events[*at]) == process(&events[step]);
+            let mut locks = granted(&states[step]).filter(|(_, lock)| {
+                lock.session == own && on_object(after, lock).all(|(_, kept)| kept.session != own)
+            });
+            locks.find_map(|(index, lock)| {
+                let next = (step + 1..states.len()).find_map(|at| {
+                    let (_, other) =
+                        on_object(&states[at], lock).find(|(_, l)| l.session != own)?;
+                    self.taken(at, other).filter(|taken| *taken > step)
+                });
+                let is_used = next.is_some_and(|next| self.has_effect_from(next));
+                // The writes under a lock on a row are rolled back with it, so only a counted step lasts.
+                let was_counted = self.effects.steps.range(..step).any(is_holder);
+                let matters = match is_advisory(lock) {
+                    true => is_used || self.has_effect_from(step),
+                    false => is_on_row(lock) && is_used && was_counted,
+                };
+                self.held(step, index, LockFate::Lost { step, next })
+                    .filter(|_| matters)
+            })
+        });
+        Some((Pattern::LostLock, vec![fact?]))
+    }
+
+    /// Finds an advisory lock from `step` that remains at the end, if the violation ends with the sessions.
+    pub(super) fn leaked_lock(&self, step: usize) -> Option<Fact> {
+        let (last, own) = (self.trace.states.len().checked_sub(1)?, self.session(step));
+        let state = &self.trace.states[last];
+        let (index, lock) = granted(state).find(|(_, lock)| {
+            let start = super::start_of(self.log.events, step);
+            is_advisory(lock)
+                && lock.session == own
+                && (self.taken(last, lock)).is_some_and(|taken| (start..=step).contains(&taken))
+        })?;
+        let matters = match self.subject {
+            Subject::Query(sql) => self.log.is_empty_without_sessions(sql),
+            Subject::Waits => {
+                (state.locks.iter()).any(|l| !l.is_granted && l.object == lock.object)
+            }
+            _ => false,
+        };
+        self.held(last, index, LockFate::Kept).filter(|_| matters)
+    }
+}

@@ -1,0 +1,387 @@
+//! Explains the result of the statement at which a property failed, where no race does.
+
+use rowlock_engine::trace::{Cascade, TraceEvent, is_same_version};
+use rowlock_model::cause::{Change, ChangeKind, Fact, Pattern};
+use rowlock_model::inspection::{OpenTransaction, Trace};
+use rowlock_model::schedule::{Choice, Loss, SessionId};
+use rowlock_model::{ErrorClass, Outcome, QueryResult, Row};
+
+use super::accesses::{Accesses, Read, Target, Write};
+use super::{Derivation, Effects, SideEffects, Subject, error_class, process};
+
+/// A pattern and its facts.
+pub(super) type Found = Option<(Pattern, Vec<Fact>)>;
+
+/// A simulated run that violates a property.
+pub(super) struct Run<'a> {
+    pub(super) subject: &'a Subject,
+    pub(super) effects: &'a Effects<'a>,
+    pub(super) trace: &'a Trace,
+    pub(super) log: &'a Accesses<'a>,
+    pub(super) side_effects: &'a SideEffects,
+}
+
+impl Run<'_> {
+    /// Gives `found` a pattern if it has none, and adds the facts that its statements do not show.
+    pub(super) fn complete(&self, found: &mut Derivation) {
+        let cause = &mut found.cause;
+        if matches!(cause.pattern, None | Some(Pattern::CheckThenAct))
+            && let Some(fact) = self
+                .effects
+                .writes
+                .iter()
+                .copied()
+                .chain(self.counted_writes())
+                .find_map(|write| self.reused_key(write))
+        {
+            (cause.pattern, cause.anomaly) = (Some(Pattern::ReusedId), None);
+            cause.facts.retain(|fact| matches!(fact, Fact::Failed(_)));
+            cause.facts.insert(0, fact);
+        }
+        if cause.pattern == Some(Pattern::StaleRead)
+            && let [Fact::Missed { read, change, .. }] = &cause.facts[..]
+        {
+            let commit = self.end_of_transaction(change.step).filter(|at| at < read);
+            let (read, overtaking) = (*read, self.overtaking_insert(*read, change));
+            cause.facts.push(Fact::Invisible { read, commit });
+            cause.facts.extend(overtaking);
+        }
+        let cascade = self.cascade();
+        let derivations: [fn(&Self) -> Found; 10] = [
+            Self::timeout,
+            Self::partial_commit,
+            Self::discarded_reply,
+            Self::lost_reply,
+            Self::lost_lock,
+            Self::unmatched,
+            Self::blind_write,
+            Self::skipped,
+            Self::lock_request,
+            Self::stacked_lock,
+        ];
+        if cause.pattern.is_some() {
+            cause.facts.extend(cascade);
+        } else if let Some((pattern, facts)) = (derivations.iter().find_map(|derive| derive(self)))
+            .or_else(|| Some((Pattern::Cascade, vec![cascade?])))
+        {
+            (cause.pattern, cause.is_partial) = (Some(pattern), true);
+            cause.facts.splice(..0, facts);
+        }
+    }
+
+    /// Returns the step on whose result the property failed.
+    pub(super) fn decisive(&self) -> Option<usize> {
+        let last = self.log.events.len().checked_sub(1);
+        let is_counted =
+            |step: &usize| matches!(self.subject, Subject::Steps(steps) if steps.contains(step));
+        self.effects.failure.or(last.filter(is_counted))
+    }
+
+    pub(super) fn result(&self, step: usize) -> Option<&QueryResult> {
+        match &self.log.events[step].outcome {
+            Some(Outcome::Done(result)) => Some(result),
+            _ => None,
+        }
+    }
+
+    pub(super) fn session(&self, step: usize) -> Option<SessionId> {
+        let mut sessions = self.trace.sessions.iter();
+        let found = sessions.find(|(_, label)| **label == *self.log.events[step].actor);
+        found.map(|(session, _)| *session)
+    }
+
+    /// Returns whether the process that takes `step` has an effect in that step or a later one.
+    pub(super) fn has_effect_from(&self, step: usize) -> bool {
+        let events = self.log.events;
+        (self.effects.steps.range(step..)).any(|at| process(&events[*at]) == process(&events[step]))
+    }
+
+    /// Returns the step that ends the transaction to which `step` belongs.
+    fn end_of_transaction(&self, step: usize) -> Option<usize> {
+        let session = self.session(step)?;
+        let is_own = |open: &OpenTransaction| open.session == session;
+        let mut states = self.trace.states.iter().skip(step + 1);
+        Some(step + states.position(|state| !state.transactions.iter().any(is_own))?)
+    }
+
+    /// Returns the writes of the steps that a monitor counted.
+    fn counted_writes(&self) -> impl Iterator<Item = &Write<'_>> {
+        self.log.writes.iter().filter(
+            |write| matches!(self.subject, Subject::Steps(steps) if steps.contains(&write.step)),
+        )
+    }
+
+    fn image(&self, read: &Read<'_>) -> Option<(usize, &Row)> {
+        let Target::Version { chain, version } = read.target else {
+            return None;
+        };
+        let version = self.log.history.chains[chain].versions.get(version)?;
+        Some((chain, version.row.as_ref()?))
+    }
+
+    /// Finds a row that the query of step `read` saw, although it got a generated key after the row
+    /// that the query `missed`.
+    fn overtaking_insert(&self, read: usize, missed: &Change) -> Option<Fact> {
+        let log = self.log;
+        let number = |key: &[(String, String)]| match key {
+            [(_, value)] => value.parse::<i64>().ok(),
+            _ => None,
+        };
+        let smaller = number(&missed.key).filter(|_| missed.kind == ChangeKind::Insert)?;
+        let mut inserts = (log.writes.iter()).filter(|w| w.old.is_none() && w.step > missed.step);
+        inserts.find_map(|write| {
+            let change = log.change(write).filter(|c| c.table == missed.table)?;
+            let is_seen = |own: &Read<'_>| {
+                own.step == read && self.image(own).is_some_and(|image| image.0 == write.chain)
+            };
+            // The key is generated if the same statement gets an earlier one when it runs first.
+            let is_earlier = |event: &TraceEvent| {
+                matches!(event, TraceEvent::Write { table, old: None, new: Some(row) }
+                    if *table == write.table
+                        && number(&log.tables.key(*table, row)).is_some_and(|key| key <= smaller))
+            };
+            let is_overtaking = number(&change.key)? > smaller
+                && write.is_committed
+                && log.reads.iter().any(is_seen)
+                && log.run_alone(write.step).iter().any(is_earlier);
+            is_overtaking.then_some(Fact::Saw { read, change })
+        })
+    }
+
+    /// Finds that the process of `write` knew only a deleted row with the key of the row that it wrote.
+    fn reused_key(&self, write: &Write<'_>) -> Option<Fact> {
+        let log = self.log;
+        let is_own = |step: usize| process(&log.events[step]) == process(&log.events[write.step]);
+        let inserted = (log.writes.iter()).find(|w| w.chain == write.chain && w.old.is_none())?;
+        let key = log.tables.key(write.table, write.old?);
+        // A row that one transaction deletes and inserts again is still the same thing.
+        let deleted = log.writes.iter().rfind(|w| {
+            (w.table, w.new) == (write.table, None)
+                && w.step < inserted.step
+                && w.transaction != inserted.transaction
+                && w.old.is_some_and(|old| log.tables.key(w.table, old) == key)
+        })?;
+        let reads_of = |chain: usize| {
+            log.reads.iter().filter(move |read| {
+                is_own(read.step) && self.image(read).is_some_and(|image| image.0 == chain)
+            })
+        };
+        let read = reads_of(deleted.chain).find(|read| read.step < deleted.step)?;
+        let is_known = is_own(inserted.step)
+            || is_own(deleted.step)
+            || reads_of(write.chain).any(|read| read.step < write.step);
+        (!key.is_empty() && !is_known).then_some(Fact::Reused {
+            read: read.step,
+            changes: [
+                log.change(deleted)?,
+                log.change(inserted)?,
+                log.change(write)?,
+            ],
+        })
+    }
+
+    /// Finds the action of a foreign key that changed a row which the property looked at.
+    fn cascade(&self) -> Option<Fact> {
+        let (log, cascades) = (self.log, &self.side_effects.cascades);
+        // After a change of the schema, the writes of a run are unknown.
+        let checked = match self.subject {
+            Subject::Query(sql) if log.writes.is_empty() && !cascades.is_empty() => {
+                log.query_at_end(sql)
+            }
+            _ => Vec::new(),
+        };
+        let is_missing = |Cascade { table, row, .. }: &Cascade| {
+            let is_sought = |event: &TraceEvent| match event {
+                TraceEvent::Scan(scan) if scan.table == *table => {
+                    scan.predicate.evaluate(row).is_some()
+                }
+                _ => false,
+            };
+            let is_found = |event: &TraceEvent| match event {
+                TraceEvent::Read { table: of, .. } => of == table,
+                _ => false,
+            };
+            checked.iter().any(is_sought) && !checked.iter().any(is_found)
+        };
+        let change = |step: usize, cascade: &Cascade| -> Option<Change> {
+            let mut writes = self.effects.writes.iter();
+            let write = writes.find(|write| {
+                write.step == step
+                    && write
+                        .old
+                        .is_some_and(|old| is_same_version(old, &cascade.row))
+            });
+            match write {
+                Some(write) => log.change(write),
+                None if cascade.deletes && is_missing(cascade) => {
+                    log.change_of(step, cascade.table, [Some(&cascade.row), None])
+                }
+                None => None,
+            }
+        };
+        cascades.iter().find_map(|(step, cascade)| {
+            Some(Fact::Cascaded {
+                change: change(*step, cascade)?,
+                parent: cascade.parent.to_string(),
+            })
+        })
+    }
+
+    /// Finds an effect whose transaction was committed right after it had failed to get a lock.
+    fn partial_commit(&self) -> Found {
+        let events = self.log.events;
+        self.effects.writes.iter().find_map(|write| {
+            let commit = self.end_of_transaction(write.step)?;
+            let is_own = |at: &usize| {
+                events[*at].actor == events[commit].actor && events[*at].outcome.is_some()
+            };
+            let failed = (write.step..commit).rfind(is_own)?;
+            let facts = vec![Fact::Failed(failed), Fact::Committed(commit)];
+            (error_class(&events[failed]) == Some(ErrorClass::Contention))
+                .then_some((Pattern::PartialCommit, facts))
+        })
+    }
+
+    /// Finds a statement that its client gave up on, and whose write or lock the property looked at.
+    fn discarded_reply(&self) -> Found {
+        self.side_effects.discarded.iter().find_map(|&step| {
+            let lock = self.leaked_lock(step);
+            let is_effect = self.effects.writes.iter().any(|write| write.step == step);
+            let facts = [Fact::Discarded(step)].into_iter().chain(lock.clone());
+            (is_effect || lock.is_some()).then(|| (Pattern::LostReply, facts.collect()))
+        })
+    }
+
+    /// Finds a commit whose reply was lost, before an effect of the same process.
+    fn lost_reply(&self) -> Found {
+        let committed = self.log.writes.iter().filter(|write| write.is_committed);
+        let mut commits = committed.filter_map(|write| {
+            let is_lost = |step: &usize| {
+                let choice = self.log.events[*step].choice;
+                matches!(choice, Choice::LoseConnection(_, _, Loss::ReplyLost))
+            };
+            self.end_of_transaction(write.step).filter(is_lost)
+        });
+        let mut facts = vec![Fact::Fault(commits.find(|at| self.has_effect_from(*at))?)];
+        facts.extend(self.unmatched().into_iter().flat_map(|(_, facts)| facts));
+        Some((Pattern::LostReply, facts))
+    }
+
+    /// Explains an update or a deletion that affected no row.
+    fn unmatched(&self) -> Found {
+        let log = self.log;
+        let is_empty = |step: &usize| {
+            let is_write = |result: &QueryResult| matches!(&*result.tag, "UPDATE" | "DELETE");
+            (self.result(*step)).is_some_and(|result| is_write(result) && result.affected == 0)
+        };
+        let (step, write) = match self.subject {
+            Subject::Query(sql) => {
+                let mut steps = (0..log.events.len()).rev().filter(is_empty);
+                steps.find_map(|step| {
+                    let write = self.excluding_write(step)?;
+                    self.would_mend(step, write, sql).then_some((step, write))
+                })?
+            }
+            _ => match self.decisive().filter(is_empty)? {
+                step if log.counts_changed_rows() && self.has_matched(step) => {
+                    return Some((Pattern::UnchangedRow, vec![Fact::Unchanged(step)]));
+                }
+                step => (step, self.excluding_write(step)?),
+            },
+        };
+        let change = log.change(write)?;
+        Some((
+            Pattern::UnmatchedWrite,
+            vec![Fact::Unmatched { step, change }],
+        ))
+    }
+
+    /// Returns whether a step read a row that meets its whole condition.
+    fn has_matched(&self, step: usize) -> bool {
+        let log = self.log;
+        let reads = log.reads.iter().filter(|read| read.step == step);
+        let mut tables = reads
+            .clone()
+            .filter(|read| matches!(read.target, Target::Scan(_)));
+        tables.nth(1).is_none()
+            && reads
+                .filter_map(|read| self.image(read))
+                .any(|(chain, row)| {
+                    let mut scans = log.scans(step, log.history.chains[chain].table);
+                    scans.any(|scan| scan.condition.evaluate(row).is_some_and(|v| v.is_empty()))
+                })
+    }
+
+    /// Returns the last write that took a row out of the condition of the statement in `step`.
+    fn excluding_write(&self, step: usize) -> Option<&Write<'_>> {
+        let log = self.log;
+        log.writes.iter().rfind(|write| {
+            log.reads.iter().any(|read| {
+                let Target::Scan(scan) = read.target else {
+                    return false;
+                };
+                let matches = |row: Option<&Row>| row.and_then(|row| scan.condition.evaluate(row));
+                read.step == step
+                    && log.sees(read, write) == Some(true)
+                    && matches(write.old).is_some_and(|undecided| undecided.is_empty())
+                    && matches(write.new).is_none()
+            })
+        })
+    }
+
+    /// Returns whether the property's query finds the row as `write` left it, but not as the statement
+    /// of `step` would have.
+    fn would_mend(&self, step: usize, write: &Write<'_>, sql: &str) -> bool {
+        let log = self.log;
+        let intended = log
+            .run_alone(step)
+            .into_iter()
+            .find_map(|event| match event {
+                TraceEvent::Write {
+                    old: Some(old),
+                    new,
+                    ..
+                } if log.is_version_of(write, &old) => Some(new),
+                _ => None,
+            });
+        let is_last = !(log.writes.iter()).any(|w| w.chain == write.chain && w.step > write.step);
+        intended.filter(|_| is_last).is_some_and(|intended| {
+            log.query_at_end(sql).iter().any(|event| {
+                let TraceEvent::Scan(scan) = event else {
+                    return false;
+                };
+                let finds = |row: Option<&Row>| row.and_then(|row| scan.predicate.evaluate(row));
+                scan.table == write.table
+                    && finds(write.new).is_some()
+                    && finds(intended.as_ref()).is_none()
+            })
+        })
+    }
+
+    /// Finds two counted writes to one row, of which the decisive one took no notice of the other.
+    fn blind_write(&self) -> Found {
+        let (log, step) = (self.log, self.decisive()?);
+        let is_own = |at: usize| process(&log.events[at]) == process(&log.events[step]);
+        let later = self.counted_writes().find(|write| write.step == step)?;
+        let earlier = (self.counted_writes())
+            .filter(|write| write.chain == later.chain && write.step < step)
+            .last()?;
+        let has_read = log.reads.iter().any(|read| {
+            read.step < step
+                && is_own(read.step)
+                && self.image(read).is_some_and(|image| image.0 == later.chain)
+        });
+        // A condition on a column that the other process wrote, such as a deadline, is a check.
+        let is_unconditional = log
+            .scans(step, later.table)
+            .all(|scan| !earlier.changes(&scan.condition) && !later.changes(&scan.condition));
+        let lost = log.lost_columns(earlier, later);
+        let fact = Fact::Overwrote {
+            earlier: earlier.step,
+            change: log.change(later)?,
+            lost: log.tables.column_names(later.table, later.new, &lost),
+        };
+        (is_unconditional && !has_read && !is_own(earlier.step) && !lost.is_empty())
+            .then(|| (Pattern::BlindWrite, vec![fact]))
+    }
+}

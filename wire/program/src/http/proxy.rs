@@ -1,0 +1,304 @@
+//! A proxy in front of an HTTP server, which forwards a request only when the caller says so.
+//!
+//! Requests are forwarded unchanged. Each response tells the client to close its connection, so that
+//! a connection carries one request.
+
+use std::io::{self, Read, Write};
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
+use std::thread;
+
+use httparse::Status;
+use rowlock_scenarios::scenario::{HttpRequest, ServiceAddress, Services};
+
+use super::call::{Call, Parsed};
+use super::port::Port;
+use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, message};
+use crate::service::{Service, join};
+
+const SWITCHES: &str = "the request switches to another protocol, such as WebSocket";
+
+/// A listener on 127.0.0.1 that stands for a server.
+#[derive(Debug)]
+pub struct HttpProxy {
+    address: SocketAddr,
+    server_port: Port,
+    arrivals: Receiver<Exchange>,
+    is_closed: Arc<AtomicBool>,
+}
+
+/// A request that has arrived. The end of its response is withheld until this is dropped.
+pub struct Exchange {
+    /// The request, without the headers that concern its transfer.
+    pub request: HttpRequest,
+    /// Why `request` has only the method and the path, if that is so.
+    pub obstacle: Option<String>,
+    permit: Sender<()>,
+    ending: Receiver<Result<u16, String>>,
+}
+
+/// Omits the request, which may hold credentials.
+impl std::fmt::Debug for Exchange {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Exchange").finish_non_exhaustive()
+    }
+}
+
+impl Exchange {
+    /// Sends the request to the server.
+    pub fn forward(&self) {
+        let _ = self.permit.send(());
+    }
+
+    /// Returns the status once the response is complete, or why it never will be. Call this until it
+    /// has returned something.
+    pub fn ending(&self) -> Option<Result<u16, String>> {
+        match self.ending.try_recv() {
+            Ok(ending) => Some(ending),
+            Err(TryRecvError::Empty) => None,
+            Err(TryRecvError::Disconnected) => {
+                Some(Err("the connection closed before the response ended".into()))
+            }
+        }
+    }
+}
+
+impl HttpProxy {
+    /// Listens at `port`, or at any if it is 0, and reserves another for the server.
+    ///
+    /// # Errors
+    /// Fails if the port is in use, or if the operating system is out of resources.
+    pub fn listen(port: u16) -> io::Result<HttpProxy> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+        let (sender, arrivals) = channel();
+        let proxy = HttpProxy {
+            address: listener.local_addr()?,
+            server_port: Port::reserve()?,
+            arrivals,
+            is_closed: Arc::default(),
+        };
+        let services = Services {
+            allowed: vec![loopback(proxy.server_port())],
+            ignored: Vec::new(),
+        };
+        let server = Service::resolve(&services).remove(0);
+        let is_closed = Arc::clone(&proxy.is_closed);
+        let thread = || thread::Builder::new().name("http proxy".into());
+        thread().spawn(move || {
+            let clients = listener.incoming();
+            let clients = clients.take_while(|_| !is_closed.load(Ordering::SeqCst));
+            for client in clients.flatten() {
+                let (server, sender) = (Arc::clone(&server), sender.clone());
+                // After an error, the client finds its connection closed.
+                let _ = thread().spawn(move || serve(client, &server, &sender));
+            }
+        })?;
+        Ok(proxy)
+    }
+
+    /// Returns the port for the clients.
+    pub fn port(&self) -> u16 {
+        self.address.port()
+    }
+
+    /// Returns the address that a supervised client must be allowed to use.
+    pub fn service(&self) -> ServiceAddress {
+        loopback(self.port())
+    }
+
+    /// Returns the port on 127.0.0.1 at which the server must listen.
+    pub fn server_port(&self) -> u16 {
+        self.server_port.number
+    }
+
+    /// Returns whether the server accepts a connection.
+    pub fn is_server_listening(&self) -> bool {
+        self.server_port.connect().is_ok()
+    }
+
+    /// Returns the next request that has arrived in full, if there is one.
+    pub fn next_exchange(&self) -> Option<Exchange> {
+        self.arrivals.try_recv().ok()
+    }
+}
+
+impl Drop for HttpProxy {
+    fn drop(&mut self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        // Wakes the thread that accepts connections.
+        let _ = TcpStream::connect(self.address);
+    }
+}
+
+fn loopback(port: u16) -> ServiceAddress {
+    ServiceAddress::Host {
+        host: Ipv4Addr::LOCALHOST.to_string(),
+        port,
+        may_be_http: true,
+    }
+}
+
+/// Appends the next bytes of `stream`, and returns them. There are none at its end.
+fn read_more<'a>(mut stream: &TcpStream, bytes: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
+    let (start, mut buffer) = (bytes.len(), vec![0; 256 << 10]);
+    let count = loop {
+        match stream.read(&mut buffer) {
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            result => break result?,
+        }
+    };
+    bytes.extend(&buffer[..count]);
+    Ok(&bytes[start..])
+}
+
+/// Reads a request into `bytes`. Returns `None` if its end cannot be determined.
+fn read_request(
+    mut client: &TcpStream,
+    server: &Arc<Service>,
+    bytes: &mut Vec<u8>,
+) -> io::Result<Option<Call>> {
+    let mut has_continued = false;
+    loop {
+        if read_more(client, bytes)?.is_empty() {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        match Call::parse(server, bytes) {
+            Parsed::Call(call) => return Ok(Some(call)),
+            Parsed::Other => return Ok(None),
+            Parsed::AwaitsContinue if !std::mem::replace(&mut has_continued, true) => {
+                client.write_all(b"HTTP/1.1 100 Continue\r\n\r\n")?;
+            }
+            Parsed::AwaitsContinue | Parsed::Incomplete => {}
+        }
+    }
+}
+
+/// Returns the method and the path of the request that `bytes` begin with, if they do.
+fn outline(bytes: &[u8]) -> Option<HttpRequest> {
+    let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+    let mut head = httparse::Request::new(&mut headers);
+    head.parse(bytes).ok()?;
+    Some(HttpRequest {
+        method: head.method?.to_owned(),
+        path: head.path?.to_owned(),
+        ..HttpRequest::default()
+    })
+}
+
+fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) -> io::Result<()> {
+    client.set_nodelay(true)?;
+    let mut bytes = Vec::new();
+    let call = read_request(&client, server, &mut bytes)?;
+    let ((permit, permits), (report, ending)) = (channel(), channel());
+    let Some(outline) = outline(&bytes) else {
+        let mut upstream = server.connect()?;
+        upstream.write_all(&bytes)?;
+        return join(client, upstream);
+    };
+    let is_head = outline.method == "HEAD";
+    let (request, obstacle) = match call.as_ref().map(Call::to_request) {
+        Some(Some(request)) => (request, None),
+        Some(None) => (outline, Some("the request is not text in UTF-8".to_owned())),
+        None if bytes.len() > BODY_MAX_BYTES => {
+            let size = BODY_MAX_BYTES >> 20;
+            (outline, Some(format!("the request exceeds {size} MiB")))
+        }
+        None => (outline, Some(SWITCHES.to_owned())),
+    };
+    let _ = arrivals.send(Exchange {
+        request,
+        obstacle: obstacle.clone(),
+        permit,
+        ending,
+    });
+    permits.recv().map_err(io::Error::other)?;
+    let mut upstream = server.connect()?;
+    upstream.set_nodelay(true)?;
+    // A server may respond and close the connection without reading the body.
+    let _ = upstream.write_all(&bytes);
+    let (ending, rest) = match (call, obstacle) {
+        (None, Some(reason)) => (Err(reason), Vec::new()),
+        _ => relay_response(&upstream, &client, is_head)?,
+    };
+    let is_complete = ending.is_ok();
+    let _ = report.send(ending);
+    let _ = permits.recv();
+    (&client).write_all(&rest)?;
+    match is_complete {
+        true => Ok(()),
+        false => join(client, upstream),
+    }
+}
+
+/// Returns the head of a final response that closes the connection.
+fn closing(head: &httparse::Response<'_, '_>) -> Vec<u8> {
+    let (version, status) = (head.version.unwrap_or(1), head.code.unwrap_or_default());
+    let reason = head.reason.unwrap_or_default();
+    let mut bytes = format!("HTTP/1.{version} {status} {reason}\r\n").into_bytes();
+    for header in head.headers.iter() {
+        if !(["Connection", "Keep-Alive"].iter()).any(|n| n.eq_ignore_ascii_case(header.name)) {
+            bytes.extend([header.name.as_bytes(), b": ", header.value, b"\r\n"].concat());
+        }
+    }
+    bytes.extend(b"Connection: close\r\n\r\n");
+    bytes
+}
+
+/// Passes a response on as it arrives. Returns its status, or why its end will not be awaited, with
+/// the last bytes, which the client has not received.
+fn relay_response(
+    upstream: &TcpStream,
+    mut client: &TcpStream,
+    is_head: bool,
+) -> io::Result<(Result<u16, String>, Vec<u8>)> {
+    const INVALID: &str = "the response is not valid HTTP/1";
+    let mut bytes = Vec::new();
+    let mut unsent = loop {
+        let mut headers = [httparse::EMPTY_HEADER; HEADERS_MAX];
+        let mut head = httparse::Response::new(&mut headers);
+        let length = match head.parse(&bytes) {
+            Ok(Status::Complete(length)) => length,
+            Ok(Status::Partial) => match read_more(upstream, &mut bytes)? {
+                [] => return Err(io::ErrorKind::UnexpectedEof.into()),
+                _ => continue,
+            },
+            Err(_) => return Ok((Err(INVALID.to_owned()), bytes)),
+        };
+        let is_stream = head.headers.iter().any(|header| {
+            header.name.eq_ignore_ascii_case("Content-Type")
+                && header.value.starts_with(b"text/event-stream")
+        });
+        match head.code.unwrap_or_default() {
+            // The proxy has answered `Expect` itself.
+            100 => {}
+            101 => return Ok((Err(SWITCHES.to_owned()), bytes)),
+            102..200 => client.write_all(&bytes[..length])?,
+            _ => {
+                let unsent = [&closing(&head), &bytes[length..]].concat();
+                if is_stream {
+                    return Ok((Err("the response is a stream of events".into()), unsent));
+                }
+                break unsent;
+            }
+        }
+        bytes.drain(..length);
+    };
+    let mut is_closed = false;
+    loop {
+        match message(&bytes, is_head, is_closed) {
+            Ok((status, ..)) => return Ok((Ok(status), unsent)),
+            Err(Problem::Invalid(error)) => {
+                return Ok((Err(format!("{INVALID} ({error})")), unsent));
+            }
+            Err(Problem::Incomplete) => {}
+        }
+        client.write_all(&unsent)?;
+        if is_closed {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        unsent = read_more(upstream, &mut bytes)?.to_vec();
+        is_closed = unsent.is_empty();
+    }
+}
