@@ -135,9 +135,10 @@ fn commands(workspace: &Workspace, parent: &[&str]) -> Vec<(Vec<String>, String)
     let entries = help
         .lines()
         .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    // The examples begin with `rowlock`.
-    let names = entries
-        .filter(|name| name.starts_with(char::is_lowercase) && !["help", "rowlock"].contains(name));
+    // The examples begin with `rowlock` or `pytest`.
+    let others = ["help", "rowlock", "pytest"];
+    let names =
+        entries.filter(|name| name.starts_with(char::is_lowercase) && !others.contains(name));
     names
         .flat_map(|name| commands(workspace, &[parent, &[name]].concat()))
         .collect()
@@ -152,6 +153,7 @@ fn required_arguments(command: &str) -> &'static [&'static str] {
         "init" => &["in/schema.sql", "--step", "SELECT 1"],
         "locks" => &["--setup", "in/schema.sql", "SELECT 1"],
         "run" | "serve" => &["--", "./missing"],
+        "scan" => &["--server", "./missing", "--", "./missing"],
         "bench" => &[
             "--on",
             "sqlite",

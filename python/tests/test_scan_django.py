@@ -109,6 +109,13 @@ def test_the_password_of_a_request_is_masked(scan):
     assert "hunter2" not in result.stdout + json.dumps(objects)
 
 
+def test_a_race_does_not_replace_a_file_that_the_tests_need(scan):
+    (scan.project / "index-0").touch()
+    result, objects = scan("test_index")
+    assert "2 passed" in result.stdout
+    assert "may not change the existing file index-1" in objects[0]["reason"]
+
+
 def test_a_failing_test_is_not_scanned(scan):
     result, objects = scan("test_failing")
     assert result.returncode == pytest.ExitCode.TESTS_FAILED

@@ -35,7 +35,11 @@ const STARTUP: &str = "CREATE TABLE IF NOT EXISTS team (id int); UPDATE counter 
 
 /// The statements of each path. `:last` is the last value received, and `stop` ends a request if that
 /// is 1. `claim TABLE` checks a version and receives 1 or 0. `refuse` answers 409 after a 0.
-const HANDLERS: [(&str, &str); 12] = [
+const HANDLERS: [(&str, &str); 13] = [
+    (
+        "/sign",
+        "SELECT count(*) FROM token; INSERT INTO token (value) VALUES (':signature')",
+    ),
     (
         "/invite",
         "INSERT INTO member VALUES (2) ON CONFLICT DO NOTHING; UPDATE stock SET n = 5",
@@ -95,6 +99,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         Trial::test("races::on_the_simulator", on_the_simulator),
         Trial::test("races::refusals", refusals),
         Trial::test("races::cached_reads", cached_reads),
+        Trial::test("races::signed_times", signed_times),
         Trial::test("races::dependent_requests", dependent_requests),
     ];
     let is_ignored = !is_installed && !crate::is_live_required();
@@ -110,6 +115,8 @@ pub(crate) fn play_role() {
     match arguments.first().map(String::as_str) {
         Some("--racing-application") => {
             (arguments[1..].iter()).for_each(|sql| assert_eq!(execute(sql), 200));
+            let starts = fs::File::options().append(true).create(true).open("starts");
+            starts.unwrap().write_all(b".").unwrap();
             let mut is_warm = false;
             for stream in TcpListener::bind(address).unwrap().incoming() {
                 is_warm |= handle(stream.unwrap(), is_warm).is_some();
@@ -151,6 +158,9 @@ async fn execute(script: &str) -> u16 {
             },
         };
         let sql = sql.replace(":last", &last).replace(":token", &token);
+        // Like a signed time, it stays the same during the recording and the first two serial runs.
+        let is_early = fs::metadata("starts").is_ok_and(|file| file.len() <= 5);
+        let sql = sql.replace(":signature", if is_early { "a1b2c3" } else { "d4e5f6" });
         let Ok(messages) = client.simple_query(&sql).await else {
             return if sql.ends_with("NOWAIT") { 503 } else { 500 };
         };
@@ -254,6 +264,16 @@ fn dependent_requests() -> Result<(), Failed> {
     );
     scan(&["--thorough"], "SELECT 1", &paths, &[pair])?;
     scan(&[], "SELECT 1", &paths, &[&format!("!{pair}")])
+}
+
+fn signed_times() -> Result<(), Failed> {
+    let expected = ["1 finding (wrong data: 1)", "in POST /count", "!Cut short"];
+    scan(
+        &["--jobs", "1"],
+        "SELECT 1",
+        &["/sign", "/count"],
+        &expected,
+    )
 }
 
 fn cached_reads() -> Result<(), Failed> {

@@ -1,6 +1,6 @@
 //! The canonical form of an outcome, which is equal for outcomes that differ only in generated values.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use crate::lines::{Atom, Cell, Line, Place};
@@ -46,12 +46,24 @@ impl Anchors {
         !self.times.is_empty()
     }
 
-    pub(crate) fn add(&mut self, lines: &[Line], volatility: &Volatility, time_tolerance: f64) {
-        for placed in lines.iter().flat_map(Line::atoms) {
+    /// Takes the anchors from the changes of the serial runs, in the order in which those ran.
+    pub(crate) fn new<'a>(
+        lines: impl Iterator<Item = &'a Line> + Clone,
+        volatility: &Volatility,
+        time_tolerance: f64,
+    ) -> Anchors {
+        let removed = lines.clone().filter(|line| line.sign < 0);
+        let old = BTreeSet::from_iter(removed.flat_map(Line::atoms).map(|(_, atom)| atom));
+        // The times in the initial rows come last. If one of them stood for the first readings of the
+        // clock, it would be too far from those of later runs.
+        let mut atoms = Vec::from_iter(lines.flat_map(Line::atoms));
+        atoms.sort_by_key(|(_, atom)| matches!(atom, Atom::Time(_)) && old.contains(atom));
+        let mut all = Anchors::default();
+        for placed in atoms {
             let (anchors, value, tolerance) = match (&placed.1, volatility.treatment(placed)) {
-                (Atom::Time(micros), _) => (&mut self.times, *micros as f64, time_tolerance),
+                (Atom::Time(micros), _) => (&mut all.times, *micros as f64, time_tolerance),
                 (atom, Treatment::Approximate(tolerance)) => {
-                    let anchors = self.numbers.entry(placed.0.clone()).or_default();
+                    let anchors = all.numbers.entry(placed.0.clone()).or_default();
                     (anchors, atom.number().unwrap_or_default(), tolerance)
                 }
                 _ => continue,
@@ -60,6 +72,7 @@ impl Anchors {
                 anchors.push(value);
             }
         }
+        all
     }
 }
 

@@ -159,10 +159,8 @@ impl Oracle {
             runs().map(|run| run.start_micros).min().unwrap_or(0),
             runs().map(|run| run.end_micros).max().unwrap_or(0),
         );
-        let mut anchors = Anchors::default();
-        for sample in &samples {
-            anchors.add(&sample.lines, &volatility, time_tolerance(period));
-        }
+        let lines = samples.iter().flat_map(|sample| &sample.lines);
+        let anchors = Anchors::new(lines, &volatility, time_tolerance(period));
         let mut oracle = Oracle {
             processes: serial.iter().map(|s| s.run.processes.clone()).collect(),
             ignored: ignored.clone(),

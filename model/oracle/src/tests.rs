@@ -463,3 +463,19 @@ fn serial_outcomes_do_not_depend_on_when_they_were_recorded() {
     };
     assert!(outcomes(0).equal(&outcomes(10_000_000)));
 }
+
+#[test]
+fn a_recent_time_in_the_initial_rows_does_not_separate_those_of_the_runs() {
+    const SECOND: i64 = 1_000_000;
+    let row = |n: i64, start: i64| format!("t(n,created,paid): {n},now+-4000000,now+{start}");
+    let pair = Pair::new("t(n,created,paid): 0,now+-4000000,never");
+    let pair = pair.serial(&row(1, 0), ONE).serial(&row(2, 0), BOTH);
+    let later = |start: i64| Run {
+        start_micros: START + start,
+        end_micros: START + start + 10,
+        ..pair.run(&row(2, start), BOTH)
+    };
+    let oracle = Oracle::new(&pair.serial, &[later(3 * SECOND)], &[]).unwrap();
+    assert_eq!(oracle.instability(), None);
+    assert_eq!(oracle.judge(&later(20 * SECOND)), Judgment::Serial);
+}

@@ -89,6 +89,12 @@ class Trouble(TestCase):
     def test_failing(self):
         self.assertEqual(self.client.post("/failing").status_code, 404)
 
+    def test_index(self):
+        self.client.post("/index")
+
+    def test_index_is_intact(self):
+        self.assertEqual(glob.glob("index-*"), ["index-1"])
+
     def test_join(self):
         self.client.post("/join", {"password": "hunter2"})
 

@@ -459,14 +459,28 @@ impl SerialRuns<'_> {
             return false;
         };
         let (known, was_stable) = (baseline.repetitions.len(), oracle.instability().is_none());
+        let mut needed = oracle.repetitions_needed(&suspect);
+        // A signed time, as in a link that resets a password, is the same in all runs of one second.
+        let mut ends = baseline
+            .runs
+            .first()
+            .zip(baseline.repetitions.last())
+            .into_iter();
+        if needed > 0 && ends.any(|(first, last)| last.start_micros < first.end_micros + 1_000_000)
+        {
+            needed = needed.max(known + usize::from(self.policy.is_survey));
+        }
         // The judgment stands if the runs cannot be completed.
-        let runs = (known..oracle.repetitions_needed(&suspect))
-            .map_while(|_| self.repeat(&baseline.first_order).ok());
+        let runs = (known..needed).map_while(|_| self.repeat(&baseline.first_order).ok());
         baseline.repetitions.extend(runs);
         if baseline.repetitions.len() == known {
             return false;
         }
-        let learned = oracle.clone().with_repetitions(&baseline.repetitions);
+        let mut learned = oracle.clone().with_repetitions(&baseline.repetitions);
+        let is_rejected = |run: &Run| matches!(learned.judge(run), Judgment::Race(_));
+        if self.policy.is_survey && baseline.repetitions.iter().any(is_rejected) {
+            learned = learned.with_draws(&baseline.repetitions);
+        }
         let oracle = baseline.oracle.insert(learned);
         oracle.instability().is_none() != was_stable
             || !matches!(oracle.judge(&suspect), Judgment::Race(_))

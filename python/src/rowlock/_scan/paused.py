@@ -38,6 +38,8 @@ _CHECK_SECONDS = 0.1
 _BODY_BYTES = 2048
 _COPY_BYTES_MAX = 1 << 22
 
+_DESTRUCTIVE_EVENTS = ("os.remove", "os.rmdir", "os.truncate", "shutil.rmtree")
+
 _numbers = itertools.count()
 _unreaped: list[int] = []
 _originals: list[tuple[Any, dict[str, Any]]] = []
@@ -89,7 +91,7 @@ def changed_file(event: str, arguments: tuple[Any, ...]) -> str | None:
     """Returns the file that an audit event is about to write, create or remove."""
     if event == "open":
         path = arguments[0] if arguments[2] & (os.O_WRONLY | os.O_RDWR) else None
-    elif event in ("os.mkdir", "os.remove", "os.rmdir", "os.truncate"):
+    elif event in ("os.mkdir", *_DESTRUCTIVE_EVENTS):
         path = arguments[0]
     else:
         path = arguments[1] if event in ("os.rename", "os.link", "os.symlink") else None
@@ -99,11 +101,30 @@ def changed_file(event: str, arguments: tuple[Any, ...]) -> str | None:
     return None if name == os.devnull or (sys.pycache_prefix or "__pycache__") in name else name
 
 
-def remove_created_files(directory: Path, sockets: str = "*") -> None:
-    """Removes the files that the runs have created, which neither a test nor the user expects."""
+def _destroyed_files(event: str, arguments: tuple[Any, ...], path: str) -> list[str]:
+    """Returns the existing files whose contents would be lost, given the `changed_file`."""
+    if event == "open":
+        is_harmless = arguments[2] & (os.O_APPEND | os.O_EXCL) and not arguments[2] & os.O_TRUNC
+        return [] if is_harmless or not os.path.isfile(path) else [path]
+    paths = [path] if event in _DESTRUCTIVE_EVENTS else []
+    if event == "os.rename":
+        paths = [os.fsdecode(arguments[0]), path]
+    return [each for each in paths if os.path.lexists(each)]
+
+
+def _created_files(directory: Path, sockets: str = "*") -> set[bytes]:
+    """Returns the absolute paths of the files that the runs have created."""
     paths = set()
     for log in directory.glob(f"{sockets}.files"):
-        paths.update(log.read_bytes().split(b"\0"))
+        with contextlib.suppress(FileNotFoundError):
+            paths.update(log.read_bytes().split(b"\0"))
+    return paths
+
+
+def remove_created_files(directory: Path, sockets: str = "*") -> None:
+    """Removes the files that the runs have created, which neither a test nor the user expects."""
+    paths = _created_files(directory, sockets)
+    for log in directory.glob(f"{sockets}.files"):
         log.unlink()
     for path in sorted(paths, reverse=True):
         with contextlib.suppress(OSError):
@@ -230,7 +251,7 @@ class PausedFork:
         listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
         listener.settimeout(None)
         connection = _accept_request(listener)
-        sys.addaudithook(self._note_created_file)
+        sys.addaudithook(self._guard_files)
         # The supervisor guards the network, and the application has to reach the database.
         _swap([each for each in self._mocks if not _is_socket_guard(each[2])])
         try:
@@ -247,13 +268,16 @@ class PausedFork:
         while True:
             _accept_request(listener).close()
 
-    def _note_created_file(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if (path := changed_file(event, arguments)) is None:
+    def _guard_files(self, event: str, arguments: tuple[Any, ...]) -> None:
+        """Notes new files, and protects the others, such as a search index that the tests use."""
+        path, log = changed_file(event, arguments), f"{self.socket}.files"
+        if path is None or path in (log, os.environ.get("ROWLOCK_EVENT_FILE")):
             return
-        log = f"{self.socket}.files"
         with unmocked():
-            is_own = path in (log, os.environ.get("ROWLOCK_EVENT_FILE"))
-            if not is_own and not os.path.lexists(path):
+            for existing in _destroyed_files(event, arguments, path):
+                if os.fsencode(os.path.abspath(existing)) not in _created_files(self.socket.parent):
+                    raise PermissionError(f"a race may not change the existing file {existing}")
+            if event not in _DESTRUCTIVE_EVENTS and not os.path.lexists(path):
                 with open(log, "ab") as file:
                     file.write(os.fsencode(os.path.abspath(path)) + b"\0")
 

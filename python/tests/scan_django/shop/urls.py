@@ -1,3 +1,4 @@
+import glob
 import os
 import threading
 
@@ -62,6 +63,13 @@ def upload(request):
     return HttpResponse()
 
 
+def index(request):
+    (old,) = glob.glob("index-*")
+    os.rename(old, f"index-{int(old[6:]) + 1}")
+    Payout.objects.create(code="index")
+    return HttpResponse()
+
+
 def hang(request):
     Payout.objects.create(code="hang")
     if os.getpid() != TESTS:
@@ -84,6 +92,7 @@ urlpatterns = [
     path("items/<int:key>/restock", restock),
     re_path(r"^pay/(?P<code>([a-z)]|\d)+)/?$", pay),
     path("upload", upload),
+    path("index", index),
     path("join", join),
     path("hang", hang),
     path("threaded", log, {"name": "threaded"}),
