@@ -22,7 +22,8 @@ for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) {
   process.on(signal, () => isShared || child.kill(signal));
 }
 try {
-  child = spawn(findBinary(), process.argv.slice(2), { stdio: "inherit" });
+  const env = { ...process.env, ROWLOCK_COMMAND: "npx rowlock" };
+  child = spawn(findBinary(), process.argv.slice(2), { stdio: "inherit", env });
 } catch (error) {
   fail(error);
 }

@@ -53,4 +53,10 @@ for (const argument of executables) {
   optionalDependencies[manifest.name] = version;
 }
 const filter = (file) => path.basename(file) !== "node_modules";
-pack({ ...source, optionalDependencies }, (root) => fs.cpSync(__dirname, root, { recursive: true, filter }));
+pack({ ...source, optionalDependencies }, (root) => {
+  fs.cpSync(__dirname, root, { recursive: true, filter });
+  if (!repository) return;
+  // The guides are not part of the package.
+  const readme = path.join(root, "README.md");
+  fs.writeFileSync(readme, fs.readFileSync(readme, "utf8").replaceAll("](../", `](${server}/${name}/blob/v${version}/`));
+});

@@ -1,4 +1,7 @@
-"""Times Rowlock and frontrun on a correct job queue with three workers. See docs/internals/speed.md."""
+"""Times Rowlock and frontrun on a correct job queue with three workers.
+
+See docs/internals/speed.md.
+"""
 
 import argparse
 import contextlib

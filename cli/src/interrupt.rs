@@ -4,25 +4,38 @@
 use std::thread;
 
 use rowlock::supervise;
+use tokio::signal::unix::{SignalKind, signal};
 
 /// The conventional exit code of a process terminated by Ctrl-C (128 + SIGINT).
 const SIGINT_EXIT_CODE: i32 = 130;
 
 /// Installs the Ctrl-C handler. Without it, Ctrl-C terminates the process as usual.
 pub(crate) fn install_handler() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_io()
-        .build();
-    let Ok(runtime) = runtime else { return };
-    thread::spawn(move || {
-        runtime.block_on(async {
-            if tokio::signal::ctrl_c().await.is_ok() {
-                supervise::interrupt();
-            }
-            if tokio::signal::ctrl_c().await.is_ok() {
-                supervise::kill_programs();
-                std::process::exit(SIGINT_EXIT_CODE);
-            }
-        });
+    in_background(async {
+        if tokio::signal::ctrl_c().await.is_ok() {
+            supervise::interrupt();
+        }
+        if tokio::signal::ctrl_c().await.is_ok() {
+            supervise::kill_programs();
+            std::process::exit(SIGINT_EXIT_CODE);
+        }
     });
+}
+
+/// Makes SIGTERM act like the first Ctrl-C, so that a job that runs out of time still gets a report.
+/// Further ones are ignored, because launchers such as npx pass on what their process group has got.
+pub(crate) fn stop_on_termination() {
+    in_background(async {
+        if let Ok(mut signals) = signal(SignalKind::terminate()) {
+            signals.recv().await;
+            supervise::interrupt();
+        }
+    });
+}
+
+fn in_background(work: impl Future<Output = ()> + Send + 'static) {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    if let Ok(runtime) = builder.enable_io().build() {
+        thread::spawn(move || runtime.block_on(work));
+    }
 }

@@ -29,6 +29,8 @@ pub(crate) struct Output {
     pub(crate) render_options: RenderOptions,
     /// Whether a progress bar may be drawn.
     pub(crate) show_progress: bool,
+    /// Whether progress may be printed as lines instead.
+    pub(crate) log_progress: bool,
     /// Whether to use color on standard error.
     color_errors: bool,
 }
@@ -48,6 +50,7 @@ impl Output {
                 verbose: global.verbose,
             },
             show_progress: !global.quiet && io::stderr().is_terminal(),
+            log_progress: !global.quiet && !io::stderr().is_terminal(),
             color_errors: use_color(global.color, || AutoStream::choice(&io::stderr())),
         }
     }
@@ -199,15 +202,6 @@ fn use_color(color: ColorMode, auto: impl FnOnce() -> ColorChoice) -> bool {
         ColorMode::Always => true,
         ColorMode::Never => false,
         ColorMode::Auto => auto() != ColorChoice::Never,
-    }
-}
-
-/// Quotes a word for a POSIX shell if necessary.
-pub(crate) fn shell_word(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "._-/".contains(c);
-    match word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 

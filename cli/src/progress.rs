@@ -1,6 +1,6 @@
 //! The progress bar of long checks.
 
-use std::sync::Once;
+use std::sync::{Mutex, Once};
 use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
@@ -17,6 +17,9 @@ const DELAY: Duration = Duration::from_millis(500);
 
 /// The interval at which the bar is redrawn while nothing is reported.
 const TICK: Duration = Duration::from_millis(100);
+
+/// The least time between two lines of progress in a log.
+const LINE_INTERVAL: Duration = Duration::from_secs(20);
 
 /// A bar on standard error that counts the cases and describes the current search. It is not drawn
 /// with `--quiet`, or if standard error is not a terminal.
@@ -111,21 +114,41 @@ impl Drop for ProgressBar {
 
 /// The bar of a scan, which counts its races. It waits for the tests, which print their own progress.
 #[derive(Debug)]
-pub(crate) struct ScanProgress(ProgressBar);
+/// Without a terminal, it prints a line from time to time.
+pub(crate) struct ScanProgress {
+    progress: ProgressBar,
+    output: Output,
+    /// When the last line was printed or the tests ended, if lines take the place of the bar.
+    last_line: Mutex<Option<Instant>>,
+}
 
 impl ScanProgress {
     pub(crate) fn new(output: &Output) -> ScanProgress {
-        ScanProgress(ProgressBar::new(output, 0))
+        ScanProgress {
+            progress: ProgressBar::new(output, 0),
+            output: *output,
+            last_line: Mutex::default(),
+        }
     }
 }
 
 impl ScanObserver for ScanProgress {
     fn races(&self, done: usize, planned: usize) {
-        self.0.bar.set_length(planned as u64);
-        self.0.bar.set_position(done as u64);
+        self.progress.bar.set_length(planned as u64);
+        self.progress.bar.set_position(done as u64);
+        if let Ok(mut last) = self.last_line.lock()
+            && last.is_some_and(|at| at.elapsed() >= LINE_INTERVAL && done < planned)
+        {
+            *last = Some(Instant::now());
+            self.output
+                .error_line(&format!("{done} of {planned} races done"));
+        }
     }
 
     fn recorded(&self) {
-        self.0.announce("races");
+        self.progress.announce("races");
+        if let Ok(mut last) = self.last_line.lock() {
+            *last = self.output.log_progress.then(Instant::now);
+        }
     }
 }

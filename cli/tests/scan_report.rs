@@ -201,7 +201,8 @@ fn a_pass_states_its_bound_and_its_gaps() {
         Baseline: 2 findings accepted; 1 line matched nothing in this scan
 
         No new race found on PostgreSQL 18.1, with two requests at a time, one of which is interrupted once.
-          Skipped or cut short: 2 of 6. Left out as similar to an earlier one: 3 requests (see --thorough).
+          Races between two users need a test in which both act. Skipped or cut short: 2 of 6. Left out as
+          similar to an earlier one: 3 requests (see --thorough, or --rowlock-thorough).
     "#]].assert_eq(&render(&findings, true));
 }
 
@@ -288,7 +289,7 @@ fn the_formats_for_tools_point_at_the_source_line() {
         {"schema":1,"type":"finding","status":"minor","class":"accepted-twice","key":"accepted-twice card DELETE /cards/{id}","routes":["DELETE /cards/{id}"],"test":"test_bank.py::test_it","tables":["card"],"detail":"card differs","answers":["200","200"],"server":"PostgreSQL 18.1","other_routes":[],"command":"pytest --rowlock-scan --rowlock-only 'DELETE /cards/{id}'"}
         {"reason":"it hangs","routes":["POST /upload"],"schema":1,"test":"test_bank.py::test_it","type":"skipped"}
         {"reason":"time is up","routes":["POST /import"],"schema":1,"test":"test_bank.py::test_it","type":"cut-short"}
-        {"accepted":0,"cut_short":1,"distinct":6,"exit_code":1,"message":"2 findings (wrong data: 1, failed request: 1). To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","minor":1,"new":2,"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"skipped":1,"tests":4,"type":"summary","unmatched":0,"writing":9}
+        {"accepted":0,"cut_short":1,"distinct":6,"exit_code":1,"message":"2 findings (wrong data: 1, failed request: 1). To accept what you will not fix, use --update-baseline (with pytest, --rowlock-update-baseline).","minor":1,"new":2,"notes":[],"problem":null,"raced":5,"requests":20,"runs":30,"schema":1,"skipped":1,"tests":4,"type":"summary","unmatched":0,"writing":9}
     "#]].assert_eq(rest);
 
     let page = html::render(&formats::page(&findings));

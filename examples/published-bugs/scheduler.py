@@ -13,7 +13,6 @@ settings.configure(
     INSTALLED_APPS=["django_q"],
     Q_CLUSTER={"name": "reports", "orm": "default"},
     SECRET_KEY="example",
-    TIME_ZONE="UTC",
 )
 django.setup()
 

@@ -51,14 +51,16 @@ def source_of(finding):
 
 def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     result, objects = scan("not Trouble", "--rowlock-jobs=2")
-    assert "9 passed" in result.stdout
+    assert "10 passed" in result.stdout
     assert result.returncode == 1
     assert "without ATOMIC_REQUESTS" in result.stdout
+    assert "without ATOMIC_REQUESTS" in objects[-1]["notes"][0]
     found = by_route(objects, "finding")
     # The cache guards `/pay`.
     assert {route: (each["class"], each["confirmation"]) for route, each in found.items()} == {
         "POST /items/{key}/buy": ("wrong-rows", "confirmed"),
         "POST /items/{key}/restock": ("wrong-rows", "confirmed"),
+        "POST /spend": ("wrong-rows", "confirmed"),
         "POST /items/{key}/close": ("effect-twice", "confirmed"),
     }
     assert source_of(found["POST /items/{key}/buy"]).endswith("# lost update")
@@ -72,7 +74,8 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
         "POST /mocked": "a function of the test runs SQL during the request",
         "POST /threaded": "the test sends it from another thread",
     }
-    assert objects[-1]["raced"] == 5
+    # Three are the pairs of buy, close and restock. The test of spend has other settings.
+    assert objects[-1]["raced"] == 9
 
 
 def test_the_fixed_application_is_silent(scan):
@@ -81,7 +84,7 @@ def test_the_fixed_application_is_silent(scan):
     assert result.returncode == 0
     assert "in one transaction, because of --rowlock-atomic-requests" in result.stdout
     assert [each["type"] for each in objects] == ["summary"]
-    assert objects[-1]["raced"] == 3
+    assert objects[-1]["raced"] == 6
 
 
 def test_a_baseline_survives_unrelated_lines_and_another_database(scan, postgres):  # noqa: F811
@@ -120,6 +123,16 @@ def test_a_failing_test_is_not_scanned(scan):
     result, objects = scan("test_failing")
     assert result.returncode == pytest.ExitCode.TESTS_FAILED
     assert objects[-1]["requests"] == 0
+
+
+def test_a_scan_that_records_nothing_says_why(scan):
+    (scan.project / "manage.py").touch()
+    (scan.project / "suite.py").write_text("def test_without_requests(): pass")
+    result, _ = scan("test_without_requests")
+    assert "records requests from the test clients" in result.stdout
+    result, _ = scan("test_missing")
+    assert "pytest found no tests" in result.stdout
+    assert "install pytest-django" in result.stdout
 
 
 def test_an_interrupt_stops_everything(scan):

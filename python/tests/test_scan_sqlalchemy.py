@@ -12,10 +12,13 @@ import time
 from pathlib import Path
 
 import pytest
+from scan_sqlalchemy.counters import Counter
 from sqlalchemy import NullPool, create_engine
 from sqlalchemy.exc import OperationalError
+from sqlalchemy.orm import Session
 
 from rowlock import find_binary
+from rowlock._scan import sqlalchemy as adapter
 
 SOURCE = Path(__file__).with_name("scan_sqlalchemy")
 
@@ -84,14 +87,18 @@ def assert_finds_the_lost_update(tmp_path):
             command, cwd=SOURCE, env=os.environ | variables, stdout=subprocess.PIPE, text=True
         ).stdout
         print(output)
-        assert re.search(r"= 2 passed\b", output) and " error" not in output.splitlines()[-1]
-        finding, summary = map(json.loads, report.read_text().splitlines())
+        assert re.search(r"= 4 passed\b", output) and " error" not in output.splitlines()[-1]
+        *findings, summary = map(json.loads, report.read_text().splitlines())
+        finding, unflushed = sorted(findings, key=lambda each: each["routes"])
+        assert unflushed["routes"] == ["POST /counters/{key}/assign"]
+        assert "7 instead of 9" in unflushed["detail"]
         assert finding["routes"] == ["POST /counters/{key}/add"]
         assert (finding["class"], finding["confirmation"]) == ("wrong-rows", "confirmed")
         assert "7 instead of 9" in finding["detail"]
         lines = (SOURCE / "counters.py").read_text().splitlines()
         assert lines[finding["location"]["line"] - 1].endswith("# The late write")
-        assert summary["raced"] == 2
+        # Three are the pairs of the routes that update the counter.
+        assert summary["raced"] == 7
 
     return scan
 
@@ -110,3 +117,20 @@ def test_an_outer_transaction_with_unflushed_rows(assert_finds_the_lost_update, 
 
 def test_mysql(assert_finds_the_lost_update, mysql):
     assert_finds_the_lost_update("transaction_suite.py", mysql, on="mysql")
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_a_run_saves_an_object_that_the_test_supplies(monkeypatch, commits):
+    engine = create_engine("sqlite://")
+    Counter.metadata.create_all(engine)
+    with Session(engine, expire_on_commit=False) as session:
+        session.add(counter := Counter(value=5))
+        session.commit()
+        monkeypatch.setattr(adapter, "_lent", [session])
+        monkeypatch.setattr(adapter, "_detached", {})
+        adapter._detach_objects(session)
+        # No transaction begins here, because the object is detached.
+        counter.value = 7
+        adapter.finish(commits)
+        assert session.get(Counter, 1).value == (7 if commits else 5)
+    engine.dispose()

@@ -422,6 +422,8 @@ pub mod report {
 
     /// Styles and aligns text as the reports do.
     pub mod text {
+        #[cfg(feature = "live")]
+        pub use rowlock_program::shell_word;
         pub use rowlock_reports::layout::{
             padding, pluralize, truncate, width, with_separators, wrap,
         };

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 
 use rowlock::init::{Created, InitOptions, JSON_SCHEMA_FILE, create_scenario};
+use rowlock::report::text::shell_word;
 use rowlock::run::Failure;
 use rowlock::{DatabaseName, Isolation};
 
 use crate::config::parse_resources;
 use crate::exit::Exit;
-use crate::output::{Output, shell_word};
+use crate::output::Output;
 
 /// Write a scenario for an existing schema
 ///

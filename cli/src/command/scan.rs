@@ -117,7 +117,7 @@ struct Search {
         env = "ROWLOCK_FIXES"
     )]
     fixes: args::TryFixes,
-    /// Time budget of the whole scan, such as 30s or 5min. The orders that expose most races come first
+    /// Time budget of all races, such as 30s or 5min. The orders that expose most races come first
     #[arg(long, value_name = "DURATION")]
     max_time: Option<String>,
     /// Number of races that run in parallel [default: the number of cores]
@@ -174,6 +174,7 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let is_human = report.format == CheckFormat::Human || report.output.is_some();
     output.with_html(&html, is_human, || {
         interrupt::install_handler();
+        interrupt::stop_on_termination();
         let progress = ScanProgress::new(output);
         let scan = match &args.capture {
             Some(socket) => scan::capture(socket, &options, &progress),

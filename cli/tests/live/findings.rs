@@ -5,6 +5,8 @@ use rowlock::Dialect;
 use rowlock::live::Installed;
 use serde_json::Value;
 
+use crate::fallback::check;
+
 type Test = fn(&str) -> Result<(), Failed>;
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
@@ -21,21 +23,6 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         }));
     }
     trials
-}
-
-/// Checks scenarios with one command, so that they share a server, and returns the JSON objects.
-fn check(scenarios: &[String], options: &[&str]) -> Result<Vec<Value>, Failed> {
-    let directory = tempfile::tempdir()?;
-    for (number, text) in scenarios.iter().enumerate() {
-        std::fs::write(directory.path().join(format!("{number}.toml")), text)?;
-    }
-    let output = crate::rowlock_command()
-        .args(["check", ".", "--format=json"])
-        .args(options)
-        .current_dir(&directory)
-        .env_remove("ROWLOCK_POSTGRES_URL")
-        .output()?;
-    crate::commands::json_results(&output, 1)
 }
 
 /// Returns a scenario in which two processes send `statements`, with 1 and 2 in place of `OWN`, and the
@@ -108,7 +95,7 @@ fn explains(database: &str) -> Result<(), Failed> {
         scenario(database, r#"guarantees = ["no deadlock"]"#, &LOCK_ORDER),
         scenario(database, NO_RACE, &SKEW_BY_KEY),
     ];
-    let lines = check(&scenarios, &["--on", database])?;
+    let (lines, _) = check(&scenarios, &["--on", database], 1)?;
     let patterns = [
         "lost update",
         "check then insert",
@@ -133,7 +120,7 @@ fn fixes(database: &str) -> Result<(), Failed> {
         scenario(database, NO_RACE, &CHECK_THEN_INSERT),
         scenario(database, NO_RACE, &with_inner_race),
     ];
-    let lines = check(&scenarios, &["--on", database, "--fixes=always"])?;
+    let (lines, _) = check(&scenarios, &["--on", database, "--fixes=always"], 1)?;
     let fixes: Vec<&Value> = lines
         .iter()
         .filter(|line| line["type"] == "fixes")

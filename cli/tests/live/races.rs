@@ -35,7 +35,7 @@ const STARTUP: &str = "CREATE TABLE IF NOT EXISTS team (id int); UPDATE counter 
 
 /// The statements of each path. `:last` is the last value received, and `stop` ends a request if that
 /// is 1. `claim TABLE` checks a version and receives 1 or 0. `refuse` answers 409 after a 0.
-const HANDLERS: [(&str, &str); 13] = [
+const HANDLERS: [(&str, &str); 14] = [
     (
         "/sign",
         "SELECT count(*) FROM token; INSERT INTO token (value) VALUES (':signature')",
@@ -90,6 +90,7 @@ const HANDLERS: [(&str, &str); 13] = [
     ),
     ("/broken", "DELETE FROM team WHERE id = 0; SELECT 1 / 0"),
     ("/warm", "INSERT INTO visit DEFAULT VALUES"),
+    ("/login", "INSERT INTO visit DEFAULT VALUES"),
 ];
 
 pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
@@ -100,6 +101,7 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
         Trial::test("races::refusals", refusals),
         Trial::test("races::cached_reads", cached_reads),
         Trial::test("races::signed_times", signed_times),
+        Trial::test("races::signed_times_in_run", signed_times_in_run),
         Trial::test("races::dependent_requests", dependent_requests),
     ];
     let is_ignored = !is_installed && !crate::is_live_required();
@@ -158,8 +160,9 @@ async fn execute(script: &str) -> u16 {
             },
         };
         let sql = sql.replace(":last", &last).replace(":token", &token);
-        // Like a signed time, it stays the same during the recording and the first two serial runs.
-        let is_early = fs::metadata("starts").is_ok_and(|file| file.len() <= 5);
+        // Like a signed time, it stays the same until the first serial runs are over.
+        let early = env::var("EARLY_STARTS").map_or(5, |count| count.parse().unwrap());
+        let is_early = fs::metadata("starts").is_ok_and(|file| file.len() <= early);
         let sql = sql.replace(":signature", if is_early { "a1b2c3" } else { "d4e5f6" });
         let Ok(messages) = client.simple_query(&sql).await else {
             return if sql.ends_with("NOWAIT") { 503 } else { 500 };
@@ -173,7 +176,7 @@ async fn execute(script: &str) -> u16 {
     200
 }
 
-/// `/warm` is refused unless the process has had an earlier request.
+/// Unless the process has had an earlier request, `/warm` is refused and `/login` only reads.
 fn handle(mut stream: TcpStream, is_warm: bool) -> Option<()> {
     let lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
@@ -181,6 +184,7 @@ fn handle(mut stream: TcpStream, is_warm: bool) -> Option<()> {
     let (_, script) = HANDLERS.iter().find(|(own, _)| *own == path)?;
     let status = match path {
         "/warm" if !is_warm => 401,
+        "/login" if !is_warm => execute("SELECT n FROM counter"),
         _ => execute(script),
     };
     write!(
@@ -276,17 +280,43 @@ fn signed_times() -> Result<(), Failed> {
     )
 }
 
+fn signed_times_in_run() -> Result<(), Failed> {
+    let directory = tempfile::tempdir()?;
+    fs::write(directory.path().join("setup.sql"), SETUP)?;
+    let output = crate::rowlock_command()
+        .args([
+            "run",
+            "--on=postgres",
+            "--setup=setup.sql",
+            "--request=POST /sign",
+            "--",
+        ])
+        .arg(env::current_exe()?)
+        .arg("--racing-application")
+        // Two servers start for each of two orders, and for the probe.
+        .env("EARLY_STARTS", "6")
+        .env_remove("ROWLOCK_POSTGRES_URL")
+        .current_dir(&directory)
+        .output()?;
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
+    Ok(())
+}
+
 fn cached_reads() -> Result<(), Failed> {
     let expected = ["comment has 1 row too many", "!FOR UPDATE"];
     scan(&["--fixes", "auto"], "SELECT 1", &["/comment"], &expected)
 }
 
 fn on_the_simulator() -> Result<(), Failed> {
-    let expected = ["counter.n is 1 instead of 2", "simulated PostgreSQL"];
+    let expected = [
+        "counter.n is 1 instead of 2",
+        "simulated PostgreSQL",
+        "POST /login wrote and got status 200 in the test, but not on the simulator",
+    ];
     scan(
         &["--on", "sim:postgres"],
         "SELECT 1",
-        &["/count"],
+        &["/count", "/login"],
         &expected,
     )
 }

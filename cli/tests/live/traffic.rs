@@ -16,7 +16,8 @@ type TestResult = Result<(), Failed>;
 /// A named test.
 type Test = (&'static str, fn() -> TestResult);
 
-const TESTS: [Test; 4] = [
+const TESTS: [Test; 5] = [
+    ("stops_on_termination", stops_on_termination),
     ("protects_the_own_database", protects_the_own_database),
     ("records_awkward_traffic", records_awkward_traffic),
     ("explains_a_dead_server", explains_a_dead_server),
@@ -165,4 +166,9 @@ fn explains_missing_requests() -> TestResult {
     // A background process of the command does not keep the recorder waiting.
     let expected = ["the traffic command sent no HTTP request"];
     scan(&role("application"), "sleep 600 &", 2, &expected)
+}
+
+fn stops_on_termination() -> TestResult {
+    let traffic = "kill -TERM $PPID; kill -TERM $PPID; sleep 600";
+    scan(&role("application"), traffic, 3, &["interrupted"])
 }

@@ -5,7 +5,7 @@ import pg from 'pg'
 
 const FIXED = process.env.FIXED === '1'
 
-const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
+export const pool = new pg.Pool({ connectionString: process.env.DATABASE_URL })
 const app = express().use(express.json())
 
 class Refusal extends Error {
@@ -89,4 +89,4 @@ app.post('/transfers', transactional(204, transfer))
 app.post('/concerts/:id/bookings', transactional(201, book))
 app.post('/payments/:id/refund', transactional(200, refund))
 
-app.listen(process.env.PORT ?? 3000)
+export const server = app.listen(process.env.PORT ?? 3000)

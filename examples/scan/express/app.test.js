@@ -1,17 +1,13 @@
-// End-to-end tests, which send one request at a time to the running service.
+// Ordinary tests, which send one request at a time.
 import assert from 'node:assert/strict'
 import { after, beforeEach, test } from 'node:test'
-import pg from 'pg'
+import request from 'supertest'
+import { pool as db, server } from './app.js'
 
-const db = new pg.Pool({ connectionString: process.env.DATABASE_URL })
 const [ada, bob] = [1, 2]
 
 async function post(path, body = {}) {
-  const response = await fetch(new URL(path, process.env.BASE_URL ?? 'http://localhost:3000'), {
-    method: 'POST',
-    headers: { 'Content-Type': 'application/json' },
-    body: JSON.stringify(body),
-  })
+  const response = await request(server).post(path).send(body)
   return response.status
 }
 
@@ -25,7 +21,7 @@ beforeEach(async () => {
   await db.query("INSERT INTO account (email, balance) VALUES ('ada@example.com', 100), ('bob@example.com', 100)")
 })
 
-after(() => db.end())
+after(() => server.close(() => db.end()))
 
 test('an address can be used only once', async () => {
   assert.equal(await post('/accounts', { email: 'eve@example.com' }), 201)

@@ -15,6 +15,8 @@ pub struct Answer {
     pub request: Option<Arc<str>>,
     /// The answer, such as `exit status 3` or `302 /orders/*`.
     pub text: Arc<str>,
+    /// The status of an HTTP response.
+    pub http_status: Option<u16>,
     /// What it means.
     pub kind: AnswerKind,
     /// The types of the exceptions whose stack traces a failed process has printed.
@@ -82,6 +84,7 @@ impl Answer {
         };
         Answer {
             request: None,
+            http_status: None,
             text: status.map_or_else(Arc::from, |code| format!("exit status {code}").into()),
             kind,
             exceptions,
@@ -110,6 +113,7 @@ impl Answer {
         Answer {
             request: Some(Arc::clone(&response.request)),
             text: text.into(),
+            http_status: response.status.as_ref().ok().copied(),
             kind: match response.status {
                 Ok(..400) => AnswerKind::Accepted,
                 Ok(400..500) => AnswerKind::Refused,

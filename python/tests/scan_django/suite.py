@@ -58,6 +58,13 @@ class Shop(TestCase):
         await self.async_client.post(f"{self.item}/restock")
         self.assertEqual((await Item.objects.aget()).stock, 6)
 
+    @utils.override_settings(CURRENCY="EUR")
+    def test_spend(self):
+        # This is what `force_authenticate` of REST framework does.
+        user = Item.objects.get()
+        with mock.patch("django.http.HttpRequest._force_auth_user", user, create=True):
+            self.client.post("/spend")
+
     def test_upload(self):
         self.client.post("/upload", {"file": io.BytesIO(b"content")})
         os.unlink(f"upload-{os.getpid()}")

@@ -4,11 +4,19 @@ import asyncio
 
 import httpx2
 import pytest
-from counters import Base, Counter, database_url, starlette_app
+from counters import (
+    ACTIONS,
+    UNFLUSHED,
+    Base,
+    Counter,
+    assert_not_flushed_by_scan,
+    database_url,
+    starlette_app,
+)
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 
 
-@pytest.mark.parametrize("action", ["add", "locked"])
+@pytest.mark.parametrize("action", ACTIONS)
 def test_add(action):
     asyncio.run(add(action))
 
@@ -19,16 +27,24 @@ async def add(action):
         await connection.run_sync(Base.metadata.create_all)
 
     async def run(_request, function):
+        for override in app.dependency_overrides.values():
+            session.add(override())
         value = await session.run_sync(function)
-        await session.commit()
+        if action not in UNFLUSHED:
+            await session.commit()
         return value
 
-    client = httpx2.AsyncClient(transport=httpx2.ASGITransport(starlette_app(run)))
+    app = starlette_app(run)
+    # As with FastAPI's current user, this handler gets the test's object instead of reading a row.
+    app.dependency_overrides = {"counter": lambda: counter} if action == "assign" else {}
+    client = httpx2.AsyncClient(transport=httpx2.ASGITransport(app))
     async with AsyncSession(engine, expire_on_commit=False) as session:
         session.add(counter := Counter(value=5))
-        await session.flush()
+        # After a commit, the session has no connection on which to read the rows.
+        await (session.commit() if action == "create" else session.flush())
         response = await client.post(f"http://test/counters/{counter.id}/{action}", json=2)
         assert response.json() == 7
+        assert_not_flushed_by_scan(session, action)
     async with engine.begin() as connection:
         await connection.run_sync(Base.metadata.drop_all)
     await engine.dispose()

@@ -1,6 +1,8 @@
 """The model and the Starlette application of the suites that test_scan_sqlalchemy.py scans.
 
 In each suite, ``/counters/{key}/add`` loses an update and ``/counters/{key}/locked`` does not.
+The actions in `UNFLUSHED` leave their changes in the session: ``assign`` loses an update, and
+``create`` sends no statement at all.
 """
 
 import enum
@@ -11,6 +13,9 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 from starlette.applications import Starlette
 from starlette.responses import JSONResponse
 from starlette.routing import Mount, Route
+
+UNFLUSHED = ["assign", "create"]
+ACTIONS = ["add", "locked", *UNFLUSHED]
 
 
 class Base(DeclarativeBase):
@@ -37,10 +42,18 @@ def database_url():
 
 
 def increase(session, key, amount, action):
+    if action == "create":
+        session.add(Counter(value=7))
+        return 7
     counter = session.get(Counter, key, with_for_update=action == "locked" or None)
     counter.value += amount
-    session.flush()  # The late write
+    if action not in UNFLUSHED:
+        session.flush()  # The late write
     return counter.value
+
+
+def assert_not_flushed_by_scan(session, action):
+    assert bool(session.new or session.dirty) == (action in UNFLUSHED)
 
 
 def starlette_app(run, **options):
@@ -53,4 +66,4 @@ def starlette_app(run, **options):
 
         return Route(f"/{{key:int}}/{action}", endpoint, methods=["POST"])
 
-    return Starlette(routes=[Mount("/counters", routes=[route("add"), route("locked")])], **options)
+    return Starlette(routes=[Mount("/counters", routes=list(map(route, ACTIONS)))], **options)

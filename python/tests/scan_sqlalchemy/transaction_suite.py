@@ -3,7 +3,14 @@
 import contextlib
 
 import pytest
-from counters import Base, Counter, database_url, starlette_app
+from counters import (
+    ACTIONS,
+    Base,
+    Counter,
+    assert_not_flushed_by_scan,
+    database_url,
+    starlette_app,
+)
 from sqlalchemy import create_engine, select
 from sqlalchemy.orm import Session
 from starlette.testclient import TestClient
@@ -26,13 +33,15 @@ async def run(request, function):
     return function(request.state.session)
 
 
-@pytest.mark.parametrize("action", ["add", "locked"])
+@pytest.mark.parametrize("action", ACTIONS)
 def test_add(session, action):
     @contextlib.asynccontextmanager
     async def lifespan(_app):
         yield {"session": session}
 
-    # The row is not even flushed.
-    session.add(Counter(id=1, value=5))
+    if action != "create":
+        # The row is not even flushed.
+        session.add(Counter(id=1, value=5))
     with TestClient(starlette_app(run, lifespan=lifespan)) as client:
         assert client.post(f"/counters/1/{action}", json=2).json() == 7
+    assert_not_flushed_by_scan(session, action)

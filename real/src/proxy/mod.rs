@@ -153,11 +153,11 @@ pub enum Search {
         counts: Counts,
         /// The remarks of the checks.
         notes: Vec<String>,
-        /// Describes a statement whose result may depend on what another process does while it runs.
+        /// Describes a statement whose result may depend on the concurrent steps of another process.
         inner_race: Option<String>,
     },
     /// The verdict is `violated`, `incomplete` or `vacuous`. If the violation could be repeated, it has a
-    /// trace without a cause, and comes with what that can be derived from.
+    /// trace without a cause, and comes with the observations from which to derive one.
     Other(Box<Exploration>, Option<Box<Observed>>),
 }
 
@@ -342,7 +342,7 @@ impl Proxy {
 
     /// Runs the requests of `case` in every order with at most one preemption, and returns all distinct
     /// violations. The first of `interrupts` stops the search, and the second the runs that repeat
-    /// what it has found. The setup runs only if it differs from that of the last call.
+    /// its violations. The setup runs only if it differs from that of the last call.
     ///
     /// # Errors
     /// See [`ProxyError`]. It also fails if a request departs from its [`KnownTurn`].
@@ -412,7 +412,7 @@ impl Proxy {
 
     /// Searches as [`explore`](Self::explore) does, and describes the outcome of each run: the results
     /// of each session and the final rows. Without `reduces`, no two steps count as independent,
-    /// which is what the reduction is tested against.
+    /// which is the reference for the tests of the reduction.
     ///
     /// # Errors
     /// See [`ProxyError`]. It also fails if the verdict is `violated` or `incomplete`.

@@ -468,7 +468,7 @@ impl SerialRuns<'_> {
             .into_iter();
         if needed > 0 && ends.any(|(first, last)| last.start_micros < first.end_micros + 1_000_000)
         {
-            needed = needed.max(known + usize::from(self.policy.is_survey));
+            needed = needed.max(known + 1);
         }
         // The judgment stands if the runs cannot be completed.
         let runs = (known..needed).map_while(|_| self.repeat(&baseline.first_order).ok());
@@ -478,7 +478,7 @@ impl SerialRuns<'_> {
         }
         let mut learned = oracle.clone().with_repetitions(&baseline.repetitions);
         let is_rejected = |run: &Run| matches!(learned.judge(run), Judgment::Race(_));
-        if self.policy.is_survey && baseline.repetitions.iter().any(is_rejected) {
+        if baseline.repetitions.iter().any(is_rejected) {
             learned = learned.with_draws(&baseline.repetitions);
         }
         let oracle = baseline.oracle.insert(learned);

@@ -171,7 +171,7 @@ struct Explorer<'a> {
     serial: Option<(SerialOutcomes, Errors)>,
 }
 
-/// The result of a search, with what a fix is judged by.
+/// The result of a search, with the errors and the serial outcomes by which a fix is judged.
 pub(super) struct Searched {
     pub(super) search: Search,
     pub(super) errors: Errors,
@@ -368,7 +368,7 @@ fn signature(events: &[Event]) -> u64 {
     events.iter().map(hash).fold(0, u64::wrapping_add)
 }
 
-/// Returns what each process can do. The index of a connection among those of its own process does
+/// Returns each process's moves. The index of a connection among those of its own process does
 /// not depend on the order in which the processes have connected.
 fn options(case: &Case, run: &Execution<'_>) -> Vec<Options> {
     let mut all = vec![Options::default(); run.members.len()];
@@ -797,7 +797,7 @@ impl<'a> Explorer<'a> {
                     }
                     return Ok(first.or(Some(finding)));
                 }
-                // What a timer does counts as a part of the previous step.
+                // The work of a timer counts as a part of the previous step.
                 run.take_step(None);
                 current = options(self.case, run);
                 match trace.steps.last_mut() {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use rowlock_model::Dialect;
+use rowlock_program::shell_word;
 
 /// The family of the operating system, which determines the packages that it offers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,9 +70,9 @@ fn conda_command(dialect: Dialect, version: Option<&str>, root: &Path) -> Option
         (Dialect::MySql, None) => ("mysql".to_owned(), "mysql-server".to_owned()),
         _ => return None,
     };
-    let prefix = root.join(name).to_str()?.replace('\'', r"'\''");
+    let prefix = shell_word(root.join(name).to_str()?);
     Some(format!(
-        "micromamba create -p '{prefix}' -c conda-forge {package}"
+        "micromamba create -p {prefix} -c conda-forge {package}"
     ))
 }
 
@@ -87,7 +88,7 @@ pub fn installation_advice(dialect: Dialect, version: Option<&str>) -> String {
     let roots = super::download_directories();
     let root = if is_root { roots.last() } else { roots.first() };
     match packaged.or_else(|| conda_command(dialect, version, root?)) {
-        Some(command) => format!("to install it, run: {command}"),
+        Some(command) => format!("to install it, run `{command}`"),
         None => "install it, or pass the URL of a server to --on".to_owned(),
     }
 }

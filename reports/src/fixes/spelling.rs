@@ -31,7 +31,10 @@ fn spelling(orm: Orm) -> Spelling {
         },
         Orm::SqlAlchemy => Spelling {
             name: "SQLAlchemy",
-            lock: Some((".with_for_update()", ".with_for_update(of=Model)")),
+            lock: Some((
+                ".with_for_update(), or with_for_update=True in get()",
+                ".with_for_update(of=Model)",
+            )),
             parent: "session.execute(select(Parent).filter_by(id=id).with_for_update())",
             transaction: "begin(), without AUTOCOMMIT",
             order: ".order_by(Model.COLUMN)",

@@ -166,6 +166,18 @@ impl<'a> Finding<'a> {
     }
 }
 
+/// Returns the group of a sighting among `all`. Without a source line, that of a pair joins the same
+/// finding for one of its routes alone.
+fn shared_group(race: &Race, sighting: &Sighting, all: &BTreeSet<Group>) -> Group {
+    let own = sighting.group(race);
+    let Group::Routes(class, routes, tables) = &own else {
+        return own;
+    };
+    let alone = |route: &String| Group::Routes(*class, vec![route.clone()], tables.clone());
+    let shared = routes.iter().map(alone).find(|group| all.contains(group));
+    shared.unwrap_or(own)
+}
+
 /// A scan as it is reported. Each list is ordered by class, and then by place or route.
 #[derive(Clone, Debug)]
 pub struct Findings<'a> {
@@ -186,21 +198,24 @@ pub struct Findings<'a> {
 impl<'a> Findings<'a> {
     /// Groups the sightings. `baseline` has the [keys](Sighting::key) of the accepted ones.
     pub fn new(scan: &'a ScanReport, baseline: &BTreeSet<String>) -> Findings<'a> {
-        let mut groups: BTreeMap<(Class, Group), Vec<_>> = BTreeMap::new();
+        let mut groups: BTreeMap<(Class, Group), [Vec<_>; 2]> = BTreeMap::new();
         let mut unmatched = baseline.clone();
+        let of_race = |race: &'a RaceReport| race.sightings.iter().map(|s| s.group(&race.race));
+        let all = BTreeSet::from_iter(scan.races.iter().flat_map(of_race));
         for race in &scan.races {
             for sighting in &race.sightings {
-                unmatched.remove(&sighting.key(&race.race));
-                let group = (sighting.class, sighting.group(&race.race));
-                groups.entry(group).or_default().push((race, sighting));
+                let key = sighting.key(&race.race);
+                unmatched.remove(&key);
+                // The class comes first, because it ranks the findings.
+                let group =
+                    groups.entry((sighting.class, shared_group(&race.race, sighting, &all)));
+                group.or_default()[usize::from(baseline.contains(&key))].push((race, sighting));
             }
         }
         let (mut new, mut accepted, mut minor) = (Vec::new(), Vec::new(), Vec::new());
-        for ((class, _), all) in groups {
-            let (known, unknown): (Vec<_>, Vec<_>) = (all.iter().copied())
-                .partition(|(race, sighting)| baseline.contains(&sighting.key(&race.race)));
+        for ((class, _), [unknown, known]) in groups {
             match class {
-                Class::AcceptedTwice => minor.extend(Finding::new(all)),
+                Class::AcceptedTwice => minor.extend(Finding::new([unknown, known].concat())),
                 _ if unknown.is_empty() => accepted.extend(Finding::new(known)),
                 _ => new.extend(Finding::new(unknown)),
             }

@@ -205,6 +205,7 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
         "accepted": findings.accepted.len(),
         "minor": findings.minor.len(),
         "unmatched": findings.unmatched,
+        "notes": scan.notes,
         "problem": scan.problem,
         "message": text::verdict(findings),
         "exit_code": exit_code,

@@ -25,8 +25,8 @@ pub struct ScanReport {
     pub alike: usize,
     /// The races, in the order of the tests. Those of other shards and of ignored routes are left out.
     pub races: Vec<RaceReport>,
-    /// The ignored names that match no table and no column of any recorded schema.
-    pub unknown_ignored: Vec<String>,
+    /// Remarks on how the races were run, such as the absence of a server.
+    pub notes: Vec<String>,
     /// Why requests may be missing, such as a failure of the traffic command, followed by its output.
     /// Such a scan does not pass.
     pub problem: Option<String>,

@@ -157,8 +157,7 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     ]);
     lines.extend(reasons("Skipped", &scan.races, skip, is_verbose));
     lines.extend(reasons("Cut short", &scan.races, cut, is_verbose));
-    let unknown = scan.unknown_ignored.iter();
-    lines.extend(unknown.map(|name| format!("Not ignored: `{name}` matches no table or column")));
+    lines.extend(scan.notes.iter().cloned());
     if !findings.minor.is_empty() {
         let hint = if is_verbose { "" } else { "; -v lists them" };
         lines.push(format!(
@@ -279,11 +278,15 @@ fn bound(findings: &Findings<'_>) -> String {
     let alike = match findings.scan.alike {
         0 => String::new(),
         count => format!(
-            " Left out as similar to an earlier one: {} (see --thorough).",
+            " Left out as similar to an earlier one: {} (see --thorough, or \
+             --rowlock-thorough).",
             pluralize(count as u64, "request")
         ),
     };
-    format!("{servers}with two requests at a time, one of which is interrupted once.{gaps}{alike}")
+    format!(
+        "{servers}with two requests at a time, one of which is interrupted once. Races between \
+         two users need a test in which both act.{gaps}{alike}"
+    )
 }
 
 /// Returns the likely reason for which nothing was raced.

@@ -137,7 +137,7 @@ impl TimeLimit {
 }
 
 /// Returns a function that stops a run after Ctrl-C or at the time limit, if it is not zero.
-pub(super) fn interruption(total: Duration) -> impl Fn() -> ControlFlow<String> {
+pub(crate) fn interruption(total: Duration) -> impl Fn() -> ControlFlow<String> {
     let spent = Duration::ZERO;
     TimeLimit { total, spent }.interruption()
 }

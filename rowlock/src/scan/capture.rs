@@ -9,10 +9,20 @@ use crate::run::HttpRequest;
 /// The requests that one test has sent, one after another.
 #[derive(Debug)]
 pub(crate) struct Test {
-    pub(crate) name: String,
-    /// A command line that scans this test. The name of the option that selects a route follows it.
-    pub(crate) command: (String, &'static str),
+    pub(crate) origin: Origin,
     pub(crate) requests: Vec<Captured>,
+}
+
+/// The name of a test, and how to scan it alone.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Origin {
+    pub(crate) name: String,
+    /// A command line that scans it.
+    pub(crate) command: String,
+    /// The argument that adds it to the command line of another test, if one is needed.
+    pub(crate) selector: Option<String>,
+    /// The name of the option that selects a route.
+    pub(crate) route_option: &'static str,
 }
 
 /// A request of a test, and what it did there.
@@ -27,6 +37,9 @@ pub(crate) struct Captured {
     pub(crate) status: u16,
     /// The text of its statements, in which only names and keywords matter.
     pub(crate) statements: Vec<String>,
+    /// Identifies the mocked time and the overridden settings. Requests that differ in it are never
+    /// concurrent.
+    pub(crate) environment: String,
     /// How to send it again, or why that is impossible.
     pub(crate) replay: Result<Replay, String>,
 }

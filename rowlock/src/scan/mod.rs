@@ -26,6 +26,7 @@ use rowlock_reports::scan::{Race, Sighting};
 pub use settings::Settings;
 
 use crate::Dialect;
+use crate::run::fixes::CACHE_TABLE;
 use crate::run::{CheckOptions, Services};
 use crate::shard::Shard;
 
@@ -64,7 +65,7 @@ impl ScanOptions {
     /// a user's last login. With its question mark, an entry need not name anything.
     fn all_ignored(&self) -> Vec<String> {
         let own = self.ignore.iter().map(String::as_str);
-        let all = own.chain(["rowlock_cache", "*.last_login"]);
+        let all = own.chain([CACHE_TABLE, "*.last_login"]);
         all.map(|name| format!("{name}?")).collect()
     }
 }

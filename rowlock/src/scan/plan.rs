@@ -3,15 +3,18 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rowlock_program::shell_word;
+use rowlock_real::proxy::KnownTurn;
 use rowlock_reports::scan::{Race, RaceReport, ScanReport};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ScanOptions;
-use super::capture::{Captured, Replay, Test};
+use super::capture::{Captured, Origin, Test};
 use super::race::Job;
 use super::shape::{Shape, Usage, Vocabulary};
 
-/// The number of earlier requests of its test with which a request is paired, at most.
+/// The number of earlier requests of its test with which a request is paired, at most. The same goes
+/// for those of other tests.
 const WINDOW: usize = 8;
 
 /// The number of pairs that are raced if they are alike and both of their requests have the same
@@ -30,9 +33,12 @@ pub(super) struct Planner<'a> {
     pairs: BTreeMap<String, usize>,
     /// The routes of the pages that have made each write.
     page_writes: BTreeMap<Shape, BTreeSet<String>>,
+    /// The latest edits of earlier tests. Each may hold a process.
+    edits: Vec<(Origin, Candidate)>,
 }
 
 /// A request that can be sent again.
+#[derive(Debug)]
 struct Candidate {
     request: Arc<Captured>,
     usage: Usage,
@@ -48,6 +54,30 @@ impl Candidate {
         !self.usage.written.is_disjoint(&other.usage.written)
     }
 
+    /// Returns how it must behave as `process` if it starts from the rows that it had in its test.
+    fn first_turn(&self, process: usize) -> KnownTurn {
+        let status = self.request.status;
+        KnownTurn {
+            process,
+            status,
+            is_independent: false,
+            // A refusal may roll back.
+            writes: status < 400 && !self.usage.written.is_empty(),
+        }
+    }
+
+    /// Returns whether it is a successful action that updates rows.
+    fn is_edit(&self) -> bool {
+        !self.is_page() && self.request.status < 400 && !self.usage.updated.is_empty()
+    }
+
+    /// Returns whether both were sent to the same rows, at the same time and with the same settings.
+    fn shares_start(&self, other: &Candidate) -> bool {
+        self.request.environment == other.request.environment
+            && matches!((&self.request.replay, &other.request.replay), (Ok(own), Ok(other))
+                if own.state.fingerprint == other.state.fingerprint)
+    }
+
     fn is_page(&self) -> bool {
         matches!(&*self.request.method, "GET" | "HEAD" | "OPTIONS")
     }
@@ -60,6 +90,7 @@ impl Candidate {
             !each.is_page() && (!each.usage.written.is_empty() || each.request.status >= 400)
         };
         !self.usage.conflicts(&other.usage).is_empty()
+            && self.request.environment == other.request.environment
             && (is_thorough
                 || self.request.endpoint() == other.request.endpoint()
                 || self.overlaps(other) && !(self.is_page() && other.is_page())
@@ -86,14 +117,14 @@ fn is_named(patterns: &[String], request: &Captured) -> bool {
     })
 }
 
-fn race(test: &(String, (String, &str)), requests: &[&Arc<Captured>]) -> Race {
+fn race(test: &Origin, requests: &[&Arc<Captured>]) -> Race {
     let routes = Vec::from_iter(requests.iter().map(|request| request.endpoint()));
-    let (name, (command, option)) = test;
-    let only = |route: &String| format!(" {option} '{}'", route.replace('\'', r"'\''"));
+    let option = test.route_option;
+    let only = |route: &String| format!(" {option} {}", shell_word(route));
     let only = BTreeSet::from_iter(routes.iter().map(only));
     Race {
-        command: command.clone() + &String::from_iter(only),
-        test: name.clone(),
+        command: test.command.clone() + &String::from_iter(only),
+        test: test.name.clone(),
         routes,
     }
 }
@@ -106,6 +137,7 @@ impl<'a> Planner<'a> {
             distinct: BTreeMap::new(),
             pairs: BTreeMap::new(),
             page_writes: BTreeMap::new(),
+            edits: Vec::new(),
         }
     }
 
@@ -122,9 +154,10 @@ impl<'a> Planner<'a> {
         (self.options.shard).is_none_or(|shard| shard.owns(xxh3_64(identity.as_bytes())))
     }
 
-    /// Returns the races of a test that are not like an earlier one.
-    pub(super) fn plan(&mut self, test: Test) -> Vec<Job> {
-        let (options, origin) = (self.options, (test.name, test.command));
+    /// Returns the races of a test that are not like an earlier one. `is_lasting` is whether its
+    /// requests can still be sent after it has ended.
+    pub(super) fn plan(&mut self, test: Test, is_lasting: bool) -> Vec<Job> {
+        let (options, origin) = (self.options, test.origin);
         self.report.tests += 1;
         self.report.requests += test.requests.len();
         let (mut jobs, mut earlier) = (Vec::new(), Vec::<Candidate>::new());
@@ -144,9 +177,18 @@ impl<'a> Planner<'a> {
                 for (at, first) in rivals.iter().enumerate().rev().take(WINDOW) {
                     jobs.extend(self.pair(&origin, [first, &candidate], at + 1 < rivals.len()));
                 }
+                jobs.extend(self.with_other_tests(&origin, &candidate));
                 earlier.push(candidate);
             }
         }
+        for edit in earlier.into_iter().filter(|c| is_lasting && c.is_edit()) {
+            let is_like = |old: &Candidate| {
+                old.shares_start(&edit) && old.request.endpoint() == edit.request.endpoint()
+            };
+            self.edits.retain(|(_, old)| !is_like(old));
+            self.edits.push((origin.clone(), edit));
+        }
+        self.edits.drain(..self.edits.len().saturating_sub(WINDOW));
         jobs
     }
 
@@ -170,11 +212,7 @@ impl<'a> Planner<'a> {
         candidate
     }
 
-    fn against_itself(
-        &mut self,
-        test: &(String, (String, &str)),
-        candidate: &Candidate,
-    ) -> Option<Job> {
+    fn against_itself(&mut self, test: &Origin, candidate: &Candidate) -> Option<Job> {
         let Candidate { request, usage } = Some(candidate).filter(|c| c.writes())?;
         let identity = format!("{} {:?}", request.endpoint(), usage.writes);
         let is_own = self.owns(&identity);
@@ -194,32 +232,50 @@ impl<'a> Planner<'a> {
             race: race(test, &[request]),
             requests: vec![Arc::clone(request)],
             state,
-            known_order: vec![0],
-            needs_independence: false,
+            known_turns: vec![candidate.first_turn(0)],
             is_tentative: false,
         })
     }
 
+    /// Returns the races of an edit with those of earlier tests that have the same fixture, update the
+    /// same table, and have another route. Many suites send only one request in each test.
+    fn with_other_tests(&mut self, test: &Origin, second: &Candidate) -> Vec<Job> {
+        let mut jobs = Vec::new();
+        let (Ok(replay), true) = (&second.request.replay, second.is_edit()) else {
+            return jobs;
+        };
+        for (other, first) in &self.edits {
+            let requests = [&first.request, &second.request];
+            let routes = BTreeSet::from(requests.map(|request| request.endpoint()));
+            let tables = &first.usage.updated & &second.usage.updated;
+            if routes.len() < 2 || tables.is_empty() || !first.shares_start(second) {
+                continue;
+            }
+            let identity = format!("{routes:?} {tables:?}");
+            if self.owns(&identity) && self.pairs.insert(identity, 1).is_none() {
+                let mut both = test.clone();
+                both.name = format!("{} and {}", other.name, test.name);
+                (both.command).extend(other.selector.iter().map(|s| format!(" {}", shell_word(s))));
+                jobs.push(Job {
+                    race: race(&both, &requests),
+                    requests: requests.map(Arc::clone).to_vec(),
+                    state: Arc::clone(&replay.state),
+                    known_turns: vec![first.first_turn(0)],
+                    is_tentative: true,
+                });
+            }
+        }
+        jobs
+    }
+
     /// Returns the races of two requests, from the state before each. `has_gap` is whether a request
     /// between them may have affected the second one.
-    fn pair(
-        &mut self,
-        test: &(String, (String, &str)),
-        [first, second]: [&Candidate; 2],
-        has_gap: bool,
-    ) -> Vec<Job> {
+    fn pair(&mut self, test: &Origin, [first, second]: [&Candidate; 2], has_gap: bool) -> Vec<Job> {
         let (Ok(before_first), Ok(before_second)) = (&first.request.replay, &second.request.replay)
         else {
             return Vec::new();
         };
         let is_thorough = self.options.is_thorough;
-        let mut starts: Vec<(&Replay, Vec<usize>)> = vec![(before_first, vec![0, 1])];
-        // From the later state, the first request has been done already.
-        if before_first.state.rows != before_second.state.rows
-            && (first.overlaps(second) || is_thorough)
-        {
-            starts.push((before_second, vec![1]));
-        }
         let conflicts = first.usage.conflicts(&second.usage);
         let describe = |Candidate { request, usage }: &Candidate| {
             let (endpoint, is_refused) = (request.endpoint(), request.status >= 400);
@@ -231,9 +287,23 @@ impl<'a> Planner<'a> {
         let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
         let has_succeeded = second.request.status < 400 && !second.usage.written.is_empty();
         let may_depend = has_succeeded && !has_one_route && !is_thorough;
+        let next_turn = KnownTurn {
+            // It may use a result of the first, such as the link in a mail, and cannot precede that.
+            is_independent: may_depend,
+            writes: false,
+            ..second.first_turn(1)
+        };
+        let mut starts = vec![(before_first, vec![first.first_turn(0), next_turn])];
+        // From the later state, the first request has been done already.
+        if before_first.state.rows != before_second.state.rows
+            && (first.overlaps(second) || is_thorough)
+        {
+            starts.push((before_second, vec![second.first_turn(1)]));
+        }
         let mut jobs = Vec::new();
-        for (replay, known_order) in starts {
-            let identity = format!("{} {} {known_order:?}", describe(first), describe(second));
+        for (replay, known_turns) in starts {
+            let order = Vec::from_iter(known_turns.iter().map(|turn| turn.process));
+            let identity = format!("{} {} {order:?}", describe(first), describe(second));
             let is_own = self.owns(&identity);
             let count = self.pairs.entry(identity).or_default();
             *count += 1;
@@ -242,9 +312,8 @@ impl<'a> Planner<'a> {
                     race: race(test, &requests),
                     requests: requests.map(Arc::clone).to_vec(),
                     state: Arc::clone(&replay.state),
-                    needs_independence: known_order.len() > 1 && may_depend,
-                    is_tentative: known_order.len() > 1 && (has_gap || may_depend),
-                    known_order,
+                    is_tentative: known_turns.len() > 1 && (has_gap || may_depend),
+                    known_turns,
                 });
             }
         }
@@ -254,7 +323,7 @@ impl<'a> Planner<'a> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::capture::Handler;
+    use super::super::capture::{Handler, Replay};
     use super::super::state::State;
     use super::*;
     use crate::Dialect;
@@ -271,6 +340,7 @@ mod tests {
                 database: Dialect::Postgres,
                 schema: "".into(),
                 rows: rows.clone(),
+                fingerprint: xxh3_64(rows.as_bytes()),
                 vocabulary: Arc::new(Vocabulary::of_tables(&["seat", "note"], &["owner"])),
             });
             rows += if sql == LOOK { "" } else { sql };
@@ -281,19 +351,22 @@ mod tests {
                 route: route.to_owned(),
                 status: 200,
                 statements: vec![sql.to_owned()],
+                environment: String::new(),
                 replay: Ok(Replay { state, handler }),
             }
         };
         Test {
-            name: "test".to_owned(),
-            command: ("scan".to_owned(), "--only"),
+            origin: Origin::default(),
             requests: requests.iter().map(captured).collect(),
         }
     }
 
     fn plan(planner: &mut Planner<'_>, test: Test) -> Vec<String> {
-        let describe = |job: Job| format!("{} {:?}", job.race.routes.join(", "), job.known_order);
-        planner.plan(test).into_iter().map(describe).collect()
+        let describe = |job: Job| {
+            let order = Vec::from_iter(job.known_turns.iter().map(|turn| turn.process));
+            format!("{} {order:?}", job.race.routes.join(", "))
+        };
+        planner.plan(test, true).into_iter().map(describe).collect()
     }
 
     #[test]
@@ -366,6 +439,28 @@ mod tests {
             let again = plan(&mut planner, test(&[("POST", "/buy", BUY)]));
             assert_eq!((again.len(), planner.report().alike), expected);
         }
+    }
+
+    #[test]
+    fn edits_of_different_tests_are_paired_once_if_they_start_from_the_same_rows() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let mut plan = |requests: &[_]| plan(&mut planner, test(requests));
+        plan(&[("POST", "/a", BUY)]);
+        let expected = ["POST /b [0]", "POST /a, POST /b [0]"];
+        assert_eq!(plan(&[("POST", "/b", BUY)]), expected);
+        assert_eq!(plan(&[("POST", "/a", BUY)]), [""; 0]);
+        let after_a_change = [("POST", "/notes", "DELETE FROM note"), ("POST", "/c", BUY)];
+        assert_eq!(plan(&after_a_change), ["POST /notes [0]", "POST /c [0]"]);
+    }
+
+    #[test]
+    fn requests_at_different_mocked_times_are_not_paired() {
+        let options = ScanOptions::default();
+        let mut test = test(&[("POST", "/a", BUY), ("POST", "/b", BUY)]);
+        test.requests[1].environment = "tomorrow".to_owned();
+        let planned = plan(&mut Planner::new(&options), test);
+        assert_eq!(planned, ["POST /a [0]", "POST /b [0]"]);
     }
 
     #[test]

@@ -19,7 +19,7 @@ use rowlock_reports::scan::ScanReport;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::capture::{Captured, Handler, PausedFork, Replay, Test};
+use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
 use super::queue::{Pace, Scan, run};
 use super::state::{Additions, Source, State};
 use super::{ScanObserver, ScanOptions, passwords};
@@ -48,9 +48,14 @@ enum Message {
         name: String,
         /// The command line that scans this test.
         command: String,
+        /// The argument in it that selects this test.
+        selector: Option<String>,
         /// Whether its races must be over before the tests go on.
         waits: bool,
         requests: Vec<Request>,
+        /// Remarks for the summary.
+        #[serde(default)]
+        notes: Vec<String>,
     },
     /// Follows the last test of all processes.
     End,
@@ -63,6 +68,8 @@ struct Request {
     route: String,
     status: u16,
     statements: Vec<String>,
+    #[serde(default)]
+    environment: String,
     state: Option<usize>,
     /// The socket of its [`PausedFork`].
     socket: Option<PathBuf>,
@@ -144,13 +151,20 @@ impl Client {
                 Message::Test {
                     name,
                     command,
+                    selector,
                     waits,
                     requests,
+                    notes,
                 } => {
+                    scan.note(notes);
                     let states = std::mem::take(&mut states);
                     let test = Test {
-                        name,
-                        command: (command, "--rowlock-only"),
+                        origin: Origin {
+                            name,
+                            command,
+                            selector,
+                            route_option: "--rowlock-only",
+                        },
                         requests: requests.into_iter().map(|r| r.capture(&states)).collect(),
                     };
                     scan.add(test, if waits { Pace::Now } else { Pace::Soon });
@@ -204,6 +218,7 @@ impl Request {
             route: self.route,
             status: self.status,
             statements: self.statements,
+            environment: self.environment,
             replay: match (self.skip, state.zip(fork.map(Handler::Fork))) {
                 (None, Some((state, handler))) => Ok(Replay { state, handler }),
                 (reason, _) => Err(reason.unwrap_or_else(|| "it was not recorded".to_owned())),

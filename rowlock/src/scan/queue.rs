@@ -66,6 +66,7 @@ struct Queue {
     last_change: Option<Instant>,
     /// Whether the tests have ended.
     is_closed: bool,
+    notes: BTreeSet<String>,
     failure: Option<Failure>,
 }
 
@@ -128,7 +129,9 @@ pub(crate) fn run(
     let queue = std::mem::take(&mut *lock(&scan.queue));
     let mut report = lock(&scan.planner).report();
     report.races.splice(..0, queue.reports.into_values());
-    report.unknown_ignored = scan.states.unknown(&options.ignore);
+    let unknown = scan.states.unknown(&options.ignore).into_iter();
+    let unknown = unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
+    report.notes = unknown.chain(queue.notes).collect();
     queue.failure.map_or(Ok(report), Err)
 }
 
@@ -150,9 +153,14 @@ impl Scan<'_> {
         exposed.clone().map_or(Ok(()), Err)
     }
 
+    /// Adds remarks to the summary, unless it has them already.
+    pub(crate) fn note(&self, notes: Vec<String>) {
+        lock(&self.queue).notes.extend(notes);
+    }
+
     /// Plans the races of a test.
     pub(crate) fn add(&self, test: Test, pace: Pace) {
-        let jobs = lock(&self.planner).plan(test);
+        let jobs = lock(&self.planner).plan(test, pace != Pace::Now);
         let own = self.update(|queue| {
             let first = queue.planned;
             if queue.failure.is_none() {
@@ -232,6 +240,7 @@ impl Scan<'_> {
                 }
             });
         }
+        self.note(racer.notes);
     }
 
     /// Returns whether a sighting may be the one that is shown for its finding. Whichever thread is

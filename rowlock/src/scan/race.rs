@@ -21,12 +21,12 @@ use rowlock_scenarios::scenario::{
 
 use super::ScanOptions;
 use super::capture::{Captured, Handler, PausedFork};
-use super::shape::{Usage, names};
+use super::shape::names;
 use super::state::State;
 use crate::live::Target;
 use crate::run::check::Checker;
-use crate::run::fixes::Server;
-use crate::run::real::{ServerSearch, search_limits, target_for, temporary_target};
+use crate::run::fixes::{CACHE_TABLE, Server, serial_outcomes};
+use crate::run::real::{self, ServerSearch, search_limits, target_for, temporary_target};
 use crate::run::suite::{SelectedCase, search_alone};
 use crate::run::{
     Case, CaseOutcome, CheckOptions, Failure, Origin, RealServer, Scenario, Setup, Source,
@@ -58,12 +58,9 @@ pub(crate) struct Job {
     pub(crate) requests: Vec<Arc<Captured>>,
     /// The initial database.
     pub(crate) state: Arc<State>,
-    /// Indexes in `requests`. If these run in this order from `state`, each must get the status that
-    /// it got in the test. Otherwise the race is skipped.
-    pub(crate) known_order: Vec<usize>,
-    /// Whether the second request must also get its status if it comes first. Otherwise it probably
-    /// uses a result of the first one, such as the link in a mail, and cannot be sent before that.
-    pub(crate) needs_independence: bool,
+    /// The start of a serial order from `state`, as the test has run it. If a request now behaves
+    /// differently, the race is skipped.
+    pub(crate) known_turns: Vec<KnownTurn>,
     /// Whether the requests may well be unable to race, so that a skip is not worth a report.
     pub(crate) is_tentative: bool,
 }
@@ -82,6 +79,8 @@ pub(crate) struct Racer<'a> {
     options: &'a ScanOptions,
     /// The server of each database that has been needed, or `None` if the simulator takes its place.
     servers: BTreeMap<&'static str, Option<(Target, Proxy)>>,
+    /// Why the simulator has taken the place of a server without being asked for.
+    pub(crate) notes: Vec<String>,
 }
 
 /// One race in progress.
@@ -98,6 +97,7 @@ impl<'a> Racer<'a> {
         Racer {
             options,
             servers: BTreeMap::new(),
+            notes: Vec::new(),
         }
     }
 
@@ -126,7 +126,8 @@ impl<'a> Racer<'a> {
         };
         let (case, name) = (self.case(job)?, job.state.database.name());
         if !self.servers.contains_key(name) {
-            self.servers.insert(name, self.open(&case)?);
+            let server = self.open(&case)?;
+            self.servers.insert(name, server);
         }
         let server = self.servers.get_mut(name).and_then(Option::as_mut);
         let result = supervise::catch(|| match server {
@@ -154,7 +155,7 @@ impl<'a> Racer<'a> {
     }
 
     /// Starts the server for a case, unless the simulator is to be used.
-    fn open(&self, case: &Case) -> Result<Option<(Target, Proxy)>, Failure> {
+    fn open(&mut self, case: &Case) -> Result<Option<(Target, Proxy)>, Failure> {
         let check = &self.options.check;
         let target = match &check.real {
             _ if self.options.is_simulated => return Ok(None),
@@ -164,7 +165,12 @@ impl<'a> Racer<'a> {
         };
         match Proxy::open(&target, check.sandbox) {
             Ok(proxy) => Ok(Some((target, proxy))),
-            Err(_) if check.real.is_none() && check.real_server == RealServer::Auto => Ok(None),
+            Err(error) if check.real.is_none() && check.real_server == RealServer::Auto => {
+                self.notes.push(format!(
+                    "The simulator ran in place of a server, and confirms no finding: {error}"
+                ));
+                Ok(None)
+            }
             Err(error) => Err(Failure::Environment(error.to_string())),
         }
     }
@@ -286,17 +292,10 @@ fn script_for_simulator(state: &State) -> String {
 
 /// Returns a function that stops a run after Ctrl-C, after `limit` from now, or at `deadline`.
 fn interruption(limit: Duration, deadline: Option<Instant>) -> impl Fn() -> ControlFlow<String> {
-    let start = Instant::now();
-    move || {
-        if supervise::is_interrupted() {
-            ControlFlow::Break("interrupted".to_owned())
-        } else if deadline.is_some_and(|at| Instant::now() > at) {
-            ControlFlow::Break(OUT_OF_TIME.to_owned())
-        } else if start.elapsed() > limit {
-            ControlFlow::Break(format!("the race took more than {} s", limit.as_secs()))
-        } else {
-            ControlFlow::Continue(())
-        }
+    let stop = real::interruption(limit);
+    move || match deadline.is_some_and(|at| Instant::now() > at) {
+        true => ControlFlow::Break(OUT_OF_TIME.to_owned()),
+        false => stop(),
     }
 }
 
@@ -331,31 +330,13 @@ impl Racing<'_> {
     }
 
     fn on_server(&mut self, case: Case, target: &Target, proxy: &mut Proxy) -> Result<(), Failure> {
-        let Job {
-            requests, state, ..
-        } = self.job;
+        let state = &self.job.state;
         let scenario = self.scenario(case, &state.schema);
         let selected = SelectedCase::new(&scenario, &scenario.cases[0]);
-        let turn = |(position, &process): (usize, &usize)| {
-            let Captured {
-                status, statements, ..
-            } = &*requests[process];
-            // Only the first starts from the rows that it had, and a refusal may roll back.
-            let is_exact = position == 0 && *status < 400;
-            KnownTurn {
-                process,
-                status: *status,
-                is_independent: position > 0 && self.job.needs_independence,
-                writes: is_exact
-                    && !Usage::of(statements, &state.vocabulary, |_| false)
-                        .written
-                        .is_empty(),
-            }
-        };
         let survey = Survey {
             rows: state.rows.as_str().into(),
-            known_turns: self.job.known_order.iter().enumerate().map(turn).collect(),
-            cache: "rowlock_cache",
+            known_turns: self.job.known_turns.clone(),
+            cache: CACHE_TABLE,
             is_brief: self.effort.is_brief,
         };
         let (server, deadline) = (proxy.version(), self.effort.deadline);
@@ -486,6 +467,30 @@ impl Racing<'_> {
         sighting
     }
 
+    /// Says which request does not behave on the simulator as it did in its test, if any. After a
+    /// redirect to the login page, for example, the absence of a race would mean nothing.
+    fn departure_from_test(&self, selected: &SelectedCase<'_>) -> Option<String> {
+        // If there are no outcomes, the search reports the reason.
+        let (runs, _) = serial_outcomes(selected, self.config.explore.clone())?.runs?;
+        let turn = self.job.known_turns.iter().find(|turn| {
+            let group = &selected.case.processes[turn.process].group;
+            let all = runs.iter().flat_map(|run| &run.processes);
+            let mut agreements = all.filter(|own| own.group == *group).map(|own| {
+                (own.answers.iter()).any(|answer| answer.http_status == Some(turn.status))
+                    && (own.writes > 0 || !turn.writes)
+            });
+            match turn.is_independent {
+                true => !agreements.all(|agrees| agrees),
+                false => !agreements.any(|agrees| agrees),
+            }
+        })?;
+        let (route, status) = (self.job.requests[turn.process].endpoint(), turn.status);
+        let wrote = if turn.writes { "wrote and " } else { "" };
+        Some(format!(
+            "{route} {wrote}got status {status} in the test, but not on the simulator"
+        ))
+    }
+
     /// Runs the default check, which stops at its first violation.
     fn on_simulator(&mut self, case: Case) -> Result<(), Failure> {
         self.report.server = Some(format!("simulated {}", case.version));
@@ -496,6 +501,10 @@ impl Racing<'_> {
             ..SelectedCase::new(&scenario, &scenario.cases[0])
         };
         self.allow(SIMULATION_TIME);
+        if let Some(reason) = self.departure_from_test(&selected) {
+            self.stop(reason);
+            return Ok(());
+        }
         let Some((attempt, elapsed)) = search_alone(&self.config, &selected, &()) else {
             return Ok(());
         };

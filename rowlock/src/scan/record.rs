@@ -3,23 +3,23 @@
 mod route;
 mod session;
 
-use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
-use rowlock_program::{HttpProxy, Program};
+use rowlock_program::{HttpProxy, Program, shell_word};
 use rowlock_real::proxy::{Proxy, ProxyError};
 use rowlock_reports::scan::ScanReport;
 
 use self::session::{Recording, Session};
-use super::capture::Test;
+use super::capture::{Origin, Test};
 use super::queue::{self, Pace};
 use super::state::States;
 use super::{ScanObserver, ScanOptions};
 use crate::live::Target;
-use crate::run::real::{target_for, temporary_target};
+use crate::run::real::{interruption, target_for, temporary_target};
 use crate::run::{Case, Failure, ProgramScenario, RealServer, Services};
-use crate::{Dialect, input, supervise};
+use crate::{Dialect, input};
 
 /// An application, and the command that sends requests to it.
 #[derive(Clone, Debug, Default)]
@@ -68,15 +68,16 @@ pub fn record(
         for requests in recording.tests {
             let first = last + 1;
             last += requests.len();
-            let test = Test {
+            let origin = Origin {
                 name: match first == last {
                     true => format!("request {first}"),
                     false => format!("requests {first} to {last}"),
                 },
-                command: (before.clone(), "--only"),
-                requests,
+                command: before.clone(),
+                selector: None,
+                route_option: "--only",
             };
-            scan.add(test, Pace::Later);
+            scan.add(Test { origin, requests }, Pace::Later);
         }
         Ok(())
     })?;
@@ -140,7 +141,7 @@ fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Reco
     let program = |argv: &[String], port: u16, services: &Services| {
         let argv = argv.iter().map(|w| w.replace("{port}", &port.to_string()));
         (Program::command(argv.collect(), None).using(services))
-            .with_variable("PORT", &port.to_string())
+            .with_variable("PORT", port.to_string())
     };
     let mut services = case.setup_services();
     let command: Arc<[String]> = shell(&traffic.server).into();
@@ -150,29 +151,21 @@ fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Reco
     let argv = Vec::from_iter(traffic.command.iter().map(|w| w.replace("{url}", &url)));
     let client = program(&argv, http.port(), &services).with_variable("BASE_URL", &url);
 
-    let interrupt = || match supervise::is_interrupted() {
-        true => ControlFlow::Break("interrupted".to_owned()),
-        false => ControlFlow::Continue(()),
-    };
     let mut proxy = Proxy::open(&target, options.check.sandbox).map_err(failure)?;
-    let recorded = proxy.host(&case, &interrupt, |live| {
-        Session::start(live, &http, states, target.dialect(), (server, command))?.record(client)
+    let recorded = proxy.host(&case, &interruption(Duration::ZERO), |live| {
+        Session::start(live, &http, states, target.dialect(), (server, command))?
+            .record(http.client(client))
     });
     recorded.map_err(failure)?
 }
 
 /// Returns the command line of the scan, divided where further options can be added.
 fn command_line(traffic: &Traffic, options: &ScanOptions) -> (String, String) {
-    let quote = |word: &str| {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "%+,-./:=@_".contains(c);
-        match !word.is_empty() && word.chars().all(is_plain) {
-            true => word.to_owned(),
-            false => format!("'{}'", word.replace('\'', r"'\''")),
-        }
-    };
-    let mut line = format!("rowlock scan --server {}", quote(&traffic.server));
+    // The launcher of the npm package sets this, because its command is not on the PATH.
+    let rowlock = std::env::var("ROWLOCK_COMMAND").unwrap_or_else(|_| "rowlock".to_owned());
+    let mut line = format!("{rowlock} scan --server {}", shell_word(&traffic.server));
     let mut add = |option: &str, value: &dyn std::fmt::Display| {
-        line += &format!(" --{option} {}", quote(&value.to_string()));
+        line += &format!(" --{option} {}", shell_word(&value.to_string()));
     };
     (traffic.setup_command.iter()).for_each(|command| add("setup-command", command));
     (traffic.setup.iter()).for_each(|path| add("setup", &path.display()));
@@ -191,6 +184,6 @@ fn command_line(traffic: &Traffic, options: &ScanOptions) -> (String, String) {
     } else {
         ""
     };
-    let words = Vec::from_iter(traffic.command.iter().map(|word| quote(word)));
+    let words = Vec::from_iter(traffic.command.iter().map(|word| shell_word(word)));
     (line, format!(" -- {}", words.join(" ")))
 }

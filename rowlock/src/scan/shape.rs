@@ -77,6 +77,8 @@ pub(super) struct Usage {
     pub(super) writes: BTreeSet<Shape>,
     /// The tables that it has written, apart from ignored ones. A routine may write any.
     pub(super) written: BTreeSet<String>,
+    /// Those of them that it has written with `UPDATE`.
+    pub(super) updated: BTreeSet<String>,
     /// The tables that it has read or written.
     pub(super) touched: BTreeSet<String>,
 }
@@ -140,6 +142,8 @@ impl Usage {
             let is_known = |name: &&String| is_table(name) || known.columns.contains(*name);
             shape.extend(names().filter(is_known).cloned());
             if !is_bookkeeping(&shape) {
+                let updated = written.iter().filter(|_| shape.contains("update"));
+                usage.updated.extend(updated.copied().cloned());
                 usage.written.extend(written.into_iter().cloned());
             }
             usage.writes.insert(shape);

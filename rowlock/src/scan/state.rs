@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use rowlock_real::proxy::Catalog;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use super::shape::{Vocabulary, names};
 use crate::Dialect;
@@ -18,6 +19,8 @@ pub(crate) struct State {
     /// The script that fills them, and sets the sequences. It must run with foreign keys and triggers
     /// turned off.
     pub(crate) rows: String,
+    /// A hash of the schema and the rows. It omits the sequences, which a rollback does not restore.
+    pub(super) fingerprint: u64,
     pub(super) vocabulary: Arc<Vocabulary>,
 }
 
@@ -100,10 +103,13 @@ impl States {
             database,
             &mut |sql| source.query(sql),
         );
+        let (rows, sequences) = rows.map_err(unreadable)?;
+        let rows = rows + additions.rows.as_deref().unwrap_or_default();
         Ok(Arc::new(State {
             database,
             schema: Arc::clone(&schema.script),
-            rows: rows.map_err(unreadable)? + additions.rows.as_deref().unwrap_or_default(),
+            fingerprint: xxh3_64_with_seed(rows.as_bytes(), xxh3_64(schema.script.as_bytes())),
+            rows: rows + &sequences,
             vocabulary: Arc::clone(&schema.vocabulary),
         }))
     }

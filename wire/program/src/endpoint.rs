@@ -136,5 +136,32 @@ impl Endpoint {
             command.env_remove(name);
         }
         command.envs(self.environment());
+        let own = std::env::var("DATABASE_URL").unwrap_or_default();
+        command.envs(self.url_with_driver(&own).map(|url| ("DATABASE_URL", url)));
+    }
+
+    /// Returns the URL with the scheme of the user's `own`, if that names a driver for this server.
+    /// SQLAlchemy selects its driver in this way, as in `postgresql+asyncpg://`.
+    fn url_with_driver(&self, own: &str) -> Option<String> {
+        let (url, scheme) = (self.url(), own.split_once("://")?.0);
+        let (product, rest) = url.split_once("://")?;
+        (scheme.split_once('+')?.0 == product).then(|| format!("{scheme}://{rest}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_driver_is_taken_from_the_users_url() {
+        let (protocol, port) = (WireProtocol::Postgres, 7);
+        let url = |own| Endpoint { protocol, port }.url_with_driver(own);
+        assert_eq!(
+            url("postgresql+asyncpg://ann:secret@db/shop").as_deref(),
+            Some("postgresql+asyncpg://postgres@127.0.0.1:7/postgres")
+        );
+        assert_eq!(url("sqlite+aiosqlite:///shop.db"), None);
+        assert_eq!(url("postgresql://ann:a+b@db/shop"), None);
     }
 }

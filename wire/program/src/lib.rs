@@ -124,7 +124,7 @@ impl Program {
 
     /// Adds a variable to the environment of a [command](Self::command).
     #[must_use]
-    pub fn with_variable(mut self, name: &'static str, value: &str) -> Program {
+    pub fn with_variable(mut self, name: &'static str, value: impl Into<OsString>) -> Program {
         if let Kind::Command { variables, .. } = &mut self.0 {
             variables.push((name, value.into()));
         }
@@ -394,6 +394,15 @@ impl ProgramError {
             }
             _ => false,
         }
+    }
+}
+
+/// Quotes a word for a POSIX shell if necessary.
+pub fn shell_word(word: &str) -> String {
+    let is_plain = |c: char| c.is_alphanumeric() || "%+,-./:=@_".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.to_owned(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
     }
 }
 

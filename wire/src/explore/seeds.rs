@@ -109,7 +109,7 @@ impl Seeds {
     pub fn allow_runs(&self, more: u64) {
         for program in self.programs.values() {
             let mut recording = program.recording.borrow_mut();
-            recording.runs_max = recording.runs + more;
+            recording.runs_max = recording.runs.saturating_add(more);
         }
     }
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import contextvars
 import functools
+import inspect
 import threading
 import traceback
 from collections.abc import Awaitable, Callable, Mapping
@@ -37,7 +39,7 @@ def install() -> None:
             if asyncio.events._get_running_loop() is None:
                 request.skip("its test does not run on asyncio")
             try:
-                await _record(request, application, receive, send)
+                await _record(request, app, application, receive, send)
             finally:
                 with request.guard():
                     request.route = _route(path, scope.get("path_params", {}))
@@ -50,10 +52,13 @@ def install() -> None:
     starlette.__call__ = call
 
 
-async def _record(request: Request, application: _Application, receive: Any, send: Any) -> None:
+async def _record(
+    request: Request, app: Any, application: _Application, receive: Any, send: Any
+) -> None:
     if not request.is_wanted:
         return await application(receive, send)
-    request.pause(lambda: _replay(application, "".join(request.hints["body"]).encode("latin-1")))
+    again = functools.partial(_call_with_current_rows, app, application)
+    request.pause(lambda: _replay(again, "".join(request.hints["body"]).encode("latin-1")))
     # Reading the body in advance could block, so the fork learns it afterward.
     body = request.hints["body"] = []
 
@@ -69,6 +74,24 @@ async def _record(request: Request, application: _Application, receive: Any, sen
         await send(message)
 
     await application(receive_and_record, record_and_send)
+    if request.status < _FIRST_ERROR_STATUS:
+        await sqlalchemy.run_sync(lambda: sqlalchemy.record_unflushed(request))
+
+
+async def _call_with_current_rows(
+    app: Any, application: _Application, receive: Any, send: Any
+) -> None:
+    """Reads the objects that the test's overrides supply, as the real dependencies would."""
+    supplied: list[object] = []
+    for override in getattr(app, "dependency_overrides", {}).values():
+        # It may be no function, or refer to a variable that is not assigned yet.
+        with contextlib.suppress(TypeError, ValueError):
+            variables = inspect.getclosurevars(override)
+            supplied += [*variables.nonlocals.values(), *variables.globals.values()]
+    if await sqlalchemy.run_sync(lambda: sqlalchemy.reload(supplied)):
+        await application(receive, send)
+    else:
+        await send({"type": "http.response.start", "status": 401})
 
 
 def _route(path: str, parameters: Mapping[str, object]) -> str:
@@ -127,5 +150,5 @@ async def _serve(application: _Application, body: bytes) -> Response:
         traceback.print_exc()
     if tasks := asyncio.all_tasks() - {asyncio.current_task()}:
         await asyncio.wait(tasks, timeout=_TASKS_SECONDS)
-    await sqlalchemy.finish_async(commits=has_succeeded)
+    await sqlalchemy.run_sync(lambda: sqlalchemy.finish(commits=has_succeeded))
     return response

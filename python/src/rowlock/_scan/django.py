@@ -14,13 +14,14 @@ from urllib.parse import quote, urlencode
 
 from asgiref.sync import async_to_sync, sync_to_async
 from django.apps import apps
-from django.conf import settings
+from django.conf import UserSettingsHolder, settings
 from django.core.exceptions import ImproperlyConfigured
 from django.core.handlers.base import BaseHandler
 from django.core.mail.backends import locmem
 from django.core.signals import got_request_exception
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.utils import CursorWrapper
+from django.db.models import Model
 from django.db.utils import load_backend
 from django.template import engines, loader
 from django.test.signals import template_rendered
@@ -30,10 +31,19 @@ from rowlock import _django, report
 from rowlock._drivers import vendor_of
 from rowlock._scan import cache
 from rowlock._scan.paused import unmocked
-from rowlock._scan.recorder import Database, Request, Response, Skip, databases, record, session
+from rowlock._scan.recorder import (
+    Database,
+    Request,
+    Response,
+    Skip,
+    databases,
+    fetch,
+    record,
+    session,
+)
 
 _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "sqlite": "sqlite"}
-_DRIVERS = {"postgresql": "psycopg", "mysql": "mysqlclient"}
+_DRIVERS = {"postgresql": "'psycopg[binary]'", "mysql": "mysqlclient"}
 
 # The versions for which a schema is generated without asking a server.
 _POSTGRES_VERSION = 150000
@@ -62,7 +72,7 @@ def install() -> None:
 def _handle(handler: Any, request: Any) -> Any:
     __tracebackhide__ = True
     with Request(request.method, request.path) as recorded:
-        recorded.pause(lambda: _finish(_get_response(handler, request)))
+        recorded.pause(lambda: _replay(_get_response, handler, request))
         try:
             response = _get_response(handler, request)
             recorded.status = response.status_code
@@ -76,7 +86,7 @@ async def _handle_async(handler: Any, request: Any) -> Any:
     __tracebackhide__ = True
 
     def replay() -> Response:
-        return _finish(async_to_sync(_get_response_async)(handler, request))
+        return _replay(async_to_sync(_get_response_async), handler, request)
 
     with Request(request.method, request.path, on_any_thread=True) as recorded:
         if recorded.is_wanted:
@@ -90,10 +100,30 @@ async def _handle_async(handler: Any, request: Any) -> Any:
             _describe(recorded, request)
 
 
-def _finish(response: Any) -> Response:
+def _replay(get_response: Callable[[Any, Any], Any], handler: Any, request: Any) -> Response:
+    if not _reload_forced_user(request):
+        return Response(401)
+    response = get_response(handler, request)
     body = b"" if response.streaming else response.content
     response.close()
     return Response(response.status_code, response.get("Location"), body)
+
+
+def _reload_forced_user(request: Any) -> bool:
+    """Reads the user of REST framework's ``force_authenticate``, and returns whether it may log in.
+
+    Production reads it in each request. With the test's object, even requests that run one after
+    another would overwrite each other's changes to the user, which would hide that race.
+    """
+    user = getattr(request, "_force_auth_user", None)
+    if not isinstance(user, Model) or user._state.adding:
+        return True
+    was_active = getattr(user, "is_active", True)
+    try:
+        user.refresh_from_db()
+    except user.DoesNotExist:
+        return False
+    return bool(getattr(user, "is_active", True) or not was_active)
 
 
 def _describe(recorded: Request, request: Any) -> None:
@@ -158,17 +188,16 @@ class _Orm(Database):
 
     def query(self, sql: str) -> Iterable[Sequence[object]]:
         connection = connections[DEFAULT_DB_ALIAS]
-        raw = connection.connection
-        with contextlib.closing(raw.cursor()) as cursor, contextlib.ExitStack() as restore:
-            if connection.vendor == "postgresql":
-                if raw.info.transaction_status:
-                    # An error must not abort the test's transaction.
-                    cursor.execute("SAVEPOINT rowlock")
-                    restore.callback(cursor.execute, "ROLLBACK TO rowlock; RELEASE rowlock")
-                else:
-                    restore.callback(raw.rollback)
-            cursor.execute(sql)
-            return list(cursor.fetchall())
+        raw, vendor = connection.connection, _VENDORS[connection.vendor]
+        is_idle = vendor == "postgres" and not raw.info.transaction_status
+        return fetch(raw, vendor, sql, is_idle=is_idle)
+
+    def overrides(self) -> object:
+        holder, found = settings._wrapped, []
+        while isinstance(holder, UserSettingsHolder):
+            found += [item for item in vars(holder).items() if item[0].isupper()]
+            holder = holder.default_settings
+        return found
 
     def servers(self) -> Iterable[tuple[str | None, object, object]]:
         for each in connections.all():
@@ -251,7 +280,8 @@ def _backend(target: str) -> Any:
     try:
         return load_backend(own if connection.vendor == vendor else f"django.db.backends.{vendor}")
     except ImproperlyConfigured:
-        raise Skip(f"the races run on {target}, so Django needs {_DRIVERS[vendor]}") from None
+        advice = f"run `pip install {_DRIVERS[vendor]}`"
+        raise Skip(f"the races run on {target}, so Django needs a driver: {advice}") from None
 
 
 def _unconnected(target: str) -> Any:

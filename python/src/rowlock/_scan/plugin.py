@@ -38,6 +38,19 @@ _SELECTORS = frozenset(
     pyargs splits stepwise stepwise_reset stepwise_skip""".split()
 )
 
+_NOTHING_RECORDED = (
+    "The scan records requests from the test clients of Django, Flask, Starlette and FastAPI, and "
+    "SQL from Django's ORM and SQLAlchemy. It does not see a view that a test calls directly. For "
+    "other applications, use `rowlock scan --server`."
+)
+_NO_PYTEST_DJANGO = (
+    "To run the tests of a Django project with pytest, install pytest-django and add "
+    "`--ds=PROJECT.settings -o 'python_files=test*.py'`."
+)
+
+# The reasons why the scan is incomplete, and whether SQL was recorded.
+_Remarks = tuple[list[str], bool]
+
 _POLL_SECONDS = 0.01
 _START_SECONDS = 60
 _STOP_SECONDS = 10
@@ -79,7 +92,7 @@ class Recording:
     def __init__(self, config: pytest.Config, repeated: Sequence[str]) -> None:
         self._config, self._repeated = config, repeated
         self._adapters = dict(_ADAPTERS)
-        self._is_passing = False
+        self._is_passing = self._has_statements = False
         self._problems: set[str] = set()
         session.has_atomic_requests = config.getoption("rowlock_atomic_requests")
         paused.remember_originals()
@@ -120,6 +133,7 @@ class Recording:
 
     def _hand_over(self, item: pytest.Item, test: Test) -> None:
         for request in test.requests:
+            self._has_statements |= bool(request.statements)
             if request in session.running:
                 request.skip("it was still running when its test ended")
             if request.reason or not self._is_passing:
@@ -130,11 +144,13 @@ class Recording:
         if cancel := getattr(item.config.hook, "pytest_timeout_cancel_timer", None):
             cancel(item=item)
         file = os.path.relpath(item.path, self._config.invocation_params.dir)
-        command = ["pytest", "::".join([file, *item.nodeid.split("::")[1:]]), *self._repeated]
+        selector = "::".join([file, *item.nodeid.split("::")[1:]])
         message = {
             "type": "test",
             "name": item.nodeid,
-            "command": shlex.join(command),
+            "command": shlex.join(["pytest", selector, *self._repeated]),
+            "selector": selector,
+            "notes": sorted(session.notes),
             "waits": test.has_changed_files,
             "requests": [request.message() for request in test.requests],
         }
@@ -152,10 +168,10 @@ class Recording:
                 except Exception as error:
                     self._problems.add(f"the adapter for {modules[0]} failed: {error!r}")
 
-    def remarks(self) -> tuple[list[str], list[str]]:
-        """Returns the notes for the report, and the reasons why the scan is incomplete."""
+    def remarks(self) -> _Remarks:
         failure = session.client and session.client.failure
-        return sorted(session.notes), [failure] if failure else sorted(self._problems)
+        problems = [failure] if failure else sorted(self._problems)
+        return problems, self._has_statements
 
     def pytest_sessionfinish(self) -> None:
         if hasattr(self._config, "workeroutput"):
@@ -174,7 +190,7 @@ class Command:
         self, config: pytest.Config, arguments: Sequence[str], recording: Recording
     ) -> None:
         self._config, self._recording = config, recording
-        self._remarks: list[tuple[list[str], list[str]]] = []
+        self._remarks: list[_Remarks] = []
         self._report: list[str] = []
         try:
             binary = find_binary()
@@ -218,7 +234,7 @@ class Command:
 
     @pytest.hookimpl(optionalhook=True)
     def pytest_testnodedown(self, node: Any) -> None:
-        self._remarks.append(getattr(node, "workeroutput", {}).get("rowlock", ([], [])))
+        self._remarks.append(getattr(node, "workeroutput", {}).get("rowlock", ([], False)))
 
     @pytest.hookimpl(trylast=True)
     def pytest_sessionfinish(self, session: pytest.Session) -> None:
@@ -228,11 +244,22 @@ class Command:
             if has_ended or session.shouldfail or getattr(self._dsession(), "shouldstop", False):
                 status = self._finish()
                 session.exitstatus = session.exitstatus or status
+            else:
+                self._report = ["There is no result, because pytest found no tests or stopped."]
+                if session.testsfailed or not session.testscollected:
+                    self._suggest_pytest_django()
         except KeyboardInterrupt:
             self._report = ["The scan was interrupted."]
             session.exitstatus = pytest.ExitCode.INTERRUPTED
         finally:
             self._stop()
+
+    def _suggest_pytest_django(self) -> None:
+        config = self._config
+        directories = (config.rootpath, config.invocation_params.dir)
+        is_django = any((each / "manage.py").exists() for each in directories)
+        if is_django and "DJANGO_SETTINGS_MODULE" not in os.environ:
+            self._report.append(_NO_PYTEST_DJANGO)
 
     def _dsession(self) -> object:
         return self._config.pluginmanager.get_plugin("dsession")
@@ -246,16 +273,18 @@ class Command:
         status = self._process.wait()
         text = (self._directory / "report").read_text(encoding="utf-8", errors="replace")
         self._remarks.append(self._recording.remarks())
-        notes = sorted({note for notes, _ in self._remarks for note in notes})
-        problems = sorted({problem for _, problems in self._remarks for problem in problems})
+        problems = sorted({problem for problems, _ in self._remarks for problem in problems})
         if status not in (0, _FOUND_RACES, _INCONCLUSIVE):
             problems = [f"rowlock exited with status {status}"]
-        self._report = [*text.splitlines(), *notes]
+        self._report = text.splitlines()
         self._report += [f"error: the scan is incomplete: {problem}" for problem in problems]
         if status == _FOUND_RACES:
             self._report.append("The scan has found new races, so pytest fails.")
             return pytest.ExitCode.TESTS_FAILED
         if status == _INCONCLUSIVE:
+            if not any(has_statements for _, has_statements in self._remarks):
+                self._report.append(_NOTHING_RECORDED)
+                self._suggest_pytest_django()
             self._report.append("The scan is inconclusive, so pytest fails.")
         return _INCONCLUSIVE if status or problems else pytest.ExitCode.OK
 

@@ -20,13 +20,16 @@ from __future__ import annotations
 
 import contextlib
 import contextvars
+import hashlib
 import io
 import itertools
 import os
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
@@ -34,7 +37,7 @@ from rowlock._scan import paused
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.paused import PausedFork, Response
 
-__all__ = ["Database", "Request", "Response", "Skip", "databases", "record", "session"]
+__all__ = ["Database", "Request", "Response", "Skip", "databases", "fetch", "record", "session"]
 
 # Each fork keeps a copy of every page that the test process changes afterward.
 _FORKS_MAX = 64
@@ -79,6 +82,10 @@ class Database:
     def schema(self, target: str) -> str:
         """Returns a script that creates the tables of the models. It must not connect."""
         raise NotImplementedError
+
+    def overrides(self) -> object:
+        """Returns the settings that the test has replaced."""
+        return None
 
     def additions(self, target: str) -> dict[str, str]:
         """Returns the scripts ``setup`` and ``rows`` for tables that only the races have."""
@@ -148,6 +155,8 @@ class Request:
         route: The path with placeholders, such as ``/orders/{id}``. By default, the path.
         hints: What the request has loaded, in values that JSON can hold. The paused fork gets the
             final content before `Database.prepare`. The core takes care of modules.
+        environment: A digest of the mocked time and the overridden settings. Two requests are raced
+            together only if it is equal.
         contents: The query, the body and the header ``Authorization``, whose passwords are masked.
     """
 
@@ -156,6 +165,7 @@ class Request:
         self.method, self.path, self.route, self.status = method, path, path, 500
         self.hints: dict[str, Any] = {}
         self.statements: list[str] = []
+        self.environment = ""
         self.contents: list[str | bytes] = []
         self.state: int | None = None
         self.fork: PausedFork | None = None
@@ -230,6 +240,8 @@ class Request:
         elif not (database := next((each for each in databases if each.defers(self)), None)):
             raise Skip("the scan did not find the database of its test")
 
+        self.environment = _digest([_mocked_minute(client.directory), database.overrides()])
+
         def prepare(hints: dict[str, Any]) -> Callable[[], None]:
             self.hints = hints
             return database.prepare(hints["target"], self)
@@ -289,6 +301,7 @@ class Request:
             "route": self.route,
             "status": self.status,
             "statements": self.statements,
+            "environment": self.environment,
             "contents": [_text(_bytes(each)[:_CONTENT_BYTES_MAX]) for each in self.contents],
             "state": self.state,
             "socket": self.fork and os.fspath(self.fork.socket),
@@ -318,6 +331,40 @@ def record(sql: str) -> Request | None:
         if request.is_wanted and request._is_called_by_test(sys._getframe(1)):
             request.skip("a function of the test runs SQL during the request")
     return request
+
+
+def fetch(
+    connection: Any, vendor: str | None, sql: str, *, is_idle: bool
+) -> list[Sequence[object]]:
+    """Implements `Database.query` on a DB-API connection, which is rolled back if `is_idle`."""
+    with contextlib.closing(connection.cursor()) as cursor, contextlib.ExitStack() as restore:
+        if is_idle:
+            # The driver may begin a transaction for the query.
+            restore.callback(connection.rollback)
+        elif vendor == "postgres":
+            # An error must not abort the test's transaction.
+            cursor.execute("SAVEPOINT rowlock")
+            restore.callback(cursor.execute, "RELEASE SAVEPOINT rowlock")
+            restore.callback(cursor.execute, "ROLLBACK TO SAVEPOINT rowlock")
+        cursor.execute(sql)
+        return list(cursor.fetchall()) if cursor.description else []
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(ascii(value).encode()).hexdigest()
+
+
+def _mocked_minute(directory: Path) -> int | None:
+    """Returns the minute to which the test has moved the clock, if it has."""
+    # time-machine changes the built-in function. A test's own mock may count its calls.
+    if getattr(time.time, "__module__", None) not in ("time", "freezegun.api"):
+        return None
+    with paused.unmocked():
+        # The time of a file is one that no library mocks.
+        os.utime(directory)
+        real = os.stat(directory).st_mtime
+    now = time.time()
+    return int(now // 60) if abs(now - real) >= 60 else None
 
 
 def _addresses(database: Database) -> list[str]:

@@ -2,35 +2,41 @@
 
 Nothing shows in advance which engine or connection a request will use. So the rows are read just
 before its first statement, on the connection of that statement. That also works for asynchronous
-drivers, whose calls SQLAlchemy makes synchronous at that point.
+drivers, whose calls SQLAlchemy makes synchronous at that point. If a request has only left changes
+in a session, the rows are read at its end.
 """
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import functools
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from importlib import import_module
 from typing import Any
 
 from rowlock import _sqlalchemy
 from rowlock._drivers import vendor_of
-from rowlock._scan.recorder import Database, Request, Skip, databases, record
+from rowlock._scan.recorder import Database, Request, Skip, databases, fetch, record
 
 _VENDORS = {"postgresql": "postgres", "mysql": "mysql", "mariadb": "mysql", "sqlite": "sqlite"}
 
+_MIXED_CHANGES = "it saves changes that the test has not flushed, along with its own"
+
 # In a fork, the sessions and connections that the test has lent to the application.
 _lent: list[Any] = []
+# In a fork, the objects that have been taken out of each asynchronous session.
+_detached: dict[Any, list[Any]] = {}
 
 
 def install() -> None:
-    sqlalchemy, adapter = import_module("sqlalchemy"), _Adapter()
+    sqlalchemy = import_module("sqlalchemy")
     session = import_module("sqlalchemy.orm").Session
-    sqlalchemy.event.listen(sqlalchemy.Engine, "before_cursor_execute", adapter.before_statement)
-    sqlalchemy.event.listen(session, "before_flush", adapter.before_flush)
-    sqlalchemy.event.listen(session, "after_flush_postexec", adapter.after_flush)
-    databases.append(adapter)
+    sqlalchemy.event.listen(sqlalchemy.Engine, "before_cursor_execute", _adapter.before_statement)
+    sqlalchemy.event.listen(session, "before_flush", _adapter.before_flush)
+    sqlalchemy.event.listen(session, "after_flush_postexec", _adapter.after_flush)
+    databases.append(_adapter)
 
 
 class _Adapter(Database):
@@ -38,11 +44,12 @@ class _Adapter(Database):
         self._request: Request | None = None
         # The database of the request's first statement.
         self._address: object = None
-        # The connection and the cursor of that statement, while the rows are read.
-        self._connection: Any = None
+        # The engine, its pool's connection and the statement's cursor, while the rows are read.
+        self._engine: Any = None
+        self._proxy: Any = None
         self._cursor: Any = None
         # The changes that the test has left unflushed, by the key of its session.
-        self._unflushed: dict[int, object] = {}
+        self._unflushed: dict[int, dict[Any, object]] = {}
         self._is_flushing_for_test = False
 
     def defers(self, request: Request) -> bool:
@@ -59,22 +66,41 @@ class _Adapter(Database):
         if record(sql) is not request or not request.is_wanted:
             return
         with request.guard():
-            address = _address(connection.engine)
-            if self._address is None:
-                self._address, self._connection, self._cursor = address, connection, cursor
-                try:
-                    self._read_state(request)
-                finally:
-                    self._connection = self._cursor = None
-            elif address != self._address:
-                raise Skip("it uses more than one database")
+            if self._is_first_use(connection.engine):
+                self._read_state(request, connection.engine, connection.connection, cursor)
 
-    def _read_state(self, request: Request) -> None:
-        dialect = self._connection.dialect
-        if self.vendor() is None:
+    def record_unflushed(self, request: Request) -> None:
+        if request is not self._request:
+            return
+        for session in _sessions():
+            earlier = self._unflushed.get(session.hash_key, {})
+            for state, change in _changes(session).items():
+                if change == earlier.get(state) or not (writes := _outline(session, state)):
+                    continue
+                request.statements += writes
+                if earlier:
+                    request.skip(_MIXED_CHANGES)
+                bind = session.get_bind(state.mapper)
+                if request.is_wanted and self._is_first_use(bind.engine):
+                    with _borrow(session, bind) as proxy:
+                        self._read_state(request, bind.engine, proxy)
+
+    def _is_first_use(self, engine: Any) -> bool:
+        previous, self._address = self._address, _address(engine)
+        if previous not in (None, self._address):
+            raise Skip("it uses more than one database")
+        return previous is None
+
+    def _read_state(self, request: Request, engine: Any, proxy: Any, cursor: Any = None) -> None:
+        dialect = engine.dialect
+        if dialect.name not in _VENDORS:
             raise Skip(f"the scan does not support its database, {dialect.name}")
-        request.read_state(self)
-        if self.vendor() == "sqlite":
+        self._engine, self._proxy, self._cursor = engine, proxy, cursor
+        try:
+            request.read_state(self)
+        finally:
+            self._engine = self._proxy = self._cursor = None
+        if dialect.name == "sqlite":
             request.hints["is_sqlite"] = True
             if problem := _load_driver(request.hints["target"], dialect.is_async):
                 raise Skip(problem)
@@ -85,35 +111,26 @@ class _Adapter(Database):
         if changes and request and request.is_recording:
             with request.guard():
                 if self._address is not None or changes != _changes(session):
-                    raise Skip("it saves changes that the test has not flushed, along with its own")
+                    raise Skip(_MIXED_CHANGES)
                 self._is_flushing_for_test = True
 
     def after_flush(self, *_: object) -> None:
         self._is_flushing_for_test = False
 
     def vendor(self) -> str | None:
-        return None if self._connection is None else _VENDORS.get(self._connection.dialect.name)
+        return None if self._engine is None else _VENDORS[self._engine.dialect.name]
 
     def query(self, sql: str) -> Iterable[Sequence[object]]:
-        proxy = self._connection.connection
-        with contextlib.ExitStack() as stack:
-            cursor = stack.enter_context(contextlib.closing(proxy.dbapi_connection.cursor()))
-            if self.vendor() == "sqlite":
-                pass
-            elif not self._is_in_transaction(proxy.driver_connection, cursor):
-                stack.callback(proxy.dbapi_connection.rollback)
-            elif self.vendor() == "postgres":
-                cursor.execute("SAVEPOINT rowlock")
-                stack.callback(cursor.execute, "RELEASE SAVEPOINT rowlock")
-                stack.callback(cursor.execute, "ROLLBACK TO SAVEPOINT rowlock")
-            cursor.execute(sql)
-            return list(cursor.fetchall()) if cursor.description else []
+        is_idle = self.vendor() != "sqlite" and not self._is_in_transaction()
+        return fetch(self._proxy.dbapi_connection, self.vendor(), sql, is_idle=is_idle)
 
-    def _is_in_transaction(self, driver: Any, cursor: Any) -> bool:
+    def _is_in_transaction(self) -> bool:
+        driver = self._proxy.driver_connection
         if self.vendor() == "mysql":
             # Not every driver knows, but the server refuses this statement in a transaction.
             try:
-                cursor.execute("SET TRANSACTION READ WRITE")
+                with contextlib.closing(self._proxy.dbapi_connection.cursor()) as cursor:
+                    cursor.execute("SET TRANSACTION READ WRITE")
             except Exception:
                 return True
             return False
@@ -126,16 +143,16 @@ class _Adapter(Database):
         return bool(driver._in_transaction)
 
     def servers(self) -> Iterable[tuple[str | None, object, object]]:
-        url = self._connection.engine.url
+        url = self._engine.url
         yield self.vendor(), url.query.get("host", url.host), url.query.get("port", url.port)
         # `connect_args` or a creator may decide where the driver connects to.
-        driver = self._connection.connection.driver_connection
+        driver = self._proxy.driver_connection
         peer = driver.info if self.vendor() == "postgres" and hasattr(driver, "info") else driver
         if isinstance(port := getattr(peer, "port", None), int):
             yield self.vendor(), getattr(peer, "host", None), port
 
     def url(self) -> str:
-        url = self._connection.engine.url
+        url = self._engine.url
         # The other parameters are those of a particular driver.
         query = {key: url.query[key] for key in ("host", "port", "sslmode") if key in url.query}
         return str(url.set("postgresql", query=query).render_as_string(hide_password=False))
@@ -209,22 +226,49 @@ class _Adapter(Database):
         return start
 
 
+_adapter = _Adapter()
+
+
+def record_unflushed(request: Request) -> None:
+    """Counts what a request has left in a session among its writes, as production may commit it.
+
+    A flush would give the real statements, but the test could notice its keys, events and errors.
+    """
+    with request.guard():
+        _adapter.record_unflushed(request)
+
+
+def reload(objects: Iterable[object]) -> bool:
+    """Reads those objects again that could not be expired. Returns whether all still exist."""
+    wanted = set(map(id, objects))
+    for session, detached in _detached.items():
+        for each in (each for each in detached if id(each) in wanted):
+            state = import_module("sqlalchemy").inspect(each)
+            session.add(each)
+            try:
+                session.refresh(each, state.mapper.column_attrs.keys())
+            except import_module("sqlalchemy.exc").InvalidRequestError:
+                return False
+            # The application may add it to a session of its own.
+            session.expunge_all()
+    return True
+
+
 def finish(commits: bool) -> None:
     """Ends the transactions on what the test has lent, as the code that it replaces would."""
     with contextlib.ExitStack() as stack:
         for each in list(_lent):
-            if each.in_transaction():
+            if each.in_transaction() or _changed_detached(each):
                 stack.callback(each.close)
                 if commits:
                     each.commit()
 
 
-async def finish_async(commits: bool) -> None:
-    """Like `finish`, for synchronous and asynchronous drivers."""
-    if _lent and "sqlalchemy.ext.asyncio" in sys.modules and "greenlet" in sys.modules:
-        await import_module("sqlalchemy.util").greenlet_spawn(finish, commits)
-    else:
-        finish(commits)
+async def run_sync(function: Callable[[], object]) -> object:
+    """Calls a function that may use synchronous and asynchronous drivers."""
+    if "sqlalchemy.ext.asyncio" in sys.modules and "greenlet" in sys.modules:
+        return await import_module("sqlalchemy.util").greenlet_spawn(function)
+    return function()
 
 
 @functools.cache
@@ -247,13 +291,60 @@ def _sessions() -> list[Any]:
     return list(import_module("sqlalchemy.orm.session")._sessions.values())
 
 
-def _changes(session: Any) -> object:
-    """Returns a value that describes what a flush would write, and is false if that is nothing."""
+def _changes(session: Any) -> dict[Any, object]:
+    """Returns the state of each object that a flush would write, and a summary of its values."""
     states = {*session._new, *session._deleted, *session.identity_map._modified}
     return {
-        (id(state), state in session._deleted): {key: id(each) for key, each in state.dict.items()}
+        state: (state in session._deleted, {key: id(each) for key, each in state.dict.items()})
         for state in states
     }
+
+
+def _outline(session: Any, state: Any) -> list[str]:
+    """Returns the verbs and names of the statements that would flush an object.
+
+    The command takes no more than that from a statement, and only to select the races.
+    """
+    mapper = state.mapper
+    quote = session.get_bind(mapper).dialect.identifier_preparer.quote
+    if state.pending or state in session._deleted:
+        verb = "INSERT INTO" if state.pending else "DELETE FROM"
+        return [f"{verb} {quote(table.name)}" for table in mapper.tables]
+    columns: list[Any] = []
+    for key in state.committed_state:
+        if key in mapper.attrs and state.attrs[key].history.has_changes():
+            attribute = mapper.attrs[key]
+            columns += getattr(attribute, "columns", ())
+            # A relationship writes its foreign keys, which may be in another table.
+            columns += [column for _, column in getattr(attribute, "synchronize_pairs", ())]
+    return [
+        f"UPDATE {quote(column.table.name)} SET {quote(column.name)}"
+        for column in columns
+        if getattr(column, "table", None) is not None
+    ]
+
+
+@contextlib.contextmanager
+def _borrow(session: Any, bind: Any) -> Iterator[Any]:
+    """Yields a pool's connection that sees the rows of a session, which remains as it is."""
+    pool = bind.engine.pool
+    if held := getattr(session.get_transaction(), "_connections", {}).get(bind):
+        bind = held[0]
+    with contextlib.ExitStack() as stack:
+        if bind is not bind.engine:
+            proxy = bind.connection
+        elif isinstance(pool, import_module("sqlalchemy").StaticPool):
+            # Returning the only connection to its pool would roll back its other users.
+            proxy = pool.connection
+        else:
+            # The test's pool may be exhausted, or belong to another event loop.
+            pool = pool.recreate()
+            stack.callback(pool.dispose)
+            proxy = stack.enter_context(contextlib.closing(pool.connect()))
+        loop = getattr(proxy.driver_connection, "_loop", None)
+        if loop not in (None, asyncio.events._get_running_loop()):
+            raise Skip("its session belongs to another event loop")
+        yield proxy
 
 
 def _forget_sqlite_listeners() -> None:
@@ -266,7 +357,7 @@ def _forget_sqlite_listeners() -> None:
 
 def _free_sessions(connections: list[Any]) -> None:
     """Takes the sessions out of the test's transactions, without sending anything."""
-    orm, asyncio = import_module("sqlalchemy.orm"), sys.modules.get("sqlalchemy.ext.asyncio")
+    orm, extension = import_module("sqlalchemy.orm"), sys.modules.get("sqlalchemy.ext.asyncio")
     for registry in _sqlalchemy.instances("sqlalchemy.orm", "scoped_session"):
         _restore_methods(registry)
     for session in _sessions():
@@ -277,7 +368,7 @@ def _free_sessions(connections: list[Any]) -> None:
         session._deleted.clear()
         _restore_methods(session)
         # In production a request finds no object in its session, and so reads current rows.
-        if proxy := asyncio and asyncio.async_session(session):
+        if proxy := extension and extension.async_session(session):
             _restore_methods(proxy)
             _detach_objects(session)
         else:
@@ -304,16 +395,24 @@ def _restore_methods(session: Any) -> None:
 def _detach_objects(session: Any) -> None:
     """Asynchronous code cannot read an expired object, such as a user that the test supplies."""
     sqlalchemy = import_module("sqlalchemy")
-    objects = list(session.identity_map.values())
+    objects = _detached[session] = list(session.identity_map.values())
     for each in objects:
         state = sqlalchemy.inspect(each)
         state._commit_all(state.dict, session.identity_map)
     session.expunge_all()
+    sqlalchemy.event.listen(session, "before_commit", _attach_changed)
 
-    def attach_changed(_: object) -> None:
-        for each in objects:
-            state = sqlalchemy.inspect(each)
-            if state.detached and state.modified:
-                (session.merge if state.key in session.identity_map else session.add)(each)
 
-    sqlalchemy.event.listen(session, "before_commit", attach_changed)
+def _attach_changed(session: Any) -> None:
+    for state in _changed_detached(session):
+        if state.key in session.identity_map:
+            session.merge(state.object)
+            # Otherwise the next commit would write these values again.
+            state._commit_all(state.dict)
+        else:
+            session.add(state.object)
+
+
+def _changed_detached(session: Any) -> list[Any]:
+    states = map(import_module("sqlalchemy").inspect, _detached.get(session, ()))
+    return [state for state in states if state.detached and state.modified]

@@ -40,6 +40,8 @@ def install() -> None:
                 return original(app, environ, start)
             finally:
                 environ.pop(_KEY, None)
+                # A context that the test has pushed postpones the teardown, which may commit.
+                sqlalchemy.record_unflushed(request)
 
     def note_route(_app: object, **_: object) -> None:
         request, rule = flask.request.environ.get(_KEY), flask.request.url_rule

@@ -50,6 +50,13 @@ async def restock(request, key):
     return HttpResponse()
 
 
+def spend(request):
+    user = request._force_auth_user
+    user.stock -= 1
+    user.save()
+    return HttpResponse()
+
+
 def join(request):
     if not Payout.objects.exists():
         Payout.objects.create(code=request.POST["password"])
@@ -91,6 +98,7 @@ urlpatterns = [
     path("items/<int:key>/close", close),
     path("items/<int:key>/restock", restock),
     re_path(r"^pay/(?P<code>([a-z)]|\d)+)/?$", pay),
+    path("spend", spend),
     path("upload", upload),
     path("index", index),
     path("join", join),

@@ -186,9 +186,9 @@ impl Catalog {
         mysql::objects(query, &[])
     }
 
-    /// Returns a script that inserts the current rows of the `wanted` tables into empty ones, and sets
-    /// the sequences. It must run with foreign keys and triggers turned off. `target` is its dialect,
-    /// which is that of the database unless that is SQLite.
+    /// Returns a script that inserts the current rows of the `wanted` tables into empty ones, and one
+    /// that sets the sequences. The first must run with foreign keys and triggers turned off. `target` is
+    /// their dialect, which is that of the database unless that is SQLite.
     ///
     /// # Errors
     /// Returns the message of a query that has failed, or names a table with more than 50,000 rows.
@@ -197,7 +197,7 @@ impl Catalog {
         wanted: &dyn Fn(&CatalogTable) -> bool,
         target: Dialect,
         query: Query<'_>,
-    ) -> Result<String, String> {
+    ) -> Result<(String, String), String> {
         let tables = Vec::from_iter(self.tables.iter().filter(|table| wanted(table)));
         let count = |table: &&CatalogTable| {
             let (item, limit) = (self.item(table), MAX_ROWS + 1);
@@ -223,10 +223,9 @@ impl Catalog {
             _ => Vec::new(),
         };
         let sequences = evaluate(query, &sequences)?;
-        for chunk in sequences.chunks(EXPRESSIONS_PER_QUERY) {
-            script += &format!("SELECT {};\n", chunk.join(", "));
-        }
-        Ok(script)
+        let chunks = sequences.chunks(EXPRESSIONS_PER_QUERY);
+        let calls = chunks.map(|chunk| format!("SELECT {};\n", chunk.join(", ")));
+        Ok((script, calls.collect()))
     }
 
     /// Returns the `FROM` item of a table.

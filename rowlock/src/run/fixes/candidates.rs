@@ -20,7 +20,7 @@ const SINGLES_MAX: usize = 4;
 
 /// The tables that Django reads once and then keeps in memory, and the one that stands in for its cache
 /// in a scan. In production, requests do not send these reads, so a lock on them would protect nothing.
-const CACHED_TABLES: [&str; 3] = ["django_content_type", "django_site", "rowlock_cache"];
+const CACHED_TABLES: [&str; 3] = ["django_content_type", "django_site", super::CACHE_TABLE];
 
 fn is_cached(table: &str) -> bool {
     CACHED_TABLES.contains(&plain(table).as_str())

@@ -30,6 +30,9 @@ use super::suite::SelectedCase;
 use super::{Case, Failure, TryFixes};
 use crate::{Exploration, Verdict, Violation, supervise};
 
+/// The table that stands in for a cache in a scan. The pytest plugin creates it.
+pub(crate) const CACHE_TABLE: &str = "rowlock_cache";
+
 /// The number of states that the search of one change may have: a constant, and a multiple of the
 /// states of the finding. All searches together may have `SEARCHES` times as many.
 const STATES: (u64, u64) = (50_000, 4);
@@ -93,6 +96,16 @@ impl Checker<'_> {
         report.fixes = Some(fixes);
         Ok(())
     }
+}
+
+/// Runs the processes of a case one after another on the simulator. Returns `None` if they cannot run.
+#[cfg(feature = "tools")]
+pub(crate) fn serial_outcomes(
+    selected: &SelectedCase<'_>,
+    options: super::ExploreOptions,
+) -> Option<SerialOutcomes> {
+    let (outcomes, _) = Trials::new(selected, options, u64::MAX, None).serial_outcomes(None)?;
+    Some(outcomes)
 }
 
 fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_, '_>) -> Fixes {

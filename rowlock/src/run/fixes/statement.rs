@@ -187,16 +187,23 @@ impl<'a> Statement<'a> {
         (start < end).then_some((start, end))
     }
 
-    /// Returns the columns that the condition compares with a value, unless it has alternatives.
+    /// Returns the columns that the condition compares with a value, other than in an alternative.
     pub(super) fn equalities(&self) -> Vec<Equality<'a>> {
         let (start, end) = self.condition().unwrap_or_default();
-        if (start..end).any(|at| self.is(at, &["OR", "SELECT"])) {
+        if (start..end).any(|at| self.is(at, &["SELECT"])) {
             return Vec::new();
         }
+        let is_alternative = |at: usize| {
+            (start..end).filter(|or| self.is(*or, &["OR"])).any(|or| {
+                let mut between = self.tokens[at.min(or)..=at.max(or)].iter();
+                between.all(|token| token.depth >= self.tokens[or].depth)
+            })
+        };
         let is_equality = |at: &usize| {
             self.is(at - 1, &["WHERE", "AND", "("])
                 && self.is(at + 1, &["="])
                 && self.is_value(at + 2)
+                && !is_alternative(*at)
         };
         let equality = |at| Equality {
             column: unqualified(self.text(at)),
@@ -328,5 +335,24 @@ impl<'a> Statement<'a> {
             }
         };
         Some(self.splice(from, to, &new))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alternative_hides_only_its_own_equalities() {
+        for (condition, expected) in [
+            ("(a = 1 AND (b = 2 OR c IS NULL) AND d = 3)", "ad"),
+            ("(a = 1 AND b = 2) OR (c = 3)", ""),
+            ("a = 1 AND b = 2 OR c = 3", ""),
+        ] {
+            let sql = format!("SELECT count(*) FROM t WHERE {condition}");
+            let statement = Statement::parse(&sql, Dialect::Postgres).unwrap();
+            let columns = statement.equalities().into_iter().map(|e| e.column);
+            assert_eq!(String::from_iter(columns), expected, "{condition}");
+        }
     }
 }

@@ -31,8 +31,8 @@ const LINES_SHOWN: usize = 100;
 
 const NO_REQUEST: &str = "the traffic command sent no HTTP request to the address that it gets in \
     the variable `BASE_URL`, and in place of `{url}`; if it has a fixed address, pass its port in \
-    --port. A client that calls the application inside its own process, as supertest does by \
-    default, cannot be recorded";
+    --port. A client that calls the application without a connection, as Hono's `request` and \
+    MockMvc do, cannot be recorded";
 
 #[derive(Clone, Copy)]
 struct Patience {
@@ -66,6 +66,8 @@ pub(super) struct Session<'a, 'b> {
     /// The command that starts the application, with `{port}` in it.
     command: Arc<[String]>,
     server: ProgramId,
+    /// The program that handles the latest request. That may be the traffic command itself.
+    handler: ProgramId,
     /// The statements since the state was read.
     statements: Vec<(ProgramId, Arc<str>)>,
     state: Result<Arc<State>, String>,
@@ -93,8 +95,10 @@ impl<'a, 'b> Session<'a, 'b> {
         dialect: Dialect,
         (server, command): (Program, Arc<[String]>),
     ) -> Result<Session<'a, 'b>, Failure> {
+        let server = live.add("the server", server);
         let mut session = Session {
-            server: live.add("the server", server),
+            server,
+            handler: server,
             live,
             http,
             states,
@@ -163,6 +167,11 @@ impl<'a, 'b> Session<'a, 'b> {
     /// Forwards a request, and waits for all that it causes.
     fn handle(&mut self, exchange: Exchange, traffic: ProgramId) -> Result<Captured, Failure> {
         let state = self.state.clone();
+        self.handler = if exchange.is_detour {
+            traffic
+        } else {
+            self.server
+        };
         exchange.forward();
         self.pause = PAUSES.0;
         let mut ending = None;
@@ -179,7 +188,7 @@ impl<'a, 'b> Session<'a, 'b> {
             }
         };
         self.wait_for(AFTERMATH, |_| false)?;
-        let own = self.statements.iter().filter(|s| s.0 == self.server);
+        let own = self.statements.iter().filter(|s| s.0 == self.handler);
         let statements = own.map(|(_, sql)| sql.to_string()).collect();
         // The client cannot seed rows for its next request yet, because it lacks the response.
         self.refresh_state(traffic);
@@ -196,6 +205,7 @@ impl<'a, 'b> Session<'a, 'b> {
             route: route(path),
             status,
             statements,
+            environment: String::new(),
             replay,
         })
     }
@@ -246,8 +256,8 @@ impl<'a, 'b> Session<'a, 'b> {
             }
             let before = Instant::now();
             if !self.step()?
-                && !self.live.awaits_server(self.server)
-                && self.live.is_idle(self.server)
+                && !self.live.awaits_server(self.handler)
+                && self.live.is_idle(self.handler)
             {
                 idle += before.elapsed();
             }

@@ -2,8 +2,11 @@
 //!
 //! Requests are forwarded unchanged. Each response tells the client to close its connection, so that
 //! a connection carries one request.
+//!
+//! A connection that is meant for a server in the client's own process is a *detour* (see `detour.cjs`).
+//! It begins with a zero byte, the loopback address of that server and a newline.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +15,13 @@ use std::thread;
 
 use httparse::Status;
 use rowlock_scenarios::scenario::{HttpRequest, ServiceAddress, Services};
+use tempfile::NamedTempFile;
 
 use super::call::{Call, Parsed};
 use super::port::Port;
 use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, message};
+use crate::Program;
+use crate::probe::node_preload;
 use crate::service::{Service, join};
 
 const SWITCHES: &str = "the request switches to another protocol, such as WebSocket";
@@ -27,6 +33,7 @@ pub struct HttpProxy {
     server_port: Port,
     arrivals: Receiver<Exchange>,
     is_closed: Arc<AtomicBool>,
+    detour_script: NamedTempFile,
 }
 
 /// A request that has arrived. The end of its response is withheld until this is dropped.
@@ -35,6 +42,8 @@ pub struct Exchange {
     pub request: HttpRequest,
     /// Why `request` has only the method and the path, if that is so.
     pub obstacle: Option<String>,
+    /// Whether it goes to a server in the client's own process.
+    pub is_detour: bool,
     permit: Sender<()>,
     ending: Receiver<Result<u16, String>>,
 }
@@ -73,17 +82,16 @@ impl HttpProxy {
     pub fn listen(port: u16) -> io::Result<HttpProxy> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
         let (sender, arrivals) = channel();
+        let mut detour_script = NamedTempFile::with_suffix("-rowlock.cjs")?;
+        detour_script.write_all(include_bytes!("detour.cjs"))?;
         let proxy = HttpProxy {
             address: listener.local_addr()?,
             server_port: Port::reserve()?,
             arrivals,
             is_closed: Arc::default(),
+            detour_script,
         };
-        let services = Services {
-            allowed: vec![loopback(proxy.server_port())],
-            ignored: Vec::new(),
-        };
-        let server = Service::resolve(&services).remove(0);
+        let server = service_at((Ipv4Addr::LOCALHOST, proxy.server_port()).into());
         let is_closed = Arc::clone(&proxy.is_closed);
         let thread = || thread::Builder::new().name("http proxy".into());
         thread().spawn(move || {
@@ -98,6 +106,13 @@ impl HttpProxy {
         Ok(proxy)
     }
 
+    /// Makes the Node.js processes of a command reach their own HTTP servers through the proxy.
+    pub fn client(&self, command: Program) -> Program {
+        let (name, value) = node_preload(self.detour_script.path());
+        (command.with_variable(name, value))
+            .with_variable("ROWLOCK_HTTP_PORT", self.port().to_string())
+    }
+
     /// Returns the port for the clients.
     pub fn port(&self) -> u16 {
         self.address.port()
@@ -105,7 +120,7 @@ impl HttpProxy {
 
     /// Returns the address that a supervised client must be allowed to use.
     pub fn service(&self) -> ServiceAddress {
-        loopback(self.port())
+        name_of(self.address)
     }
 
     /// Returns the port on 127.0.0.1 at which the server must listen.
@@ -132,17 +147,40 @@ impl Drop for HttpProxy {
     }
 }
 
-fn loopback(port: u16) -> ServiceAddress {
+fn name_of(address: SocketAddr) -> ServiceAddress {
     ServiceAddress::Host {
-        host: Ipv4Addr::LOCALHOST.to_string(),
-        port,
+        host: address.ip().to_string(),
+        port: address.port(),
         may_be_http: true,
+    }
+}
+
+fn service_at(address: SocketAddr) -> Arc<Service> {
+    let services = Services {
+        allowed: vec![name_of(address)],
+        ignored: Vec::new(),
+    };
+    Service::resolve(&services).remove(0)
+}
+
+/// Reads the destination of a connection if it is a detour.
+fn read_detour(client: &TcpStream) -> io::Result<Option<Arc<Service>>> {
+    const LINE_BYTES_MAX: u64 = 64;
+    let (mut first, mut line) = ([0], String::new());
+    if client.peek(&mut first)? == 0 || first != [0] {
+        return Ok(None);
+    }
+    // A larger buffer would take the start of the request.
+    BufReader::with_capacity(1, client.take(LINE_BYTES_MAX)).read_line(&mut line)?;
+    match line.trim_matches(['\0', '\n']).parse::<SocketAddr>() {
+        Ok(address) if address.ip().is_loopback() => Ok(Some(service_at(address))),
+        _ => Err(io::ErrorKind::InvalidData.into()),
     }
 }
 
 /// Appends the next bytes of `stream`, and returns them. There are none at its end.
 fn read_more<'a>(mut stream: &TcpStream, bytes: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
-    let (start, mut buffer) = (bytes.len(), vec![0; 256 << 10]);
+    let (start, mut buffer) = (bytes.len(), [0; 64 << 10]);
     let count = loop {
         match stream.read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -189,6 +227,8 @@ fn outline(bytes: &[u8]) -> Option<HttpRequest> {
 
 fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) -> io::Result<()> {
     client.set_nodelay(true)?;
+    let detour = read_detour(&client)?;
+    let server = detour.as_ref().unwrap_or(server);
     let mut bytes = Vec::new();
     let call = read_request(&client, server, &mut bytes)?;
     let ((permit, permits), (report, ending)) = (channel(), channel());
@@ -210,6 +250,7 @@ fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) 
     let _ = arrivals.send(Exchange {
         request,
         obstacle: obstacle.clone(),
+        is_detour: detour.is_some(),
         permit,
         ending,
     });

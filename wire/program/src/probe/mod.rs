@@ -65,6 +65,26 @@ fn consists_of(sql: &str, parts: &[String]) -> bool {
     }
 }
 
+/// Returns a variable whose value precedes the user's own.
+fn prepend(name: &'static str, mut value: OsString, separator: &str) -> (&'static str, OsString) {
+    if let Some(own) = std::env::var_os(name).filter(|own| !own.is_empty()) {
+        value.push(separator);
+        value.push(own);
+    }
+    (name, value)
+}
+
+/// Returns the variable that makes Node.js load a script before the program.
+pub(crate) fn node_preload(script: &Path) -> (&'static str, OsString) {
+    let script = script.display().to_string();
+    let script = script.replace('\\', "\\\\").replace('"', "\\\"");
+    prepend(
+        "NODE_OPTIONS",
+        format!("--require \"{script}\"").into(),
+        " ",
+    )
+}
+
 /// The probes of one run, and what they have logged.
 #[derive(Debug)]
 pub(crate) struct Probe {
@@ -101,24 +121,11 @@ impl Probe {
     /// values make it load.
     pub(crate) fn variables(&self, endpoint: Endpoint) -> Vec<(&'static str, OsString)> {
         let directory = self.directory.path();
-        let prepend = |name, mut value: OsString, separator| {
-            if let Some(own) = std::env::var_os(name).filter(|own| !own.is_empty()) {
-                value.push(separator);
-                value.push(own);
-            }
-            (name, value)
-        };
-        let script = directory.join("probe.cjs").display().to_string();
-        let script = script.replace('\\', "\\\\").replace('"', "\\\"");
         vec![
             ("ROWLOCK_PROBE", directory.into()),
             ("ROWLOCK_PROBE_PORT", endpoint.port.to_string().into()),
             prepend("PYTHONPATH", directory.into(), ":"),
-            prepend(
-                "NODE_OPTIONS",
-                format!("--require \"{script}\"").into(),
-                " ",
-            ),
+            node_preload(&directory.join("probe.cjs")),
         ]
     }
 
