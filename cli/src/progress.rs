@@ -113,8 +113,8 @@ impl Drop for ProgressBar {
 }
 
 /// The bar of a scan, which counts its races. It waits for the tests, which print their own progress.
-#[derive(Debug)]
 /// Without a terminal, it prints a line from time to time.
+#[derive(Debug)]
 pub(crate) struct ScanProgress {
     progress: ProgressBar,
     output: Output,

@@ -19,7 +19,7 @@ fn the_suggested_installation_is_found() {
     let message = run(&["run", "--on", "postgres:16.99", "--", "true"]);
     let prefix = servers.path().join("postgres-16.99");
     let command = format!(
-        "run: micromamba create -p '{}' -c conda-forge postgresql=16.99\n",
+        "run `micromamba create -p {} -c conda-forge postgresql=16.99`\n",
         prefix.display()
     );
     assert!(message.contains(&command), "{message}");

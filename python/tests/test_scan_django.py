@@ -54,7 +54,7 @@ def test_races_are_found_and_confirmed_while_the_tests_pass(scan):
     assert "10 passed" in result.stdout
     assert result.returncode == 1
     assert "without ATOMIC_REQUESTS" in result.stdout
-    assert "without ATOMIC_REQUESTS" in objects[-1]["notes"][0]
+    assert "without ATOMIC_REQUESTS" in objects[-1]["notes"][-1]
     found = by_route(objects, "finding")
     # The cache guards `/pay`.
     assert {route: (each["class"], each["confirmation"]) for route, each in found.items()} == {

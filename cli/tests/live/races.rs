@@ -311,12 +311,13 @@ fn on_the_simulator() -> Result<(), Failed> {
     let expected = [
         "counter.n is 1 instead of 2",
         "simulated PostgreSQL",
-        "POST /login wrote and got status 200 in the test, but not on the simulator",
+        "POST /login sent a write in the test, but changed no row on the simulator",
+        "POST /warm got status 200 in the test, but not on the simulator",
     ];
     scan(
         &["--on", "sim:postgres"],
         "SELECT 1",
-        &["/count", "/login"],
+        &["/count", "/login", "/warm"],
         &expected,
     )
 }

@@ -115,6 +115,11 @@ def _is_for(dialect: Any, vendor: str) -> bool:
     return dialect.name in {"postgresql": ["postgresql"], "mysql": ["mysql", "mariadb"]}[vendor]
 
 
+def has_own_creator(pool: Any) -> bool:
+    """Returns whether the application calls the driver itself, through ``creator=``."""
+    return getattr(pool._creator, "__module__", None) != "sqlalchemy.engine.create"
+
+
 def _rebind(engine: Any, vendor: str, url: Any) -> None:
     """Gives an engine an empty pool whose connections lead to `url`."""
     _inherited.append(engine.pool)
@@ -124,8 +129,7 @@ def _rebind(engine: Any, vendor: str, url: Any) -> None:
         return
     engine.url = url.set(drivername=engine.url.drivername)
     engine.pool = engine.pool.recreate()
-    # With `creator=`, the application calls the driver itself.
-    if getattr(engine.pool._creator, "__module__", None) != "sqlalchemy.engine.create":
+    if has_own_creator(engine.pool):
         driver = engine.dialect.driver
         if driver == "psycopg" and engine.dialect.is_async:
             driver = "psycopg_async"

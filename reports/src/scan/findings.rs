@@ -230,17 +230,26 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Returns `Fail` if there is a new finding, and `Inconclusive` if nothing was raced or
-    /// requests may be missing.
+    /// Returns `Fail` if there is a new finding, and `Inconclusive` if most requests were not raced or
+    /// some may be missing.
     pub fn status(&self) -> Status {
         let has_finished = self.raced().any(|race| cut(race).is_none());
         if !self.new.is_empty() {
             Status::Fail
-        } else if !self.is_whole() || !(has_finished || self.is_empty_shard()) {
+        } else if !self.is_whole()
+            || self.is_mostly_skipped()
+            || !(has_finished || self.is_empty_shard())
+        {
             Status::Inconclusive
         } else {
             Status::Pass
         }
+    }
+
+    /// Returns whether more than half of the requests were never raced against themselves.
+    pub(super) fn is_mostly_skipped(&self) -> bool {
+        let copies = (self.scan.races.iter()).filter(|race| race.race.routes.len() == 1);
+        2 * copies.clone().filter_map(skip).count() > copies.count()
     }
 
     /// Returns whether there are requests to race, but all belong to other shards.

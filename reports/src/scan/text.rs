@@ -249,6 +249,9 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
             )
         }
         _ if findings.raced().next().is_none() => format!("Nothing was raced: {}.", hint(findings)),
+        Status::Inconclusive if findings.is_mostly_skipped() => {
+            format!("There is no {new}finding so far, but most requests were skipped.")
+        }
         Status::Inconclusive if findings.is_whole() => {
             format!("There is no {new}finding so far, but no race ran to its end.")
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use rowlock_program::shell_word;
 use rowlock_real::proxy::KnownTurn;
+use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{Race, RaceReport, ScanReport};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -35,6 +36,10 @@ pub(super) struct Planner<'a> {
     page_writes: BTreeMap<Shape, BTreeSet<String>>,
     /// The latest edits of earlier tests. Each may hold a process.
     edits: Vec<(Origin, Candidate)>,
+    /// The tables that the edits of each route update.
+    updated: BTreeMap<String, BTreeSet<String>>,
+    /// The routes of the pairs that have been planned, in any shard.
+    paired: BTreeSet<BTreeSet<String>>,
 }
 
 /// A request that can be sent again.
@@ -138,6 +143,8 @@ impl<'a> Planner<'a> {
             pairs: BTreeMap::new(),
             page_writes: BTreeMap::new(),
             edits: Vec::new(),
+            updated: BTreeMap::new(),
+            paired: BTreeSet::new(),
         }
     }
 
@@ -146,8 +153,28 @@ impl<'a> Planner<'a> {
         ScanReport {
             distinct: self.distinct.len(),
             races: self.distinct.values().flatten().cloned().collect(),
+            notes: Vec::from_iter(self.unpaired()),
             ..self.report.clone()
         }
+    }
+
+    /// Returns a remark on the routes that could overwrite each other's updates, but have not met.
+    fn unpaired(&self) -> Option<String> {
+        let all = || self.updated.iter();
+        let pairs = all().flat_map(|first| all().map(move |second| (first, second)));
+        let mut pairs = pairs.filter(|((a, ours), (b, theirs))| {
+            a < b
+                && !ours.is_disjoint(theirs)
+                && !self
+                    .paired
+                    .contains(&BTreeSet::from([a, b].map(|r| r.to_string())))
+        });
+        let ((a, _), (b, _)) = pairs.next()?;
+        Some(format!(
+            "Not raced: {} of routes that update the same table in separate tests, such \
+             as `{a}` with `{b}`. To race two requests, send both in one test.",
+            pluralize(pairs.count() as u64 + 1, "pair")
+        ))
     }
 
     fn owns(&self, identity: &str) -> bool {
@@ -244,15 +271,21 @@ impl<'a> Planner<'a> {
         let (Ok(replay), true) = (&second.request.replay, second.is_edit()) else {
             return jobs;
         };
+        let updated = self.updated.entry(second.request.endpoint()).or_default();
+        updated.extend(second.usage.updated.iter().cloned());
         for (other, first) in &self.edits {
             let requests = [&first.request, &second.request];
             let routes = BTreeSet::from(requests.map(|request| request.endpoint()));
-            let tables = &first.usage.updated & &second.usage.updated;
-            if routes.len() < 2 || tables.is_empty() || !first.shares_start(second) {
+            let is_unrelated = first.usage.updated.is_disjoint(&second.usage.updated);
+            if routes.len() < 2 || is_unrelated || !first.shares_start(second) {
                 continue;
             }
-            let identity = format!("{routes:?} {tables:?}");
-            if self.owns(&identity) && self.pairs.insert(identity, 1).is_none() {
+            let writes = &first.usage.writes | &second.usage.writes;
+            let identity = format!("{routes:?} {writes:?}");
+            self.paired.insert(routes);
+            if self.owns(&identity)
+                && (self.pairs.insert(identity, 1).is_none() || self.options.is_thorough)
+            {
                 let mut both = test.clone();
                 both.name = format!("{} and {}", other.name, test.name);
                 (both.command).extend(other.selector.iter().map(|s| format!(" {}", shell_word(s))));
@@ -283,6 +316,7 @@ impl<'a> Planner<'a> {
             format!("{endpoint} {is_refused} {written:?}")
         };
         let requests = [&first.request, &second.request];
+        self.paired.insert(requests.map(|r| r.endpoint()).into());
         let has_one_route = requests[0].endpoint() == requests[1].endpoint();
         let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
         let has_succeeded = second.request.status < 400 && !second.usage.written.is_empty();
@@ -452,6 +486,11 @@ mod tests {
         assert_eq!(plan(&[("POST", "/a", BUY)]), [""; 0]);
         let after_a_change = [("POST", "/notes", "DELETE FROM note"), ("POST", "/c", BUY)];
         assert_eq!(plan(&after_a_change), ["POST /notes [0]", "POST /c [0]"]);
+        let note = planner.report().notes.concat();
+        assert!(
+            note.contains("2 pairs") && note.contains("`POST /a` with `POST /c`"),
+            "{note}"
+        );
     }
 
     #[test]

@@ -131,7 +131,7 @@ pub(crate) fn run(
     report.races.splice(..0, queue.reports.into_values());
     let unknown = scan.states.unknown(&options.ignore).into_iter();
     let unknown = unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
-    report.notes = unknown.chain(queue.notes).collect();
+    report.notes.extend(unknown.chain(queue.notes));
     queue.failure.map_or(Ok(report), Err)
 }
 

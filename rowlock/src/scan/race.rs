@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use rowlock_explorer::SerialOutcomes;
 use rowlock_model::cause::Fact;
 use rowlock_model::http::Request;
 use rowlock_model::inconclusive::VacuousReason;
@@ -469,15 +470,19 @@ impl Racing<'_> {
 
     /// Says which request does not behave on the simulator as it did in its test, if any. After a
     /// redirect to the login page, for example, the absence of a race would mean nothing.
-    fn departure_from_test(&self, selected: &SelectedCase<'_>) -> Option<String> {
-        // If there are no outcomes, the search reports the reason.
-        let (runs, _) = serial_outcomes(selected, self.config.explore.clone())?.runs?;
+    fn departure_from_test(
+        &self,
+        case: &Case,
+        serial: &SerialOutcomes,
+        compares_writes: bool,
+    ) -> Option<String> {
+        let (runs, _) = serial.runs.as_ref()?;
         let turn = self.job.known_turns.iter().find(|turn| {
-            let group = &selected.case.processes[turn.process].group;
+            let group = &case.processes[turn.process].group;
             let all = runs.iter().flat_map(|run| &run.processes);
             let mut agreements = all.filter(|own| own.group == *group).map(|own| {
                 (own.answers.iter()).any(|answer| answer.http_status == Some(turn.status))
-                    && (own.writes > 0 || !turn.writes)
+                    && (own.writes > 0 || !turn.writes || !compares_writes)
             });
             match turn.is_independent {
                 true => !agreements.all(|agrees| agrees),
@@ -485,10 +490,12 @@ impl Racing<'_> {
             }
         })?;
         let (route, status) = (self.job.requests[turn.process].endpoint(), turn.status);
-        let wrote = if turn.writes { "wrote and " } else { "" };
-        Some(format!(
-            "{route} {wrote}got status {status} in the test, but not on the simulator"
-        ))
+        Some(match compares_writes {
+            true => {
+                format!("{route} sent a write in the test, but changed no row on the simulator")
+            }
+            false => format!("{route} got status {status} in the test, but not on the simulator"),
+        })
     }
 
     /// Runs the default check, which stops at its first violation.
@@ -501,7 +508,11 @@ impl Racing<'_> {
             ..SelectedCase::new(&scenario, &scenario.cases[0])
         };
         self.allow(SIMULATION_TIME);
-        if let Some(reason) = self.departure_from_test(&selected) {
+        // If there are no outcomes, the search reports the reason.
+        let serial = serial_outcomes(&selected, self.config.explore.clone());
+        let [other_status, no_write] = [false, true]
+            .map(|writes| self.departure_from_test(selected.case, serial.as_ref()?, writes));
+        if let Some(reason) = other_status {
             self.stop(reason);
             return Ok(());
         }
@@ -523,6 +534,8 @@ impl Racing<'_> {
             Verdict::Violated(violation) => violation,
             Verdict::Holds
             | Verdict::Vacuous(VacuousReason::NoContention | VacuousReason::NoRowWritten) => {
+                // The write may have matched no row in the test either, so a finding would count.
+                self.report.coverage = no_write.map_or(Coverage::Complete, Coverage::Skipped);
                 return Ok(());
             }
             other => {

@@ -72,11 +72,13 @@ impl Scanning {
             }
             (false, true) => {
                 "if it is a database, use the connection of the ORM. Only for another kind of \
-                 service, pass `--rowlock-allow-service ADDRESS`"
+                 service, pass `--rowlock-allow-service ADDRESS`. Every run then really \
+                 calls it, so use a local stand-in for mail or payments"
             }
             (false, false) => {
                 "if it is a database, use the DATABASE_URL that Rowlock sets. Only for another kind \
-                 of service, pass `--allow-service ADDRESS`"
+                 of service, pass `--allow-service ADDRESS`. Every run then really \
+                 calls it, so use a local stand-in for mail or payments"
             }
         }
     }

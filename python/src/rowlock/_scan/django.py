@@ -119,10 +119,13 @@ def _reload_forced_user(request: Any) -> bool:
     if not isinstance(user, Model) or user._state.adding:
         return True
     was_active = getattr(user, "is_active", True)
+    # Tests often grant these without saving them.
+    rights = {name: True for name in ("is_staff", "is_superuser") if vars(user).get(name)}
     try:
         user.refresh_from_db()
     except user.DoesNotExist:
         return False
+    vars(user).update(rights)
     return bool(getattr(user, "is_active", True) or not was_active)
 
 

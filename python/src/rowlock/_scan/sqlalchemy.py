@@ -336,6 +336,9 @@ def _borrow(session: Any, bind: Any) -> Iterator[Any]:
         elif isinstance(pool, import_module("sqlalchemy").StaticPool):
             # Returning the only connection to its pool would roll back its other users.
             proxy = pool.connection
+        elif _sqlalchemy.has_own_creator(pool) or _address(bind.engine) == id(pool):
+            # A new pool could close the test's connection, or would open another database.
+            raise Skip("it sends no statement, so the rows of its test cannot be read")
         else:
             # The test's pool may be exhausted, or belong to another event loop.
             pool = pool.recreate()

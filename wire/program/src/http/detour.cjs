@@ -3,22 +3,31 @@
 // proxy.rs describes. The same application still answers, so the mocks of the tests stay in effect.
 'use strict'
 
+const { AsyncLocalStorage } = require('async_hooks')
 const diagnostics = require('diagnostics_channel')
 const http = require('http')
 const net = require('net')
 
 const PROXY_PORT = Number(process.env.ROWLOCK_HTTP_PORT)
 const LOCAL_HOSTS = new Set(['localhost', '127.0.0.1', '0.0.0.0', '::1', '::'])
-const servers = new Set()
+// Each server, and the port that it has asked for.
+const servers = new Map()
 
-const { listen } = http.Server.prototype
+// The application's own calls, as to a stub of a payment service, belong to the request that it handles.
+const handling = new AsyncLocalStorage()
+const { emit, listen } = http.Server.prototype
+http.Server.prototype.emit = function (event, ...values) {
+  const proceed = () => emit.call(this, event, ...values)
+  return event === 'request' ? handling.run(true, proceed) : proceed()
+}
+
 http.Server.prototype.listen = function (...parameters) {
   // An application that listens at PORT when it is imported would find the proxy there.
   const [first] = parameters
-  if (Number(first?.port ?? first) === PROXY_PORT) {
+  servers.set(this, Number(first?.port ?? first))
+  if (servers.get(this) === PROXY_PORT) {
     parameters[0] = typeof first === 'object' ? { ...first, port: 0 } : 0
   }
-  servers.add(this)
   this.once('close', () => servers.delete(this))
   return listen.apply(this, parameters)
 }
@@ -27,22 +36,36 @@ const { connect } = net.Socket.prototype
 net.Socket.prototype.connect = function (...parameters) {
   // `net.connect`, which the HTTP clients call, passes its options and its callback as one array.
   const [options, callback] = parameters.flat()
-  const own = [...servers].map((server) => server.address()).find((at) => at?.port === Number(options?.port))
+  const isWanted = ([server, asked]) => [server.address()?.port, asked].some((port) => port === Number(options?.port))
+  const own = [...servers].find(isWanted)?.[0].address()
   if (!own || !LOCAL_HOSTS.has(options.host ?? 'localhost')) return connect.apply(this, parameters)
+  if (handling.getStore()) return connect.call(this, { ...options, port: own.port }, callback)
   connect.call(this, { ...options, host: '127.0.0.1', family: 4, port: PROXY_PORT }, callback)
   this.write(`\0${own.address === '::1' ? '[::1]' : '127.0.0.1'}:${own.port}\n`)
   return this
 }
 
+// A test may inject a malformed request on purpose.
+function isSendable({ headers, _lightMyRequest: { payload } }) {
+  const length = payload?.pipe ? undefined : Buffer.byteLength(payload ?? '')
+  return (
+    Object.values(headers).every((value) => /^[\t -~]*$/.test(value)) &&
+    (length === undefined || length === Number(headers['content-length'] ?? length))
+  )
+}
+
 // Fastify's `inject` imitates a request without a connection. It is sent again over a real one.
 diagnostics.subscribe?.('fastify.initialization', ({ fastify }) => {
   fastify.addHook('onRequest', ({ raw }, reply, next) => {
-    if (raw.httpVersionMajor > 1 || raw.socket instanceof net.Socket) return next()
+    if (!raw._lightMyRequest || handling.getStore() || !isSendable(raw)) return next()
     const imitation = reply.hijack().raw
     // Otherwise the application's `onResponse` hooks would run for both requests.
     const hooks = imitation.listeners('finish').find(({ name }) => name === 'onResFinished')
     if (hooks) imitation.off('finish', hooks)
-    const server = http.createServer(fastify.routing).listen(0, '127.0.0.1', () => {
+    const server = http.createServer(fastify.routing).on('connection', (socket) => {
+      Object.defineProperty(socket, 'remoteAddress', { value: raw.socket.remoteAddress })
+    })
+    server.listen(0, '127.0.0.1', () => {
       const { method, headers, url, originalUrl: path = url } = raw
       const request = http.request({ port: server.address().port, agent: false, method, path, headers })
       request.on('response', (response) => {

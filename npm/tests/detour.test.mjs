@@ -1,0 +1,48 @@
+// Tests the script that a scan loads into Node.js tests, with a stand-in for its proxy.
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import http from "node:http";
+import { createRequire } from "node:module";
+import net from "node:net";
+import { beforeEach, test } from "node:test";
+
+const require = createRequire(new URL("../../examples/", import.meta.url));
+const { connect } = net.Socket.prototype;
+let detours;
+beforeEach(() => void (detours = 0));
+
+const proxy = net.createServer(async (client) => {
+  const [data] = await once(client, "data");
+  const [line, port] = data.toString().match(/^\0.*:(\d+)\n/);
+  detours += 1;
+  const server = connect.call(new net.Socket(), Number(port), "127.0.0.1");
+  server.write(data.subarray(line.length));
+  client.pipe(server).pipe(client);
+});
+await once(proxy.listen(0, "127.0.0.1").unref(), "listening");
+const { port } = proxy.address();
+process.env.ROWLOCK_HTTP_PORT = port;
+require("../wire/program/src/http/detour.cjs");
+
+async function serve(port, answer) {
+  const server = http.createServer(async (_, response) => response.setHeader("Connection", "close").end(await answer()));
+  await once(server.listen(port, "127.0.0.1").unref(), "listening");
+  return server.address().port;
+}
+
+const get = async (port) => (await fetch(`http://127.0.0.1:${port}`)).text();
+
+test("a server at PORT answers through the proxy, and calls a stub directly", async () => {
+  const stub = await serve(0, () => "paid");
+  await serve(port, () => get(stub));
+  assert.deepEqual([await get(port), detours], ["paid", 1]);
+});
+
+test("inject keeps its address, and its malformed requests", async () => {
+  const app = require("fastify")().post("/", ({ ip }) => ip);
+  const inject = (headers) => app.inject({ method: "POST", url: "/", payload: {}, remoteAddress: "10.1.1.1", headers });
+  assert.equal((await inject({})).body, "10.1.1.1");
+  assert.equal((await inject({ price: "5 €" })).statusCode, 200);
+  assert.equal((await inject({ "content-length": "9" })).statusCode, 400);
+  assert.equal(detours, 1);
+});
