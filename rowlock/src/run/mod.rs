@@ -213,7 +213,7 @@ pub(crate) struct Attempt {
     #[cfg_attr(not(feature = "live"), expect(dead_code))]
     pub(crate) rejected: Rejected,
     /// What the programs have sent, if the case holds and may be cross-checked.
-    #[cfg_attr(not(feature = "live"), expect(dead_code))]
+    #[cfg_attr(not(any(feature = "live", feature = "_programs")), expect(dead_code))]
     pub(crate) outlines: Outlines,
 }
 
