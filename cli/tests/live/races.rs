@@ -35,7 +35,7 @@ const STARTUP: &str = "CREATE TABLE IF NOT EXISTS team (id int); UPDATE counter 
 
 /// The statements of each path. `:last` is the last value received, and `stop` ends a request if that
 /// is 1. `claim TABLE` checks a version and receives 1 or 0. `refuse` answers 409 after a 0.
-const HANDLERS: [(&str, &str); 14] = [
+const HANDLERS: [(&str, &str); 15] = [
     (
         "/sign",
         "SELECT count(*) FROM token; INSERT INTO token (value) VALUES (':signature')",
@@ -90,6 +90,7 @@ const HANDLERS: [(&str, &str); 14] = [
     ),
     ("/broken", "DELETE FROM team WHERE id = 0; SELECT 1 / 0"),
     ("/warm", "INSERT INTO visit DEFAULT VALUES"),
+    ("/away", "INSERT INTO token DEFAULT VALUES"),
     ("/login", "INSERT INTO visit DEFAULT VALUES"),
 ];
 
@@ -176,7 +177,8 @@ async fn execute(script: &str) -> u16 {
     200
 }
 
-/// Unless the process has had an earlier request, `/warm` is refused and `/login` only reads.
+/// Unless the process has had an earlier request, `/warm` is refused, `/away` redirects and `/login`
+/// only reads.
 fn handle(mut stream: TcpStream, is_warm: bool) -> Option<()> {
     let lines = BufReader::new(&stream).lines().map_while(Result::ok);
     let head = Vec::from_iter(lines.take_while(|line| !line.is_empty()));
@@ -184,6 +186,7 @@ fn handle(mut stream: TcpStream, is_warm: bool) -> Option<()> {
     let (_, script) = HANDLERS.iter().find(|(own, _)| *own == path)?;
     let status = match path {
         "/warm" if !is_warm => 401,
+        "/away" if !is_warm => 302,
         "/login" if !is_warm => execute("SELECT n FROM counter"),
         _ => execute(script),
     };
@@ -312,12 +315,12 @@ fn on_the_simulator() -> Result<(), Failed> {
         "counter.n is 1 instead of 2",
         "simulated PostgreSQL",
         "POST /login sent a write in the test, but changed no row on the simulator",
-        "POST /warm got status 200 in the test, but not on the simulator",
+        "POST /away got status 200 in the test, but not on the simulator",
     ];
     scan(
         &["--on", "sim:postgres"],
         "SELECT 1",
-        &["/count", "/login", "/warm"],
+        &["/count", "/login", "/away"],
         &expected,
     )
 }
