@@ -93,13 +93,15 @@ pub(crate) fn check(
     for (number, text) in scenarios.iter().enumerate() {
         std::fs::write(directory.path().join(format!("{number}.toml")), text)?;
     }
+    // An existing server must not be used without being asked for.
+    let absent = ("ROWLOCK_POSTGRES_URL", "postgres://127.0.0.1:1/absent");
     let output = crate::rowlock_command()
         .args(["check", ".", "--format=json"])
         .args(options)
         .current_dir(&directory)
         .env_remove("ROWLOCK_REAL_SERVER")
-        // An existing server must not be used without being asked for.
-        .env("ROWLOCK_POSTGRES_URL", "postgres://127.0.0.1:1/absent")
+        .env_remove(absent.0)
+        .envs((!options.contains(&"--on")).then_some(absent))
         .output()?;
     let lines = crate::commands::json_results(&output, code)?;
     Ok((lines, String::from_utf8(output.stderr)?))
