@@ -186,7 +186,10 @@ fn handle(mut stream: TcpStream, is_warm: bool) -> Option<()> {
     let (_, script) = HANDLERS.iter().find(|(own, _)| *own == path)?;
     let status = match path {
         "/warm" if !is_warm => 401,
-        "/away" if !is_warm => 302,
+        "/away" if !is_warm => {
+            execute("SELECT id FROM team");
+            302
+        }
         "/login" if !is_warm => execute("SELECT n FROM counter"),
         _ => execute(script),
     };
