@@ -101,9 +101,9 @@ def test_the_database_of_the_tests_cannot_be_allowed(scan, postgres):  # noqa: F
     host = postgres.query["host"]
     options = [f"--rowlock-ignore-service={host}/.s.PGSQL.5432"]
     result, objects = scan("test_buy", *options, POSTGRES_HOST=host)
-    assert result.returncode == 3
-    assert "is the database server of the tests" in objects[0]["reason"]
-    assert objects[-1]["raced"] == 0
+    assert result.returncode == pytest.ExitCode.USAGE_ERROR
+    assert ".s.PGSQL.5432 is a PostgreSQL server" in result.stderr
+    assert objects == []
 
 
 def test_the_password_of_a_request_is_masked(scan):

@@ -16,9 +16,10 @@ type TestResult = Result<(), Failed>;
 /// A named test.
 type Test = (&'static str, fn() -> TestResult);
 
-const TESTS: [Test; 5] = [
+const TESTS: [Test; 6] = [
     ("stops_on_termination", stops_on_termination),
     ("protects_the_own_database", protects_the_own_database),
+    ("refuses_any_database", refuses_any_database),
     ("records_awkward_traffic", records_awkward_traffic),
     ("explains_a_dead_server", explains_a_dead_server),
     ("explains_missing_requests", explains_missing_requests),
@@ -154,6 +155,34 @@ fn protects_the_own_database() -> TestResult {
     let text = String::from_utf8(output.stderr)?;
     assert_eq!(output.status.code(), Some(2), "{text}");
     assert!(text.contains("is the database server"), "{text}");
+    Ok(())
+}
+
+fn refuses_any_database() -> TestResult {
+    // The simulator listens on a port that says nothing about it.
+    let script = r#"env -u DATABASE_URL "$0" scan "$1" "127.0.0.1:${PGPORT:-$MYSQL_PORT}" \
+                    --server true -- true"#;
+    for (database, option, expected) in [
+        ("sim:postgres", "--allow-service", "is a PostgreSQL server"),
+        (
+            "sim:mysql",
+            "--ignore-service",
+            "is a MySQL or MariaDB server",
+        ),
+    ] {
+        let mut command = crate::rowlock_command();
+        let rowlock = command.get_program().to_owned();
+        let output = command
+            .args(["serve", "--on", database, "--allow-network"])
+            .args(["--", "sh", "-c", script])
+            .arg(rowlock)
+            .arg(option)
+            .env_remove("PGPORT")
+            .output()?;
+        let text = String::from_utf8(output.stderr)?;
+        assert_eq!(output.status.code(), Some(2), "{text}");
+        assert!(text.contains(expected), "{text}");
+    }
     Ok(())
 }
 

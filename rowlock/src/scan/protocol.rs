@@ -137,7 +137,9 @@ impl Client {
                     additions,
                 } => {
                     let dialect = database.parse().map_err(io::Error::other)?;
-                    let state = (scan.protect(&addresses).map_err(|to| refusal(&to)))
+                    let state = scan
+                        .protect(&addresses)
+                        .map_err(|failure| failure.to_string())
                         .and_then(|()| scan.states.read(dialect, self, additions));
                     let reply = match state {
                         Ok(state) => {
@@ -175,13 +177,6 @@ impl Client {
         }
         Ok(false)
     }
-}
-
-fn refusal(service: &str) -> String {
-    format!(
-        "{service} is the database server of the tests, whose rows a race could change; remove it \
-         from the allowed and the ignored services"
-    )
 }
 
 impl Source for Client {
@@ -231,15 +226,14 @@ impl Request {
 /// The test runner must be the parent of this process. Its death interrupts the scan.
 ///
 /// # Errors
-/// Fails if the socket cannot be created, if the plugin violates the protocol, or if no race can run.
+/// Fails if a service is a database server, if the socket cannot be created, if the plugin violates the
+/// protocol, or if no race can run.
 pub fn capture(
     socket: &Path,
     options: &ScanOptions,
     progress: &dyn ScanObserver,
 ) -> Result<ScanReport, Failure> {
     let failed = |error| Failure::Environment(format!("{}: {error}", socket.display()));
-    let listener = UnixListener::bind(socket).map_err(failed)?;
-    listener.set_nonblocking(true).map_err(failed)?;
     let (parent, is_done) = (parent_id(), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -250,7 +244,12 @@ pub fn capture(
                 thread::sleep(POLL_INTERVAL);
             }
         });
-        let recorder = |scan: &Scan<'_>| accept(&listener, scan, options.database).map_err(failed);
+        // The tests wait for the socket, so they do not start if the scan refuses its services.
+        let recorder = |scan: &Scan<'_>| {
+            let listener = UnixListener::bind(socket).map_err(failed)?;
+            listener.set_nonblocking(true).map_err(failed)?;
+            accept(&listener, scan, options.database).map_err(failed)
+        };
         let report = supervise::catch(|| run(options, progress, recorder));
         is_done.store(true, Relaxed);
         report.flatten()

@@ -37,8 +37,6 @@ pub(crate) enum Pace {
 pub(crate) struct Scan<'a> {
     pub(crate) states: States,
     scanning: Arc<Scanning>,
-    /// An allowed or ignored service that has turned out to be one of the user's databases.
-    exposed: Mutex<Option<String>>,
     options: &'a ScanOptions,
     progress: &'a dyn ScanObserver,
     workers: usize,
@@ -92,7 +90,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Races the tests that `recorder` adds.
 ///
 /// # Errors
-/// Fails if `recorder` does, or if no race can run.
+/// Fails if `recorder` does, if a service is a database server, or if no race can run.
 pub(crate) fn run(
     options: &ScanOptions,
     progress: &dyn ScanObserver,
@@ -102,8 +100,7 @@ pub(crate) fn run(
     let workers = options.check.jobs.unwrap_or(Threads::all_cores().count());
     let scan = Scan {
         states: States::new(options.database, options.all_ignored()),
-        scanning: Scanning::begin(),
-        exposed: Mutex::default(),
+        scanning: Scanning::begin(&options.services),
         options,
         progress,
         workers: workers.max(1),
@@ -112,6 +109,7 @@ pub(crate) fn run(
         queue: Mutex::default(),
         changed: Condvar::new(),
     };
+    scan.check_services()?;
     thread::scope(|scope| {
         let start = |_| {
             let worker = thread::Builder::new().stack_size(STACK_BYTES);
@@ -126,6 +124,8 @@ pub(crate) fn run(
             recorded.unwrap_or_else(|failure| queue.fail(failure));
         });
     });
+    // A refusal may be the cause of any other failure.
+    scan.check_services()?;
     let queue = std::mem::take(&mut *lock(&scan.queue));
     let mut report = lock(&scan.planner).report();
     report.races.splice(..0, queue.reports.into_values());
@@ -139,18 +139,20 @@ impl Scan<'_> {
     /// Notes the addresses of the user's databases. Those that are not valid are left out.
     ///
     /// # Errors
-    /// Returns the allowed or ignored service that leads to one of all the databases so far. No
-    /// request may then be raced, because it could change their rows.
-    pub(crate) fn protect(&self, databases: &[String]) -> Result<(), String> {
-        let mut exposed = lock(&self.exposed);
-        let services = &self.options.services;
+    /// Fails if an allowed or ignored service is one of those databases, or any other.
+    pub(crate) fn protect(&self, databases: &[String]) -> Result<(), Failure> {
         for database in databases.iter().filter_map(|text| text.parse().ok()) {
-            if self.scanning.add_database(database) {
-                let mut all = services.allowed.iter().chain(&services.ignored);
-                *exposed = (all.find(|s| self.scanning.is_database(s))).map(ToString::to_string);
-            }
+            self.scanning.add_database(database);
         }
-        exposed.clone().map_or(Ok(()), Err)
+        self.check_services()
+    }
+
+    /// Fails if an allowed or ignored service has turned out to be a database server.
+    fn check_services(&self) -> Result<(), Failure> {
+        match self.scanning.refusal() {
+            Some(refusal) => Err(Failure::Usage(refusal.to_string())),
+            None => Ok(()),
+        }
     }
 
     /// Adds remarks to the summary, unless it has them already.
@@ -234,7 +236,7 @@ impl Scan<'_> {
             self.update(|queue| {
                 queue.charge();
                 queue.running.remove(&at);
-                match result {
+                match self.check_services().and(result) {
                     Ok(report) => record(queue, (at, job), effort, report),
                     Err(failure) => queue.fail(failure),
                 }

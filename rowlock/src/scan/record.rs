@@ -52,12 +52,7 @@ pub fn record(
     let mut problem = None;
     let mut report = queue::run(options, progress, |scan| {
         let own = std::env::var("DATABASE_URL").ok();
-        scan.protect(own.as_slice()).map_err(|service| {
-            Failure::Usage(format!(
-                "{service} is the database server of your DATABASE_URL, whose rows a race could \
-                 change; remove it from the allowed and the ignored services"
-            ))
-        })?;
+        scan.protect(own.as_slice())?;
         // The races come later, because other instances of the application could disturb the traffic.
         let recording = run(traffic, options, &scan.states)?;
         if recording.tests.is_empty() {

@@ -19,7 +19,7 @@ use crate::sockets::{Backlog, Sockets};
 use crate::task::Task;
 use crate::{
     Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Kind, Probing, Program,
-    ProgramError, network,
+    ProgramError, Scanning, network,
 };
 
 /// How much of a program's output is kept.
@@ -83,6 +83,12 @@ impl Instance {
         environment: Option<Environment>,
         allows_network: Option<bool>,
     ) -> Result<Instance, ProgramError> {
+        if let Some(scanning) = Scanning::current().filter(|_| !services.is_empty()) {
+            scanning.examine(services);
+            if let Some(refusal) = scanning.refusal() {
+                return Err(ProgramError::DatabaseService(refusal));
+            }
+        }
         // A task has no `PGSSLMODE`, so its driver would pay for a handshake that it merely prefers.
         let sockets = Sockets::listen(*protocol, !matches!(kind, Kind::Task(_)))?;
         let endpoint = sockets.endpoint();

@@ -24,6 +24,7 @@ mod endpoint;
 mod events;
 mod fork;
 mod http;
+mod identify;
 mod idle;
 mod instance;
 mod network;
@@ -61,7 +62,7 @@ pub use http::proxy::{Exchange, HttpProxy};
 pub use instance::Instance;
 pub use network::Denial;
 pub use rowlock_supervisor::{Address, Environment, Supervisor};
-pub use scanning::Scanning;
+pub use scanning::{DatabaseService, Scanning};
 pub use supervised::Supervised;
 pub use task::report;
 pub use transport::Transport;
@@ -365,6 +366,9 @@ pub enum ProgramError {
          protection, set ROWLOCK_SUPERVISOR=off"
     )]
     Unrestricted(io::Error),
+    /// The program belongs to a scan that has refused a service, so it was not started.
+    #[error(transparent)]
+    DatabaseService(DatabaseService),
     /// The fork server is unreachable, or rejected the request.
     #[error("the fork server failed: {0}")]
     ForkServer(String),

@@ -4,13 +4,22 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Instant;
 
-use rowlock_scenarios::scenario::ServiceAddress;
+use rowlock_scenarios::scenario::{ServiceAddress, Services};
 use rowlock_supervisor::Address;
+
+use crate::WireProtocol;
+use crate::identify::{Identity, identify};
+use crate::service::Service;
 
 /// The usual ports of PostgreSQL, MySQL and their poolers. A longer port may contain one, as 15432 does.
 const DATABASE_PORTS: [&str; 6] = ["5432", "5433", "6432", "3306", "3307", "6033"];
+
+/// The pause after a fruitless attempt to identify a service, as a multiple of the time that it took.
+/// A closed port is thus tried before every run, while a host that does not answer delays few.
+const RETRY_FACTOR: u32 = 10;
 
 static CURRENT: Mutex<Weak<Scanning>> = Mutex::new(Weak::new());
 
@@ -18,16 +27,47 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A scan in progress. While it exists, every [`Denial`](crate::Denial) gives the advice for a scan.
+/// An allowed or ignored service that is a database server. It ends the scan.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the service {service} is {kind}. A scan repeats each request many times, so it could change the \
+     rows there. Remove it from the allowed and the ignored services, and let the application use the \
+     database that Rowlock provides: the ORM's connection with pytest, or DATABASE_URL with --server. \
+     Leave out routes that need a second database with --ignore-route (--rowlock-ignore-route with \
+     pytest)"
+)]
+pub struct DatabaseService {
+    service: ServiceAddress,
+    kind: &'static str,
+}
+
+/// An address that was not found to be that of a database server.
+#[derive(Debug)]
+struct Examined {
+    address: Address,
+    /// When to try again, if nothing has answered there.
+    retry_at: Option<Instant>,
+}
+
+/// A scan in progress. While it exists, every [`Denial`](crate::Denial) gives the advice for a scan, and
+/// no program starts if one of the scan's services is a database server.
 #[derive(Debug, Default)]
 pub struct Scanning {
+    services: Services,
     databases: Mutex<Vec<ServiceAddress>>,
+    examined: Mutex<Vec<Examined>>,
+    refusal: OnceLock<DatabaseService>,
 }
 
 impl Scanning {
-    /// Begins a scan in this process.
-    pub fn begin() -> Arc<Scanning> {
-        let scanning = Arc::default();
+    /// Begins a scan in this process, whose programs may use `services`. Those that are running are
+    /// examined at once, which can lead to a [`refusal`](Self::refusal).
+    pub fn begin(services: &Services) -> Arc<Scanning> {
+        let scanning = Arc::new(Scanning {
+            services: services.clone(),
+            ..Scanning::default()
+        });
+        scanning.examine(&Service::resolve(services));
         *lock(&CURRENT) = Arc::downgrade(&scanning);
         scanning
     }
@@ -36,16 +76,74 @@ impl Scanning {
         lock(&CURRENT).upgrade()
     }
 
-    /// Adds an address of one of the user's databases. Returns whether it is new.
-    pub fn add_database(&self, address: ServiceAddress) -> bool {
+    /// Returns the first service that has turned out to be a database server.
+    pub fn refusal(&self) -> Option<DatabaseService> {
+        self.refusal.get().cloned()
+    }
+
+    fn refuse(&self, service: &ServiceAddress, kind: &'static str) {
+        let service = service.clone();
+        self.refusal
+            .get_or_init(|| DatabaseService { service, kind });
+    }
+
+    fn service_names(&self) -> impl Iterator<Item = &ServiceAddress> {
+        self.services.allowed.iter().chain(&self.services.ignored)
+    }
+
+    /// Refuses any of `services` that speaks the protocol of a database. This precedes each run of a
+    /// program, because a server may start during the scan. An address that has answered is not
+    /// contacted again, and those that Rowlock itself has added never are.
+    pub(crate) fn examine(&self, services: &[Arc<Service>]) {
+        // Holding the lock keeps other threads from starting a program before the answer is known.
+        let mut examined = lock(&self.examined);
+        for service in services {
+            if !self.service_names().any(|name| *name == service.name) {
+                continue;
+            }
+            for address in service.destinations() {
+                let start = Instant::now();
+                examined.retain(|old| old.retry_at.is_none_or(|at| at > start));
+                if self.refusal.get().is_some() || examined.iter().any(|old| old.address == address)
+                {
+                    continue;
+                }
+                match identify(&address) {
+                    Identity::Database(WireProtocol::Postgres) => {
+                        self.refuse(&service.name, "a PostgreSQL server");
+                    }
+                    Identity::Database(WireProtocol::MySql) => {
+                        self.refuse(&service.name, "a MySQL or MariaDB server");
+                    }
+                    Identity::Other => examined.push(Examined {
+                        address,
+                        retry_at: None,
+                    }),
+                    Identity::Unknown => examined.push(Examined {
+                        address,
+                        retry_at: Some(Instant::now() + start.elapsed() * RETRY_FACTOR),
+                    }),
+                }
+            }
+        }
+    }
+
+    /// Adds an address of one of the user's databases. A service that leads there is refused, even if
+    /// the server is not running.
+    pub fn add_database(&self, address: ServiceAddress) {
         let mut databases = lock(&self.databases);
-        let is_new = !databases.contains(&address);
-        databases.extend(is_new.then_some(address));
-        is_new
+        if databases.contains(&address) {
+            return;
+        }
+        let mut services = self.service_names();
+        if let Some(service) = services.find(|service| is_same_server(&address, service)) {
+            self.refuse(service, "the database server of your application");
+        }
+        databases.push(address);
     }
 
     /// Returns whether an address leads to one of those databases, under any name.
-    pub fn is_database(&self, address: &ServiceAddress) -> bool {
+    fn is_database(&self, address: &ServiceAddress) -> bool {
         let databases = lock(&self.databases).clone();
         (databases.iter()).any(|database| is_same_server(database, address))
     }
@@ -118,7 +216,65 @@ fn is_local(ip: IpAddr) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::io::{Read, Write};
+    use std::net::TcpListener;
+    use std::os::unix::net::UnixListener;
+    use std::thread;
+
     use super::*;
+
+    /// Returns a scan that ignores one service, without making it the scan of this process.
+    fn scan_with(address: ServiceAddress) -> (Scanning, Vec<Arc<Service>>) {
+        let services = Services {
+            allowed: Vec::new(),
+            ignored: vec![address],
+        };
+        let resolved = Service::resolve(&services);
+        let scanning = Scanning {
+            services,
+            ..Scanning::default()
+        };
+        (scanning, resolved)
+    }
+
+    #[test]
+    fn a_database_that_starts_during_the_scan_is_refused() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("cache.sock");
+        let (scanning, services) = scan_with(ServiceAddress::Path(path.clone()));
+        scanning.examine(&services);
+        assert_eq!(scanning.refusal(), None);
+
+        let retry_at = lock(&scanning.examined)[0].retry_at.unwrap();
+        thread::sleep(retry_at.saturating_duration_since(Instant::now()));
+        let listener = UnixListener::bind(path).unwrap();
+        thread::spawn(move || {
+            let (mut stream, _) = listener.accept().unwrap();
+            stream.read_exact(&mut [0; 8]).unwrap();
+            stream.write_all(b"N").unwrap();
+        });
+        scanning.examine(&services);
+        let message = scanning.refusal().unwrap().to_string();
+        assert!(message.contains("cache.sock is a PostgreSQL"), "{message}");
+    }
+
+    #[test]
+    fn another_service_is_contacted_only_once() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let (scanning, services) = scan_with(address.parse().unwrap());
+        thread::scope(|scope| {
+            scope.spawn(|| {
+                let (mut stream, _) = listener.accept().unwrap();
+                stream.write_all(b"220 ready\r\n").unwrap();
+            });
+            scanning.examine(&services);
+        });
+        scanning.examine(&services);
+        assert_eq!(scanning.refusal(), None);
+        listener.set_nonblocking(true).unwrap();
+        assert!(listener.accept().is_err());
+    }
 
     #[test]
     fn a_database_is_never_suggested_as_a_service() {

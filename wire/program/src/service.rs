@@ -65,6 +65,16 @@ impl Service {
             && self.addresses.iter().all(is_local)
     }
 
+    /// Returns the addresses at which it may listen.
+    pub(crate) fn destinations(&self) -> Vec<Address> {
+        match &self.name {
+            ServiceAddress::Path(path) => vec![Address::Path(path.clone())],
+            ServiceAddress::Host { .. } => {
+                self.addresses.iter().copied().map(Address::Ip).collect()
+            }
+        }
+    }
+
     /// Returns the routes to it, which lead to `relay` if that is given.
     pub(crate) fn routes(&self, relay: Option<SocketAddr>) -> Vec<Route> {
         let route = |address, redirect| Route {
