@@ -222,6 +222,22 @@ fn built_in_checks_apply_without_a_property() {
 }
 
 #[test]
+fn a_sqlite_file_is_not_supported_as_the_only_database() {
+    let directory = directory();
+    fs::write(directory.path().join("store"), "SQLite format 3\0").unwrap();
+    let run = |command: &str| run(directory.path(), &["--count=1"], command);
+    let expected = ["SQLite file", "store instead of", "pytest --rowlock-scan"];
+    assert_reports(&run("true sqlite:///store"), 3, &expected);
+    assert_reports(&run("false store"), 2, &expected);
+    let worker = shell_command("SELECT 1");
+    assert_reports(&run(&format!("true store; {worker}")), 0, &[" holds "]);
+    if cfg!(target_os = "linux") {
+        // The command does not name the file.
+        assert_reports(&run("sleep 1 3<$(echo st*)"), 3, &expected);
+    }
+}
+
+#[test]
 fn a_row_that_is_claimed_twice_is_a_race_only_if_a_serial_run_refuses() {
     let directory = directory();
     let check = |ending: &str, guard: &str, options: &[&str]| {

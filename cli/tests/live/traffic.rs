@@ -16,11 +16,12 @@ type TestResult = Result<(), Failed>;
 /// A named test.
 type Test = (&'static str, fn() -> TestResult);
 
-const TESTS: [Test; 6] = [
+const TESTS: [Test; 7] = [
     ("stops_on_termination", stops_on_termination),
     ("protects_the_own_database", protects_the_own_database),
     ("refuses_any_database", refuses_any_database),
     ("records_awkward_traffic", records_awkward_traffic),
+    ("explains_a_sqlite_file", explains_a_sqlite_file),
     ("explains_a_dead_server", explains_a_dead_server),
     ("explains_missing_requests", explains_missing_requests),
 ];
@@ -44,6 +45,12 @@ pub(crate) fn play_role() {
             for stream in TcpListener::bind(address).unwrap().incoming() {
                 thread::spawn(move || handle(stream.unwrap()));
             }
+        }
+        Some("--without-database") => {
+            TcpListener::bind(address)
+                .unwrap()
+                .incoming()
+                .for_each(drop);
         }
         Some("--traffic") => {
             assert_eq!(env::var("BASE_URL").unwrap(), arguments[1]);
@@ -183,6 +190,25 @@ fn refuses_any_database() -> TestResult {
         assert_eq!(output.status.code(), Some(2), "{text}");
         assert!(text.contains(expected), "{text}");
     }
+    Ok(())
+}
+
+fn explains_a_sqlite_file() -> TestResult {
+    let directory = tempfile::tempdir()?;
+    let file = directory.path().join("store");
+    fs::write(&file, "SQLite format 3\0")?;
+    let expected = format!("uses the SQLite file {}", file.display());
+    let server = format!("{} {}", role("without-database"), file.display());
+    scan(&server, "true", 3, &[&expected])?;
+
+    let output = crate::rowlock_command()
+        .args(["run", "--on", "postgres", "--count", "1", "--", "true"])
+        .arg(&file)
+        .output()?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    let words = Vec::from_iter(text.split_whitespace()).join(" ");
+    assert_eq!(output.status.code(), Some(3), "{text}");
+    assert!(words.contains(&expected), "{text}");
     Ok(())
 }
 

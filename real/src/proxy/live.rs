@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_program::{Exit, Program};
+use rowlock_program::{DatabaseUse, Exit, Program};
 
 use super::execution::Execution;
 use super::process::Member;
@@ -99,6 +99,12 @@ impl Live<'_> {
     pub fn is_idle(&mut self, program: ProgramId) -> bool {
         let runner = self.run.members[program.0].runner_mut();
         runner.is_none_or(Runner::is_idle)
+    }
+
+    /// Returns the database that a program has used so far.
+    pub fn database_use(&mut self, program: ProgramId) -> DatabaseUse {
+        let runner = self.run.members[program.0].runner_mut();
+        runner.map_or(DatabaseUse::Unknown, |runner| runner.database_use())
     }
 
     /// Returns how a program has ended, if it has.

@@ -15,8 +15,8 @@ use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::TIME_GRID;
 use rowlock_program::{
-    Activity, ConnectionId, Environment, Exit, Instance, Program, ProgramError, ServerState,
-    WireProtocol,
+    Activity, ConnectionId, DatabaseUse, Environment, Exit, Instance, Program, ProgramError,
+    ServerState, SqliteFile, WireProtocol,
 };
 use rowlock_scenarios::report::Report;
 
@@ -136,10 +136,23 @@ pub(super) struct Histories {
     /// The labels of the processes whose reactions have not sufficed for the current order.
     pub(super) exhausted: BTreeSet<Arc<str>>,
     /// Why a search without a violation is incomplete, if a program used an unscheduled service.
-    pub(super) doubt: Option<String>,
+    service_doubt: Option<String>,
+    /// The database that the programs under test have used in all runs.
+    database: DatabaseUse,
 }
 
 impl Histories {
+    /// Returns why a search without a violation is incomplete, if the programs have used something
+    /// that it does not schedule.
+    pub(super) fn doubt(&self) -> Option<String> {
+        match &self.database {
+            DatabaseUse::OnlySqlite(file) => {
+                Some(format!("the program {file}; {}", SqliteFile::ADVICE))
+            }
+            _ => self.service_doubt.clone(),
+        }
+    }
+
     fn add(&mut self, reaction: Reaction) -> usize {
         self.nodes.push(Node {
             reaction,
@@ -367,11 +380,14 @@ impl Runner {
             .iter()
             .flat_map(Instance::unscheduled_services);
         if let Some(address) = services.next() {
-            histories.doubt = Some(format!(
+            histories.service_doubt = Some(format!(
                 "{} used a service that Rowlock does not schedule: {address}; if it cannot affect \
                  the result, name it in `--ignore-service` or `ignore_services`",
                 self.label
             ));
+        }
+        if !self.is_setup {
+            histories.database = self.database_use().max(histories.database.clone());
         }
         let reaction = reaction?;
         self.node = match (self.node, known) {
@@ -555,6 +571,12 @@ impl Runner {
     pub(super) fn is_idle(&mut self) -> bool {
         let instance = self.instance.as_mut();
         instance.is_some_and(|instance| instance.is_idle().unwrap_or(false))
+    }
+
+    /// See [`Instance::database_use`].
+    pub(super) fn database_use(&self) -> DatabaseUse {
+        let instance = self.instance.as_ref();
+        instance.map(Instance::database_use).unwrap_or_default()
     }
 
     /// See [`Instance::has_succeeded`].

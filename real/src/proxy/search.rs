@@ -253,7 +253,8 @@ fn search_orders(
             Ok(Some(prefix)) => {
                 explorer.run_order(database, &mut histories, baseline, &prefix, interrupt)
             }
-            Ok(None) => match (histories.doubt.take())
+            Ok(None) => match histories
+                .doubt()
                 .map(|doubt| Verdict::Incomplete(IncompleteReason::Program(doubt)))
                 .or_else(|| explorer.shortfall())
             {
@@ -292,7 +293,9 @@ fn search_orders(
             }
             Ok(None) => {}
             Err(Halt::Restart) => explorer.restart(),
-            Err(Halt::Limit(reason)) => break explorer.stopped(reason, histories.doubt.is_some()),
+            Err(Halt::Limit(reason)) => {
+                break explorer.stopped(reason, histories.doubt().is_some());
+            }
             Err(Halt::Error(error)) => return Err(error),
         }
     };

@@ -41,8 +41,8 @@ pub struct Traffic {
 /// Runs an application and its traffic on a temporary server, and then races the requests.
 ///
 /// # Errors
-/// Fails if the database server or the application does not start, if the setup fails, or if no request
-/// arrives. A failure of the traffic command is otherwise part of the report.
+/// Fails if the database server or the application does not start, if the setup fails, if no request
+/// arrives, if a service is a database server, or if the application uses only SQLite. A failure of the traffic command is otherwise part of the report.
 pub fn record(
     traffic: &Traffic,
     options: &ScanOptions,

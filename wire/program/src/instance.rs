@@ -1,7 +1,8 @@
 //! A running program together with its connections.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
@@ -9,6 +10,7 @@ use rowlock_supervisor::{Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
+use crate::database_use::{DatabaseUse, SqliteFile, find_sqlite, named_paths};
 use crate::http::{Client, ServerState};
 use crate::idle::{Change, Detector, LONG_GRACE, QUIET_PERIOD, SHORT_GRACE};
 use crate::probe::Probe;
@@ -74,6 +76,11 @@ pub struct Instance {
     /// Whether it has been found idle under virtual time, and neither given input nor waited for.
     is_settled: bool,
     has_exited: bool,
+    has_failed: bool,
+    /// The paths that a command may have been given. Other programs have `None`, and their files are
+    /// not examined, because a fork also has those of its parent.
+    named_paths: Option<Vec<PathBuf>>,
+    sqlite_file: Option<SqliteFile>,
 }
 
 impl Instance {
@@ -101,6 +108,16 @@ impl Instance {
         let loads_probe = *probing == Probing::On && !matches!(kind, Kind::Task(_));
         let probe = loads_probe.then(Probe::create).transpose()?;
         let variables = probe.as_ref().map_or(Vec::new(), |p| p.variables(endpoint));
+        let named_paths = match kind {
+            Kind::Command {
+                argv, directory, ..
+            } => {
+                let own_url = std::env::var("DATABASE_URL").ok();
+                let directory = directory.as_deref().unwrap_or(Path::new(""));
+                Some(named_paths(argv.iter().chain(&own_url), directory))
+            }
+            _ => None,
+        };
         let runner = match kind {
             Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint, *probing)?),
             kind => {
@@ -130,6 +147,9 @@ impl Instance {
             has_virtual_time: environment.is_some_and(|e| e.has_virtual_time),
             is_settled: false,
             has_exited: false,
+            has_failed: false,
+            named_paths,
+            sqlite_file: None,
         })
     }
 
@@ -174,6 +194,33 @@ impl Instance {
             Runner::Process(process) => process.denials(),
             Runner::Task(_) => Vec::new(),
         }
+    }
+
+    /// Returns the database that the program has used so far.
+    pub fn database_use(&self) -> DatabaseUse {
+        if self.sockets.has_accepted() {
+            return DatabaseUse::Connected;
+        }
+        let file = self.sqlite_file.clone();
+        file.map_or(DatabaseUse::Unknown, DatabaseUse::OnlySqlite)
+    }
+
+    /// Looks for a SQLite database among the files of a command that has not connected. This happens
+    /// whenever it is idle, and when it ends.
+    fn look_for_sqlite(&mut self) {
+        if self.database_use() != DatabaseUse::Unknown {
+            return;
+        }
+        let Some(named) = &self.named_paths else {
+            return;
+        };
+        let threads = self.runner.threads().unwrap_or_default();
+        let pids = BTreeSet::from_iter(threads.iter().map(|thread| thread.pid));
+        let links = Vec::from_iter(pids.into_iter().flat_map(procfs::descriptors));
+        let path = find_sqlite(&links)
+            .and_then(|link| link.read_link().ok())
+            .or_else(|| find_sqlite(named).cloned());
+        self.sqlite_file = path.map(SqliteFile);
     }
 
     /// Returns the addresses of the services that the program has used other than by a [`Call`],
@@ -314,6 +361,9 @@ impl Instance {
         if !is_asleep {
             return Ok(false);
         }
+        if !was_settled {
+            self.look_for_sqlite();
+        }
         let is_short = |deadline: Duration| deadline <= self.short_timers_end;
         let due = (self.supervisor()).filter(|s| s.next_deadline().is_some_and(is_short));
         let is_idle = due.inspect(|supervisor| supervisor.expire_next()).is_none();
@@ -336,15 +386,22 @@ impl Instance {
 
     /// Returns the last 64 KiB of the program's standard output and standard error, interleaved.
     /// The output of a task consists of its panic messages. That of an HTTP server is empty until
-    /// it has ended with a failure, and has its numbers masked. A line explains each [`Denial`].
+    /// it has ended with a failure, and has its numbers masked. A line explains each [`Denial`],
+    /// and another the [`SqliteFile`] of a program that has failed.
     pub fn output(&mut self) -> String {
         let output = self.raw_output();
+        let has_failed = self.has_failed || self.http.as_ref().is_some_and(Client::has_failure);
+        let sqlite = match self.database_use() {
+            DatabaseUse::OnlySqlite(file) if has_failed => file.output_line(),
+            _ => String::new(),
+        };
+        // Each line goes where the output grows, since callers take what is new from its end.
         match &self.http {
             Some(client) => {
                 let denials: String = self.denials().iter().map(Denial::output_line).collect();
-                denials + &client.visible_output(&output)
+                denials + &sqlite + &client.visible_output(&output)
             }
-            None => output,
+            None => output + &sqlite,
         }
     }
 
@@ -372,9 +429,16 @@ impl Instance {
             && !self.has_exited
         {
             process.tree.kill();
-            (self.activities).push(Activity::Exited(client.end(Exit::Success)));
-            self.has_exited = true;
+            let exit = client.end(Exit::Success);
+            self.note_exit(exit);
         }
+    }
+
+    fn note_exit(&mut self, exit: Exit) {
+        self.look_for_sqlite();
+        self.has_exited = true;
+        self.has_failed = exit != Exit::Success;
+        self.activities.push(Activity::Exited(exit));
     }
 
     fn raw_output(&mut self) -> String {
@@ -451,8 +515,7 @@ impl Instance {
             client.intercept(&mut self.activities);
             exit = client.end(exit);
         }
-        self.activities.push(Activity::Exited(exit));
-        self.has_exited = true;
+        self.note_exit(exit);
         Ok(())
     }
 

@@ -20,6 +20,7 @@
 //! A program that waits for a timer is idle too. So an idle program without an outstanding request
 //! has not necessarily finished; only [`Activity::Exited`] means that.
 
+mod database_use;
 mod endpoint;
 mod events;
 mod fork;
@@ -55,6 +56,7 @@ use rustix::io::Errno;
 
 use crate::service::Service;
 
+pub use database_use::{DatabaseUse, SqliteFile};
 pub use endpoint::{Endpoint, WireProtocol};
 pub use http::ServerState;
 pub use http::call::{Call, CallResponse};

@@ -155,6 +155,11 @@ impl Sockets {
         Some(self.connections.get(&id)?.ports.0)
     }
 
+    /// Returns whether the program has ever connected to its endpoint.
+    pub(crate) fn has_accepted(&self) -> bool {
+        self.accepted > 0
+    }
+
     pub(crate) fn has_connections(&self) -> bool {
         !self.connections.is_empty()
     }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use rowlock_explorer::Cutoff;
 use rowlock_model::note::{Note, Setting};
 use rowlock_model::scope::duration_text;
-use rowlock_program::{Denial, Instance};
+use rowlock_program::{DatabaseUse, Denial, Instance, SqliteFile};
 
 use super::recording::{Evidence, Recording, Sharing};
 
@@ -20,6 +20,7 @@ struct NetworkLog {
     denial: Option<Denial>,
     /// The addresses of the services that were used without being scheduled.
     unscheduled: BTreeSet<String>,
+    database: DatabaseUse,
 }
 
 impl Denials {
@@ -32,14 +33,19 @@ impl Denials {
         let all = log.denial.take().into_iter().chain(instance.denials());
         log.denial = all.min_by_key(|denial| !denial.is_connection());
         log.unscheduled.extend(instance.unscheduled_services());
+        log.database = instance.database_use().max(log.database.clone());
     }
 
     /// Returns why the search is incomplete, given the reason that the recording shows. A denied
-    /// connection or an unscheduled service comes first, because it is the likely cause of that.
+    /// connection, a SQLite file or an unscheduled service comes first, because it is the likely cause
+    /// of that.
     pub(super) fn explain(&self, name: &str, cutoff: Option<Cutoff>) -> Option<Cutoff> {
         let log = self.log();
         if let Some(denial) = log.denial.as_ref().filter(|denial| denial.is_connection()) {
             return Some(describe_denial(name, denial));
+        }
+        if let DatabaseUse::OnlySqlite(file) = &log.database {
+            return Some(Cutoff::new(&format!("`{name}` {file}")).hint(SqliteFile::ADVICE));
         }
         if log.unscheduled.is_empty() {
             return cutoff;

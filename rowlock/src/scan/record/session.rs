@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_program::{Exchange, HttpProxy, Program};
+use rowlock_program::{DatabaseUse, Exchange, HttpProxy, Program, SqliteFile};
 use rowlock_real::proxy::{Live, ProgramId};
 
 use super::super::capture::{Captured, Handler, Replay};
@@ -131,6 +131,7 @@ impl<'a, 'b> Session<'a, 'b> {
     pub(super) fn record(mut self, traffic: Program) -> Result<Recording, Failure> {
         let traffic = self.live.add("the traffic command", traffic);
         let mut recording = Recording::default();
+        let mut database = DatabaseUse::Unknown;
         loop {
             let has_returned = self.live.has_returned(traffic);
             if !self.has_waiting() {
@@ -142,11 +143,16 @@ impl<'a, 'b> Session<'a, 'b> {
             if let Some(exchange) = self.waiting.take() {
                 let is_seeded = self.refresh_state(traffic);
                 let request = self.handle(exchange, traffic)?;
+                database = database.max(self.live.database_use(self.handler));
                 match recording.tests.last_mut() {
                     Some(test) if !is_seeded => test.push(request),
                     _ => recording.tests.push(vec![request]),
                 }
             }
+        }
+        if let DatabaseUse::OnlySqlite(file) = database.max(self.live.database_use(self.server)) {
+            let message = format!("the application {file}; {}", SqliteFile::ADVICE);
+            return Err(Failure::Incomplete(message));
         }
         let failure = self.live.exit(traffic).and_then(|exit| exit.failure());
         let message = match failure {

@@ -111,6 +111,11 @@ impl Client {
         }
     }
 
+    /// Returns whether one of the responses so far is a failure.
+    pub(crate) fn has_failure(&self) -> bool {
+        !self.failures.is_empty()
+    }
+
     /// Tries to connect to a server that has not been listening. Returns whether it now is, in
     /// which case the attempt has woken it up.
     pub(crate) fn probe(&mut self) -> bool {
