@@ -35,7 +35,7 @@ pub(super) struct Planner<'a> {
     /// The routes of the pages that have made each write.
     page_writes: BTreeMap<Shape, BTreeSet<String>>,
     /// The latest edits of earlier tests. Each may hold a process.
-    edits: Vec<(Origin, Candidate)>,
+    edits: Vec<(Origin, Arc<Candidate>)>,
     /// The tables that the edits of each route update.
     updated: BTreeMap<String, BTreeSet<String>>,
     /// The routes of the pairs that have been planned, in any shard.
@@ -181,6 +181,16 @@ impl<'a> Planner<'a> {
         (self.options.shard).is_none_or(|shard| shard.owns(xxh3_64(identity.as_bytes())))
     }
 
+    /// Counts a pair of requests, and returns whether this shard races it. Unless the scan is thorough,
+    /// only `limit` pairs with one identity are raced.
+    fn admit(&mut self, requests: [&Arc<Captured>; 2], identity: String, limit: usize) -> bool {
+        self.paired.insert(requests.map(|r| r.endpoint()).into());
+        let is_own = self.owns(&identity);
+        let count = self.pairs.entry(identity).or_default();
+        *count += 1;
+        is_own && (*count <= limit || self.options.is_thorough)
+    }
+
     /// Returns the races of a test that are not like an earlier one. `is_lasting` is whether its
     /// requests can still be sent after it has ended.
     pub(super) fn plan(&mut self, test: Test, is_lasting: bool) -> Vec<Job> {
@@ -213,7 +223,7 @@ impl<'a> Planner<'a> {
                 old.shares_start(&edit) && old.request.endpoint() == edit.request.endpoint()
             };
             self.edits.retain(|(_, old)| !is_like(old));
-            self.edits.push((origin.clone(), edit));
+            self.edits.push((origin.clone(), Arc::new(edit)));
         }
         self.edits.drain(..self.edits.len().saturating_sub(WINDOW));
         jobs
@@ -273,7 +283,7 @@ impl<'a> Planner<'a> {
         };
         let updated = self.updated.entry(second.request.endpoint()).or_default();
         updated.extend(second.usage.updated.iter().cloned());
-        for (other, first) in &self.edits {
+        for (other, first) in &self.edits.clone() {
             let requests = [&first.request, &second.request];
             let routes = BTreeSet::from(requests.map(|request| request.endpoint()));
             let is_unrelated = first.usage.updated.is_disjoint(&second.usage.updated);
@@ -282,10 +292,7 @@ impl<'a> Planner<'a> {
             }
             let writes = &first.usage.writes | &second.usage.writes;
             let identity = format!("{routes:?} {writes:?}");
-            self.paired.insert(routes);
-            if self.owns(&identity)
-                && (self.pairs.insert(identity, 1).is_none() || self.options.is_thorough)
-            {
+            if self.admit(requests, identity, 1) {
                 let mut both = test.clone();
                 both.name = format!("{} and {}", other.name, test.name);
                 (both.command).extend(other.selector.iter().map(|s| format!(" {}", shell_word(s))));
@@ -316,7 +323,6 @@ impl<'a> Planner<'a> {
             format!("{endpoint} {is_refused} {written:?}")
         };
         let requests = [&first.request, &second.request];
-        self.paired.insert(requests.map(|r| r.endpoint()).into());
         let has_one_route = requests[0].endpoint() == requests[1].endpoint();
         let limit = if has_one_route { PAIRS_OF_ONE_ROUTE } else { 1 };
         let has_succeeded = second.request.status < 400 && !second.usage.written.is_empty();
@@ -338,10 +344,7 @@ impl<'a> Planner<'a> {
         for (replay, known_turns) in starts {
             let order = Vec::from_iter(known_turns.iter().map(|turn| turn.process));
             let identity = format!("{} {} {order:?}", describe(first), describe(second));
-            let is_own = self.owns(&identity);
-            let count = self.pairs.entry(identity).or_default();
-            *count += 1;
-            if is_own && (*count <= limit || is_thorough) {
+            if self.admit(requests, identity, limit) {
                 jobs.push(Job {
                     race: race(test, &requests),
                     requests: requests.map(Arc::clone).to_vec(),
