@@ -38,8 +38,16 @@ pub(super) struct Planner<'a> {
     edits: Vec<(Origin, Arc<Candidate>)>,
     /// The tables that the edits of each route update.
     updated: BTreeMap<String, BTreeSet<String>>,
-    /// The routes of the pairs that have been planned, in any shard.
-    paired: BTreeSet<BTreeSet<String>>,
+    /// The races that have been planned for each set of routes, in any shard.
+    paired: BTreeMap<BTreeSet<String>, Pairing>,
+}
+
+/// The races between the requests of two routes.
+#[derive(Debug, Default)]
+struct Pairing {
+    planned: usize,
+    /// The reason for each that was tentative, and has been skipped.
+    withdrawn: Vec<String>,
 }
 
 /// A request that can be sent again.
@@ -144,7 +152,7 @@ impl<'a> Planner<'a> {
             page_writes: BTreeMap::new(),
             edits: Vec::new(),
             updated: BTreeMap::new(),
-            paired: BTreeSet::new(),
+            paired: BTreeMap::new(),
         }
     }
 
@@ -153,7 +161,11 @@ impl<'a> Planner<'a> {
         ScanReport {
             distinct: self.distinct.len(),
             races: self.distinct.values().flatten().cloned().collect(),
-            notes: Vec::from_iter(self.unpaired()),
+            notes: self
+                .unpaired()
+                .into_iter()
+                .chain(self.withdrawn())
+                .collect(),
             ..self.report.clone()
         }
     }
@@ -167,13 +179,35 @@ impl<'a> Planner<'a> {
                 && !ours.is_disjoint(theirs)
                 && !self
                     .paired
-                    .contains(&BTreeSet::from([a, b].map(|r| r.to_string())))
+                    .contains_key(&BTreeSet::from([a, b].map(|r| r.to_string())))
         });
         let ((a, _), (b, _)) = pairs.next()?;
         Some(format!(
             "Not raced: {} of routes that update the same table in separate tests, such \
              as `{a}` with `{b}`. To race two requests, send both in one test.",
             pluralize(pairs.count() as u64 + 1, "pair")
+        ))
+    }
+
+    /// Notes that a tentative race has been skipped, and has no report.
+    pub(super) fn withdraw(&mut self, race: &Race, reason: String) {
+        let routes = race.routes.iter().cloned().collect();
+        let pairing = self.paired.entry(routes).or_default();
+        pairing.withdrawn.push(reason);
+    }
+
+    /// Returns a remark on the routes whose races have all been withdrawn.
+    fn withdrawn(&self) -> Option<String> {
+        let all = self.paired.iter();
+        let mut pairs = all.filter(|(_, pairing)| pairing.withdrawn.len() == pairing.planned);
+        let (routes, pairing) = pairs.next()?;
+        // The order of the reasons depends on the speed of the threads.
+        let reason = pairing.withdrawn.iter().min()?;
+        Some(format!(
+            "Not raced: {} of routes that could not be sent together, such as `{}` with `{}`: {reason}",
+            pluralize(pairs.count() as u64 + 1, "pair"),
+            routes.first()?,
+            routes.last()?
         ))
     }
 
@@ -184,11 +218,15 @@ impl<'a> Planner<'a> {
     /// Counts a pair of requests, and returns whether this shard races it. Unless the scan is thorough,
     /// only `limit` pairs with one identity are raced.
     fn admit(&mut self, requests: [&Arc<Captured>; 2], identity: String, limit: usize) -> bool {
-        self.paired.insert(requests.map(|r| r.endpoint()).into());
         let is_own = self.owns(&identity);
         let count = self.pairs.entry(identity).or_default();
         *count += 1;
-        is_own && (*count <= limit || self.options.is_thorough)
+        if *count > limit && !self.options.is_thorough {
+            return false;
+        }
+        let routes = requests.map(|request| request.endpoint()).into();
+        self.paired.entry(routes).or_default().planned += 1;
+        is_own
     }
 
     /// Returns the races of a test that are not like an earlier one. `is_lasting` is whether its
@@ -494,6 +532,25 @@ mod tests {
             note.contains("2 pairs") && note.contains("`POST /a` with `POST /c`"),
             "{note}"
         );
+    }
+
+    #[test]
+    fn routes_whose_races_were_all_withdrawn_count_as_not_raced() {
+        let options = ScanOptions::default();
+        let mut planner = Planner::new(&options);
+        let requests = [("POST", "/a", BUY), ("POST", "/b", BUY)];
+        let jobs = planner.plan(test(&requests), false);
+        let [.., earlier_start, later_start] = &jobs[..] else {
+            panic!("too few races");
+        };
+        planner.withdraw(&earlier_start.race, "it got status 404".to_owned());
+        assert_eq!(planner.report().notes, [""; 0]);
+        // A pair like an earlier one is not raced, so it does not make up for that.
+        assert!(planner.plan(test(&requests), false).is_empty());
+        planner.withdraw(&later_start.race, "it got status 409".to_owned());
+        let expected = "Not raced: 1 pair of routes that could not be sent together, such as \
+                        `POST /a` with `POST /b`: it got status 404";
+        assert_eq!(planner.report().notes, [expected]);
     }
 
     #[test]

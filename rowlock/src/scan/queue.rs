@@ -6,7 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rowlock_program::Scanning;
-use rowlock_reports::scan::{Coverage, Group, RaceReport, ScanReport, Sighting};
+use rowlock_reports::scan::{Coverage, Group, Race, RaceReport, ScanReport, Sighting};
 
 use super::capture::Test;
 use super::plan::Planner;
@@ -57,6 +57,8 @@ struct Queue {
     /// have had only those, and the pairs.
     deferred: VecDeque<(usize, Job)>,
     reports: BTreeMap<usize, RaceReport>,
+    /// The tentative races that were skipped, each with its reason. They have no reports.
+    withdrawn: Vec<(Race, String)>,
     /// The first race that has tried fixes for each finding.
     fixers: BTreeMap<Group, usize>,
     /// The time during which a race has been running, up to `last_change`.
@@ -127,7 +129,11 @@ pub(crate) fn run(
     // A refusal may be the cause of any other failure.
     scan.check_services()?;
     let queue = std::mem::take(&mut *lock(&scan.queue));
-    let mut report = lock(&scan.planner).report();
+    let mut planner = lock(&scan.planner);
+    for (race, reason) in queue.withdrawn {
+        planner.withdraw(&race, reason);
+    }
+    let mut report = planner.report();
     report.races.splice(..0, queue.reports.into_values());
     let unknown = scan.states.unknown(&options.ignore).into_iter();
     let unknown = unknown.map(|name| format!("Not ignored: `{name}` matches no table or column"));
@@ -280,10 +286,13 @@ fn record(queue: &mut Queue, (at, job): (usize, Job), effort: Effort, mut report
             (report.sightings).extend(others.filter(|s| !groups.contains(&s.group(&job.race))));
         }
     }
-    let is_moot = matches!(&report.coverage, Coverage::Skipped(reason)
-        if job.is_tentative && reason != OUT_OF_TIME);
-    if !is_moot {
-        queue.reports.insert(at, report);
+    match report.coverage {
+        Coverage::Skipped(reason) if job.is_tentative && reason != OUT_OF_TIME => {
+            queue.withdrawn.push((report.race, reason));
+        }
+        _ => {
+            queue.reports.insert(at, report);
+        }
     }
     if is_open && queue.failure.is_none() && queue.deferred.len() < MAX_DEFERRED {
         // The fixes for a finding are worth more than the other orders of a race that has none.

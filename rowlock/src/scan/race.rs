@@ -62,7 +62,7 @@ pub(crate) struct Job {
     /// The start of a serial order from `state`, as the test has run it. If a request now behaves
     /// differently, the race is skipped.
     pub(crate) known_turns: Vec<KnownTurn>,
-    /// Whether the requests may well be unable to race, so that a skip is not worth a report.
+    /// Whether the requests may well be unable to race, so that a skip is worth only a remark.
     pub(crate) is_tentative: bool,
 }
 
