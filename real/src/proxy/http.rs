@@ -28,8 +28,19 @@ pub struct KnownTurn {
     pub status: u16,
     /// Whether it must commit a statement that writes.
     pub writes: bool,
-    /// Whether it must also get that status if it comes first.
-    pub is_independent: bool,
+    /// Where in a serial order it must have this result.
+    pub position: TurnPosition,
+}
+
+/// Where in a serial order a [`KnownTurn`] applies.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TurnPosition {
+    /// After the turns that are listed before it.
+    AsListed,
+    /// There, and also if it comes first.
+    AsListedOrFirst,
+    /// Only if it comes first, because its test did not send the requests that are listed before it.
+    First,
 }
 
 /// The state of a process as an HTTP server. It stays empty for any other process.

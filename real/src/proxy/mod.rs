@@ -55,7 +55,7 @@ pub use confirm::ConfirmationRun;
 use confirm::Counterexample;
 use database::Database;
 pub use dump::{Catalog, CatalogTable, Query};
-pub use http::KnownTurn;
+pub use http::{KnownTurn, TurnPosition};
 pub use live::{Live, ProgramId};
 pub use rowlock_oracle::Table;
 pub use search::survey::{Goal, Harm, Seen, Survey, Surveyed, Symptom};

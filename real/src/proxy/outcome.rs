@@ -15,7 +15,7 @@ use rowlock_scenarios::Case;
 
 use super::database::Database;
 use super::execution::{Execution, Policy};
-use super::http::KnownTurn;
+use super::http::{KnownTurn, TurnPosition};
 use super::process::Phase;
 use super::reduction::is_named;
 use super::runner::{Histories, Reuse};
@@ -512,14 +512,18 @@ impl SerialRuns<'_> {
             Some(_) => distinct_orders(self.case),
             None => orders(self.case)?,
         };
-        let known = &self.policy.known_turns;
+        let known = &mut self.policy.known_turns;
+        let independent = known
+            .iter()
+            .copied()
+            .find(|turn| turn.position != TurnPosition::AsListed);
+        known.retain(|turn| turn.position != TurnPosition::First);
         orders.sort_by_key(|order| {
             order
                 .iter()
-                .zip(known)
+                .zip(&*known)
                 .any(|(turn, k)| turn.process != k.process)
         });
-        let independent = known.iter().find(|turn| turn.is_independent).copied();
         for order in orders {
             let is_first =
                 |turn: &KnownTurn| order.first().is_some_and(|t| t.process == turn.process);

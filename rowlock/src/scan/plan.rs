@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_program::shell_word;
-use rowlock_real::proxy::KnownTurn;
+use rowlock_real::proxy::{KnownTurn, TurnPosition};
 use rowlock_reports::layout::pluralize;
 use rowlock_reports::scan::{Race, RaceReport, ScanReport};
 use xxhash_rust::xxh3::xxh3_64;
@@ -73,7 +73,7 @@ impl Candidate {
         KnownTurn {
             process,
             status,
-            is_independent: false,
+            position: TurnPosition::AsListed,
             // A refusal may roll back.
             writes: status < 400 && !self.usage.written.is_empty(),
         }
@@ -334,11 +334,15 @@ impl<'a> Planner<'a> {
                 let mut both = test.clone();
                 both.name = format!("{} and {}", other.name, test.name);
                 (both.command).extend(other.selector.iter().map(|s| format!(" {}", shell_word(s))));
+                let second_turn = KnownTurn {
+                    position: TurnPosition::First,
+                    ..second.first_turn(1)
+                };
                 jobs.push(Job {
                     race: race(&both, &requests),
                     requests: requests.map(Arc::clone).to_vec(),
                     state: Arc::clone(&replay.state),
-                    known_turns: vec![first.first_turn(0)],
+                    known_turns: vec![first.first_turn(0), second_turn],
                     is_tentative: true,
                 });
             }
@@ -367,7 +371,11 @@ impl<'a> Planner<'a> {
         let may_depend = has_succeeded && !has_one_route && !is_thorough;
         let next_turn = KnownTurn {
             // It may use a result of the first, such as the link in a mail, and cannot precede that.
-            is_independent: may_depend,
+            position: if may_depend {
+                TurnPosition::AsListedOrFirst
+            } else {
+                TurnPosition::AsListed
+            },
             writes: false,
             ..second.first_turn(1)
         };
@@ -522,7 +530,7 @@ mod tests {
         let mut planner = Planner::new(&options);
         let mut plan = |requests: &[_]| plan(&mut planner, test(requests));
         plan(&[("POST", "/a", BUY)]);
-        let expected = ["POST /b [0]", "POST /a, POST /b [0]"];
+        let expected = ["POST /b [0]", "POST /a, POST /b [0, 1]"];
         assert_eq!(plan(&[("POST", "/b", BUY)]), expected);
         assert_eq!(plan(&[("POST", "/a", BUY)]), [""; 0]);
         let after_a_change = [("POST", "/notes", "DELETE FROM note"), ("POST", "/c", BUY)];

@@ -10,7 +10,9 @@ use rowlock_model::cause::Fact;
 use rowlock_model::http::Request;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
-use rowlock_real::proxy::{Goal, Harm, KnownTurn, Proxy, ProxyError, Seen, Survey, Surveyed};
+use rowlock_real::proxy::{
+    Goal, Harm, KnownTurn, Proxy, ProxyError, Seen, Survey, Surveyed, TurnPosition,
+};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::{Class, Coverage, Race, RaceReport, Sighting};
@@ -484,9 +486,9 @@ impl Racing<'_> {
                 (own.answers.iter()).any(|answer| answer.http_status == Some(turn.status))
                     && (own.writes > 0 || !turn.writes || !compares_writes)
             });
-            match turn.is_independent {
-                true => !agreements.all(|agrees| agrees),
-                false => !agreements.any(|agrees| agrees),
+            match turn.position {
+                TurnPosition::AsListedOrFirst => !agreements.all(|agrees| agrees),
+                TurnPosition::AsListed | TurnPosition::First => !agreements.any(|agrees| agrees),
             }
         })?;
         let (route, status) = (self.job.requests[turn.process].endpoint(), turn.status);
