@@ -49,6 +49,8 @@ pub(crate) struct Additions {
 #[derive(Debug)]
 struct Schema {
     script: Arc<str>,
+    /// A hash of the script.
+    fingerprint: u64,
     /// The names of the tables that the script creates.
     tables: BTreeSet<String>,
     vocabulary: Arc<Vocabulary>,
@@ -108,7 +110,7 @@ impl States {
         Ok(Arc::new(State {
             database,
             schema: Arc::clone(&schema.script),
-            fingerprint: xxh3_64_with_seed(rows.as_bytes(), xxh3_64(schema.script.as_bytes())),
+            fingerprint: xxh3_64_with_seed(rows.as_bytes(), schema.fingerprint),
             rows: rows + &sequences,
             vocabulary: Arc::clone(&schema.vocabulary),
         }))
@@ -149,9 +151,11 @@ impl States {
         let schema = read_schema(catalog, target, source).map(|script| {
             // A dump ends with an empty search path.
             let added = setup.iter().map(|setup| format!("{setup}\n;\n"));
+            let whole = added.collect::<String>() + &script;
             Arc::new(Schema {
                 tables: tables_in(&script, target, catalog),
-                script: (added.collect::<String>() + &script).into(),
+                fingerprint: xxh3_64(whole.as_bytes()),
+                script: whole.into(),
                 vocabulary: Arc::new(Vocabulary::new(catalog, &self.ignore)),
             })
         });
