@@ -238,6 +238,28 @@ fn a_sqlite_file_is_not_supported_as_the_only_database() {
 }
 
 #[test]
+fn a_served_command_keeps_the_driver_of_the_users_url() {
+    let directory = directory();
+    for (option, expected) in [
+        ("--port=0", "mysql+pymysql://root@127.0.0.1:"),
+        (
+            "--socket=.",
+            "mysql+pymysql://root@localhost/test?unix_socket=",
+        ),
+    ] {
+        let output = crate::rowlock_command()
+            .args(["serve", "--on=sim:mariadb", option])
+            .args(["--", "printenv", "DATABASE_URL"])
+            .env("DATABASE_URL", "mariadb+pymysql://ann:secret@db/shop")
+            .current_dir(&directory)
+            .output()
+            .unwrap();
+        let url = String::from_utf8(output.stdout).unwrap();
+        assert!(url.starts_with(expected), "{url}");
+    }
+}
+
+#[test]
 fn a_row_that_is_claimed_twice_is_a_race_only_if_a_serial_run_refuses() {
     let directory = directory();
     let check = |ending: &str, guard: &str, options: &[&str]| {

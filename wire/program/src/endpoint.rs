@@ -61,6 +61,24 @@ impl WireProtocol {
             WireProtocol::MySql => 3306,
         }
     }
+
+    /// Returns the scheme for a URL if the user's `DATABASE_URL` names a driver for this protocol.
+    /// SQLAlchemy selects its driver in this way, as in `postgresql+asyncpg://`.
+    pub fn scheme_with_own_driver(self) -> Option<String> {
+        self.scheme_with_driver_of(&std::env::var("DATABASE_URL").ok()?)
+    }
+
+    fn scheme_with_driver_of(self, url: &str) -> Option<String> {
+        let (scheme, _) = url.split_once("://")?;
+        match (self, scheme.split_once('+')?) {
+            (WireProtocol::Postgres, ("postgresql" | "postgres", driver)) => {
+                Some(format!("postgresql+{driver}"))
+            }
+            // SQLAlchemy's `mysql` accepts both servers, whereas its `mariadb` refuses MySQL.
+            (WireProtocol::MySql, ("mysql" | "mariadb", driver)) => Some(format!("mysql+{driver}")),
+            _ => None,
+        }
+    }
 }
 
 /// The address of a server on 127.0.0.1 that needs no password.
@@ -136,16 +154,12 @@ impl Endpoint {
             command.env_remove(name);
         }
         command.envs(self.environment());
-        let own = std::env::var("DATABASE_URL").unwrap_or_default();
-        command.envs(self.url_with_driver(&own).map(|url| ("DATABASE_URL", url)));
-    }
-
-    /// Returns the URL with the scheme of the user's `own`, if that names a driver for this server.
-    /// SQLAlchemy selects its driver in this way, as in `postgresql+asyncpg://`.
-    fn url_with_driver(&self, own: &str) -> Option<String> {
-        let (url, scheme) = (self.url(), own.split_once("://")?.0);
-        let (product, rest) = url.split_once("://")?;
-        (scheme.split_once('+')?.0 == product).then(|| format!("{scheme}://{rest}"))
+        let url = self.url();
+        if let Some(scheme) = self.protocol.scheme_with_own_driver()
+            && let Some((_, rest)) = url.split_once("://")
+        {
+            command.env("DATABASE_URL", format!("{scheme}://{rest}"));
+        }
     }
 }
 
@@ -155,13 +169,15 @@ mod tests {
 
     #[test]
     fn only_the_driver_is_taken_from_the_users_url() {
-        let (protocol, port) = (WireProtocol::Postgres, 7);
-        let url = |own| Endpoint { protocol, port }.url_with_driver(own);
+        let postgres = |url| WireProtocol::Postgres.scheme_with_driver_of(url);
         assert_eq!(
-            url("postgresql+asyncpg://ann:secret@db/shop").as_deref(),
-            Some("postgresql+asyncpg://postgres@127.0.0.1:7/postgres")
+            postgres("postgresql+asyncpg://ann:secret@db/shop").as_deref(),
+            Some("postgresql+asyncpg")
         );
-        assert_eq!(url("sqlite+aiosqlite:///shop.db"), None);
-        assert_eq!(url("postgresql://ann:a+b@db/shop"), None);
+        assert_eq!(postgres("sqlite+aiosqlite:///shop.db"), None);
+        assert_eq!(postgres("postgresql://ann:a+b@db/shop"), None);
+        assert_eq!(postgres("mariadb+pymysql://db/shop"), None);
+        let scheme = WireProtocol::MySql.scheme_with_driver_of("mariadb+pymysql://db/shop");
+        assert_eq!(scheme.as_deref(), Some("mysql+pymysql"));
     }
 }

@@ -43,6 +43,22 @@ fn percent_encode(path: &Path) -> String {
     encoded.collect()
 }
 
+/// Returns the URL of the Unix socket in `directory`, if the user's `DATABASE_URL` names a driver. Such
+/// a URL is for SQLAlchemy, which takes the path from a parameter.
+fn url_with_own_driver(directory: &Path, protocol: WireProtocol) -> Option<String> {
+    let scheme = protocol.scheme_with_own_driver()?;
+    Some(match protocol {
+        WireProtocol::Postgres => {
+            let host = percent_encode(directory);
+            format!("{scheme}://postgres@/postgres?host={host}")
+        }
+        WireProtocol::MySql => {
+            let file = percent_encode(&socket_file(directory, protocol));
+            format!("{scheme}://root@localhost/test?unix_socket={file}")
+        }
+    })
+}
+
 impl Listener {
     /// Listens on a TCP port of 127.0.0.1. Port 0 selects a free port.
     ///
@@ -116,7 +132,8 @@ impl Listener {
     pub fn configure(&self, command: &mut Command) {
         self.1.configure(command);
         if let Socket::Unix(_, directory) = &self.0 {
-            command.env("DATABASE_URL", self.url());
+            let url = url_with_own_driver(directory, self.1.protocol);
+            command.env("DATABASE_URL", url.unwrap_or_else(|| self.url()));
             match self.1.protocol {
                 WireProtocol::Postgres => command.env("PGHOST", directory),
                 // The client library takes the host `localhost` to mean the socket.
