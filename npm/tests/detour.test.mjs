@@ -42,7 +42,13 @@ test("inject keeps its address, and its malformed requests", async () => {
   const app = require("fastify")().post("/", ({ ip }) => ip);
   const inject = (headers) => app.inject({ method: "POST", url: "/", payload: {}, remoteAddress: "10.1.1.1", headers });
   assert.equal((await inject({})).body, "10.1.1.1");
-  assert.equal((await inject({ price: "5 €" })).statusCode, 200);
+  assert.equal((await inject({ price: "5\n" })).statusCode, 200);
   assert.equal((await inject({ "content-length": "9" })).statusCode, 400);
   assert.equal(detours, 1);
+});
+
+test("inject is recorded with headers outside ASCII, which the application gets unchanged", async () => {
+  const app = require("fastify")().post("/", ({ headers }) => `${headers.name} ${headers.price}`);
+  const response = await app.inject({ method: "POST", url: "/", payload: {}, headers: { name: "Zoë", price: "5 €" } });
+  assert.deepEqual([response.body, detours], ["Zoë 5 €", 1]);
 });

@@ -49,10 +49,13 @@ net.Socket.prototype.connect = function (...parameters) {
 function isSendable({ headers, _lightMyRequest: { payload } }) {
   const length = payload?.pipe ? undefined : Buffer.byteLength(payload ?? '')
   return (
-    Object.values(headers).every((value) => /^[\t -~]*$/.test(value)) &&
+    Object.values(headers).every((value) => /^[\t -~\x80-\uffff]*$/.test(value)) &&
     (length === undefined || length === Number(headers['content-length'] ?? length))
   )
 }
+
+// Node.js sends each character of a header as one byte, and refuses those that do not fit.
+const inUtf8 = (value) => Buffer.from(String(value)).toString('latin1')
 
 // Fastify's `inject` imitates a request without a connection. It is sent again over a real one.
 diagnostics.subscribe?.('fastify.initialization', ({ fastify }) => {
@@ -62,11 +65,19 @@ diagnostics.subscribe?.('fastify.initialization', ({ fastify }) => {
     // Otherwise the application's `onResponse` hooks would run for both requests.
     const hooks = imitation.listeners('finish').find(({ name }) => name === 'onResFinished')
     if (hooks) imitation.off('finish', hooks)
-    const server = http.createServer(fastify.routing).on('connection', (socket) => {
+    const encoded = Object.entries(raw.headers).filter(([, value]) => inUtf8(value) !== String(value))
+    const server = http.createServer((request, response) => {
+      // The application gets the values that the test has given.
+      for (const [name, value] of encoded) request.headers[name] = value
+      fastify.routing(request, response)
+    })
+    server.on('connection', (socket) => {
       Object.defineProperty(socket, 'remoteAddress', { value: raw.socket.remoteAddress })
     })
     server.listen(0, '127.0.0.1', () => {
-      const { method, headers, url, originalUrl: path = url } = raw
+      const { method, url, originalUrl: path = url } = raw
+      const headers = { ...raw.headers }
+      for (const [name, value] of encoded) headers[name] = inUtf8(value)
       const request = http.request({ port: server.address().port, agent: false, method, path, headers })
       request.on('response', (response) => {
         imitation.writeHead(response.statusCode, response.headers)
