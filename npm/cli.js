@@ -3,7 +3,9 @@
 "use strict";
 
 const { spawn } = require("node:child_process");
+const { existsSync } = require("node:fs");
 const { constants } = require("node:os");
+const { basename, delimiter, dirname, join } = require("node:path");
 const { isatty } = require("node:tty");
 const { findBinary } = require("./binary.js");
 
@@ -15,6 +17,13 @@ function fail(error) {
   process.exit(ENVIRONMENT);
 }
 
+/** Returns how the user's shell can run Rowlock. npx and npm scripts add node_modules/.bin to its PATH. */
+function shellCommand() {
+  const directories = (process.env.PATH ?? "").split(delimiter);
+  const found = directories.find((directory) => existsSync(join(directory, "rowlock")));
+  return found && basename(dirname(found)) !== "node_modules" ? "rowlock" : "npx rowlock";
+}
+
 let child;
 for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) {
   // A terminal sends Ctrl-C to the executable too, and a second one would end it without a report.
@@ -22,7 +31,7 @@ for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"]) {
   process.on(signal, () => isShared || child.kill(signal));
 }
 try {
-  const env = { ...process.env, ROWLOCK_COMMAND: "npx rowlock" };
+  const env = { ...process.env, ROWLOCK_COMMAND: shellCommand() };
   child = spawn(findBinary(), process.argv.slice(2), { stdio: "inherit", env });
 } catch (error) {
   fail(error);

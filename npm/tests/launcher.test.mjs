@@ -1,6 +1,9 @@
 import assert from "node:assert/strict";
 import { spawn, spawnSync } from "node:child_process";
 import { once } from "node:events";
+import { mkdirSync, mkdtempSync, rmSync, symlinkSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { test } from "node:test";
 import { fileURLToPath } from "node:url";
 
@@ -12,6 +15,21 @@ test("the launcher ends as the executable does", () => {
   const exited = run("sh", "-c", 'echo "$0"; exit 3', "a b");
   assert.deepEqual([exited.status, exited.stdout], [3, "a b\n"]);
   assert.equal(run("sh", "-c", "kill -TERM $$").signal, "SIGTERM");
+});
+
+test("reports advise npx unless the installation is global", (context) => {
+  const root = mkdtempSync(join(tmpdir(), "rowlock-"));
+  context.after(() => rmSync(root, { recursive: true }));
+  const [global, local] = ["bin", "node_modules/.bin"].map((name) => join(root, name));
+  for (const directory of [global, local]) {
+    mkdirSync(directory, { recursive: true });
+    symlinkSync(launcher, join(directory, "rowlock"));
+  }
+  const advice = (PATH) => {
+    const env = { PATH, ROWLOCK_BIN: "/bin/sh" };
+    return spawnSync(process.execPath, [launcher, "-c", "echo $ROWLOCK_COMMAND"], { env, encoding: "utf8" }).stdout;
+  };
+  assert.deepEqual([global, `${local}:${global}`, root].map(advice), ["rowlock\n", "npx rowlock\n", "npx rowlock\n"]);
 });
 
 for (const signal of ["INT", "TERM", "HUP"]) {
