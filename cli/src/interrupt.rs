@@ -22,8 +22,10 @@ pub(crate) fn install_handler() {
     });
 }
 
-/// Makes SIGTERM act like the first Ctrl-C, so that a job that runs out of time still gets a report.
-/// Further ones are ignored, because launchers such as npx pass on what their process group has got.
+/// Makes SIGTERM stop the search, so that a CI job that runs out of time still gets a report.
+///
+/// Unlike a second Ctrl-C, a second SIGTERM is ignored. A signal to the process group can arrive twice:
+/// once directly, and once from a launcher such as npx.
 pub(crate) fn stop_on_termination() {
     in_background(async {
         if let Ok(mut signals) = signal(SignalKind::terminate()) {
