@@ -17,9 +17,10 @@ const NO_LOST_UPDATE: [&str; 2] = ["--at-end", "SELECT n FROM counter WHERE n <>
 
 /// Runs the body of each request as a list of instructions, which are SQL statements or these:
 /// `lock` takes a mutex, `respond STATUS` responds at once, `header` fails without the header
-/// `X-Key: 7`, `close` drops the connection, `sleep` takes a minute, `hang` never returns, and
-/// `stop-at VALUE` skips the rest if that is the last value received. The default response is 200,
-/// with the last value received and a number that differs between runs.
+/// `X-Key: 7`, `close` drops the connection, `sleep` takes a minute, `hang` never returns,
+/// `stop-at VALUE` skips the rest if that is the last value received, and `trace` prints a stack
+/// trace. The default response is 200, with the last value received and a number that differs
+/// between runs.
 #[test]
 #[ignore = "a helper that the other tests start as a program"]
 fn server() {
@@ -62,6 +63,7 @@ async fn handle(mut stream: TcpStream) {
             ("respond", status) => respond(status, &last),
             ("header", _) => assert!(head.contains(&"X-Key: 7".to_owned())),
             ("close", _) => return,
+            ("trace", _) => println!("Traceback (most recent call last):"),
             ("stop-at", value) if value == last => break,
             ("stop-at", _) => {}
             ("sleep", _) => thread::sleep(Duration::from_secs(60)),
@@ -193,7 +195,8 @@ fn timers_fire_after_the_last_response() {
 #[test]
 fn a_server_error_or_a_missing_response_is_a_failure() {
     for (ending, reason) in [
-        ("respond 503", "POST /: status 503"),
+        ("respond 500", "POST /: status 500"),
+        ("trace; respond 503", "POST /: status 503"),
         ("close", "the connection closed without a complete response"),
     ] {
         let always = format!("UPDATE counter SET n = n + 1; {ending}");
@@ -205,6 +208,22 @@ fn a_server_error_or_a_missing_response_is_a_failure() {
         let options = [&NO_LOST_UPDATE[..], &["--may-fail"]].concat();
         assert_reports(&send(&[&body], &options), 0, &[" holds "]);
     }
+}
+
+#[test]
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+fn a_response_is_judged_although_a_timer_is_pending() {
+    // Only the request that has read a stale value gets as far as the ending.
+    let check = |ending: &str| {
+        let body = format!(
+            "SELECT n FROM counter; stop-at 1; \
+             UPDATE counter SET n = 1 WHERE n = 0 RETURNING 2; stop-at 2; {ending}"
+        );
+        send(&[&body], &[])
+    };
+    let expected = ["violated: failed", "POST /: status 500", "got a request"];
+    assert_reports(&check("respond 500; sleep"), 1, &expected);
+    assert_reports(&check("respond 503; sleep"), 0, &[" holds "]);
 }
 
 #[test]

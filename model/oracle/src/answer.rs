@@ -36,6 +36,8 @@ pub enum AnswerKind {
     Unhandled,
 }
 
+const SERVICE_UNAVAILABLE: u16 = 503;
+
 /// The start of a stack trace in Python, Node.js or Java, Ruby, PHP, Go and Rust. Their runtimes
 /// exit with a status that a program can also choose.
 static STACK_TRACE: LazyLock<Regex> = LazyLock::new(|| {
@@ -96,8 +98,18 @@ impl Answer {
         }
     }
 
-    /// Returns the answer that an HTTP response gives.
-    pub fn of_response(response: &Response) -> Answer {
+    /// Returns whether the meaning of a response depends on the server's log.
+    pub fn needs_log(response: &Response) -> bool {
+        response.status == Ok(SERVICE_UNAVAILABLE)
+    }
+
+    /// Returns the answer that an HTTP response gives. `log` is what the server has printed from its
+    /// first request until it was idle after this response. It may be empty unless the response
+    /// [needs it](Self::needs_log).
+    ///
+    /// A missing response and a status of 500 or above are unhandled errors. Status 503 without a
+    /// stack trace is a refusal, because it asks the client to try again (RFC 9110, section 15.6.4).
+    pub fn of_response(response: &Response, log: &str) -> Answer {
         let mut text = match &response.status {
             Ok(status) => status.to_string(),
             Err(reason) => reason.clone(),
@@ -117,6 +129,7 @@ impl Answer {
             kind: match response.status {
                 Ok(..400) => AnswerKind::Accepted,
                 Ok(400..500) => AnswerKind::Refused,
+                Ok(SERVICE_UNAVAILABLE) if !STACK_TRACE.is_match(log) => AnswerKind::Refused,
                 _ => AnswerKind::Unhandled,
             },
             exceptions: BTreeSet::new(),

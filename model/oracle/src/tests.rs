@@ -351,6 +351,24 @@ fn times_a_second_apart_differ_unless_rounding_explains_it() {
 }
 
 #[test]
+fn a_server_error_is_unhandled_unless_it_is_a_503_without_a_stack_trace() {
+    let kind = |status, log| {
+        let response = rowlock_model::http::Response {
+            request: "POST /".into(),
+            status: Ok(status),
+            location: None,
+            body: String::new(),
+        };
+        Answer::of_response(&response, log).kind
+    };
+    let trace = "error: could not obtain lock\n    at f (a.js:1:1)\n";
+    assert_eq!(kind(409, trace), AnswerKind::Refused);
+    assert_eq!(kind(500, ""), AnswerKind::Unhandled);
+    assert_eq!(kind(503, "could not obtain lock"), AnswerKind::Refused);
+    assert_eq!(kind(503, trace), AnswerKind::Unhandled);
+}
+
+#[test]
 fn a_logged_error_followed_by_the_usual_refusal_is_an_answer() {
     let is_answer = |status, output| {
         let pair = Pair::new("t(n): 0").serial("t(n): 1", &[(0, 1), (status, 0)]);

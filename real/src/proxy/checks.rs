@@ -137,9 +137,7 @@ impl<'a> Checks<'a> {
                         (&self.case.processes[process].group, run.answers(process)?);
                     if self.baseline.fails_serially(group, &answers) {
                         self.excused = Some(label);
-                    } else if !is_answer(self.case, process, &answers)
-                        && !run.is_busy_refusal(process)?
-                    {
+                    } else if !is_answer(self.case, process, &answers) {
                         self.failed.get_or_insert(process);
                         self.report(FAILURE, format!("{label}: {reason}"));
                     }

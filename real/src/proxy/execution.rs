@@ -68,7 +68,7 @@ const PLAIN_COMMANDS: &[&str] = &[
 pub(super) enum Observation {
     Emitted(usize, PropertyEvent),
     Ended(usize),
-    /// A program exited unsuccessfully, for this reason.
+    /// A program exited unsuccessfully or responded with an unhandled error, for this reason.
     Failed(usize, String),
     /// The statement of the session with this label was aborted to break a deadlock.
     Deadlock(Arc<str>),

@@ -7,6 +7,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
 use rowlock_model::redact;
 use rowlock_model::schedule::Choice;
+use rowlock_oracle::Answer;
 use rowlock_program::ServerState;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Event, Process};
@@ -50,6 +51,8 @@ pub(super) struct Server {
     has_sole_request: bool,
     events: Arc<[Event]>,
     pub(super) responses: Vec<Response>,
+    /// What each response meant when it arrived.
+    pub(super) answers: Vec<Answer>,
 }
 
 impl Server {
@@ -85,6 +88,13 @@ impl Server {
             }
         }
         Ok(emitted)
+    }
+
+    /// Describes the first response that was an unhandled error, apart from `skipped` responses.
+    pub(super) fn failure(&self, skipped: usize) -> Option<String> {
+        let mut judged = self.responses.iter().zip(&self.answers).skip(skipped);
+        let (response, _) = judged.find(|(_, answer)| answer.is_failure())?;
+        response.failure()
     }
 
     /// Returns the responses, one per line.
@@ -131,6 +141,23 @@ impl Execution<'_> {
             member.reports.effects.clear();
         }
         Ok(())
+    }
+
+    /// Judges the responses of a server that have just arrived. Describes the first unhandled error.
+    pub(super) fn judge_responses(&mut self, process: usize) -> Result<Option<String>, Halt> {
+        let server = &self.members[process].server;
+        let judged = server.answers.len();
+        // Reading the log starts a program whose reactions have come from an earlier run.
+        let log = if server.responses[judged..].iter().any(Answer::needs_log) {
+            self.log(process)?
+        } else {
+            String::new()
+        };
+        let server = &mut self.members[process].server;
+        for response in &server.responses[judged..] {
+            server.answers.push(Answer::of_response(response, &log));
+        }
+        Ok(server.failure(judged))
     }
 
     /// Fails with an explanation unless a server has done what it did in a test.

@@ -103,12 +103,7 @@ impl Execution<'_> {
     pub(super) fn answers(&mut self, process: usize) -> Result<Vec<Answer>, Halt> {
         let member = &self.members[process];
         if member.server.state.is_some() || !member.server.responses.is_empty() {
-            let responses = member.server.responses.iter();
-            let mut answers = Vec::from_iter(responses.map(Answer::of_response));
-            if self.is_busy_refusal(process)? {
-                (answers.iter_mut()).for_each(|answer| answer.kind = AnswerKind::Refused);
-            }
-            return Ok(answers);
+            return Ok(member.server.answers.clone());
         }
         Ok(match member.exit.clone() {
             Some(exit) if exit.failure().is_some() => {
@@ -120,21 +115,11 @@ impl Execution<'_> {
         })
     }
 
-    /// Returns whether a server of a survey has chosen to answer 503, with no stack trace and no crash.
-    pub(super) fn is_busy_refusal(&mut self, process: usize) -> Result<bool, Halt> {
-        let member = &self.members[process];
-        let [response] = &member.server.responses[..] else {
-            return Ok(false);
-        };
-        Ok(self.policy.is_survey
-            && response.status == Ok(503)
-            && (member.exit.as_ref()).is_none_or(|exit| exit.failure() == response.failure())
-            && Answer::of_exit(Ok(1), &self.log(process)?, &[]).kind == AnswerKind::Refused)
-    }
-
     /// Explains the failure of a process in a serial run, if it has failed.
     fn describe_failure(&mut self, process: usize, group: &str) -> Result<Option<String>, Halt> {
-        let Some(reason) = (self.members[process].exit.as_ref()).and_then(|e| e.failure()) else {
+        let member = &self.members[process];
+        let bad_exit = member.exit.as_ref().and_then(|exit| exit.failure());
+        let Some(reason) = bad_exit.or_else(|| member.server.failure(0)) else {
             return Ok(None);
         };
         let output = self.log(process)?;

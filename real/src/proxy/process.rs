@@ -381,13 +381,15 @@ impl Execution<'_> {
         if !self.holds_reports {
             self.release_reports(process, usize::MAX)?;
         }
+        let bad_response = self.judge_responses(process)?;
+        let bad_exit = reaction.exit.as_ref().and_then(|exit| exit.failure());
+        if let Some(reason) = bad_exit.or(bad_response).filter(|_| !may_fail) {
+            self.observations.push(Observation::Failed(process, reason));
+        }
         self.members[process].phase = match &reaction.exit {
-            Some(exit) => {
+            Some(_) => {
                 // Ctrl-C may have been what ended the program.
                 check_interrupt(self.interrupt)?;
-                if let (Some(reason), false) = (exit.failure(), may_fail) {
-                    (self.observations).push(Observation::Failed(process, reason));
-                }
                 self.observations.push(Observation::Ended(process));
                 Phase::Ended
             }

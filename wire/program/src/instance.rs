@@ -386,8 +386,8 @@ impl Instance {
 
     /// Returns the last 64 KiB of the program's standard output and standard error, interleaved.
     /// The output of a task consists of its panic messages. That of an HTTP server is empty until
-    /// it has ended with a failure, and has its numbers masked. A line explains each [`Denial`],
-    /// and another the [`SqliteFile`] of a program that has failed.
+    /// it has responded with a server error or ended with a failure, and has its numbers masked. A
+    /// line explains each [`Denial`], and another the [`SqliteFile`] of a program that has failed.
     pub fn output(&mut self) -> String {
         let output = self.raw_output();
         let has_failed = self.has_failed || self.http.as_ref().is_some_and(Client::has_failure);
@@ -422,8 +422,8 @@ impl Instance {
         self.note_traffic();
     }
 
-    /// Kills an HTTP server that has responded to its requests. The next activity is its exit,
-    /// which is a failure if one of the responses was. Its connections are not reported as closed.
+    /// Kills an HTTP server that has responded to its requests. The next activity is its
+    /// successful exit. Its connections are not reported as closed.
     pub fn stop_server(&mut self) {
         if let (Some(client), Runner::Process(process)) = (&mut self.http, &mut self.runner)
             && !self.has_exited

@@ -12,6 +12,7 @@ use rowlock_model::Host;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
 use rowlock_model::note::Note;
+use rowlock_oracle::Answer;
 
 use super::recording::{Recording, Step};
 use super::symbols::Bindings;
@@ -24,12 +25,24 @@ pub(super) async fn arrival(host: &SimHost, titles: &[Arc<str>]) -> Arc<str> {
     Arc::clone(&titles[chosen.expect("the simulator performs one of the actions")])
 }
 
-/// Shows responses in the output of the process, and passes them to the properties.
-pub(super) fn report(host: &SimHost, responses: &[Response], bindings: &Bindings) {
+/// Shows responses in the output of the process, judges them, and passes them to the properties.
+/// `log` is what the server has printed so far.
+pub(super) fn report(
+    host: &SimHost,
+    responses: &[Response],
+    bindings: &Bindings,
+    log: &str,
+    may_fail: bool,
+) {
     for response in responses {
         let line = Arc::<str>::from(format!("{response}\n"));
         host.print(&line.map_tokens(&mut |token| bindings.value_of(token)));
-        host.answer(rowlock_oracle::Answer::of_response(response));
+        let answer = Answer::of_response(response, log);
+        let failure = response.failure().filter(|_| answer.is_failure());
+        host.answer(answer);
+        if let Some(reason) = failure.filter(|_| !may_fail) {
+            host.fail(reason);
+        }
         if let Some(row) = response.to_row() {
             host.emit(Response::STEP, &row);
         }

@@ -332,6 +332,7 @@ impl ExternalProgram for SharedRecording {
         let reads_clock = recording.steps().any(|step| !step.readings.is_empty());
         let has_slept = (recording.steps()).any(|step| step.behavior.slept >= SHORTEST_SLEEP);
         let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);
+        let mut responses = recording.steps().flat_map(|step| &step.behavior.responses);
         // Without `may_fail`, a deliberate exit status can only have been an answer for `no race`.
         let has_failed = |step: &Step| {
             let answer = |exit: &Exit| Answer::of_exit(exit.status(), &step.behavior.output, &[]);
@@ -359,6 +360,10 @@ impl ExternalProgram for SharedRecording {
             (
                 recording.steps().any(has_failed),
                 "exited unsuccessfully in some runs, which was accepted",
+            ),
+            (
+                responses.any(|response| response.failure().is_some()),
+                "gave a server error or no response in some runs, which was accepted",
             ),
             (!measurements.is_empty(), measured.as_str()),
             (

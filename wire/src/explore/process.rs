@@ -88,9 +88,7 @@ pub(super) async fn act(
         });
         bind_symbols(&step, &mut bindings, host).await;
         // Giving up after a timeout is like a crash, which is explored only on request.
-        let has_failed = (step.behavior.exit.iter()).any(|exit| exit.failure().is_some())
-            || (step.behavior.responses.iter()).any(|r| !matches!(r.status, Ok(..500)));
-        if has_failed && has_timed_out && !may_fail {
+        if step.behavior.has_failed() && has_timed_out && !may_fail {
             recording.borrow_mut().has_timed_out = true;
             return waiting::cut_off(host).await;
         }
@@ -99,7 +97,9 @@ pub(super) async fn act(
                 session.end_added_transaction().await;
             }
         }
-        http::report(host, &step.behavior.responses, &bindings);
+        printed += &step.behavior.output;
+        let responses = &step.behavior.responses;
+        http::report(host, responses, &bindings, &printed, may_fail);
         let output = Arc::<str>::from(step.behavior.output.as_str());
         host.print(&output.map_tokens(&mut |token| bindings.value_of(token)));
         for line in &step.behavior.events {
@@ -109,7 +109,6 @@ pub(super) async fn act(
             // Closing a simulated session cannot fail.
             let _ = session.close().await;
         }
-        printed += &step.behavior.output;
         if let Some(exit) = &step.behavior.exit {
             host.answer(Answer::of_exit(exit.status(), &printed, &errors));
             // The explorer looks for leaked locks before it closes these.

@@ -82,6 +82,18 @@ pub(super) struct Behavior {
     pub(super) slept: Duration,
 }
 
+impl Behavior {
+    /// Returns whether the program has exited unsuccessfully or responded with a server error.
+    pub(super) fn has_failed(&self) -> bool {
+        has_failed(self.exit.as_ref(), &self.responses)
+    }
+}
+
+fn has_failed(exit: Option<&Exit>, responses: &[Response]) -> bool {
+    exit.is_some_and(|exit| *exit != Exit::Success)
+        || responses.iter().any(|r| r.failure().is_some())
+}
+
 /// One connection of the program.
 struct Link {
     connection: Box<dyn ClientConnection>,
@@ -232,7 +244,7 @@ impl Run {
     fn wait_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
         let slept = self.follow_until_idle(limits);
         self.denials.record(&self.instance);
-        let has_failed = (self.exit.as_ref()).is_some_and(|exit| *exit != Exit::Success);
+        let has_failed = has_failed(self.exit.as_ref(), &self.responses);
         let denials = self.instance.denials();
         let known = std::mem::replace(&mut self.known_denials, denials.len());
         let fatal = denials.into_iter().enumerate().find(|(at, denial)| {

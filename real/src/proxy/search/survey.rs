@@ -11,7 +11,7 @@ use rowlock_model::observed::Observed;
 use rowlock_model::schedule::{Choice, Statement, StatementKind};
 use rowlock_model::verdict::{Counts, Verdict, Violation};
 use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome, sql_text};
-use rowlock_oracle::{Answer, SerialOutcomes};
+use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
 
 use super::{BOUNDS, Explorer, Move, Progress, Searched, policy, search_orders};
@@ -410,8 +410,8 @@ impl Surveyor<'_> {
             progress.sighted.push(Sighted {
                 symptom,
                 detail,
-                answers: (run.members.iter().flat_map(|m| &m.server.responses))
-                    .map(|response| Answer::of_response(response).text.to_string())
+                answers: (run.members.iter().flat_map(|m| &m.server.answers))
+                    .map(|answer| answer.text.to_string())
                     .collect(),
                 moves: progress.moves.clone(),
                 intricacy,

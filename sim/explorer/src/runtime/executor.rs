@@ -101,6 +101,8 @@ pub(crate) struct PollResult {
     pub(crate) output: String,
     /// The answers of an external program during this poll.
     pub(crate) answers: Vec<rowlock_oracle::Answer>,
+    /// Why the process has failed during this poll, if it has done so without ending.
+    pub(crate) failure: Option<String>,
     /// Whether an external program does something new.
     pub(crate) novelty: super::Novelty,
     /// How the process ended, if it has.
@@ -427,6 +429,7 @@ impl RunningProcess {
             origins: mailbox.origins.clone(),
             output: std::mem::take(&mut mailbox.output),
             answers: std::mem::take(&mut mailbox.answers),
+            failure: mailbox.failure.take(),
             novelty: mailbox.novelty,
             finish: self.finish.clone(),
         }

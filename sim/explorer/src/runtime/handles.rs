@@ -297,6 +297,14 @@ impl SimHost {
         mailbox::with_current(|mailbox| mailbox.answers.push(answer));
     }
 
+    /// Records that the last [answer](Self::answer) is a failure after which the program goes on, as
+    /// a server does after status 500. It violates `failed` as an unsuccessful exit would.
+    pub fn fail(&self, reason: String) {
+        mailbox::with_current(|mailbox| {
+            mailbox.failure.get_or_insert(reason);
+        });
+    }
+
     /// Records output of an external program, which a counterexample shows.
     pub fn print(&self, text: &str) {
         mailbox::with_current(|mailbox| mailbox.output.push_str(text));

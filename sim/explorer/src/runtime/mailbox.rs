@@ -305,6 +305,7 @@ pub(crate) struct Mailbox {
     pub(super) origins: Origins,
     pub(super) output: String,
     pub(super) answers: Vec<rowlock_oracle::Answer>,
+    pub(super) failure: Option<String>,
     pub(super) novelty: Novelty,
 }
 
@@ -332,6 +333,7 @@ impl Mailbox {
             origins: Origins::default(),
             output: String::new(),
             answers: Vec::new(),
+            failure: None,
             novelty: Novelty::default(),
         }
     }

@@ -191,12 +191,14 @@ impl GlobalState {
             property: property.to_owned(),
             detail: format!("{}: {detail}", self.config.actors[process].name),
         };
+        if let Some(error) = self.tries[trie].node(id).failure()
+            && !self.is_answer(process)
+        {
+            return Err(failed(FAILED, error));
+        }
         match &self.tries[trie].node(id).finish {
             None => Ok(None),
             Some(Completion::Again(local)) => Ok(Some(*local)),
-            Some(Completion::Failed(error)) if !self.is_answer(process) => {
-                Err(failed(FAILED, error))
-            }
             Some(Completion::Done | Completion::Failed(_)) => {
                 self.effects.finished = !was_done;
                 // Requests that the process sent without awaiting the response still reach the

@@ -461,6 +461,7 @@ impl Trie {
         self.nodes.push(Node {
             is_simple: poll_result.closed.is_empty()
                 && poll_result.finish.is_none()
+                && poll_result.failure.is_none()
                 && !pending.iter().any(sleeps),
             keeps_sessions: slots.all(|(at, local)| usize::from(*local) == at),
             memo_edges: Vec::new(),
@@ -675,6 +676,14 @@ impl Node {
     /// Returns the answers that an external program gave on the way to this node.
     pub(crate) fn answers(&self) -> &[rowlock_oracle::Answer] {
         &self.poll_result.answers
+    }
+
+    /// Returns why the process failed on the way to this node, whether or not it has ended.
+    pub(crate) fn failure(&self) -> Option<&str> {
+        match &self.finish {
+            Some(Completion::Failed(error)) => Some(error),
+            _ => self.poll_result.failure.as_deref(),
+        }
     }
 
     /// Returns whether an external program does something new.

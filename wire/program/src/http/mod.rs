@@ -70,11 +70,11 @@ pub(crate) struct Client {
     /// The requests in progress, with the part of the response that has arrived.
     in_progress: BTreeMap<ConnectionId, (Request, Vec<u8>)>,
     sent: usize,
-    /// The failures among the responses.
+    /// The server errors among the responses, which may explain an unsuccessful exit.
     failures: Vec<String>,
     /// The length of the server's output when the first request was sent.
     banner_bytes: usize,
-    has_failed: bool,
+    has_exited_unsuccessfully: bool,
 }
 
 impl Client {
@@ -87,7 +87,7 @@ impl Client {
             sent: 0,
             failures: Vec::new(),
             banner_bytes: 0,
-            has_failed: false,
+            has_exited_unsuccessfully: false,
         })
     }
 
@@ -184,21 +184,22 @@ impl Client {
             _ if !self.is_listening => {
                 Exit::Failure(format!("the server exited before it listened ({cause})"))
             }
-            Some(failure) if process == Exit::Success => Exit::Failure(failure.clone()),
-            Some(failure) => Exit::Failure(format!("{failure}, and the server exited ({cause})")),
-            None if self.unsent.is_empty() => process,
-            None => Exit::Failure(format!("the server exited before a request ({cause})")),
+            Some(failure) if process != Exit::Success => {
+                Exit::Failure(format!("{failure}, and the server exited ({cause})"))
+            }
+            _ if self.unsent.is_empty() => process,
+            _ => Exit::Failure(format!("the server exited before a request ({cause})")),
         };
-        self.has_failed = exit != Exit::Success;
+        self.has_exited_unsuccessfully = exit != Exit::Success;
         exit
     }
 
     /// Returns the part of the server's output that a report shows. A log differs between runs, so
     /// it is shown only to explain a failure.
     pub(crate) fn visible_output(&self, output: &str) -> String {
-        match self.has_failed {
-            true => log::mask_numbers(output.get(self.banner_bytes..).unwrap_or(output)),
-            false => String::new(),
+        if self.failures.is_empty() && !self.has_exited_unsuccessfully {
+            return String::new();
         }
+        log::mask_numbers(output.get(self.banner_bytes..).unwrap_or(output))
     }
 }

@@ -118,7 +118,7 @@ impl Recording {
                     let timer = self.recorded(*parent).behavior.next_timer;
                     let has_timed_out = timer.is_some_and(|wait| wait >= SECOND)
                         && matches!(input, Input::Reply(..))
-                        && behavior.exit.is_some_and(|exit| exit != Exit::Success);
+                        && behavior.has_failed();
                     return Some(Departure::At(at, actual, has_timed_out));
                 }
                 let pairs = step.behavior.requests.iter().zip(&behavior.requests);

@@ -242,14 +242,15 @@ impl GlobalState {
         }
     }
 
-    /// Returns whether the unsuccessful exit of a process is its answer, and not a violation.
+    /// Returns whether the failure of a process is its answer, and not a violation.
     pub(crate) fn is_answer(&self, process: usize) -> bool {
-        let (Some(race), Some(exit)) = (&self.race, self.node(process).answers().last()) else {
+        let answers = self.node(process).answers();
+        let Some(race) = self.race.as_ref().filter(|_| !answers.is_empty()) else {
             return false;
         };
         let group = &race.specs[self.config.actors[process].trie].name;
         let is_serial = |o: &Oracle| o.fails_serially(group, &self.tally(process).answers);
-        exit.kind != AnswerKind::Unhandled
+        answers.iter().all(|a| a.kind != AnswerKind::Unhandled)
             || (race.oracle.as_ref()).map_or(race.shortfall.is_none(), is_serial)
     }
 
