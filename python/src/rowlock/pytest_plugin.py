@@ -1,11 +1,19 @@
-"""The pytest plugin, which provides the fixture ``rowlock`` and ``--rowlock-scan``."""
+"""The pytest plugin, which provides the fixture ``rowlock`` and ``--rowlock-scan``.
 
-from typing import NamedTuple
+pytest loads it in every run, whether or not the project uses Rowlock. So it imports the rest of the
+package only on request, and evaluates nothing that pytest 6.2 lacks. That is the first version that
+runs on Python 3.10.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 
-from rowlock import Explorer
-from rowlock._explorer import file_stem
+if TYPE_CHECKING:
+    from rowlock import Explorer
 
 
 class _Option(NamedTuple):
@@ -85,9 +93,13 @@ def pytest_sessionstart(session: pytest.Session) -> None:
 @pytest.fixture
 def rowlock(request: pytest.FixtureRequest) -> Explorer:
     """An empty `rowlock.Explorer`, which checks every interleaving of the given processes."""
+    from rowlock._explorer import Explorer, file_stem
+
     explorer = Explorer(request.node.name)
     if cache := getattr(request.config, "cache", None):
-        explorer.html(cache.mkdir("rowlock") / f"{file_stem(request.node.nodeid)}.html")
+        # Before pytest 7, the method has another name.
+        make_directory = getattr(cache, "mkdir", None) or cache.makedir
+        explorer.html(Path(make_directory("rowlock"), f"{file_stem(request.node.nodeid)}.html"))
     if request.config.pluginmanager.hasplugin("django"):
         # pytest-django forbids database access to protect real databases, which a child never uses.
         # It has no blocker if Django is not configured.

@@ -143,7 +143,9 @@ class Recording:
         # The time of the races does not count against the limit of pytest-timeout.
         if cancel := getattr(item.config.hook, "pytest_timeout_cancel_timer", None):
             cancel(item=item)
-        file = os.path.relpath(item.path, self._config.invocation_params.dir)
+        # Before pytest 7, an item has only `fspath`.
+        path = getattr(item, "path", None) or item.fspath
+        file = os.path.relpath(path, self._config.invocation_params.dir)
         selector = "::".join([file, *item.nodeid.split("::")[1:]])
         message = {
             "type": "test",
