@@ -11,21 +11,20 @@ mod mysql;
 mod pgbouncer;
 mod postgres;
 mod process;
+mod template;
 mod time_zones;
 mod tls;
 mod user;
 
 use std::ffi::OsStr;
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Path, PathBuf};
 
 use rowlock_model::{DbError, Dialect, ServerVersion};
 
-use crate::directory::CleanupGuard;
 use crate::session::DriverConnection;
 use process::{SupervisedProcess, run_tool};
-use user::User;
+use template::{from_template, template_name};
 
 pub use install::installation_advice;
 pub use mysql::{Flavor, MySqlServer};
@@ -210,70 +209,6 @@ fn create_sandbox<C: DriverConnection>(
         .map_err(ServerError::system(
             "create the sandbox (--no-sandbox runs without it)",
         ))
-}
-
-/// Populates a data directory by copying a cached template, or by calling `make` if there is none.
-fn from_template(
-    name: &str,
-    data: &Path,
-    user: &User,
-    make: impl FnOnce() -> Result<(), ServerError>,
-) -> Result<(), ServerError> {
-    let template = cache_directory().map(|cache| cache.join(name));
-    if let Some(template) = template.as_ref().filter(|t| t.is_dir()) {
-        if copy_tree(template, data, user).is_ok() {
-            return Ok(());
-        }
-        let _ = std::fs::remove_dir_all(data);
-    }
-    make()?;
-    if let Some(template) = template {
-        // Failing to cache the template only makes the next start slower.
-        let _ = save_template(data, &template);
-    }
-    Ok(())
-}
-
-/// Saves a template by copying to a unique name and renaming, so that other processes never see a
-/// partial copy.
-fn save_template(data: &Path, template: &Path) -> io::Result<()> {
-    let Some(parent) = template.parent() else {
-        return Ok(());
-    };
-    std::fs::create_dir_all(parent)?;
-    // Several threads can start their first servers at once.
-    let owner = (std::process::id(), std::thread::current().id());
-    let partial = template.with_extension(template_name("partial", &owner));
-    let guard = CleanupGuard::new(&partial)?;
-    copy_tree(data, &partial, &User::CURRENT)?;
-    std::fs::rename(&partial, template)?;
-    guard.keep()
-}
-
-/// Returns the name of a template. `key` distinguishes versions and installations, which must not
-/// share one.
-fn template_name(kind: &str, key: &impl Hash) -> String {
-    let mut hasher = DefaultHasher::new();
-    key.hash(&mut hasher);
-    format!("{kind}-{:016x}", hasher.finish())
-}
-
-/// Copies a directory tree and makes `user` the owner of the copy.
-fn copy_tree(from: &Path, to: &Path, user: &User) -> io::Result<()> {
-    std::fs::create_dir(to)?;
-    std::fs::set_permissions(to, std::fs::metadata(from)?.permissions())?;
-    user.chown(to)?;
-    for entry in std::fs::read_dir(from)? {
-        let entry = entry?;
-        let target = to.join(entry.file_name());
-        if entry.file_type()?.is_dir() {
-            copy_tree(&entry.path(), &target, user)?;
-        } else {
-            std::fs::copy(entry.path(), &target)?;
-            user.chown(&target)?;
-        }
-    }
-    Ok(())
 }
 
 /// Returns the directory that caches data directory templates between runs, if there is one.
