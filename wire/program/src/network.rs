@@ -108,7 +108,7 @@ pub(crate) fn restriction(
 }
 
 /// Writes to standard error. A warning cannot wait for the result, which may come too late.
-fn warn_once(message: String) {
+pub(crate) fn warn_once(message: String) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
     if !printed.contains(&message) {

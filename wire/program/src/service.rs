@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind, Write};
-use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
+use std::net::{Ipv4Addr, Ipv6Addr, Shutdown, SocketAddr, TcpStream, ToSocketAddrs};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,6 +16,7 @@ use rowlock_supervisor::{Address, Route};
 use rustix::event::{PollFd, PollFlags};
 
 use crate::http::call::{Call, Parsed};
+use crate::listener::PrivateListener;
 use crate::sockets::Sockets;
 use crate::{Activity, ConnectionId};
 
@@ -117,7 +118,7 @@ struct Incoming {
 /// The listeners that stand for the services of one instance.
 #[derive(Debug, Default)]
 pub(crate) struct Relay {
-    listeners: Vec<(TcpListener, Arc<Service>)>,
+    listeners: Vec<(PrivateListener, Arc<Service>)>,
     incoming: BTreeMap<ConnectionId, Incoming>,
     pub(crate) calls: Vec<(ConnectionId, Call)>,
     /// The distinct services that were used in another way than by plain HTTP.
@@ -131,9 +132,11 @@ impl Relay {
         for service in services {
             let mut address = None;
             if service.is_relayed() {
-                let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-                listener.set_nonblocking(true)?;
-                address = Some(listener.local_addr()?);
+                // A program need not wait for the response to a call. Another user gains nothing by
+                // that, since the service itself is open to everyone.
+                let listener = PrivateListener::bind(0)?.admitting_closed_peers();
+                listener.set_nonblocking()?;
+                address = Some(listener.address());
                 relay.listeners.push((listener, Arc::clone(service)));
             }
             routes.extend(service.routes(address));
@@ -158,7 +161,6 @@ impl Relay {
                 let (stream, peer) = match listener.accept() {
                     Ok(accepted) => accepted,
                     Err(error) if error.kind() == ErrorKind::WouldBlock => break,
-                    Err(error) if error.kind() == ErrorKind::ConnectionAborted => continue,
                     Err(error) => return Err(error),
                 };
                 let incoming = Incoming {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, Shutdown, TcpListener, TcpStream};
+use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -10,7 +10,7 @@ use socket2::SockRef;
 
 use crate::peer::Diagnostics;
 use crate::transport::{Plain, Transport};
-use crate::{Activity, ConnectionId, Endpoint, WireProtocol};
+use crate::{Activity, ConnectionId, Endpoint, PrivateListener, WireProtocol};
 
 /// The most that one call reads from a stream, so that an endless writer cannot block the caller.
 const READ_LIMIT_BYTES: u64 = 1 << 20;
@@ -119,7 +119,7 @@ impl Connection {
 
 #[derive(Debug)]
 pub(crate) struct Sockets {
-    listener: TcpListener,
+    listener: PrivateListener,
     endpoint: Endpoint,
     diagnostics: Option<Diagnostics>,
     connections: BTreeMap<ConnectionId, Connection>,
@@ -131,13 +131,13 @@ pub(crate) struct Sockets {
 
 impl Sockets {
     pub(crate) fn listen(protocol: WireProtocol, offers_tls: bool) -> io::Result<Sockets> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
-        listener.set_nonblocking(true)?;
-        let port = listener.local_addr()?.port();
+        let listener = PrivateListener::bind(0)?;
+        listener.set_nonblocking()?;
+        let port = listener.address().port();
         Ok(Sockets {
             listener,
             endpoint: Endpoint { protocol, port },
-            diagnostics: Diagnostics::open(),
+            diagnostics: Diagnostics::open().ok(),
             connections: BTreeMap::new(),
             accepted: 0,
             outgoing: 0,
@@ -256,7 +256,6 @@ impl Sockets {
                 Ok(accepted) => accepted,
                 Err(error) => match error.kind() {
                     ErrorKind::WouldBlock => return Ok(self.accepted != before),
-                    ErrorKind::ConnectionAborted => continue,
                     _ => return Err(error),
                 },
             };

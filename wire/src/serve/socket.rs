@@ -1,14 +1,14 @@
-//! Non-blocking sockets that are reachable only from this machine.
+//! Non-blocking sockets that are reachable only by this user on this machine.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::fs::FileTypeExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use rowlock_program::{Address, Endpoint, WireProtocol};
+use rowlock_program::{Address, Endpoint, PrivateListener, WireProtocol, bind_private_socket};
 
 /// A connected socket of either kind.
 pub(super) trait Stream: Read + Write + AsFd {}
@@ -21,7 +21,7 @@ pub struct Listener(Socket, Endpoint);
 
 #[derive(Debug)]
 enum Socket {
-    Tcp(TcpListener),
+    Tcp(PrivateListener),
     /// The listener and the directory of its file.
     Unix(UnixListener, PathBuf),
 }
@@ -65,9 +65,9 @@ impl Listener {
     /// # Errors
     /// Fails if the port is not available.
     pub fn tcp(protocol: WireProtocol, port: u16) -> io::Result<Listener> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
-        listener.set_nonblocking(true)?;
-        let port = listener.local_addr()?.port();
+        let listener = PrivateListener::bind(port)?;
+        listener.set_nonblocking()?;
+        let port = listener.address().port();
         Ok(Listener(Socket::Tcp(listener), Endpoint { protocol, port }))
     }
 
@@ -87,7 +87,7 @@ impl Listener {
         {
             std::fs::remove_file(&file)?;
         }
-        let listener = UnixListener::bind(file)?;
+        let listener = bind_private_socket(&file)?;
         listener.set_nonblocking(true)?;
         let port = protocol.default_port();
         Ok(Listener(

@@ -30,6 +30,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
 from rowlock import _child, _fork_server, _network, _report
+from rowlock._scan import peer
 
 # Every fork holds a shared lock on this file.
 ALIVE = "alive"
@@ -250,7 +251,8 @@ class PausedFork:
     def _serve_request(self) -> NoReturn:
         listener = socket.create_server(("127.0.0.1", int(os.environ["PORT"])))
         listener.settimeout(None)
-        connection = _accept_request(listener)
+        while not _is_from_rowlock(connection := _accept_request(listener)):
+            connection.close()
         sys.addaudithook(self._guard_files)
         # The supervisor guards the network, and the application has to reach the database.
         _swap([each for each in self._mocks if not _is_socket_guard(each[2])])
@@ -289,6 +291,11 @@ def _patterns() -> set[tuple[str, int]]:
 
 def _is_socket_guard(mock: object) -> bool:
     return str(getattr(mock, "__module__", "")).startswith("pytest_socket")
+
+
+def _is_from_rowlock(connection: socket.socket) -> bool:
+    with unmocked():
+        return peer.is_own_user(connection)
 
 
 def _accept_request(listener: socket.socket) -> socket.socket:

@@ -5,6 +5,7 @@
 
 const { AsyncLocalStorage } = require('async_hooks')
 const diagnostics = require('diagnostics_channel')
+const { readFileSync } = require('fs')
 const http = require('http')
 const net = require('net')
 
@@ -57,6 +58,32 @@ function isSendable({ headers, _lightMyRequest: { payload } }) {
 // Node.js sends each character of a header as one byte, and refuses those that do not fit.
 const inUtf8 = (value) => Buffer.from(String(value)).toString('latin1')
 
+// Returns the owner of the IPv4 socket that connects two ports of 127.0.0.1. See proc_net(5).
+function findSocket(localPort, remotePort) {
+  const isAt = (address, port) => /^(0100007F|7F000001):/.test(address) && parseInt(address.slice(9), 16) === port
+  // A reading can skip a socket while others change.
+  for (let reading = 0; reading < 3; reading++) {
+    for (const line of readFileSync('/proc/net/tcp', 'latin1').split('\n')) {
+      const [, local, remote, , , , , user, , inode] = line.trim().split(/ +/)
+      if (isAt(local, localPort) && isAt(remote, remotePort)) return { user: Number(user), isOpen: inode !== '0' }
+    }
+  }
+}
+
+// Returns whether this user owns the other end of a connection, or the system does not tell, like macOS.
+// It follows the rule of `PrivateListener`. The only expected client is the proxy.
+function isOwnUser({ remoteAddress, remotePort, localPort }) {
+  if (remoteAddress !== '127.0.0.1') return false
+  try {
+    const client = findSocket(remotePort, localPort)
+    if (client) return client.isOpen && client.user === process.geteuid()
+    // A system that tells also lists the listener.
+    return !readFileSync('/proc/net/tcp', 'latin1').trim().includes('\n')
+  } catch (error) {
+    return error.code === 'ENOENT'
+  }
+}
+
 // Fastify's `inject` imitates a request without a connection. It is sent again over a real one.
 diagnostics.subscribe?.('fastify.initialization', ({ fastify }) => {
   fastify.addHook('onRequest', ({ raw }, reply, next) => {
@@ -72,6 +99,7 @@ diagnostics.subscribe?.('fastify.initialization', ({ fastify }) => {
       fastify.routing(request, response)
     })
     server.on('connection', (socket) => {
+      if (!isOwnUser(socket)) return socket.destroy()
       Object.defineProperty(socket, 'remoteAddress', { value: raw.socket.remoteAddress })
     })
     server.listen(0, '127.0.0.1', () => {

@@ -7,7 +7,7 @@
 //! It begins with a zero byte, the loopback address of that server and a newline.
 
 use std::io::{self, BufRead, BufReader, Read, Write};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
+use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
@@ -20,9 +20,9 @@ use tempfile::NamedTempFile;
 use super::call::{Call, Parsed};
 use super::port::Port;
 use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, message};
-use crate::Program;
 use crate::probe::node_preload;
 use crate::service::{Service, join};
+use crate::{PrivateListener, Program};
 
 const SWITCHES: &str = "the request switches to another protocol, such as WebSocket";
 
@@ -80,12 +80,12 @@ impl HttpProxy {
     /// # Errors
     /// Fails if the port is in use, or if the operating system is out of resources.
     pub fn listen(port: u16) -> io::Result<HttpProxy> {
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))?;
+        let listener = PrivateListener::bind(port)?;
         let (sender, arrivals) = channel();
         let mut detour_script = NamedTempFile::with_suffix("-rowlock.cjs")?;
         detour_script.write_all(include_bytes!("detour.cjs"))?;
         let proxy = HttpProxy {
-            address: listener.local_addr()?,
+            address: listener.address(),
             server_port: Port::reserve()?,
             arrivals,
             is_closed: Arc::default(),
@@ -95,9 +95,9 @@ impl HttpProxy {
         let is_closed = Arc::clone(&proxy.is_closed);
         let thread = || thread::Builder::new().name("http proxy".into());
         thread().spawn(move || {
-            let clients = listener.incoming();
+            let clients = std::iter::repeat_with(|| listener.accept());
             let clients = clients.take_while(|_| !is_closed.load(Ordering::SeqCst));
-            for client in clients.flatten() {
+            for (client, _) in clients.flatten() {
                 let (server, sender) = (Arc::clone(&server), sender.clone());
                 // After an error, the client finds its connection closed.
                 let _ = thread().spawn(move || serve(client, &server, &sender));

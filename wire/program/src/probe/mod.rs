@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use rowlock_model::call_stack::{CallStack, Orm};
@@ -99,7 +100,11 @@ pub(crate) struct Probe {
 
 impl Probe {
     pub(crate) fn create() -> io::Result<Probe> {
-        let directory = TempDir::with_prefix("rowlock-probe-")?;
+        let directory = tempfile::Builder::new()
+            .prefix("rowlock-probe-")
+            // The log quotes the program's statements.
+            .permissions(fs::Permissions::from_mode(0o700))
+            .tempdir()?;
         let files = [
             ("sitecustomize.py", include_str!("sitecustomize.py")),
             ("probe.cjs", include_str!("probe.cjs")),
