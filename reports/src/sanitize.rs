@@ -30,8 +30,8 @@ pub fn json(json: &str, secrets: &Secrets) -> String {
         out.push_str(&rest[..start]);
         let encoded = serde_json::Value::from(secrets.mask(&value)).to_string();
         for c in encoded.chars() {
-            // GitHub recognizes `##[` anywhere in a line.
-            if is_unsafe(c) || c == '[' && out.ends_with("##") {
+            let starts_command = || github::INLINE_PREFIXES.iter().any(|p| out.ends_with(p));
+            if is_unsafe(c) || c == '[' && starts_command() {
                 let _ = write!(out, "\\u{:04x}", u32::from(c));
             } else {
                 out.push(c);
@@ -145,11 +145,11 @@ fn style_len(text: &str) -> Option<usize> {
     (rest[end..].starts_with('m') && rest[..end].split(';').all(is_harmless)).then_some(end + 3)
 }
 
-/// Returns whether a character controls a terminal, overrides the direction of text, or is not
-/// allowed in XML 1.0.
+/// Returns whether a character controls a terminal, is a line break only to some readers, overrides
+/// the direction of text, or is not allowed in XML 1.0.
 fn is_unsafe(c: char) -> bool {
     c.is_control() && !matches!(c, '\n' | '\t')
-        || matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}')
+        || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}' | '\u{fffe}' | '\u{ffff}')
 }
 
 /// Replaces control characters with their symbols, such as `␛`.
@@ -181,6 +181,21 @@ mod tests {
         assert_eq!(
             text("\x1b[1mx\u{9b}", &Secrets::none(), false),
             "␛[1mx\u{fffd}"
+        );
+    }
+
+    #[test]
+    fn no_character_can_start_a_command() {
+        for c in "\r\x0b\x0c\x1c\x1d\x1e\u{85}\u{2028}\u{2029}".chars() {
+            let path = format!("a{c}::error::b");
+            assert!(!text(&path, &Secrets::none(), true).contains(c));
+            assert!(!markup(&path, &Secrets::none()).contains(c));
+            let string = serde_json::Value::from(path).to_string();
+            assert!(!json(&string, &Secrets::none()).contains(c));
+        }
+        assert_eq!(
+            text("\u{feff}\u{a0}::a\n##vso[b] c::d", &Secrets::none(), false),
+            "\u{feff}\u{a0}: :a\n##vso [b] c::d"
         );
     }
 

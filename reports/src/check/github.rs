@@ -62,15 +62,27 @@ fn escape_property(text: &str) -> String {
     escape(text).replace(':', "%3A").replace(',', "%2C")
 }
 
+/// What makes a following `[` the start of a command anywhere in a line, for the runners of GitHub
+/// Actions and of Azure Pipelines.
+pub(crate) const INLINE_PREFIXES: [&str; 2] = ["##", "##vso"];
+
 /// Makes text safe for the log of a job. The runner would take a line that starts with `::`, or
 /// that contains `##[`, for a command, and SQL or the output of a program can have such lines.
 pub fn disarm(text: &str) -> String {
-    let lines = text.split_inclusive('\n');
-    let lines = lines.map(|line| match line.trim_start().starts_with("::") {
-        true => line.replacen("::", ": :", 1),
-        false => line.to_owned(),
-    });
-    lines.collect::<String>().replace("##[", "## [")
+    let mut disarmed = String::with_capacity(text.len());
+    for line in text.split_inclusive('\n') {
+        // The runner skips spaces, and its comparison may ignore invisible characters.
+        let start = line.trim_start_matches(|c: char| !c.is_ascii_graphic());
+        if start.starts_with("::") {
+            disarmed.push_str(&line.replacen("::", ": :", 1));
+        } else {
+            disarmed.push_str(line);
+        }
+    }
+    for prefix in INLINE_PREFIXES {
+        disarmed = disarmed.replace(&format!("{prefix}["), &format!("{prefix} ["));
+    }
+    disarmed
 }
 
 /// Returns an error for each case that did not succeed, and a warning or notice for the plan

@@ -278,7 +278,8 @@ class Command:
         problems = sorted({problem for problems, _ in self._remarks for problem in problems})
         if status not in (0, _FOUND_RACES, _INCONCLUSIVE):
             problems = [f"rowlock exited with status {status}"]
-        self._report = text.splitlines()
+        # `splitlines` would also break at characters such as U+2028, and so start a workflow command.
+        self._report = text.removesuffix("\n").split("\n") if text else []
         self._report += [f"error: the scan is incomplete: {problem}" for problem in problems]
         if status == _FOUND_RACES:
             self._report.append("The scan has found new races, so pytest fails.")
