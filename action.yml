@@ -1,5 +1,5 @@
 name: Rowlock
-description: Finds race conditions from your tests, annotates their source lines, and uploads an HTML report
+description: Finds race conditions from your tests, and annotates their source lines
 
 inputs:
   command:
@@ -19,6 +19,11 @@ inputs:
   working-directory:
     description: The directory in which the scan runs
     default: .
+  upload-report:
+    description: >-
+      Whether to upload the HTML report, as `true` or `false`. It shows the rows of your tests and parts of
+      your source code to everyone who can read the workflow run.
+    default: "false"
   artifact:
     description: The name of the artifact with the HTML report, which must be unique in a workflow run
     default: rowlock-report
@@ -92,7 +97,7 @@ runs:
         "${words[@]}"
 
     - name: Upload the HTML report
-      if: ${{ !cancelled() && steps.scan.outputs.report }}
+      if: ${{ !cancelled() && inputs.upload-report == 'true' && steps.scan.outputs.report }}
       uses: actions/upload-artifact@v5
       with:
         name: ${{ inputs.artifact }}

@@ -1,5 +1,5 @@
 //! The only code that writes to standard output and standard error. Everything passes through
-//! [`sanitize`], which masks passwords and neutralizes control characters.
+//! [`sanitize`], which masks secrets and neutralizes control characters.
 
 #![expect(
     clippy::disallowed_methods,

@@ -27,7 +27,7 @@
 //!   claim library maintains.
 //! * [`mysql_script`] translates a script written for the `mysql` client into plain SQL.
 //! * [`setup_script`] marks the files of which a setup script consists.
-//! * [`redact`] masks passwords in text.
+//! * [`redact`] masks secrets in text.
 //! * [`server_id`] describes the identifiers that a server assigns, such as process IDs.
 //! * [`sql_text`] splits a script into statements without parsing it, and [`psql_script`]
 //!   translates a script written for `psql` into plain SQL.

@@ -107,6 +107,25 @@ def test_flask_with_tests_on_sqlite(assert_finds_the_lost_update, real_server):
     assert_finds_the_lost_update("flask_suite.py", "sqlite://")
 
 
+def test_no_secret_is_reported(tmp_path, real_server):
+    command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
+    command += ["-psecrets_suite", "secrets_suite.py", "--provider-key", "Zq9-option"]
+    command += ["--rowlock-scan", "--rowlock-fixes=never", "--rowlock-verbose"]
+    command += ["--rowlock-format=json", f"--rowlock-output={tmp_path / 'report.json'}"]
+    command += [f"--rowlock-html={tmp_path / 'report.html'}"]
+    variables = {"STRIPE_SECRET_KEY": "Zq9-variable", "HOOK_TOKEN": "Zq9-route", "IS_SECRET": "1"}
+    variables |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+    result = subprocess.run(
+        command, cwd=SOURCE, env=os.environ | variables, capture_output=True, text=True
+    )
+    texts = {file.suffix: file.read_text() for file in tmp_path.glob("report.*")}
+    assert re.findall("(?i).{0,40}Zq9.{0,20}", result.stdout + result.stderr + str(texts)) == []
+    finding = json.loads(texts[".json"].splitlines()[0])
+    assert finding["routes"] == ["POST /{id}/{token}"]
+    assert "calls is 1 instead of 2" in finding["detail"]
+    assert "order-77-visible" in texts[".html"]
+
+
 def test_an_asynchronous_session_with_uncommitted_rows(assert_finds_the_lost_update, postgres):
     assert_finds_the_lost_update("async_suite.py", postgres.set("postgresql+asyncpg"))
 

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use annotate_snippets::renderer::DecorStyle;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet};
-use rowlock_model::redact::{MASK, Secrets};
+use rowlock_model::redact;
 use rowlock_scenarios::Source;
 
 /// An error message with an optional source location.
@@ -37,7 +37,7 @@ impl Diagnostic {
         }
     }
 
-    /// Renders the diagnostic, without a trailing newline. Passwords are masked, but the line and
+    /// Renders the diagnostic, without a trailing newline. Secrets are masked, but the line and
     /// column are those of the file.
     pub fn render(&self, color: bool, width: usize) -> String {
         let masked = self.masked();
@@ -54,7 +54,7 @@ impl Diagnostic {
         Some(format!(":{position}\n"))
     }
 
-    /// Masks the passwords in the messages and in the lines that are shown, and moves the span with
+    /// Masks the secrets in the messages and in the lines that are shown, and moves the span with
     /// its text.
     fn masked(&self) -> Diagnostic {
         let mut span = self.clamp(self.span.as_ref().unwrap_or(&(0..0)));
@@ -66,17 +66,19 @@ impl Diagnostic {
         let end = self.source[span.end..]
             .find('\n')
             .map_or(self.source.len(), |at| span.end + at);
-        let secrets = Secrets::none().with_passwords_in(&self.source[start..end]);
+        redact::remember(|secrets| secrets.add_text(&self.source[start..end]));
+        let secrets = redact::known();
         let mut source = self.source.clone();
         source.replace_range(start..end, &secrets.mask(&self.source[start..end]));
-        for password in secrets.find(&self.source[start..end]).into_iter().rev() {
-            let (from, to) = (start + password.start, start + password.end);
+        for secret in secrets.find(&self.source[start..end]).into_iter().rev() {
+            let (from, to) = (start + secret.range.start, start + secret.range.end);
+            let mask_len = secret.replacement().len();
             let moved = |at: usize, inside: usize| match at {
                 _ if at <= from => at,
                 _ if at < to => inside,
-                _ => at - to + from + MASK.len(),
+                _ => at - to + from + mask_len,
             };
-            span = moved(span.start, from)..moved(span.end, from + MASK.len());
+            span = moved(span.start, from)..moved(span.end, from + mask_len);
         }
         Diagnostic {
             path: secrets.mask(&self.path),

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use rowlock_model::call_stack::{CallStack, StackFrame};
-use rowlock_model::redact::Secrets;
+use rowlock_model::redact;
 use rowlock_model::schedule::{Choice, Event, Statement};
 use rowlock_model::verdict::{Bounds, Interleavings, Verdict};
 use rowlock_model::{Outcome, ServerVersion, Value};
@@ -23,7 +23,7 @@ pub const SCHEMA: u32 = 1;
 pub(crate) fn line(object: &impl Serialize) -> String {
     // Serializing strings, numbers, lists and maps with string keys cannot fail.
     let line = serde_json::to_string(object).unwrap_or_default();
-    crate::sanitize::json(&line, &Secrets::none())
+    crate::sanitize::json(&line, &redact::known())
 }
 
 #[derive(Serialize)]

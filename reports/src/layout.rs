@@ -1,6 +1,6 @@
 //! Helpers for terminal display widths and for formatting numbers and durations.
 //!
-//! The functions that cut text mask its passwords first, since a part of one is not recognizable.
+//! The functions that cut text mask its secrets first, since a part of one is not recognizable.
 
 use rowlock_model::redact::mask;
 use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};

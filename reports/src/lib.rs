@@ -14,7 +14,7 @@
 //! * [`plans`]: the findings under alternative query plans.
 //! * [`show`]: scenarios and schedule files, without running them.
 //! * [`diagnose`]: rustc-style errors that point into a file.
-//! * [`sanitize`]: any of these without passwords and control characters.
+//! * [`sanitize`]: any of these without secrets and control characters.
 
 mod brief;
 pub mod check;

@@ -1,4 +1,4 @@
-//! Makes rendered output safe to show and to share: masks passwords, and neutralizes text that a
+//! Makes rendered output safe to show and to share: masks secrets, and neutralizes text that a
 //! terminal or a CI service would interpret. Each format has a function that keeps it valid.
 //!
 //! Wrapping and truncation can separate a password from the context that identifies it, so
@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 
-use rowlock_model::redact::{MASK, Secrets};
+use rowlock_model::redact::Secrets;
 
 use crate::check::github;
 
@@ -18,7 +18,7 @@ pub fn text(text: &str, secrets: &Secrets, has_color: bool) -> String {
     github::disarm(&show_controls(&masked, has_color))
 }
 
-/// Sanitizes the strings in JSON text. Apart from passwords, their values do not change.
+/// Sanitizes the strings in JSON text. Apart from secrets, their values do not change.
 pub fn json(json: &str, secrets: &Secrets) -> String {
     let mut out = String::with_capacity(json.len());
     let mut rest = json;
@@ -97,15 +97,15 @@ fn mask_encoded(
         })
     };
     let plain: String = units().filter_map(|(_, c)| c).collect();
-    let mut ranges = secrets.find(&plain).into_iter().peekable();
+    let mut found = secrets.find(&plain).into_iter().peekable();
     let (mut out, mut at) = (String::with_capacity(text.len()), 0);
     for (unit, c) in units() {
-        ranges.next_if(|range| range.end <= at);
-        match ranges
+        found.next_if(|secret| secret.range.end <= at);
+        match found
             .peek()
-            .filter(|range| c.is_some() && range.start <= at)
+            .filter(|secret| c.is_some() && secret.range.start <= at)
         {
-            Some(range) if range.start == at => out.push_str(MASK),
+            Some(secret) if secret.range.start == at => out.push_str(&secret.replacement()),
             Some(_) => {}
             None => out.push_str(unit),
         }

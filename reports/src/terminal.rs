@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use rowlock_model::redact::Secrets;
+use rowlock_model::redact;
 use rowlock_model::schedule::{Event, Schedule};
 use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
@@ -249,7 +249,7 @@ pub(crate) fn framed(
     if !replay.is_empty() {
         out.push_str(&format!("\nreplay it: {}\n", paint(palette.strong, replay)));
     }
-    sanitize::text(&out, &Secrets::none(), *palette != Palette::plain())
+    sanitize::text(&out, &redact::known(), *palette != Palette::plain())
 }
 
 /// Renders the explanation of a counterexample, its timeline with its legend, and

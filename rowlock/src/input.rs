@@ -1,17 +1,17 @@
 //! Finds, reads and parses the input files of checks and replays.
 //!
-//! The passwords in every file that is read here are masked by [`crate::sanitize`].
+//! The secrets in every file that is read here are masked by [`crate::sanitize`].
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use rowlock_model::redact;
 use rowlock_scenarios::files::{self, Project, VisitedDirectories};
 use rowlock_scenarios::scenario::default_isolation;
 use rowlock_scenarios::setup::{self, Setup};
 use rowlock_scenarios::versions;
 
-use crate::output::remember_passwords;
 use crate::report::Diagnostic;
 use crate::run::{Case, Failure, FileError, Scenario, ScheduleFile, Source};
 use crate::{DatabaseName, DbError, DefaultVersions, Dialect, Isolation, ServerVersion};
@@ -88,7 +88,7 @@ pub fn load_each_scenario(
                 let setups = scenario.cases.iter().filter_map(|case| case.setup.as_ref());
                 let mut texts: Vec<&str> = setups.map(|setup| &*setup.text).collect();
                 texts.dedup();
-                texts.into_iter().for_each(remember_passwords);
+                redact::remember(|secrets| texts.iter().for_each(|text| secrets.add_text(text)));
                 return Ok(scenario);
             }
             let mut scenario = Scenario::from_spec(source.clone(), levels)?;
@@ -314,7 +314,7 @@ pub fn read_source(file: &Path) -> Result<Source, Box<Diagnostic>> {
     let bytes = files::read_named(file);
     match bytes.and_then(|bytes| std::io::read_to_string(&bytes[..])) {
         Ok(text) => {
-            remember_passwords(&text);
+            redact::remember(|secrets| secrets.add_text(&text));
             Ok(Source::new(path, text))
         }
         Err(error) => Err(Box::new(Diagnostic::file(path, error.to_string()))),

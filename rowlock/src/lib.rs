@@ -434,11 +434,9 @@ pub mod report {
 /// The workspace's own crates, for the command-line tool, tests and benchmarks. Not a stable API.
 #[doc(hidden)]
 pub mod internals {
-    /// The secrets of this process, and the writing of files.
+    /// The writing of files.
     pub mod output {
-        pub use crate::output::{
-            file, remember_passwords, secrets, write_html_report, write_markup, write_schedule,
-        };
+        pub use crate::output::{file, write_html_report, write_markup, write_schedule};
     }
     pub use rowlock_claims as claims;
     pub use rowlock_engine as engine;

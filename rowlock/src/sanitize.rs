@@ -1,19 +1,18 @@
-//! Makes output safe to print. Each function masks the passwords that occur in the arguments, the
-//! environment or the input files of this process, and neutralizes control characters.
+//! Makes output safe to print. Each function masks the secrets that this process has seen in its
+//! arguments, its environment, its input files and the runs that it has checked, and neutralizes control characters.
 
+use rowlock_model::redact;
 use rowlock_reports::check::github::{self, Annotation};
 use rowlock_reports::sanitize;
 
-use crate::output::secrets;
-
 /// Sanitizes text for a terminal. With `has_color`, the escape sequences of styles are kept.
 pub fn text(text: &str, has_color: bool) -> String {
-    sanitize::text(text, &secrets(), has_color)
+    sanitize::text(text, &redact::known(), has_color)
 }
 
 /// Sanitizes JSON values, one per line. Each line of the result ends with a line break.
 pub fn json(lines: &str) -> String {
-    let secrets = secrets();
+    let secrets = redact::known();
     let lines = lines.lines();
     lines
         .map(|line| sanitize::json(line, &secrets) + "\n")
@@ -22,20 +21,20 @@ pub fn json(lines: &str) -> String {
 
 /// Sanitizes an XML document, which may end up in the log of a CI job.
 pub fn xml(document: &str) -> String {
-    github::disarm(&sanitize::markup(document, &secrets()))
+    github::disarm(&sanitize::markup(document, &redact::known()))
 }
 
 /// Formats a workflow command for GitHub Actions. The other functions cannot produce one.
 pub fn annotation(annotation: &Annotation) -> String {
-    annotation.sanitized(&secrets()).to_string()
+    annotation.sanitized(&redact::known()).to_string()
 }
 
-/// Masks the passwords in `text`, and changes nothing else.
+/// Masks the secrets in `text`, and changes nothing else.
 pub fn mask(text: &str) -> String {
-    secrets().mask(text)
+    redact::known().mask(text)
 }
 
-/// Returns whether `text` contains a password.
+/// Returns whether `text` contains a secret.
 pub fn has_password(text: &str) -> bool {
-    !secrets().find(text).is_empty()
+    !redact::known().find(text).is_empty()
 }

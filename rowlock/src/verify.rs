@@ -77,6 +77,10 @@ impl Verify for Explorer {
                 exploration
             }
             Verdict::Violated(violation) => {
+                let dialect = metadata.file(violation).database;
+                rowlock_model::redact::remember(|secrets| {
+                    secrets.add_violation(violation, dialect)
+                });
                 let notes = exploration.notes.iter();
                 let notes: String = notes
                     .map(|note| ["note: ", &note.to_string(), "\n"].concat())

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rowlock_model::call_stack::StackFrame;
+use rowlock_model::redact;
 
 use crate::files::Project;
 
@@ -192,8 +193,9 @@ pub fn source_frame(
     line: u32,
     function: Option<String>,
 ) -> Option<StackFrame> {
-    // A call that identifies a password can begin before the excerpt.
-    let text = rowlock_model::redact::mask(text);
+    // The name that identifies a secret can be outside the excerpt.
+    redact::remember(|secrets| secrets.add_code(text));
+    let text = redact::mask(text);
     let excerpt: Vec<(u32, String)> = ((1..).zip(text.lines()))
         .filter(|(number, _)| line.abs_diff(*number) <= CONTEXT_LINES)
         .map(|(number, text)| (number, text.chars().take(LINE_CHARS_MAX).collect()))

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use rowlock_model::redact;
+
 use crate::form::{Canonicalizer, count};
 use crate::lines::{Cell, Line};
 
@@ -31,7 +33,9 @@ fn differences<'a>(
     tables
 }
 
-fn show(cell: &Cell) -> String {
+fn show(line: &Line, cell: &Cell) -> String {
+    // The value may be from a serial run, which no counterexample contains.
+    redact::remember(|secrets| secrets.add_column(&line.table, &cell.column, &cell.value));
     let text = cell.value.to_string().replace('\n', " ");
     match text.char_indices().nth(VALUE_CHARS_SHOWN) {
         Some((end, _)) => format!("{}...", &text[..end]),
@@ -50,7 +54,7 @@ pub(crate) fn event(forms: &Canonicalizer<'_>, line: &Line, runs: [&[Line]; 2]) 
     });
     format!(
         "`{}` happens {ours} instead of {theirs}",
-        show(&line.cells[0])
+        show(line, &line.cells[0])
     )
 }
 
@@ -59,7 +63,7 @@ pub(crate) fn row(line: &Line, other: &Line) -> Option<String> {
     // The first column is nearly always the key.
     match (&line.cells[..], other.cells.first()) {
         ([key, _, ..], Some(theirs)) if key.value == theirs.value => {
-            Some(format!(" where {} = {}", key.column, show(key)))
+            Some(format!(" where {} = {}", key.column, show(line, key)))
         }
         _ => None,
     }
@@ -75,7 +79,7 @@ fn columns(forms: &Canonicalizer<'_>, line: &Line, others: &[&Line]) -> Vec<(u8,
         let describe = |(ours, theirs): (&Cell, &Cell)| {
             let is_number = matches!(&ours.atoms[..], [(_, atom)] if atom.number().is_some());
             let (table, column) = (&line.table, &ours.column);
-            let (ours, theirs) = (show(ours), show(theirs));
+            let (ours, theirs) = (show(line, ours), show(line, theirs));
             let text = format!("{table}.{column} is {ours} instead of {theirs}{row}");
             (if is_number { 0 } else { 2 }, text)
         };

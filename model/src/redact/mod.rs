@@ -1,13 +1,29 @@
-//! Redaction of passwords in text.
+//! Masking of secrets in text.
 //!
-//! A password is recognized by its context, as in `postgres://user:password@host` or
-//! `password=value`, or because its value is one of the [`Secrets`].
+//! A secret is recognized by its context, as in `postgres://user:password@host` or `api_key=value`, by
+//! its form, or because its value is one of the [`Secrets`]. Code that sees a value together with its
+//! name calls [`remember`], and all code that shows or shortens text calls [`mask`]. The masked text
+//! depends on what has been remembered so far, so it must never decide a verdict.
 
+mod definition;
+mod http;
 mod patterns;
+mod shapes;
+mod sql;
 #[cfg(test)]
 mod tests;
+mod values;
 
 use std::ops::Range;
+use std::sync::{Arc, LazyLock, PoisonError, RwLock};
+use std::{env, fmt};
+
+use percent_encoding::percent_decode_str;
+use xxhash_rust::xxh3::xxh3_64;
+
+use self::definition::Kind;
+use self::shapes::MIN_KEY_LEN;
+use self::values::Values;
 
 /// The replacement for a secret.
 pub const MASK: &str = "***";
@@ -15,29 +31,85 @@ pub const MASK: &str = "***";
 /// The minimum length of a secret, in bytes. Masking shorter values would mangle ordinary text.
 const MIN_SECRET_LEN: usize = 4;
 
-/// The maximum number of passwords that are collected from text, which bounds the time for masking.
-const MAX_COLLECTED: usize = 256;
+/// How often a command or a document can be nested in another and still be examined.
+const MAX_NESTING: usize = 3;
 
-/// Returns `text` with the passwords masked that their context identifies.
+static KNOWN: LazyLock<RwLock<Arc<Secrets>>> = LazyLock::new(|| {
+    let mut secrets = Secrets::none();
+    let arguments = env::args_os().map(|argument| argument.to_string_lossy().into_owned());
+    secrets.add_arguments(&Vec::from_iter(arguments));
+    for (name, value) in env::vars_os() {
+        secrets.add_variable(&name.to_string_lossy(), &value.to_string_lossy());
+    }
+    RwLock::new(Arc::new(secrets))
+});
+
+/// Returns the secrets of this process: those in its arguments and its environment, and those that have
+/// been [remembered](remember).
+pub fn known() -> Arc<Secrets> {
+    Arc::clone(&KNOWN.read().unwrap_or_else(PoisonError::into_inner))
+}
+
+/// Adds to the [`known`] secrets. `add` must not call [`known`] or [`mask`], which would wait for it.
+pub fn remember(add: impl FnOnce(&mut Secrets)) {
+    let mut known = KNOWN.write().unwrap_or_else(PoisonError::into_inner);
+    add(Arc::make_mut(&mut known));
+}
+
+/// Returns `text` with the [`known`] secrets masked, and those that it reveals by itself.
 pub fn mask(text: &str) -> String {
-    Secrets::none().mask(text)
+    known().mask(text)
 }
 
 /// A set of values to mask in messages.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct Secrets {
-    values: Vec<Secret>,
+    values: Values,
+    /// The passwords that may be ordinary words, each within the text that must surround it.
+    phrases: Vec<(String, Range<usize>)>,
 }
 
-/// A password, with the text that must surround it.
-#[derive(Clone, PartialEq, Eq)]
-struct Secret {
-    text: String,
-    password: Range<usize>,
+/// A place in a text that shows a secret.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Occurrence {
+    /// Its byte range.
+    pub range: Range<usize>,
+    tag: Option<Tag>,
 }
 
-impl std::fmt::Debug for Secrets {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+impl Occurrence {
+    /// Returns the text to show instead: [`MASK`], followed by a short checksum if the secret is data
+    /// that a reader may have to tell from other data.
+    pub fn replacement(&self) -> String {
+        match self.tag {
+            None => MASK.to_owned(),
+            Some(Tag::Short(checksum)) => format!("{MASK}{checksum:02x}"),
+            Some(Tag::Long(checksum)) => format!("{MASK}{checksum:04x}"),
+        }
+    }
+}
+
+/// A checksum that is too short to reveal its secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Tag {
+    /// That of a value which could be guessed, and for which 16 bits would confirm a guess.
+    Short(u8),
+    Long(u16),
+}
+
+impl Tag {
+    fn of(value: &str) -> Tag {
+        let hash = xxh3_64(value.as_bytes());
+        if value.len() < 16 {
+            Tag::Short(hash as u8)
+        } else {
+            Tag::Long(hash as u16)
+        }
+    }
+}
+
+impl fmt::Debug for Secrets {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Secrets({})", self.values.len())
     }
 }
@@ -52,7 +124,9 @@ impl Secrets {
     #[must_use]
     pub fn with(mut self, value: &str) -> Secrets {
         if value.len() >= MIN_SECRET_LEN {
-            self.add("", value, "");
+            self.values.insert(value, None);
+            // Without its quotes and spaces, it may be too short for the index.
+            self.add_phrase("", value, "");
         }
         self
     }
@@ -63,77 +137,160 @@ impl Secrets {
     #[must_use]
     pub fn with_connection_string(self, connection: &str) -> Secrets {
         let passwords = patterns::find(connection).into_iter();
-        let values = passwords.flat_map(|range| spellings(&connection[range]));
-        values.fold(self, |secrets, value| secrets.with(&value))
+        passwords.fold(self, |secrets, range| secrets.with(&connection[range]))
     }
 
-    /// Adds the passwords in any text, such as a file. Unlike [`Secrets::with_connection_string`],
-    /// it skips those that could be ordinary words or numbers, such as `postgres`. They are masked
-    /// only where their context identifies them.
-    #[must_use]
-    pub fn with_passwords_in(mut self, text: &str) -> Secrets {
-        for range in patterns::find(text) {
-            self.collect(&text[range]);
+    /// Adds the secrets that any text, such as a file, reveals by itself. Unlike
+    /// [`Secrets::with_connection_string`], it skips those that could be ordinary words or numbers,
+    /// such as `postgres`. They are masked only where their context identifies them.
+    pub fn add_text(&mut self, text: &str) {
+        for range in evident(text) {
+            if Kind::Credential.admits(&text[range.clone()]) {
+                self.values.insert(&text[range], None);
+            }
         }
-        self
     }
 
-    /// Adds the passwords in the arguments of a command, like [`Secrets::with_passwords_in`]. The
-    /// end of an argument is known, so its password may contain any character.
-    #[must_use]
-    pub fn with_arguments(mut self, arguments: &[impl AsRef<str>]) -> Secrets {
+    /// Like [`Secrets::add_text`], for source code and stack traces. There, the unquoted value of
+    /// `password=value` is a variable, whose name must not be masked elsewhere.
+    pub fn add_code(&mut self, code: &str) {
+        for range in shapes::find(code) {
+            self.add(Some(Kind::Credential), &code[range], |_| None, 0);
+        }
+    }
+
+    /// Adds the secrets in the arguments of a command: the values of options and assignments, also
+    /// within an argument that is a shell command.
+    pub fn add_arguments(&mut self, arguments: &[impl AsRef<str>]) {
+        self.add_words(arguments, MAX_NESTING);
+    }
+
+    /// Adds the secrets in an environment variable or a setting. That is the whole value if it has a
+    /// name such as `PGPASSWORD` or `STRIPE_API_KEY`.
+    pub fn add_variable(&mut self, name: &str, value: &str) {
+        self.add(Kind::of(name), value, |_| None, MAX_NESTING);
+        self.add_arguments(&[value]);
+    }
+
+    fn add_words(&mut self, words: &[impl AsRef<str>], nesting: usize) {
         let mut previous = "";
-        for argument in arguments.iter().map(AsRef::as_ref) {
-            self = self.with_passwords_in(argument);
-            if let Some((before, password, after)) = patterns::in_argument(previous, argument) {
-                self.add(before, password, after);
-                self.collect(password);
+        for word in words.iter().map(AsRef::as_ref) {
+            let is_value = patterns::is_option(previous) && !previous.contains('=');
+            let kind = Kind::of(previous).filter(|_| is_value && !word.starts_with("--"));
+            self.add(kind, word, |_| None, MAX_NESTING);
+            if let Some((before, password, after)) = patterns::in_argument(previous, word) {
+                self.add_phrase(&before, password, after);
+                self.add(Some(Kind::Credential), password, |_| None, 0);
             }
-            previous = argument;
-        }
-        self
-    }
-
-    /// Adds the password in an environment variable, like [`Secrets::with_passwords_in`]. It is the
-    /// whole value if the variable has a name such as `PGPASSWORD` or `MYSQL_PWD`.
-    #[must_use]
-    pub fn with_variable(mut self, name: &str, value: &str) -> Secrets {
-        if patterns::is_password_name(name) {
-            self.collect(value);
-        }
-        self.with_arguments(&[value])
-    }
-
-    fn collect(&mut self, password: &str) {
-        for value in spellings(password) {
-            if self.values.len() < MAX_COLLECTED && !is_ordinary(&value) {
-                self.add("", &value, "");
+            previous = word;
+            let Some(nesting) = nesting.checked_sub(1) else {
+                continue;
+            };
+            let parts = shell_words(word);
+            let is_command = parts.len() > 1;
+            if is_command {
+                self.add_words(&parts, nesting);
             }
-        }
-    }
-
-    fn add(&mut self, before: &str, password: &str, after: &str) {
-        let secret = Secret {
-            text: [before, password, after].concat(),
-            password: before.len()..before.len() + password.len(),
-        };
-        if !password.is_empty() && !self.values.contains(&secret) {
-            self.values.push(secret);
-        }
-    }
-
-    /// Returns the byte ranges of the secrets in `text`, in order and without overlaps.
-    pub fn find(&self, text: &str) -> Vec<Range<usize>> {
-        let mut found = patterns::find(text);
-        for secret in &self.values {
-            let Range { start, end } = secret.password;
-            let matches = text.match_indices(&secret.text);
-            found.extend(matches.map(|(at, _)| at + start..at + end));
-            if end - start == secret.text.len() {
-                found.extend(truncated(text, &secret.text));
+            let header = || word.split_once(": ").filter(|(name, _)| is_name(name));
+            // A command can start with an assignment, which ends with its first word.
+            let is_assigned = |name: &str| is_name(name) && (!is_command || name.starts_with('-'));
+            if let Some((name, value)) = word.split_once('=').filter(|(name, _)| is_assigned(name))
+            {
+                self.add(Kind::of(name), value, |_| None, MAX_NESTING);
+                self.add_words(&[value], nesting);
+            } else if let Some((name, value)) = header() {
+                self.add_header(name, value);
             }
         }
-        merge(found)
+    }
+
+    /// Adds a value that an application handles. It gets a tag, because a finding can be about which of
+    /// two such values was stored.
+    fn add_data(&mut self, kind: Option<Kind>, value: &str) {
+        self.add(kind, value, |value| Some(Tag::of(value)), MAX_NESTING);
+    }
+
+    /// Adds a value whose name suggests a `kind` of secret, and the secrets within it.
+    fn add(&mut self, kind: Option<Kind>, value: &str, tag: Tagger, nesting: usize) {
+        // Reports show binary data in hexadecimal, with this prefix.
+        let value = value.strip_prefix("\\x").unwrap_or(value).trim();
+        if value.len() < MIN_SECRET_LEN {
+            return;
+        }
+        if let Some(nesting) = nesting.checked_sub(1) {
+            if let Some(fields) = http::json_fields(kind, value) {
+                for (kind, value) in fields {
+                    self.add(kind, &value, tag, nesting);
+                }
+                return;
+            }
+            if let Some((scheme, credential)) = value.split_once(' ').filter(|_| kind.is_some()) {
+                self.add_credential(scheme, credential, tag);
+            }
+        }
+        let is_secret = kind.is_some_and(|kind| kind.admits(value));
+        let evident = evident(value);
+        if is_secret || evident.first() == Some(&(0..value.len())) {
+            self.values.insert(value, tag(value));
+        }
+        // A call shows only the path of a secret URL, such as that of a webhook.
+        if let Some((_, last)) = value
+            .rsplit_once('/')
+            .filter(|_| is_secret && value.contains("://"))
+        {
+            self.add(Some(Kind::Mention), last, tag, 0);
+        }
+        if !evident.is_empty() {
+            self.add_text(value);
+        }
+    }
+
+    /// Adds the second part of a value such as `Bearer TOKEN`, which can also occur alone.
+    fn add_credential(&mut self, scheme: &str, credential: &str, tag: Tagger) {
+        if !scheme.bytes().all(|b| b.is_ascii_alphabetic()) || credential.contains(' ') {
+            return;
+        }
+        self.add(Some(Kind::Token), credential, tag, 0);
+        if scheme.eq_ignore_ascii_case("Basic")
+            && let Some((user, password)) = http::basic(credential)
+        {
+            // Some services take a key as the user, with an empty password.
+            let secret = if password.is_empty() { user } else { password };
+            self.add(Some(Kind::Credential), &secret, tag, 0);
+        }
+    }
+
+    fn add_phrase(&mut self, before: &str, password: &str, after: &str) {
+        let text = [before, password, after].concat();
+        let phrase = (text, before.len()..before.len() + password.len());
+        if !password.is_empty() && !self.phrases.contains(&phrase) {
+            self.phrases.push(phrase);
+        }
+    }
+
+    /// Returns the places that show a secret in `text`, in order and without overlaps.
+    pub fn find(&self, text: &str) -> Vec<Occurrence> {
+        let mut ranges = evident(text);
+        for (phrase, password) in &self.phrases {
+            let matches = text.match_indices(phrase);
+            ranges.extend(matches.map(|(at, _)| at + password.start..at + password.end));
+        }
+        let mut found = self.values.find(text);
+        found.extend(
+            ranges
+                .into_iter()
+                .map(|range| Occurrence { range, tag: None }),
+        );
+        found.sort_by_key(|place| (place.range.start, std::cmp::Reverse(place.range.end)));
+        found.dedup_by(|next, kept| {
+            let overlaps = next.range.start <= kept.range.end;
+            if overlaps {
+                kept.range.end = kept.range.end.max(next.range.end);
+                kept.tag = kept.tag.or(next.tag);
+            }
+            overlaps
+        });
+        found
     }
 
     /// Returns `text` with all secrets masked, including the password of any connection string in
@@ -141,28 +298,61 @@ impl Secrets {
     pub fn mask(&self, text: &str) -> String {
         let mut masked = String::with_capacity(text.len());
         let mut rest = 0;
-        for range in self.find(text) {
-            masked.push_str(&text[rest..range.start]);
-            masked.push_str(MASK);
-            rest = range.end;
+        for occurrence in self.find(text) {
+            masked.push_str(&text[rest..occurrence.range.start]);
+            masked.push_str(&occurrence.replacement());
+            rest = occurrence.range.end;
         }
         masked + &text[rest..]
     }
 }
 
-/// Returns the places where `text` has the start or the end of `secret` next to an ellipsis.
-fn truncated<'a>(text: &'a str, secret: &'a str) -> impl Iterator<Item = Range<usize>> + 'a {
-    text.match_indices('…').flat_map(move |(at, ellipsis)| {
-        let after = at + ellipsis.len();
-        let lengths = || (MIN_SECRET_LEN..secret.len().min(100)).rev();
-        let is_head = |n: &usize| secret.get(..*n).is_some_and(|s| text[..at].ends_with(s));
-        let is_tail = |n: &usize| {
-            (secret.get(secret.len() - n..)).is_some_and(|s| text[after..].starts_with(s))
-        };
-        let head = lengths().find(is_head).map(|n| at - n..at);
-        head.into_iter()
-            .chain(lengths().find(is_tail).map(|n| after..after + n))
-    })
+/// Chooses the tag of a value.
+type Tagger = fn(&str) -> Option<Tag>;
+
+/// Returns the byte ranges of the secrets that `text` reveals by itself, in order and without overlaps.
+fn evident(text: &str) -> Vec<Range<usize>> {
+    // Most values of a database are numbers, times or single words.
+    let is_letter = |b: u8| b.is_ascii_alphabetic();
+    if !text.bytes().any(is_letter) || text.bytes().all(is_letter) && text.len() < MIN_KEY_LEN {
+        return Vec::new();
+    }
+    let mut ranges = patterns::find(text);
+    ranges.extend(shapes::find(text));
+    ranges.retain(|range| !is_mask(&text[range.clone()]));
+    merge(ranges)
+}
+
+/// Returns whether `text` is the replacement of a secret. Masking it again would remove its tag.
+fn is_mask(text: &str) -> bool {
+    let tag = text.strip_prefix(MASK);
+    tag.is_some_and(|tag| tag.len() <= 4 && tag.bytes().all(|b| b.is_ascii_hexdigit()))
+}
+
+/// Returns whether `text` can be the name of an option, a variable or a header.
+fn is_name(text: &str) -> bool {
+    text.bytes()
+        .all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b))
+}
+
+/// Splits a shell command into words, and removes their quotes.
+fn shell_words(command: &str) -> Vec<String> {
+    let mut words = Vec::new();
+    let mut word = String::new();
+    let mut quote = None;
+    let mut chars = command.chars();
+    while let Some(c) = chars.next() {
+        match (c, quote) {
+            _ if quote == Some(c) => quote = None,
+            ('\'' | '"', None) => quote = Some(c),
+            ('\\', None | Some('"')) => word.extend(chars.next()),
+            (' ' | '\t' | '\n' | ';' | '&' | '|', None) => words.push(std::mem::take(&mut word)),
+            _ => word.push(c),
+        }
+    }
+    words.push(word);
+    words.retain(|word| !word.is_empty());
+    words
 }
 
 /// Sorts ranges, joins those that overlap, and drops empty ones.
@@ -179,39 +369,6 @@ fn merge(mut ranges: Vec<Range<usize>>) -> Vec<Range<usize>> {
     ranges
 }
 
-/// Returns whether a password is likely to occur in text that has nothing to do with it.
-fn is_ordinary(password: &str) -> bool {
-    let is_word = password.len() <= 12
-        && password.starts_with(|c: char| c.is_ascii_alphabetic())
-        && password.bytes().skip(1).all(|b| b.is_ascii_lowercase());
-    let is_number = password.len() <= 6 && password.bytes().all(|b| b.is_ascii_digit());
-    password.len() <= MIN_SECRET_LEN || is_word || is_number
-}
-
-/// Returns a password as written, without the escapes of a quoted value, and percent-decoded.
-fn spellings(written: &str) -> [String; 3] {
-    let unescaped = written.replace("\\'", "'").replace("''", "'");
-    [written.to_owned(), unescaped, percent_decode(written)]
-}
-
-/// Decodes percent escapes such as `%41`. Returns the input unchanged if the result is not valid
-/// UTF-8.
 fn percent_decode(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let mut out = Vec::with_capacity(bytes.len());
-    let mut i = 0;
-    while i < bytes.len() {
-        let hex = text.get(i + 1..i + 3).filter(|_| bytes[i] == b'%');
-        match hex.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(byte) => {
-                out.push(byte);
-                i += 3;
-            }
-            None => {
-                out.push(bytes[i]);
-                i += 1;
-            }
-        }
-    }
-    String::from_utf8(out).unwrap_or_else(|_| text.to_owned())
+    percent_decode_str(text).decode_utf8_lossy().into_owned()
 }

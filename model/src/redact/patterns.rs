@@ -5,8 +5,7 @@
 
 use std::ops::Range;
 
-/// The words that end the name of a password, or that precede one in SQL.
-const KEYWORDS: [&str; 5] = ["password", "passwd", "pwd", "pass", "identified by"];
+use super::definition::{Kind, PASSWORDS};
 
 /// The words that end the name of a function which takes a password as its third argument, as in
 /// `new Sequelize(database, user, password)` and `mysqli_connect(host, user, password)`.
@@ -49,7 +48,7 @@ pub(super) fn find(text: &str) -> Vec<Range<usize>> {
         found.extend(url_password(text, start..from));
     }
     let lower = text.to_ascii_lowercase();
-    for keyword in KEYWORDS {
+    for keyword in PASSWORDS.into_iter().chain(["identified by"]) {
         let mut from = 0;
         while let Some(at) = lower[from..].find(keyword) {
             let key = from + at..from + at + keyword.len();
@@ -108,35 +107,27 @@ fn positional_password(text: &str, start: usize, position: usize) -> Option<Rang
     None
 }
 
-/// Returns whether an environment variable or an option with this name holds a password.
-pub(super) fn is_password_name(name: &str) -> bool {
-    let name = name.to_ascii_lowercase();
-    ["password", "passwd", "_pwd"]
-        .iter()
-        .any(|end| name.ends_with(end))
-}
-
 /// Returns the password of a whole argument, between the text that precedes and follows it when the
 /// command is printed. A URL may lack its scheme here.
 pub(super) fn in_argument<'a>(
     previous: &str,
     argument: &'a str,
-) -> Option<(&'static str, &'a str, &'static str)> {
-    let takes_password = |name: &str| is_option(name) && is_password_name(name);
-    if takes_password(previous) && !argument.starts_with('-') {
-        return Some(("password ", argument, ""));
+) -> Option<(String, &'a str, &'static str)> {
+    let takes_password = |name: &str| is_option(name) && Kind::of(name) == Some(Kind::Credential);
+    if takes_password(previous) && !previous.contains('=') && !argument.starts_with('-') {
+        return Some((format!("{previous} "), argument, ""));
     }
-    if let Some((_, value)) = argument
+    if let Some((name, value)) = argument
         .split_once('=')
         .filter(|(name, _)| takes_password(name))
     {
-        return Some(("password=", value, ""));
+        return Some((format!("{name}="), value, ""));
     }
     let (scheme, rest) = argument.split_once("://").unwrap_or(("", argument));
     let (user, password) = rest.rsplit_once('@')?.0.split_once(':')?;
     let is_sql = scheme.contains(' ') || scheme.is_empty() && password.contains(' ');
     let is_url = !is_sql && !user.contains([' ', '/', '[']);
-    (is_url && !has_port(scheme, password)).then_some((":", password, "@"))
+    (is_url && !has_port(scheme, password)).then(|| (":".to_owned(), password, "@"))
 }
 
 /// Returns whether byte `at` is unescaped whitespace, or the closing quote of a string in a list.
@@ -248,7 +239,7 @@ fn keyword_value(text: &str, key: Range<usize>) -> Option<Range<usize>> {
     }
 }
 
-fn is_option(name: &str) -> bool {
+pub(super) fn is_option(name: &str) -> bool {
     name.starts_with("--") && !name.starts_with("--no-")
 }
 
@@ -256,12 +247,12 @@ fn is_name_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_' || c == '.'
 }
 
-fn skip_spaces(text: &str) -> &str {
+pub(super) fn skip_spaces(text: &str) -> &str {
     text.trim_start_matches([' ', '\t'])
 }
 
 /// Returns the content of the quotes at `start`. Unclosed quotes extend to the end of the line.
-fn quoted_value(text: &str, start: usize) -> Option<Range<usize>> {
+pub(super) fn quoted_value(text: &str, start: usize) -> Option<Range<usize>> {
     let (open, close) = QUOTES
         .iter()
         .find(|(open, _)| text[start..].starts_with(open))?;
@@ -335,5 +326,5 @@ fn is_expression(before: &str, value: &str) -> bool {
         .any(|k| k.eq_ignore_ascii_case(previous))
         || before.ends_with([',', '('])
         || after_name.starts_with('(')
-        || name.contains('.') && is_password_name(name)
+        || name.contains('.') && Kind::of(name).is_some()
 }

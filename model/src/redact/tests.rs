@@ -1,4 +1,5 @@
 use super::*;
+use crate::{Dialect, Value};
 
 /// Checks that exactly the parts between `<` and `>` are masked, and that masking is idempotent.
 #[track_caller]
@@ -82,17 +83,17 @@ fn known_values_are_masked_anywhere() {
 
 #[test]
 fn collected_passwords_do_not_mask_ordinary_words() {
-    let secrets = Secrets::none()
-        .with_arguments(&[
-            "postgres://postgres:postgres@db",
-            "me:a@db",
-            "--password",
-            "b c",
-        ])
-        .with_variable("MYSQL_PWD", "s3cret")
-        .with_variable("PGPASSWORD", "5432")
-        .with_variable("PWD", "/srv/app")
-        .with_passwords_in("url = 'mysql://me:Tr0ub4dor@db'");
+    let mut secrets = Secrets::none();
+    secrets.add_arguments(&[
+        "postgres://postgres:postgres@db",
+        "me:a@db",
+        "--password",
+        "b c",
+    ]);
+    secrets.add_variable("MYSQL_PWD", "s3cret");
+    secrets.add_variable("PGPASSWORD", "5432");
+    secrets.add_variable("PWD", "/srv/app");
+    secrets.add_text("url = 'mysql://me:Tr0ub4dor@db'");
     check(
         &secrets,
         "a postgres on 5432 in /srv/app: me:<a>@db --password <b c> <s3cret> <Tr0ub4dor>",
@@ -113,8 +114,180 @@ fn hostile_text_takes_linear_time() {
         "pwd x",
         "pdo(",
         "pass=",
+        "token=",
+        "token='",
+        "token: a",
+        "Bearer ",
+        "sk-",
+        "$2a$",
+        "-----BEGIN PRIVATE KEY-----",
     ] {
         let text = unit.repeat(20_000) + "@";
         assert!(mask(&text).len() <= 2 * text.len());
     }
+}
+
+const SECRET: &str = "Zq9-hidden-4f9a";
+
+/// Checks that `add` has found [`SECRET`], and no other value that these tests use.
+#[track_caller]
+fn assert_finds(add: impl FnOnce(&mut Secrets)) {
+    let mut secrets = Secrets::none();
+    add(&mut secrets);
+    assert!(!secrets.mask(SECRET).contains("Zq9"));
+    assert_eq!(secrets.mask("order-77-visible"), "order-77-visible");
+}
+
+#[test]
+fn one_definition_applies_to_every_place() {
+    let secret = "password PGPASSWORD newPassword2 password_hash passwordDigest api_key X-Api-Key \
+        APIKey stripe_secret clientSecret access_token csrfmiddlewaretoken X-CSRFToken provider-key \
+        Authorization session_key sessionid private_key_pem AWS_SECRET_ACCESS_KEY recovery_codes";
+    let public = "id user_id primary_key foreignKey Idempotency-Key idempotency_token sort_key \
+        token_id api_key_name fencing_token monkey author passenger bypass content_hash";
+    let names = secret.split(' ').map(|name| (name, true));
+    for (name, is_secret) in names.chain(public.split(' ').map(|name| (name, false))) {
+        let places: [&dyn Fn(&mut Secrets); 8] = [
+            &|s| s.add_variable(name, SECRET),
+            &|s| s.add_arguments(&[format!("--{name}={SECRET}")]),
+            &|s| s.add_arguments(&[format!("cd app && serve --{name} '{SECRET}'")]),
+            &|s| s.add_header(name, SECRET),
+            &|s| s.add_request(&format!("/?a=1&{name}={SECRET}"), ""),
+            &|s| s.add_response(&format!(r#"{{"a": [{{"{name}": "{SECRET}"}}]}}"#)),
+            &|s| s.add_column("t", name, &Value::text(SECRET)),
+            &|s| s.add_text(&format!("{{'{name}': '{SECRET}'}}")),
+        ];
+        for (place, add) in places.iter().enumerate() {
+            let mut secrets = Secrets::none();
+            add(&mut secrets);
+            assert_eq!(
+                secrets.mask(SECRET) != SECRET,
+                is_secret,
+                "{name} in {place}"
+            );
+        }
+    }
+}
+
+#[test]
+fn ordinary_values_are_no_secrets() {
+    let mut secrets = Secrets::none();
+    let values = [
+        "1",
+        "a",
+        "true",
+        "FALSE",
+        "postgres",
+        "worker-1",
+        "access_token",
+        "1767225600000",
+        "$TOKEN",
+    ];
+    for value in values.into_iter().chain(["2026-12-29 12:00:00+00"]) {
+        secrets.add_variable("API_TOKEN", value);
+        secrets.add_column("lease", "token", &Value::text(value));
+    }
+    secrets.add_column("job", "key", &Value::text("order-77-visible"));
+    secrets.add_response(r#"{"password": ["This field is required."]}"#);
+    assert_eq!(secrets, Secrets::none());
+}
+
+#[test]
+fn a_command_keeps_all_but_its_secrets() {
+    let mut secrets = Secrets::none();
+    secrets.add_arguments(&["--server", "API_KEY='Zq9 hidden' node app.js --port 1"]);
+    check(
+        &secrets,
+        r"--server 'API_KEY='\''<Zq9 hidden>'\'' node app.js --port 1'",
+    );
+}
+
+#[test]
+fn the_secrets_of_http_messages_are_found() {
+    assert_finds(|s| s.add_header("Cookie", &format!("theme=dark; any={SECRET}")));
+    assert_finds(|s| s.add_header("Set-Cookie", &format!("a={SECRET}; Path=order-77-visible")));
+    assert_finds(|s| s.add_header("Authorization", &format!("ApiKey {SECRET}")));
+    assert_finds(|s| s.add_header("Authorization", "Basic ZXZlOlpxOS1oaWRkZW4tNGY5YQ=="));
+    assert_finds(|s| s.add_request("/", &format!("a=order-77-visible&user%5Bpwd%5D={SECRET}")));
+    assert_finds(|s| s.add_request("/", &format!(r#"{{"token": {{"value": "{SECRET}"}}}}"#)));
+    let head = "--b\r\nContent-Disposition: form-data; name=\"password1\"\r\n\r\n";
+    assert_finds(|s| s.add_request("/", &format!("{head}{SECRET}\r\n--b--")));
+    let hook = format!("https://example.org/hooks/{SECRET}-{SECRET}");
+    let mut secrets = Secrets::none();
+    secrets.add_variable("SLACK_WEBHOOK_URL", &hook);
+    check(&secrets, &format!("POST /hooks/<{SECRET}-{SECRET}>"));
+    assert_finds(|s| s.add_arguments(&["curl", "-H", &format!("Cookie: a={SECRET}")]));
+}
+
+#[test]
+fn the_values_of_secret_columns_are_found_in_statements() {
+    let arguments = ["order-77-visible", SECRET].map(Value::text);
+    for sql in [
+        r#"SELECT 1 FROM t WHERE a = $1 AND "t"."apiKey" = $2::VARCHAR"#,
+        "SELECT 1 FROM t WHERE lower(t.token::text) <> $2 OR a = $1",
+        "SELECT 1 FROM t WHERE $2 = t.token AND a IN ($1)",
+        "DELETE FROM public.authtoken_token WHERE key IN ('x', $2) AND a = $1",
+        "UPDATE t SET password = crypt($2, gen_salt('bf')), a = $1",
+        "UPDATE t SET token = CASE WHEN id = $1 THEN $2 ELSE NULL END WHERE id = $1",
+        "INSERT INTO s.t (a, token) VALUES (f(1, 2), NULL), ($1, $2) RETURNING a",
+        "INSERT INTO t (a, token) SELECT p0, p1 FROM (VALUES ($1, $2, 0)) AS v (p0, p1, n)",
+        "INSERT INTO t (a, token) SELECT $1, $2",
+        "INSERT INTO setting (name, value) VALUES ('title', $1), ('smtp_password', $2)",
+        r#"INSERT INTO t VALUES ($1, '{"secret": "Zq9-hidden-4f9a"}')"#,
+    ] {
+        println!("{sql}");
+        assert_finds(|s| s.add_sql(sql, &arguments, Dialect::Postgres));
+    }
+    let sql = "UPDATE `t` SET `a` = ?, `t`.`reset_token` = ?";
+    assert_finds(|s| s.add_sql(sql, &arguments, Dialect::MySql));
+}
+
+#[test]
+fn a_secret_is_masked_in_every_encoding() {
+    let secrets = Secrets::none().with("it's \"a\"&b/é\\9").with("4f9a-77xy");
+    for marked in [
+        r#"VALUES ('<it''s "a"&b/é\9>', '<it\'s "a"&b/é\\9>')"#,
+        r#"["<it's \"a\"\u0026b\/\u00e9\\9>"]"#,
+        "?a=<it%27s+%22a%22%26b%2F%c3%a9%5C9>&b",
+        "<it&#x27;s &quot;a&#34;&amp;b/é\\9>",
+        "sh -c '<it'\\''s\n  \"a\"&b/é\\9>'",
+        "LIKE '%<4f9a-77xy>%', <4F9A-77XY>, <4f9a-7>... \\x<346639612d37377879>",
+        "dXNlcjo0<ZjlhLTc3>eHk=",
+    ] {
+        check(&secrets, marked);
+    }
+}
+
+#[test]
+fn secrets_are_recognized_by_their_name_or_form() {
+    for marked in [
+        "stripe.api_key = \"<s3cret>\"; headers = {'X-Auth-Token': '<abcdef-ghij>'}",
+        "GET /a?access_token=<ab12cd34>&page=2 X-Api-Key: <ab12cd34>",
+        "Key (reset_token)=(<ab12cd34>) already exists",
+        "Authorization: Bearer <ab12.cd34>, Basic <ZXZlOmh1bnRlcg==>",
+        "(1, <$2b$12$abcdefghijklmnopqrstuv>, <pbkdf2_sha256$600000$salt$aGFzaA==>)",
+        "<eyJhbGciOiJIUzI1NiJ9.eyJzdWIiOiIxIn0.c2ln> https://<0123456789abcdef>@example.org",
+        "-----BEGIN RSA PRIVATE KEY-----\n<MIIEowIBAAKC>\\n<AQEAx4fm+/==>\n-----END RSA PRIVATE KEY-----",
+        "SET token = 'a', token = token + 1 WHERE t1.token=t2.lease_token AND token::text = $1",
+        r#"WHERE "a"."api_key" = "other_table"."api_key" AND "token" = "next_token""#,
+        "charge(api_key=settings.KEY, token=sha256sum(x)); Basic usage; task-force-of-20-people",
+    ] {
+        check(&Secrets::none(), marked);
+    }
+}
+
+#[test]
+fn the_secrets_of_an_application_can_be_told_apart() {
+    let mut secrets = Secrets::none();
+    for number in 0..1000 {
+        secrets.add_column(
+            "users",
+            "password",
+            &Value::text(format!("{SECRET}-{number}")),
+        );
+    }
+    let [first, last] = [1, 999].map(|n| secrets.mask(&format!("password = '{SECRET}-{n}'")));
+    assert!(first.starts_with("password = '***") && !last.contains("Zq9"));
+    assert_ne!(first, last);
+    assert_eq!(secrets.mask(&first), first);
 }

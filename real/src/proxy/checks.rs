@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rowlock_model::redact;
 use rowlock_model::{ErrorClass, Guarantee, Row, Value};
 use rowlock_oracle::{Differences, Judgment};
 use rowlock_scenarios::Case;
@@ -236,7 +237,10 @@ impl<'a> Checks<'a> {
     ) -> Result<Vec<Row>, Halt> {
         let context = || format!("the query of property `{property}`");
         match run.observer.query(sql, args) {
-            Ok(result) => Ok(result.rows.to_vec()),
+            Ok(result) => {
+                redact::remember(|secrets| secrets.add_result(&result));
+                Ok(result.rows.to_vec())
+            }
             Err(error) if matches!(&*error.code, "55P03" | "1205") => {
                 self.skipped = Some(property.to_owned());
                 Ok(Vec::new())

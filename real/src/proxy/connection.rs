@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use rowlock_model::redact;
 use rowlock_model::rewrite::TransactionState;
 use rowlock_model::schedule::{ProtocolStep, Statement};
 use rowlock_model::{
@@ -42,6 +43,10 @@ pub(super) struct Running {
 
 impl Running {
     pub(super) fn outcome(&self) -> Outcome {
+        // A message can quote a result of any run, not only of the counterexample.
+        for reply in &self.result.replies {
+            redact::remember(|secrets| secrets.add_result(reply));
+        }
         match &self.result.error {
             Some(error) => Outcome::Failed(error.clone()),
             None => Outcome::Done(self.result.replies.last().cloned().unwrap_or_default()),

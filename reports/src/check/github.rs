@@ -27,7 +27,7 @@ pub struct Annotation {
 }
 
 impl Annotation {
-    /// Returns the annotation without passwords and control characters.
+    /// Returns the annotation without secrets and control characters.
     #[must_use]
     pub fn sanitized(&self, secrets: &Secrets) -> Annotation {
         let sanitize = |text: &str| sanitize::text(text, secrets, false);

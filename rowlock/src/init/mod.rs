@@ -8,7 +8,7 @@ mod rows;
 
 use std::path::{Component, Path, PathBuf};
 
-use rowlock_model::redact::mask;
+use rowlock_model::redact::{Secrets, mask};
 use rowlock_scenarios::scenario::json_schema;
 use rowlock_scenarios::setup::Setup;
 
@@ -161,6 +161,7 @@ fn create(path: &Path, text: &str) -> Result<(), Failure> {
 /// Masks the passwords of the connection strings in a statement. A literal that is itself a
 /// password remains, because the verdict can depend on its value.
 fn mask_sql(text: &str) -> String {
+    let mask = |text: &str| Secrets::none().mask(text);
     let first_word = text.split_whitespace().next().unwrap_or_default();
     if first_word.contains('=') || first_word.contains("://") {
         return mask(text);

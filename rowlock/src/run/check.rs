@@ -197,6 +197,7 @@ impl<'a> Checker<'a> {
                 }
             }
             CaseOutcome::Done(mut exploration, notes) => {
+                remember_secrets(selected, &exploration);
                 result.found = exploration.verdict.to_string();
                 result.as_expected = meets_expectation(expect, &exploration.verdict);
                 result.notes = origin::render(&notes, self.config.origin);
@@ -298,6 +299,37 @@ impl<'a> Checker<'a> {
             Err(_) => format!("first run rowlock check {scenario} --write-schedules DIR"),
         })
     }
+}
+
+/// Has the secrets in the counterexamples of a case, and in its setup, masked in all output.
+fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
+    let mut violations = Vec::from_iter(&exploration.plans.warnings);
+    if let Verdict::Violated(violation) = &exploration.verdict {
+        violations.push(violation);
+    }
+    if violations.is_empty() {
+        return;
+    }
+    let case = selected.case;
+    rowlock_model::redact::remember(|secrets| {
+        if let Some(setup) = &case.setup {
+            secrets.add_sql(&setup.text, &[], case.database);
+        }
+        for violation in violations {
+            if case.has_programs() {
+                secrets.add_violation(violation, case.database);
+                continue;
+            }
+            // A script can get a secret only from its setup. What the server generates for it is none.
+            let initial = violation
+                .trace
+                .as_ref()
+                .and_then(|trace| trace.states.first());
+            for table in initial.iter().flat_map(|state| &state.tables) {
+                secrets.add_table(table);
+            }
+        }
+    });
 }
 
 fn add_problem(report: &mut CaseReport, kind: ProblemKind, diagnostic: Diagnostic) {

@@ -194,7 +194,7 @@ fn describe(attempt: &Attempt) -> Option<String> {
         CaseOutcome::Internal(diagnostic) => (diagnostic, "a bug stopped the simulator: ", 1),
     };
     // A password could not be recognized once it is truncated.
-    let title = crate::output::secrets().mask(&diagnostic.title);
+    let title = crate::sanitize::mask(&diagnostic.title);
     let words = title.lines().take(lines).flat_map(str::split_whitespace);
     let line = truncate(&Vec::from_iter(words).join(" "), REASON_WIDTH_MAX);
     Some(format!("{lead}{line}"))

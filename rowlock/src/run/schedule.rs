@@ -58,7 +58,7 @@ pub fn schedule_file_name(case: &ReportCase) -> String {
     parts.push(case.isolation.to_string());
     parts.extend(case.seed.map(|seed| format!("seed-{seed}")));
     // A password could not be recognized once its punctuation is replaced.
-    let secrets = crate::output::secrets();
+    let secrets = rowlock_model::redact::known();
     let parts: Vec<String> = parts.iter().map(|part| secrets.mask(part)).collect();
     let name = parts.join("-");
     let safe = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };

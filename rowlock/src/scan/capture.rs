@@ -3,6 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use rowlock_model::redact::Secrets;
+
 use super::state::State;
 use crate::run::HttpRequest;
 
@@ -49,6 +51,17 @@ impl Captured {
     pub(crate) fn endpoint(&self) -> String {
         format!("{} {}", self.method, self.route)
     }
+
+    /// Puts a placeholder in place of each segment of the route that contains a secret. The route is
+    /// written to the baseline, and must be the same wherever the tests run.
+    pub(super) fn hide_secrets(&mut self, secrets: &Secrets) {
+        let mut segments = Vec::from_iter(self.route.split('/'));
+        for secret in secrets.find(&self.route) {
+            let index = |at: usize| self.route[..at].matches('/').count();
+            segments[index(secret.range.start)..=index(secret.range.end)].fill("{id}");
+        }
+        self.route = segments.join("/");
+    }
 }
 
 /// The state and the server for sending a request again.
@@ -73,8 +86,6 @@ pub(crate) enum Handler {
 #[derive(Debug)]
 pub(crate) struct PausedFork {
     pub(crate) socket: PathBuf,
-    /// The passwords in its request.
-    pub(crate) passwords: Vec<String>,
 }
 
 impl PausedFork {

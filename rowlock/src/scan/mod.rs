@@ -7,7 +7,6 @@
 
 mod baseline;
 mod capture;
-mod passwords;
 mod plan;
 mod protocol;
 mod queue;

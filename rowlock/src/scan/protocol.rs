@@ -5,6 +5,7 @@
 //! [`Message`] then gets one [`Reply`]. Before that, Rowlock may send [`Question`]s, each of which gets
 //! a reply too.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Write};
 use std::net::Shutdown;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -15,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 use std::time::Duration;
 
+use rowlock_model::redact::{self, Secrets};
 use rowlock_reports::scan::ScanReport;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -22,10 +24,10 @@ use serde::{Deserialize, Serialize};
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
 use super::queue::{Pace, Scan, run};
 use super::state::{Additions, Source, State};
-use super::{ScanObserver, ScanOptions, passwords};
+use super::{ScanObserver, ScanOptions};
 use crate::init::dump::Database;
 use crate::run::Failure;
-use crate::{Dialect, supervise};
+use crate::{Dialect, sanitize, supervise};
 
 /// The interval at which Rowlock looks for a connection, and for the death of the test runner.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -48,6 +50,9 @@ enum Message {
         name: String,
         /// The command line that scans this test.
         command: String,
+        /// The arguments of the test runner, whose secrets are masked.
+        #[serde(default)]
+        arguments: Vec<String>,
         /// The argument in it that selects this test.
         selector: Option<String>,
         /// Whether its races must be over before the tests go on.
@@ -57,6 +62,8 @@ enum Message {
         #[serde(default)]
         notes: Vec<String>,
     },
+    /// Asks for a version of each line that is safe to print.
+    Sanitize { lines: Vec<String> },
     /// Follows the last test of all processes.
     End,
 }
@@ -75,9 +82,41 @@ struct Request {
     socket: Option<PathBuf>,
     /// The reason for which it cannot be raced.
     skip: Option<String>,
-    /// Its query, its body and its header `Authorization`, in which passwords are looked for.
     #[serde(default)]
-    contents: Vec<String>,
+    contents: Contents,
+}
+
+/// The parts of a request and of its surroundings in which secrets are looked for.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Contents {
+    query: String,
+    /// The body, in each form in which the framework has it.
+    bodies: Vec<String>,
+    /// The headers of the request and of its response.
+    headers: Vec<(String, String)>,
+    /// The parameters of its route.
+    parameters: BTreeMap<String, String>,
+    /// The environment variables of the test, and the settings of the application.
+    variables: Vec<(String, String)>,
+}
+
+impl Contents {
+    fn add_to(&self, secrets: &mut Secrets) {
+        secrets.add_request(&format!("?{}", self.query), "");
+        for body in &self.bodies {
+            secrets.add_request("", body);
+        }
+        for (name, value) in &self.headers {
+            secrets.add_header(name, value);
+        }
+        for (name, value) in &self.parameters {
+            secrets.add_field(name, value);
+        }
+        for (name, value) in &self.variables {
+            secrets.add_variable(name, value);
+        }
+    }
 }
 
 #[derive(Serialize)]
@@ -153,11 +192,13 @@ impl Client {
                 Message::Test {
                     name,
                     command,
+                    arguments,
                     selector,
                     waits,
                     requests,
                     notes,
                 } => {
+                    redact::remember(|secrets| secrets.add_arguments(&arguments));
                     scan.note(notes);
                     let states = std::mem::take(&mut states);
                     let test = Test {
@@ -171,6 +212,10 @@ impl Client {
                     };
                     scan.add(test, if waits { Pace::Now } else { Pace::Soon });
                     self.send(&Reply::Ok(()))?;
+                }
+                Message::Sanitize { lines } => {
+                    let lines = lines.iter().map(|line| sanitize::text(line, false));
+                    self.send(&Reply::Ok(Vec::from_iter(lines)))?;
                 }
                 Message::End => return self.send(&Reply::Ok(())).map(|()| true),
             }
@@ -204,8 +249,8 @@ impl Source for Client {
 
 impl Request {
     fn capture(self, states: &[Arc<State>]) -> Captured {
-        let passwords = Vec::from_iter(self.contents.iter().flat_map(|text| passwords::find(text)));
-        let fork = self.socket.map(|socket| PausedFork { socket, passwords });
+        redact::remember(|secrets| self.contents.add_to(secrets));
+        let fork = self.socket.map(|socket| PausedFork { socket });
         let state = self.state.and_then(|at| states.get(at)).cloned();
         Captured {
             method: self.method,

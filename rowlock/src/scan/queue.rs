@@ -5,6 +5,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rowlock_model::redact;
 use rowlock_program::Scanning;
 use rowlock_reports::scan::{Coverage, Group, Race, RaceReport, ScanReport, Sighting};
 
@@ -12,7 +13,7 @@ use super::capture::Test;
 use super::plan::Planner;
 use super::race::{Effort, Job, OUT_OF_TIME, Racer};
 use super::state::States;
-use super::{ScanObserver, ScanOptions, passwords};
+use super::{ScanObserver, ScanOptions};
 use crate::run::Failure;
 use crate::{Threads, supervise};
 
@@ -167,7 +168,10 @@ impl Scan<'_> {
     }
 
     /// Plans the races of a test.
-    pub(crate) fn add(&self, test: Test, pace: Pace) {
+    pub(crate) fn add(&self, mut test: Test, pace: Pace) {
+        for request in &mut test.requests {
+            request.hide_secrets(&redact::known());
+        }
         let jobs = lock(&self.planner).plan(test, pace != Pace::Now);
         let own = self.update(|queue| {
             let first = queue.planned;
@@ -226,7 +230,6 @@ impl Scan<'_> {
     fn work(&self) {
         let mut racer = Racer::new(self.options);
         while let Some((at, job, effort)) = self.next() {
-            (job.requests.iter()).for_each(|request| passwords::remember(request));
             let skipped = |reason: &str| Ok(RaceReport::skipped(job.race.clone(), reason.into()));
             let result = if supervise::is_interrupted() {
                 skipped("the scan was interrupted")

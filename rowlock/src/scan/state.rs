@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use rowlock_model::redact;
 use rowlock_real::proxy::Catalog;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -107,6 +108,7 @@ impl States {
         );
         let (rows, sequences) = rows.map_err(unreadable)?;
         let rows = rows + additions.rows.as_deref().unwrap_or_default();
+        redact::remember(|secrets| secrets.add_sql(&rows, &[], database));
         Ok(Arc::new(State {
             database,
             schema: Arc::clone(&schema.script),

@@ -21,7 +21,6 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 use super::Shard;
 use crate::output::file::{self, Access};
-use crate::output::secrets;
 use crate::report::Diagnostic;
 use crate::run::suite::SelectedCase;
 use crate::run::tasks::{Finished, Task};
@@ -190,9 +189,10 @@ pub(super) fn write(
     let header = serde_json::to_string(header).map_err(|error| unwritable(path, &error))?;
     let mut bytes = format!("{SIGNATURE}{VERSION}\n{header}\n").into_bytes();
     rmp_serde::encode::write_named(&mut bytes, &records).map_err(|e| unwritable(path, &e))?;
-    let access = match secrets().find(&String::from_utf8_lossy(&bytes)).is_empty() {
-        true => Access::Default,
-        false => Access::Owner,
+    let access = if crate::sanitize::has_password(&String::from_utf8_lossy(&bytes)) {
+        Access::Owner
+    } else {
+        Access::Default
     };
     bytes.extend(xxh3_128(&bytes).to_le_bytes());
     file::replace(path, &bytes, access).map_err(|error| unwritable(path, &error))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use rowlock_model::Dialect;
 use rowlock_model::http::Request;
 use rowlock_model::program::{REPORT_STEP, REPORT_WORDS_MAX, Supervision};
-use rowlock_model::redact::Secrets;
+use rowlock_model::redact;
 
 use super::Services;
 use super::reader::{Reader, Table};
@@ -92,11 +92,11 @@ pub struct CommandLine {
     pub span: Range<usize>,
 }
 
-/// Separates the words with spaces, and masks passwords.
+/// Separates the words with spaces, and masks secrets.
 impl fmt::Display for CommandLine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let secrets = Secrets::none().with_arguments(&self.argv);
-        f.write_str(&secrets.mask(&self.argv.join(" ")))
+        redact::remember(|secrets| secrets.add_arguments(&self.argv));
+        f.write_str(&redact::mask(&self.argv.join(" ")))
     }
 }
 

@@ -43,11 +43,11 @@ def install() -> None:
             finally:
                 with request.guard():
                     request.route = _route(path, scope.get("path_params", {}))
-                    request.contents += [
-                        scope.get("query_string", b""),
-                        dict(scope.get("headers", ())).get(b"authorization", b""),
-                        "".join(request.hints.get("body", ())).encode("latin-1"),
-                    ]
+                    contents = request.contents
+                    contents.query = scope.get("query_string", b"")
+                    contents.headers += scope.get("headers", ())
+                    contents.parameters.update(scope.get("path_params", {}))
+                    contents.bodies.append("".join(request.hints.get("body", ())).encode("latin-1"))
 
     starlette.__call__ = call
 
@@ -71,6 +71,9 @@ async def _record(
     async def record_and_send(message: _Message) -> None:
         if message.get("type") == "http.response.start":
             request.status = int(message["status"])
+            # Another iterable could be read only once.
+            if isinstance(headers := message.get("headers"), list):
+                request.contents.headers += headers
         await send(message)
 
     await application(receive_and_record, record_and_send)

@@ -134,11 +134,17 @@ def _describe(recorded: Request, request: Any) -> None:
         recorded.hints["path"] = request.path_info
         if route := getattr(request.resolver_match, "route", None):
             recorded.route = _readable(route)
-        recorded.note_contents(request.META)
+        recorded.contents.add_wsgi(request.META)
+        recorded.contents.parameters.update(getattr(request.resolver_match, "kwargs", {}))
+        # Reading a deprecated setting would warn. Each override refers to the settings below it.
+        layer = settings._wrapped
+        while layer is not None:
+            recorded.contents.add_settings(vars(layer).items())
+            layer = vars(layer).get("default_settings")
         # An asynchronous request has its body only if the application has read it.
-        recorded.contents.append(getattr(request, "_body", b""))
+        recorded.contents.bodies.append(getattr(request, "_body", b""))
         if hasattr(request, "_post"):
-            recorded.contents.append(urlencode(request._post, errors="replace"))
+            recorded.contents.bodies.append(urlencode(request._post, errors="replace"))
 
 
 def _readable(route: str) -> str:

@@ -151,6 +151,7 @@ class Recording:
             "type": "test",
             "name": item.nodeid,
             "command": shlex.join(["pytest", selector, *self._repeated]),
+            "arguments": self._repeated,
             "selector": selector,
             "notes": sorted(session.notes),
             "waits": test.has_changed_files,
@@ -267,18 +268,21 @@ class Command:
         return self._config.pluginmanager.get_plugin("dsession")
 
     def _finish(self) -> int:
+        self._remarks.append(self._recording.remarks())
+        problems = sorted({problem for problems, _ in self._remarks for problem in problems})
         try:
+            # They quote exceptions, and only the command knows the secrets.
+            problems = self._client.send({"type": "sanitize", "lines": problems})
             self._client.send({"type": "end"})
-        except client.ScanError:
+        except client.ScanError as error:
+            problems = [str(error)]
             self._interrupt()
         self._client.close()
         status = self._process.wait()
         text = (self._directory / "report").read_text(encoding="utf-8", errors="replace")
-        self._remarks.append(self._recording.remarks())
-        problems = sorted({problem for problems, _ in self._remarks for problem in problems})
         if status not in (0, _FOUND_RACES, _INCONCLUSIVE):
             problems = [f"rowlock exited with status {status}"]
-        # `splitlines` would also break at characters such as U+2028, and so start a workflow command.
+        # `splitlines` would also break at U+2028, and so could start a workflow command.
         self._report = text.removesuffix("\n").split("\n") if text else []
         self._report += [f"error: the scan is incomplete: {problem}" for problem in problems]
         if status == _FOUND_RACES:

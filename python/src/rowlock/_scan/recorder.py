@@ -21,13 +21,12 @@ from __future__ import annotations
 import contextlib
 import contextvars
 import hashlib
-import io
 import itertools
 import os
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import CodeType, FrameType
@@ -35,15 +34,13 @@ from typing import Any
 
 from rowlock._scan import paused
 from rowlock._scan.client import Client, ScanError
+from rowlock._scan.contents import Contents
 from rowlock._scan.paused import PausedFork, Response
 
 __all__ = ["Database", "Request", "Response", "Skip", "databases", "fetch", "record", "session"]
 
 # Each fork keeps a copy of every page that the test process changes afterward.
 _FORKS_MAX = 64
-
-# Passwords are not looked for beyond this.
-_CONTENT_BYTES_MAX = 1 << 20
 
 
 class Skip(Exception):
@@ -157,7 +154,7 @@ class Request:
             final content before `Database.prepare`. The core takes care of modules.
         environment: A digest of the mocked time and the overridden settings. Two requests are raced
             together only if it is equal.
-        contents: The query, the body and the header ``Authorization``, whose passwords are masked.
+        contents: Its parts whose secrets are masked in the report.
     """
 
     def __init__(self, method: str, path: str, *, on_any_thread: bool = False) -> None:
@@ -166,7 +163,7 @@ class Request:
         self.hints: dict[str, Any] = {}
         self.statements: list[str] = []
         self.environment = ""
-        self.contents: list[str | bytes] = []
+        self.contents = Contents()
         self.state: int | None = None
         self.fork: PausedFork | None = None
         self.reason: str | None = None
@@ -197,6 +194,7 @@ class Request:
         self.is_recording, self._frame = False, None
         with self.guard(), paused.unmocked():
             session.running.remove(self)
+            self.contents.add_environment()
             if self.fork and self.statements and not self.reason:
                 self.fork.advise(self.hints)
             else:
@@ -266,15 +264,6 @@ class Request:
         self.state = client.send({**message, "addresses": _addresses(database)}, answer)
         self.hints["target"] = target
 
-    def note_contents(self, environ: Mapping[str, Any]) -> None:
-        """Takes `contents` from a WSGI environment, without moving in the stream of the body."""
-        self.contents += [environ.get(key) or "" for key in ("QUERY_STRING", "HTTP_AUTHORIZATION")]
-        # The test clients of Django and Flask keep the body in memory.
-        stream = environ.get("wsgi.input")
-        for each in [stream, *getattr(stream, "__dict__", {}).values()]:
-            if isinstance(each, io.BytesIO) and not each.closed:
-                self.contents.append(each.getvalue())
-
     def skip(self, reason: str) -> None:
         """Keeps the request out of the races. The first reason is reported."""
         self.reason = self.reason or reason
@@ -302,7 +291,7 @@ class Request:
             "status": self.status,
             "statements": self.statements,
             "environment": self.environment,
-            "contents": [_text(_bytes(each)[:_CONTENT_BYTES_MAX]) for each in self.contents],
+            "contents": self.contents.message(),
             "state": self.state,
             "socket": self.fork and os.fspath(self.fork.socket),
             "skip": self.reason or (None if self.fork else "it does not use the database"),
@@ -384,10 +373,6 @@ def _addresses(database: Database) -> list[str]:
             _mysql_sockets[key] = [str(_text(row[0])) for row in database.query("SELECT @@socket")]
         found += _mysql_sockets[key]
     return found
-
-
-def _bytes(value: str | bytes) -> bytes:
-    return value.encode(errors="replace") if isinstance(value, str) else value
 
 
 def _contains(outer: CodeType | None, inner: CodeType) -> bool:

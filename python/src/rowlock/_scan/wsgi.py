@@ -28,11 +28,13 @@ def install() -> None:
                 return original(app, environ, start_response)
             request.pause(lambda: _replay(original, app, environ))
             with request.guard():
-                request.note_contents(environ)
+                request.contents.add_wsgi(environ)
+                request.contents.add_settings(app.config.items())
 
             def start(status: str, *arguments: Any, **keywords: Any) -> Any:
                 with request.guard():
                     request.status = int(status[:3])
+                    request.contents.headers += arguments[0] if arguments else ()
                 return start_response(status, *arguments, **keywords)
 
             environ[_KEY] = request
@@ -47,6 +49,7 @@ def install() -> None:
         request, rule = flask.request.environ.get(_KEY), flask.request.url_rule
         if request and rule:
             request.route = _PLACEHOLDER.sub(r"{\1}", rule.rule)
+            request.contents.parameters.update(flask.request.view_args or {})
 
     flask.Flask.__call__ = call
     flask.request_started.connect(note_route, weak=False)

@@ -160,7 +160,7 @@ impl Replies<'_> {
 
 fn one_line(text: &str, length_max: usize) -> String {
     // A password could not be recognized once it is truncated.
-    let text = crate::output::secrets().mask(text);
+    let text = crate::sanitize::mask(text);
     truncate(
         &Vec::from_iter(text.split_whitespace()).join(" "),
         length_max,

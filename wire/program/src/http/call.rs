@@ -6,15 +6,14 @@
 use std::fmt;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::io::{self, Read, Write};
-use std::sync::{Arc, LazyLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use httparse::{Header, Status};
-use regex::{Captures, Regex};
-use rowlock_model::redact::{MASK, Secrets};
+use rowlock_model::redact;
 use rowlock_scenarios::scenario::HttpRequest;
 
-use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, join_chunks, message};
+use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, add_headers, join_chunks, message};
 use crate::service::Service;
 
 const IDEMPOTENCY_KEY: &str = "Idempotency-Key";
@@ -28,15 +27,6 @@ const TRANSFER_HEADERS: [&str; 6] = [
     "Keep-Alive",
     "Transfer-Encoding",
 ];
-
-/// A field of a query, a form or a JSON object whose name suggests a credential, and its value.
-static SECRET_FIELD: LazyLock<Regex> = LazyLock::new(|| {
-    let pattern = r#"(?xi)
-        ((?:key|token|secret|passw(?:or)?d|sig(?:nature)?|credentials?|auth(?:orization)?)
-            (?:=|"\s*:\s*))
-        ("(?:[^"\\]|\\.)*"|[^&"\s,{}\[]+)"#;
-    Regex::new(pattern).expect("the pattern is valid")
-});
 
 /// A request or a response, without the headers that concern its transfer.
 #[derive(Clone, PartialEq, Eq)]
@@ -96,7 +86,9 @@ pub struct Call {
 /// Omits the headers, which may hold credentials.
 impl fmt::Debug for Call {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Call").field(&self.line()).finish()
+        f.debug_tuple("Call")
+            .field(&redact::mask(&self.line()))
+            .finish()
     }
 }
 
@@ -126,6 +118,11 @@ impl Call {
         };
         match body {
             Ok(body) => {
+                redact::remember(|secrets| {
+                    add_headers(secrets, head.headers);
+                    let target = head.path.unwrap_or_default();
+                    secrets.add_request(target, &String::from_utf8_lossy(&body));
+                });
                 let mut message = Message::new(head.headers, body);
                 (message.headers).retain(|(name, _)| !name.eq_ignore_ascii_case("Upgrade"));
                 Parsed::Call(Call {
@@ -178,19 +175,13 @@ impl Call {
         }
     }
 
-    /// Returns the method, the path and the body on one line, with credentials masked.
+    /// Returns the method, the path and the body on one line. It identifies the call, so its secrets
+    /// are not masked until it is shown.
     pub fn line(&self) -> String {
         let bytes = &self.message.body;
         let binary = || format!("({} bytes, {:04x})", bytes.len(), checksum(bytes));
         let body = str::from_utf8(bytes).map_or_else(|_| binary(), str::to_owned);
         let line = format!("{} {} {body}", self.method, self.target);
-        // Calls that differ only in such a field must remain different events.
-        let line = SECRET_FIELD.replace_all(&line, |found: &Captures<'_>| {
-            format!("{}{MASK}{:04x}", &found[1], checksum(found[2].as_bytes()))
-        });
-        let authorization = self.message.header("Authorization").unwrap_or_default();
-        let credential = authorization.rsplit(' ').next().unwrap_or_default();
-        let line = Secrets::none().with(credential).mask(&line);
         let words = line.split(|c: char| c.is_whitespace() || c.is_control());
         Vec::from_iter(words.filter(|word| !word.is_empty())).join(" ")
     }

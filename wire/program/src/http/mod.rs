@@ -11,6 +11,7 @@ use std::io;
 use std::sync::Arc;
 
 use rowlock_model::http::{Request, Response};
+use rowlock_model::redact;
 
 use self::port::Port;
 use crate::sockets::Sockets;
@@ -79,6 +80,14 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(requests: &[Request]) -> io::Result<Client> {
+        redact::remember(|secrets| {
+            for request in requests {
+                secrets.add_request(&request.path, &request.body);
+                for (name, value) in &request.headers {
+                    secrets.add_header(name, value);
+                }
+            }
+        });
         Ok(Client {
             port: Port::reserve()?,
             is_listening: false,
@@ -200,6 +209,11 @@ impl Client {
         if self.failures.is_empty() && !self.has_exited_unsuccessfully {
             return String::new();
         }
-        log::mask_numbers(output.get(self.banner_bytes..).unwrap_or(output))
+        let mut log = output.get(self.banner_bytes..).unwrap_or(output).to_owned();
+        // Without its numbers, a secret would not be recognized. Its tag can differ between runs.
+        for secret in redact::known().find(&log).into_iter().rev() {
+            log.replace_range(secret.range, redact::MASK);
+        }
+        log::mask_numbers(&log)
     }
 }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use httparse::Status;
+use httparse::{Header, Status};
 use rowlock_model::http::{Request, Response};
+use rowlock_model::redact::{self, Secrets};
 
 pub(super) const HEADERS_MAX: usize = 256;
 
@@ -43,7 +44,7 @@ pub(super) fn parse(request: &Request, bytes: &[u8], is_closed: bool) -> Option<
 /// The status, the path of a redirect, the body, and the bytes from the status line on.
 type Message<'a> = (u16, Option<String>, Vec<u8>, &'a [u8]);
 
-/// Returns the first response that is not an interim one.
+/// Returns the first response that is not an interim one, and has its secrets masked in all output.
 pub(super) fn message(
     mut bytes: &[u8],
     is_head: bool,
@@ -76,8 +77,18 @@ pub(super) fn message(
             _ if is_closed => bytes.to_vec(),
             _ => return Err(Problem::Incomplete),
         };
+        redact::remember(|secrets| {
+            add_headers(secrets, head.headers);
+            secrets.add_response(str::from_utf8(&body).unwrap_or_default());
+        });
         let location = header("Location").filter(|_| (300..400).contains(&status));
         return Ok((status, location.as_deref().map(path_of), body, start));
+    }
+}
+
+pub(super) fn add_headers(secrets: &mut Secrets, headers: &[Header<'_>]) {
+    for header in headers {
+        secrets.add_header(header.name, &String::from_utf8_lossy(header.value));
     }
 }
 

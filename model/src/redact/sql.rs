@@ -1,0 +1,303 @@
+//! The secrets in a database: the values of secret columns, and those that statements store in such a
+//! column or compare with it.
+//!
+//! A statement may be one that no simulator supports, so only its tokens are examined.
+
+use super::Secrets;
+use super::definition::{Kind, is_generic};
+use crate::inspection::TableState;
+use crate::verdict::Violation;
+use crate::{Dialect, Outcome, QueryResult, Value, sql_text};
+
+/// The keywords that end the operand of a comparison or an assignment.
+const OPERAND_ENDS: &str =
+    "and else end from group limit on or order returning select then union when where";
+
+#[derive(Debug, PartialEq)]
+enum Token {
+    /// A keyword, or the last part of a name, without quotes.
+    Name(String),
+    /// A string, or the value of a parameter.
+    Value(Value),
+    Symbol(char),
+}
+
+impl Token {
+    fn is(&self, keyword: &str) -> bool {
+        matches!(self, Token::Name(name) if name.eq_ignore_ascii_case(keyword))
+    }
+
+    fn name(&self) -> Option<&str> {
+        match self {
+            Token::Name(name) => Some(name),
+            Token::Value(_) | Token::Symbol(_) => None,
+        }
+    }
+
+    fn is_operator(&self) -> bool {
+        matches!(self, Token::Symbol('=' | '<' | '>' | '!'))
+            || ["in", "like", "ilike"].iter().any(|word| self.is(word))
+    }
+}
+
+/// A column of an `INSERT`.
+struct Target {
+    kind: Option<Kind>,
+    is_generic: bool,
+}
+
+impl Secrets {
+    /// Adds the secrets in the statements, the results and the tables of a counterexample.
+    pub fn add_violation(&mut self, violation: &Violation, dialect: Dialect) {
+        for event in &violation.schedule.events {
+            if let Some(statement) = &event.statement {
+                self.add_sql(&statement.sql, &statement.args, dialect);
+            }
+            if let Some(Outcome::Done(result)) = &event.outcome {
+                self.add_result(result);
+            }
+        }
+        let mut previous = &[][..];
+        for state in violation.trace.iter().flat_map(|trace| &trace.states) {
+            for table in state
+                .tables
+                .iter()
+                .filter(|table| !previous.contains(*table))
+            {
+                self.add_table(table);
+            }
+            previous = &state.tables;
+        }
+        for (_, output) in &violation.output {
+            self.add_code(output);
+        }
+    }
+
+    /// Adds the secrets in all versions of the rows of a table.
+    pub fn add_table(&mut self, table: &TableState) {
+        for (at, column) in table.columns.iter().enumerate() {
+            let kind = Kind::of_column(&table.name, column);
+            let values = table.versions.iter().filter_map(|row| row.values.get(at));
+            for value in values.flatten() {
+                self.add_data(kind, value);
+            }
+        }
+    }
+
+    /// Adds the secrets in the rows of a result.
+    pub fn add_result(&mut self, result: &QueryResult) {
+        for (at, column) in result.columns.iter().enumerate() {
+            let kind = Kind::of_column("", &column.name);
+            for value in result.rows.iter().filter_map(|row| row.get(at)) {
+                self.add_value(kind, value);
+            }
+        }
+    }
+
+    /// Adds the value of a column, if it is a secret. `table` is empty if it is unknown.
+    pub fn add_column(&mut self, table: &str, column: &str, value: &Value) {
+        self.add_value(Kind::of_column(table, column), value);
+    }
+
+    /// Adds the secrets among the strings and the arguments of a statement or a script.
+    pub fn add_sql(&mut self, sql: &str, arguments: &[Value], dialect: Dialect) {
+        let tokens = tokenize(sql, arguments, dialect);
+        self.add_values(None, &tokens);
+        for statement in tokens.split(|token| *token == Token::Symbol(';')) {
+            let introduces_table = |pair: &&[Token]| {
+                let mut keywords = ["from", "into", "update"].iter();
+                keywords.any(|keyword| pair[0].is(keyword))
+            };
+            let table = statement.windows(2).find(introduces_table);
+            let table = table.and_then(|pair| pair[1].name()).unwrap_or_default();
+            self.add_operands(table, statement);
+            for insert in statement.split(|token| token.is("into")).skip(1) {
+                self.add_inserted(insert);
+            }
+        }
+    }
+
+    /// Adds the values that are assigned to a secret column, or compared with one.
+    fn add_operands(&mut self, table: &str, tokens: &[Token]) {
+        let kind = |token: &Token| Kind::of_column(table, token.name()?);
+        let mut at = 1;
+        while at + 1 < tokens.len() {
+            let (before, rest) = tokens.split_at(at);
+            at += 1;
+            if !rest[0].is_operator() {
+                continue;
+            }
+            let is_between = |token: &&Token| **token == Token::Symbol(')') || token.is("not");
+            let Some(left) = before.iter().rfind(|token| !is_between(token)) else {
+                continue;
+            };
+            if let Token::Value(value) = left {
+                self.add_value(kind(&rest[1]), value);
+            } else if let Some(kind) = kind(left) {
+                let operand = operand(&rest[1..]);
+                at += operand.len();
+                // The conditions of a `CASE` concern other columns.
+                for part in operand.split(|token| token.is("then")) {
+                    let result = part
+                        .split(|token| token.is("when") || token.is("where"))
+                        .next();
+                    self.add_values(Some(kind), result.unwrap_or_default());
+                }
+            }
+        }
+    }
+
+    /// Adds the rows of an `INSERT` that lists its columns. `tokens` begin with its table.
+    fn add_inserted(&mut self, tokens: &[Token]) {
+        let [Token::Name(table), Token::Symbol('('), rest @ ..] = tokens else {
+            return;
+        };
+        let (columns, rest) = list(rest);
+        let columns = Vec::from_iter(columns.iter().map(|tokens| {
+            let name = tokens.first().and_then(Token::name).unwrap_or_default();
+            Target {
+                kind: Kind::of_column(table, name),
+                is_generic: is_generic(name),
+            }
+        }));
+        let has_rows = |token: &Token| token.is("values") || token.is("unnest");
+        let Some(start) = rest.iter().position(has_rows) else {
+            if let Some(start) = rest.iter().position(|token| token.is("select")) {
+                self.add_row(&columns, &list(&rest[start + 1..]).0);
+            }
+            return;
+        };
+        let mut rest = &rest[start..];
+        while let [_, Token::Symbol('('), row @ ..] = rest {
+            let (cells, after) = list(row);
+            self.add_row(&columns, &cells);
+            if after.first() != Some(&Token::Symbol(',')) {
+                break;
+            }
+            rest = after;
+        }
+    }
+
+    fn add_row(&mut self, columns: &[Target], cells: &[&[Token]]) {
+        let mut previous = "";
+        for (column, cell) in columns.iter().zip(cells) {
+            // In a table of settings, the name of a value is in the column before it.
+            let is_setting = column.is_generic && !previous.contains(' ');
+            let setting = is_setting.then(|| Kind::of(previous)).flatten();
+            if let Some(kind) = column.kind.or(setting) {
+                self.add_values(Some(kind), cell);
+            }
+            previous = match cell.first() {
+                Some(Token::Value(Value::Text(text))) => text,
+                _ => "",
+            };
+        }
+    }
+
+    fn add_values(&mut self, kind: Option<Kind>, tokens: &[Token]) {
+        for token in tokens {
+            if let Token::Value(value) = token {
+                self.add_value(kind, value);
+            }
+        }
+    }
+
+    fn add_value(&mut self, kind: Option<Kind>, value: &Value) {
+        match value {
+            Value::Text(text) => self.add_data(kind, text),
+            Value::Array(items) => items.iter().for_each(|item| self.add_value(kind, item)),
+            Value::Bytes(_) | Value::Int(_) if kind.is_some() => {
+                self.add_data(kind, &value.to_string());
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Splits SQL into tokens, without comments, qualifiers and the casts of PostgreSQL.
+fn tokenize(sql: &str, arguments: &[Value], dialect: Dialect) -> Vec<Token> {
+    let is_mysql = matches!(dialect, Dialect::MySql | Dialect::MariaDb);
+    let argument =
+        |index: usize| Token::Value(arguments.get(index).cloned().unwrap_or(Value::Null));
+    let mut tokens = Vec::new();
+    let mut positional = 0;
+    for text in sql_text::tokens(sql, dialect) {
+        let Some(first) = text.chars().next().filter(|c| !c.is_whitespace()) else {
+            continue;
+        };
+        let token = match first {
+            '\'' | '"' if first == '\'' || is_mysql => {
+                Token::Value(Value::text(sql_text::unquote(text, first)))
+            }
+            '"' | '`' => Token::Name(sql_text::unquote(text, first)),
+            '-' | '/' | '#' if text.len() > 1 => continue,
+            '$' if text.len() > 1 => {
+                let content = text.splitn(3, '$').nth(2).unwrap_or_default();
+                let content = content.rsplitn(3, '$').nth(2).unwrap_or_default();
+                Token::Value(Value::text(content))
+            }
+            '?' if dialect != Dialect::Postgres => {
+                positional += 1;
+                argument(positional - 1)
+            }
+            '0'..='9' if tokens.last() == Some(&Token::Symbol('$')) => {
+                tokens.pop();
+                argument(text.parse::<usize>().unwrap_or(0).wrapping_sub(1))
+            }
+            _ if first.is_alphanumeric() || matches!(first, '_' | '.') => {
+                if first == '.' {
+                    tokens.pop();
+                }
+                match text.rsplit('.').next() {
+                    Some(name) if !name.is_empty() => Token::Name(name.to_owned()),
+                    _ => continue,
+                }
+            }
+            _ => Token::Symbol(first),
+        };
+        if tokens.ends_with(&[Token::Symbol(':'), Token::Symbol(':')]) {
+            tokens.truncate(tokens.len() - 2);
+        } else {
+            tokens.push(token);
+        }
+    }
+    tokens
+}
+
+/// Returns the expression with which `tokens` start.
+fn operand(tokens: &[Token]) -> &[Token] {
+    let mut depth = 0_usize;
+    for (at, token) in tokens.iter().enumerate() {
+        let is_closing = matches!(token, Token::Symbol(')' | ']')) || token.is("end");
+        let is_end = *token == Token::Symbol(',') || OPERAND_ENDS.split(' ').any(|w| token.is(w));
+        if depth == 0 && (is_closing || is_end) {
+            return &tokens[..at];
+        }
+        depth += usize::from(matches!(token, Token::Symbol('(' | '[')) || token.is("case"));
+        depth -= usize::from(is_closing);
+    }
+    tokens
+}
+
+/// Returns the items of the list with which `tokens` start, and what follows its closing parenthesis.
+fn list(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
+    let mut items = Vec::new();
+    let (mut start, mut depth) = (0, 0_usize);
+    for (at, token) in tokens.iter().enumerate() {
+        match token {
+            Token::Symbol('(' | '[') => depth += 1,
+            Token::Symbol(')' | ']') if depth > 0 => depth -= 1,
+            Token::Symbol(',') if depth == 0 => {
+                items.push(&tokens[start..at]);
+                start = at + 1;
+            }
+            _ if depth == 0 && (*token == Token::Symbol(')') || token.is("select")) => {
+                items.push(&tokens[start..at]);
+                return (items, &tokens[at + 1..]);
+            }
+            _ => {}
+        }
+    }
+    items.push(&tokens[start..]);
+    (items, &[])
+}

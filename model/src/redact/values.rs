@@ -1,0 +1,272 @@
+//! An index of known secrets, which finds them however they are quoted, escaped or cut off.
+//!
+//! There are too many ways to encode a value to list them. Instead, the secrets and the text are both
+//! [folded](Folded) into a form in which those differences vanish.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, Range};
+use std::sync::Arc;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+
+use super::{MIN_SECRET_LEN, Occurrence, Tag};
+
+/// The length from which a secret is also recognized in Base64 and in hexadecimal.
+const MIN_ENCODED_LEN: usize = 8;
+
+/// How many bytes after an ellipsis are examined for the end of a secret.
+const MAX_TAIL_LEN: usize = 100;
+
+/// The length of the longest character reference, such as `&#x1f512;`.
+const MAX_REFERENCE_LEN: usize = 10;
+
+type Edge = [u8; MIN_SECRET_LEN];
+
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(super) struct Values {
+    /// The secrets as they were given.
+    originals: BTreeMap<String, Option<Tag>>,
+    /// Their folded spellings.
+    spellings: BTreeMap<Arc<[u8]>, Option<Tag>>,
+    /// The first bytes of the spellings, which rule out most positions of a text quickly.
+    starts: BTreeSet<Edge>,
+    /// The spellings by their last bytes.
+    ends: BTreeMap<Edge, Vec<Arc<[u8]>>>,
+}
+
+impl Values {
+    pub(super) fn len(&self) -> usize {
+        self.originals.len()
+    }
+
+    /// Adds a secret. Once it has a tag, it keeps it.
+    pub(super) fn insert(&mut self, value: &str, tag: Option<Tag>) {
+        if self.originals.get(value).is_some_and(|known| *known >= tag) {
+            return;
+        }
+        self.originals.insert(value.to_owned(), tag);
+        self.insert_spelling(Folded::decoded(value), tag);
+        self.insert_spelling(Folded::verbatim(value), tag);
+        if value.len() < MIN_ENCODED_LEN {
+            return;
+        }
+        self.insert_spelling(Folded::verbatim(&hex::encode(value)), tag);
+        // Within longer data, such as `user:password`, a value has one of three encodings.
+        for skipped in 0..3 {
+            let bytes = &value.as_bytes()[skipped..];
+            let encoded = STANDARD_NO_PAD.encode(&bytes[..bytes.len() / 3 * 3]);
+            self.insert_spelling(Folded::verbatim(&encoded), tag);
+        }
+    }
+
+    fn insert_spelling(&mut self, folded: Folded, tag: Option<Tag>) {
+        let spelling: Arc<[u8]> = folded.bytes.trim_ascii().into();
+        let (Some(&start), Some(&end)) = (spelling.first_chunk(), spelling.last_chunk()) else {
+            return;
+        };
+        if let Some(known) = self.spellings.get_mut(&spelling) {
+            *known = tag.max(*known);
+            return;
+        }
+        self.starts.insert(start);
+        self.ends
+            .entry(end)
+            .or_default()
+            .push(Arc::clone(&spelling));
+        self.spellings.insert(spelling, tag);
+    }
+
+    /// Returns the occurrences of the secrets in `text`, in any order.
+    pub(super) fn find(&self, text: &str) -> Vec<Occurrence> {
+        if self.spellings.is_empty() {
+            return Vec::new();
+        }
+        // What looks like an escape may be none, as in `LIKE '%4f9a'`.
+        let mut found = self.find_in(&Folded::verbatim(text));
+        if text.contains(['%', '\\', '&']) {
+            found.extend(self.find_in(&Folded::decoded(text)));
+        }
+        for Occurrence { range, .. } in &mut found {
+            *range = text.floor_char_boundary(range.start)..text.ceil_char_boundary(range.end);
+        }
+        found
+    }
+
+    fn find_in(&self, text: &Folded) -> Vec<Occurrence> {
+        let bytes = &text.bytes[..];
+        let mut found = Vec::new();
+        let mut add = |start: usize, (len, tag): (usize, Option<Tag>)| {
+            let range = text.sources[start].start..text.sources[start + len - 1].end;
+            found.push(Occurrence { range, tag });
+        };
+        let ellipses = Vec::from_iter((0..bytes.len()).filter_map(|at| ellipsis(bytes, at)));
+        for (at, start) in bytes.windows(MIN_SECRET_LEN).enumerate() {
+            if !self.starts.contains(start) {
+                continue;
+            }
+            let next = ellipses.get(ellipses.partition_point(|cut| cut.start < at + start.len()));
+            let head = next.and_then(|cut| self.head(&bytes[at..cut.start]));
+            if let Some(longest) = head.max(self.whole(&bytes[at..])) {
+                add(at, longest);
+            }
+        }
+        for cut in &ellipses {
+            if let Some(tail) = self.tail(&bytes[cut.end..]) {
+                add(cut.end, tail);
+            }
+        }
+        found
+    }
+
+    /// Returns the length and the tag of the longest secret with which `text` starts.
+    fn whole(&self, mut text: &[u8]) -> Option<(usize, Option<Tag>)> {
+        loop {
+            let bounds = (Bound::Unbounded, Bound::Included(text));
+            let (spelling, tag) = self.spellings.range::<[u8], _>(bounds).next_back()?;
+            let common = spelling
+                .iter()
+                .zip(text)
+                .take_while(|(a, b)| a == b)
+                .count();
+            if common == spelling.len() {
+                return Some((common, *tag));
+            }
+            text = &text[..common];
+        }
+    }
+
+    /// Returns the length of `text` and a tag, if a secret starts with it.
+    fn head(&self, text: &[u8]) -> Option<(usize, Option<Tag>)> {
+        let bounds = (Bound::Included(text), Bound::Unbounded);
+        let mut following = self.spellings.range::<[u8], _>(bounds);
+        let mut next = || {
+            following
+                .next()
+                .filter(|(known, _)| known.starts_with(text))
+        };
+        let (_, tag) = next()?;
+        // A start that several secrets share identifies none of them.
+        let is_ambiguous = next().is_some_and(|(_, other)| other != tag);
+        Some((text.len(), tag.filter(|_| !is_ambiguous)))
+    }
+
+    /// Returns the length of the longest end of a secret with which `text` starts, and no tag.
+    fn tail(&self, text: &[u8]) -> Option<(usize, Option<Tag>)> {
+        let is_tail = |len: &usize| {
+            let candidates = self.ends.get(&text[len - MIN_SECRET_LEN..*len]);
+            candidates.is_some_and(|all| all.iter().any(|known| known.ends_with(&text[..*len])))
+        };
+        let lengths = MIN_SECRET_LEN..=text.len().min(MAX_TAIL_LEN);
+        Some((lengths.rev().find(is_tail)?, None))
+    }
+}
+
+/// Returns the range of the mark at `at`, if it says that text was left out.
+fn ellipsis(text: &[u8], at: usize) -> Option<Range<usize>> {
+    let marks = ["…", "...", " ..."];
+    let mark = marks
+        .iter()
+        .find(|mark| text[at..].starts_with(mark.as_bytes()))?;
+    Some(at..at + mark.len())
+}
+
+/// Text in lowercase, without quotes and backslashes, and with one space for each run of whitespace
+/// and `+`.
+#[derive(Default)]
+struct Folded {
+    bytes: Vec<u8>,
+    /// The part of the original text that each byte stands for.
+    sources: Vec<Range<usize>>,
+}
+
+impl Folded {
+    fn verbatim(text: &str) -> Folded {
+        let mut folded = Folded::default();
+        for (at, byte) in text.bytes().enumerate() {
+            folded.push(byte, at..at + 1);
+        }
+        folded
+    }
+
+    /// Also decodes the escapes of URLs, JSON and HTML.
+    fn decoded(text: &str) -> Folded {
+        let mut folded = Folded::default();
+        let mut at = 0;
+        while let Some(&byte) = text.as_bytes().get(at) {
+            let rest = text.get(at..).unwrap_or_default();
+            let mut len = 1;
+            if let Some(byte) = percent_escape(rest) {
+                len = 3;
+                folded.push(byte, at..at + len);
+            } else if let Some((c, escape_len)) = backslash_escape(rest).or_else(|| reference(rest))
+            {
+                len = escape_len;
+                for byte in c.encode_utf8(&mut [0; 4]).bytes() {
+                    folded.push(byte, at..at + len);
+                }
+            } else {
+                folded.push(byte, at..at + len);
+            }
+            at += len;
+        }
+        folded
+    }
+
+    fn push(&mut self, byte: u8, source: Range<usize>) {
+        let byte = match byte {
+            b'\'' | b'"' | b'\\' => return,
+            b'+' | b'\t'..=b'\r' => b' ',
+            _ => byte.to_ascii_lowercase(),
+        };
+        if byte != b' ' || self.bytes.last() != Some(&b' ') {
+            self.bytes.push(byte);
+            self.sources.push(source);
+        }
+    }
+}
+
+fn percent_escape(text: &str) -> Option<u8> {
+    u8::from_str_radix(text.strip_prefix('%')?.get(..2)?, 16).ok()
+}
+
+/// Returns the character and the length of the escape of JSON (RFC 8259, section 7) that starts `text`.
+fn backslash_escape(text: &str) -> Option<(char, usize)> {
+    let unit = |at: usize| {
+        let digits = text.get(at..at + 6)?.strip_prefix("\\u")?;
+        u16::from_str_radix(digits, 16).ok()
+    };
+    match text.strip_prefix('\\')?.chars().next()? {
+        '\\' => Some(('\\', 2)),
+        'n' | 'r' | 't' => Some((' ', 2)),
+        _ => {
+            let units = [unit(0)?, unit(6).unwrap_or_default()];
+            let c = char::decode_utf16(units).next()?.ok()?;
+            Some((c, 6 * c.len_utf16()))
+        }
+    }
+}
+
+/// Returns the character and the length of the character reference of HTML that starts `text`.
+fn reference(text: &str) -> Option<(char, usize)> {
+    let rest = text.strip_prefix('&')?;
+    let name = &rest[..rest
+        .bytes()
+        .take(MAX_REFERENCE_LEN)
+        .position(|b| b == b';')?];
+    let c = match name {
+        "amp" => '&',
+        "lt" => '<',
+        "gt" => '>',
+        "quot" | "apos" => '"',
+        _ => {
+            let number = name.strip_prefix('#')?;
+            let code = match number.strip_prefix(['x', 'X']) {
+                Some(digits) => u32::from_str_radix(digits, 16),
+                None => number.parse(),
+            };
+            char::from_u32(code.ok()?)?
+        }
+    };
+    Some((c, name.len() + 2))
+}

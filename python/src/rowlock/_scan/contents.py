@@ -1,0 +1,69 @@
+"""The parts of a request in which the command looks for secrets. It alone decides what one is."""
+
+from __future__ import annotations
+
+import io
+import os
+import uuid
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any
+
+# Secrets are not looked for beyond this.
+_BODY_BYTES_MAX = 1 << 20
+
+
+@dataclass
+class Contents:
+    """What a request has carried, and the configuration that the application had meanwhile.
+
+    Attributes:
+        bodies: The body, in each form in which the framework has it.
+        headers: The headers of the request and of its response.
+        parameters: The parameters of the route.
+        variables: The environment variables, and the settings of the application.
+    """
+
+    query: str | bytes = ""
+    bodies: list[str | bytes] = field(default_factory=list)
+    headers: list[tuple[Any, Any]] = field(default_factory=list)
+    parameters: dict[str, object] = field(default_factory=dict)
+    variables: list[tuple[str, str]] = field(default_factory=list)
+
+    def add_wsgi(self, environ: Mapping[str, Any]) -> None:
+        """Adds a WSGI environment, without moving in the stream of the body."""
+        self.query = environ.get("QUERY_STRING") or ""
+        for key, value in environ.items():
+            if key.startswith("HTTP_"):
+                self.headers.append((key.removeprefix("HTTP_"), value))
+        # The test clients of Django and Flask keep the body in memory.
+        stream = environ.get("wsgi.input")
+        for each in [stream, *getattr(stream, "__dict__", {}).values()]:
+            if isinstance(each, io.BytesIO) and not each.closed:
+                self.bodies.append(each.getvalue())
+
+    def add_settings(self, settings: Iterable[tuple[object, object]]) -> None:
+        for name, value in settings:
+            # A subclass could be lazy, and run code of the application.
+            if type(name) is str and type(value) is str:
+                self.variables.append((name, value))
+
+    def add_environment(self) -> None:
+        """Adds the variables, which a test may have set since the command started."""
+        self.add_settings(os.environ.items())
+
+    def message(self) -> dict[str, object]:
+        return {
+            "query": _text(self.query),
+            "bodies": [_text(body[:_BODY_BYTES_MAX]) for body in self.bodies],
+            "headers": [(_text(name), _text(value)) for name, value in self.headers],
+            "parameters": {name: _text(value) for name, value in self.parameters.items()},
+            "variables": [(_text(name), _text(value)) for name, value in self.variables],
+        }
+
+
+def _text(value: object) -> str:
+    """Returns valid Unicode. Other objects are left out, as converting one could run a query."""
+    if isinstance(value, (str, uuid.UUID)):
+        value = str(value).encode(errors="replace")
+    return value.decode(errors="replace") if isinstance(value, bytes) else ""
