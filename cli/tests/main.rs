@@ -6,6 +6,8 @@
 )]
 
 mod cmd;
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
+mod confinement;
 mod confirm;
 mod fixes;
 mod formats;

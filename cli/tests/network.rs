@@ -1,12 +1,10 @@
 //! Tests that programs reach no server but Rowlock's.
 
 use std::fs;
-use std::io::{BufRead, BufReader};
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::fs::symlink;
 use std::os::unix::net::{SocketAddr, UnixListener};
-use std::process::{Command, Stdio};
 
 use crate::programs::{assert_reports, directory, rowlock, run, shell_command};
 use crate::virtual_time::run_without;
@@ -93,7 +91,7 @@ fn setup_commands_and_served_commands_are_restricted() {
 }
 
 #[test]
-fn database_sockets_are_denied_under_any_name() {
+fn unix_sockets_are_denied_unless_they_are_rowlocks_or_the_programs() {
     let directory = directory();
     let path = |name: &str| directory.path().join(name);
     let _listeners = [".s.PGSQL.5433", "mysqld.sock", "cache.sock"]
@@ -103,17 +101,6 @@ fn database_sockets_are_denied_under_any_name() {
         UnixListener::bind_addr(&SocketAddr::from_abstract_name(&unnamed).unwrap()).unwrap();
     symlink(".s.PGSQL.5433", path("symbolic")).unwrap();
     fs::hard_link(path("mysqld.sock"), path("hard")).unwrap();
-    let listen = r#"$0 = "mariadbd"; socket($s, 1, 1, 0); bind($s, pack("Sa*", 1, "unusual"));
-        listen($s, 1); syswrite(STDOUT, "\n"); <STDIN>"#;
-    let mut server = Command::new("perl")
-        .args(["-e", listen])
-        .current_dir(directory.path())
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut output = BufReader::new(server.stdout.take().unwrap());
-    output.read_line(&mut String::new()).unwrap();
     let connect = r#"socket($own, 1, 1, 0); bind($own, pack("Sa*", 1, "mysql-own")); listen($own, 1);
         for (@ARGV) { socket(my $s, 1, 1, 0);
             print "reached $_\n" if connect($s, pack("Sa*", 1, s/^@/\0/r)) }"#;
@@ -125,15 +112,14 @@ fn database_sockets_are_denied_under_any_name() {
         "mysqld.sock",
         "symbolic",
         "hard",
-        "unusual",
+        "cache.sock",
     ];
-    let allowed = [".s.PGSQL.5432", "cache.sock", "mysql-own"];
+    let allowed = [".s.PGSQL.5432", "mysql-own"];
     let command = ["serve", "--socket=.", "--", "perl", "-e", connect];
     let (_, text) = rowlock(
         directory.path(),
         &[&command[..], &forbidden, &allowed].concat(),
     );
-    server.wait().unwrap();
     let reached = text
         .lines()
         .filter_map(|line| line.strip_prefix("reached "));
@@ -164,7 +150,13 @@ fn a_warning_precedes_the_first_program_that_cannot_be_restricted() {
     let (warning, rest) = text.split_once('\n').unwrap();
     assert!(warning.starts_with("warning: Rowlock cannot keep programs away"));
     assert_eq!(rest, "started\n");
-    let worker = shell_command("SELECT 1");
-    let (code, text) = run_without(PROCESS_VM_READV, &["run", "--count=1"], &worker);
-    assert_eq!((code, text.matches(warning).count()), (0, 1), "{text}");
+}
+
+#[test]
+fn a_program_that_cannot_be_confined_is_not_started() {
+    let arguments = ["run", "--setup-command=echo started >&2"];
+    let (code, text) = run_without(PROCESS_VM_READV, &arguments, "true");
+    assert_eq!(code, 2, "{text}");
+    assert!(text.contains("ROWLOCK_UNCONFINED=1"), "{text}");
+    assert!(!text.contains("\nstarted"), "{text}");
 }

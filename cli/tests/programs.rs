@@ -222,19 +222,22 @@ fn built_in_checks_apply_without_a_property() {
 }
 
 #[test]
+#[cfg(all(target_os = "linux", target_arch = "x86_64"))]
 fn a_sqlite_file_is_not_supported_as_the_only_database() {
     let directory = directory();
     fs::write(directory.path().join("store"), "SQLite format 3\0").unwrap();
     let run = |command: &str| run(directory.path(), &["--count=1"], command);
     let expected = ["SQLite file", "store instead of", "pytest --rowlock-scan"];
-    assert_reports(&run("true sqlite:///store"), 3, &expected);
-    assert_reports(&run("false store"), 2, &expected);
+    assert_reports(&run("echo row >>store"), 3, &expected);
+    assert_reports(&run("echo row >>store; false"), 2, &expected);
     let worker = shell_command("SELECT 1");
-    assert_reports(&run(&format!("true store; {worker}")), 0, &[" holds "]);
-    if cfg!(target_os = "linux") {
-        // The command does not name the file.
-        assert_reports(&run("sleep 1 3<$(echo st*)"), 3, &expected);
-    }
+    assert_reports(
+        &run(&format!("echo row >>store; {worker}")),
+        0,
+        &[" holds "],
+    );
+    let content = fs::read_to_string(directory.path().join("store")).unwrap();
+    assert_eq!(content, "SQLite format 3\0");
 }
 
 #[test]
@@ -345,17 +348,11 @@ fn a_program_that_never_connects_is_inconclusive() {
 #[test]
 fn a_hanging_program_is_incomplete_and_leaves_no_child() {
     let directory = directory();
-    let command = "mkfifo $$; (read pid rest < /proc/self/stat; echo $pid >> children; exec cat $$) & \
-                   wait";
+    let command = "mkfifo $$; cat $$ & wait";
     let options = ["--program-timeout", "300ms"];
     let hung = run(directory.path(), &options, command);
     assert_reports(&hung, 3, &["incomplete: `sh` hangs"]);
-    let children = fs::read_to_string(directory.path().join("children")).unwrap();
-    for pid in children.lines() {
-        // An orphan stays a zombie until its new parent reaps it.
-        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        assert!(!stat.contains("(cat) S"), "{stat}");
-    }
+    assert_eq!(processes_in(directory.path()), [""; 0]);
 }
 
 #[test]
@@ -423,4 +420,16 @@ fn a_scenario_mixes_a_setup_command_a_program_and_steps() {
         1,
         &["violated: no update is lost", "output of program:"],
     );
+}
+
+/// Returns the names of the live processes whose working directory is `directory`.
+pub(crate) fn processes_in(directory: &Path) -> Vec<String> {
+    let directory = directory.canonicalize().unwrap();
+    let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let name_if_inside = |process: fs::DirEntry| {
+        let is_inside = process.path().join("cwd").read_link().ok()? == directory;
+        let name = fs::read_to_string(process.path().join("comm")).ok()?;
+        is_inside.then(|| name.trim_end().to_owned())
+    };
+    processes.filter_map(name_if_inside).collect()
 }

@@ -94,11 +94,22 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
     let ignored = format!("{address} not explored");
     assert_reports(&with("--ignore-service"), 0, &[" holds ", &ignored]);
 
-    let _listener = UnixListener::bind(directory.path().join("cache.sock")).unwrap();
-    let connect = r#"socket($s, 1, 1, 0); connect($s, pack("Sa*", 1, "cache.sock"))"#;
-    let command = format!("perl -e '{connect}'; {worker}");
-    let checked = run(directory.path(), &["--count=1"], &command);
-    assert_reports(&checked, 3, &["does not schedule: cache.sock"]);
+    let socket = directory.path().join("cache.sock");
+    let _listener = UnixListener::bind(&socket).unwrap();
+    let connect = r#"socket($s, 1, 1, 0); connect($s, pack("Sa*", 1, "cache.sock")) or die"#;
+    let command = format!("perl -e '{connect}' && {worker}");
+    let with = |option: &str| {
+        let options = ["--count=1", option, socket.to_str().unwrap()];
+        run(directory.path(), &options, &command)
+    };
+    assert_reports(
+        &with("--allow-service"),
+        3,
+        &["does not schedule: cache.sock"],
+    );
+    assert_reports(&with("--ignore-service"), 0, &[" holds "]);
+    let denied = run(directory.path(), &["--count=1"], &command);
+    assert_reports(&denied, 3, &["denied access to cache.sock"]);
 }
 
 #[test]
@@ -119,5 +130,5 @@ fn a_failure_after_a_denied_name_lookup_is_no_violation() {
 fn a_file_lock_is_named_as_the_cause() {
     let command = format!("exec 9<schema.sql; flock 9; {}", shell_command("SELECT 1"));
     let checked = run(directory().path(), &[], &command);
-    assert_reports(&checked, 3, &["waits for a file lock"]);
+    assert_reports(&checked, 3, &["uses a file lock"]);
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::programs::{assert_reports, directory, rowlock, run, shell_command};
+use crate::programs::{assert_reports, directory, processes_in, rowlock, run, shell_command};
 
 /// Takes a lease of 30 seconds, works for 5, and reports. It never exits.
 const WORKER: &str = "UPDATE counter SET n = n + 1, due = now() + interval '30 s' \
@@ -636,6 +636,7 @@ fn the_verdict_says_when_timers_were_not_explored() {
         .args(["run", "--count", "1", "--", "sh", "-c"])
         .arg(shell_command("SELECT 1"))
         .env("ROWLOCK_SUPERVISOR", "off")
+        .env("ROWLOCK_UNCONFINED", "1")
         .output()
         .unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -649,8 +650,7 @@ fn the_verdict_says_when_timers_were_not_explored() {
 fn killing_rowlock_leaves_no_descendant() {
     let directory = directory();
     // The child leaves the process group and drops its environment, so only the tracer knows it.
-    let script = "setsid env -i sh -c 'read pid rest < /proc/self/stat; echo $pid > child; \
-                  exec sleep 600' & while :; do :; done";
+    let script = "setsid env -i sleep 600 & while :; do :; done";
     let mut rowlock = crate::rowlock_command()
         .current_dir(directory.path())
         .args(["run", "--", "sh", "-c", script])
@@ -664,14 +664,10 @@ fn killing_rowlock_leaves_no_descendant() {
         }
         is_met()
     };
-    let child = || fs::read_to_string(directory.path().join("child")).unwrap_or_default();
-    let has_started = eventually(&|| child().ends_with('\n'));
+    let has_child = || processes_in(directory.path()).contains(&"sleep".to_owned());
+    let has_started = eventually(&has_child);
     rowlock.kill().unwrap();
     rowlock.wait().unwrap();
     assert!(has_started);
-    // An orphan stays a zombie until its new parent reaps it.
-    let stat = || fs::read_to_string(format!("/proc/{}/stat", child().trim()));
-    assert!(eventually(
-        &|| !stat().is_ok_and(|stat| !stat.contains(") Z "))
-    ));
+    assert!(eventually(&|| !has_child()));
 }

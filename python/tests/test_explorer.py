@@ -145,6 +145,7 @@ def test_an_unseeded_token_is_nondeterministic(rowlock, token, monkeypatch):
             connection.execute("UPDATE counter SET n = n + 1, note = %s", [token()])
 
     monkeypatch.setenv("ROWLOCK_SUPERVISOR", "off")
+    monkeypatch.setenv("ROWLOCK_UNCONFINED", "1")
     result = two(rowlock, worker).check()
     assert result.verdict == "incomplete"
     assert "nondeterministic" in result.report
@@ -234,6 +235,7 @@ def test_a_hanging_program_is_incomplete_and_killed(rowlock, tmp_path, monkeypat
 
     # Under virtual time, the process ID would be virtual too.
     monkeypatch.setenv("ROWLOCK_SUPERVISOR", "off")
+    monkeypatch.setenv("ROWLOCK_UNCONFINED", "1")
     two(rowlock, worker)
     result = rowlock.options("--program-timeout=500ms").check()
     assert result.verdict == "incomplete"

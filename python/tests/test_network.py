@@ -15,7 +15,7 @@ import psycopg
 import pytest
 from test_explorer import INCREMENT, increment, two
 
-from rowlock import Explorer, RowlockError, _network
+from rowlock import Explorer, RowlockError, RowlockError, _network
 
 
 def value(url):
@@ -143,9 +143,8 @@ def test_a_lost_request_on_an_inherited_connection_is_reported(own_server, metho
         assert connection.execute("SELECT n FROM counter").fetchone() == (100,)
 
 
-@pytest.mark.filterwarnings("error")
-def test_a_warning_precedes_the_first_unrestricted_run(rowlock, monkeypatch, tmp_path):
+def test_a_function_that_cannot_be_confined_is_not_called(rowlock, monkeypatch, tmp_path):
     monkeypatch.setenv("ROWLOCK_SUPERVISOR", "off")
-    with pytest.raises(RuntimeWarning, match="cannot keep programs away"):
+    with pytest.raises(RowlockError, match="ROWLOCK_UNCONFINED=1"):
         two(rowlock, lambda: (tmp_path / "ran").touch()).check()
     assert not (tmp_path / "ran").exists()

@@ -116,7 +116,8 @@ def test_a_race_does_not_replace_a_file_that_the_tests_need(scan):
     (scan.project / "index-0").touch()
     result, objects = scan("test_index")
     assert "2 passed" in result.stdout
-    assert "may not change the existing file index-1" in objects[0]["reason"]
+    assert objects[-1]["raced"] == 1
+    assert [file.name for file in scan.project.glob("index-*")] == ["index-1"]
 
 
 def test_a_failing_test_is_not_scanned(scan):

@@ -8,13 +8,15 @@ import logging
 import os
 import random
 import signal
+import socket
 import sys
+import tempfile
 import threading
 import traceback
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NoReturn
 
-from rowlock import _django, _network
+from rowlock import _confinement, _django, _inherited, _network
 
 _URL_PARAMETER_SUFFIXES = ("url", "uri", "dsn", "conninfo")
 
@@ -42,44 +44,62 @@ class Function:
         return [url] if self.takes_url else []
 
 
-def main(
-    function: Function,
-    request: Mapping[str, Any],
-    output: int,
-    hooks: Sequence[Callable[[], object]],
-) -> NoReturn:
-    """Calls the function and exits, without ever returning to the parent's stack frames."""
-    status = 1
-    try:
+class Child:
+    """One call of a function, for a request to the fork server."""
+
+    def __init__(
+        self, function: Function, request: Mapping[str, Any], output: socket.socket
+    ) -> None:
+        self._function, self._request, self._output = function, request, output
+
+    def restrict(self) -> None:
+        """Cuts the new process off from all that it may not change. Nothing may run before this."""
+        request = self._request
         os.setpgid(0, 0)
         # A collection would copy the parent's pages and finalize the parent's garbage.
         gc.freeze()
         signal.set_wakeup_fd(-1)
-        _inherited_streams = _redirect_output(output)
+        os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+        os.dup2(self._output.fileno(), 1)
+        os.dup2(self._output.fileno(), 2)
         if "supervisor" in request:
-            _network.restrict(request["supervisor"], output)
-            # The fork seeded it before the supervisor could answer.
-            random.seed()
-        inherited = _network.InheritedChannels()
+            _confinement.submit(request, self._output)
+        if "view" in request:
+            _inherited.make_private(request["view"]["directory"])
+        self._channels = _network.InheritedChannels()
         for name in request["unset"]:
             os.environ.pop(name, None)
         os.environ.update(request["environment"])
-        _django.redirect()
-        for hook in hooks:
-            hook()
-        # A hook may use a connection in order to discard it.
-        inherited.forget_use()
-        if "ROWLOCK_PROBE" in request["environment"]:
-            _install_probe(request["environment"]["ROWLOCK_PROBE"])
-        status = _call(function, request["url"])
-        # Wait for threads that are not daemons, as the interpreter and multiprocessing do.
-        threading._shutdown()  # type: ignore[attr-defined]
-        inherited.report("supervisor" in request)
-    except BaseException:
-        status = 1
-        traceback.print_exc()
-    finally:
-        os._exit(status)
+        if "TMPDIR" in request["environment"]:
+            tempfile.tempdir = request["environment"]["TMPDIR"]
+        # The bytecode would be discarded, or denied.
+        sys.dont_write_bytecode |= "view" in request
+
+    def main(self, hooks: Sequence[Callable[[], object]]) -> NoReturn:
+        """Calls the function and exits, without ever returning to the parent's stack frames."""
+        request, status = self._request, 1
+        try:
+            _inherited_streams = _redirect_streams()
+            if "supervisor" in request:
+                # The fork seeded it before the supervisor could answer.
+                random.seed()
+            if "url" in request:
+                _django.redirect()
+                for hook in hooks:
+                    hook()
+            # A hook may use a connection in order to discard it.
+            self._channels.forget_use()
+            if "ROWLOCK_PROBE" in request["environment"]:
+                _install_probe(request["environment"]["ROWLOCK_PROBE"])
+            status = _call(self._function, request.get("url", ""))
+            # Wait for threads that are not daemons, as the interpreter and multiprocessing do.
+            threading._shutdown()  # type: ignore[attr-defined]
+            self._channels.report("supervisor" in request)
+        except BaseException:
+            status = 1
+            traceback.print_exc()
+        finally:
+            os._exit(status)
 
 
 def _install_probe(directory: str) -> None:
@@ -117,12 +137,9 @@ async def _await(awaitable: Awaitable[object]) -> None:
     await awaitable
 
 
-def _redirect_output(output: int) -> tuple[object, ...]:
+def _redirect_streams() -> tuple[object, ...]:
     """Returns the previous streams, which would flush the parent's text if they were finalized."""
     inherited = (sys.stdin, sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__)
-    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    os.dup2(output, 1)
-    os.dup2(output, 2)
     sys.stdin = io.StringIO()
     sys.stdout, sys.stderr = (
         io.TextIOWrapper(

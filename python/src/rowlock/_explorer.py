@@ -285,8 +285,6 @@ class Explorer:
         if self._setup_command is not None:
             programs[_SETUP_FUNCTION] = self._setup_command
         functions = {name: p for name, p in programs.items() if isinstance(p, _child.Function)}
-        if not all(keys["allow_network"] for _, keys in self._processes.values()):
-            _network.warn_if_unrestricted(binary)
         _django.preload(self._database())
         hooks = [_sqlalchemy.prepare(self._database()), *self._hooks]
         with tempfile.TemporaryDirectory(prefix="rowlock-") as temporary:

@@ -19,7 +19,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO
 
-from rowlock import _child
+from rowlock import _child, _fork
 
 # How often to check for exited processes on systems that cannot announce them.
 _POLL_SECONDS = 0.002
@@ -87,8 +87,8 @@ class ForkServer:
             if client.poll() is None:
                 self._interrupt(client)
 
-    def wait_for_client(self) -> None:
-        self._selector.select()
+    def fileno(self) -> int:
+        return self._listener.fileno()
 
     def serve_while(self, condition: Callable[[], bool], interval: float) -> None:
         """Serves clients that run elsewhere, and tests the condition at least every `interval`."""
@@ -128,15 +128,15 @@ class ForkServer:
                 line = reader.readline()
             try:
                 request = json.loads(line)
-                function = self._functions[request["function"]]
+                call = _child.Child(self._functions[request["function"]], request, output)
                 output.setblocking(True)
-                pid = os.fork()
+                pid = _fork.fork(call.restrict)
             except (KeyError, OSError, ValueError) as error:
                 _send(control, error=repr(error))
                 control.close()
                 return
             if pid == 0:
-                _child.main(function, request, output.fileno(), self._hooks)
+                call.main(self._hooks)
         # The child does the same. The group must exist before either process continues.
         with contextlib.suppress(OSError):
             os.setpgid(pid, pid)
@@ -167,7 +167,9 @@ class ForkServer:
         if not child.is_reaped:
             with contextlib.suppress(OSError):
                 os.killpg(child.pid, signal.SIGKILL)
-            os.kill(child.pid, signal.SIGKILL)
+            # A paused fork may send no signal, and the client kills its children.
+            with contextlib.suppress(OSError):
+                os.kill(child.pid, signal.SIGKILL)
             os.waitpid(child.pid, 0)
             self._unwatch(child.pid)
 

@@ -1,22 +1,15 @@
 """Keeps a forked child away from every server but Rowlock's."""
 
 import contextlib
-import ctypes
-import functools
 import os
 import socket
 import stat
 import struct
-import subprocess
 import sys
-import warnings
-from collections.abc import Callable, Iterable, Mapping
-from pathlib import Path
+from collections.abc import Callable, Iterable
 from typing import Any
 
-from rowlock import _vdso
-
-_STANDARD_DESCRIPTORS = 3
+from rowlock import _inherited
 
 # The size of PostgreSQL's Terminate and of MySQL's COM_QUIT. Closing a connection is harmless.
 _GOODBYE_BYTES = 5
@@ -34,50 +27,6 @@ _PIPE_ADVICE = (
     "[Rowlock discarded what the function wrote to a pipe that was open before the fork, because "
     "the process at its other end is not checked; do that work inside the function]"
 )
-
-# From the headers of Linux on x86-64, the only system on which Rowlock sends a filter.
-_SYS_PRCTL, _SYS_SECCOMP = 157, 317
-_PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS, _PR_SET_PTRACER = 4, 38, 0x59616D61
-_SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_TSYNC = 1, 1
-_INSTRUCTION_BYTES = 8
-
-
-def warn_if_unrestricted(binary: Path) -> None:
-    """Repeats the command's warning about this system, which would be seen only after the check."""
-    if warning := _probe(binary, os.environ.get("ROWLOCK_SUPERVISOR")):
-        warnings.warn(warning.removeprefix("warning: "), RuntimeWarning, stacklevel=3)
-
-
-@functools.cache
-def _probe(binary: Path, _setting: str | None) -> str:
-    command = [str(binary), "serve", "--", "true"]
-    run = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True)
-    return run.stderr.strip() if run.returncode == 0 else ""
-
-
-def restrict(supervisor: Mapping[str, Any], connection: int) -> None:
-    """Hands this process over to the supervisor, as ``wire/program/src/fork.rs`` describes."""
-    code = ctypes.create_string_buffer(bytes(supervisor["filter"]))
-    count = len(supervisor["filter"]) // _INSTRUCTION_BYTES
-    program = ctypes.create_string_buffer(struct.pack("HP", count, ctypes.addressof(code)))
-    _system_call(_SYS_PRCTL, _PR_SET_DUMPABLE, 1)
-    # Only kernels with the Yama module know this, and only they need it.
-    with contextlib.suppress(OSError):
-        _system_call(_SYS_PRCTL, _PR_SET_PTRACER, supervisor["pid"])
-    if supervisor["virtual_time"]:
-        _vdso.bypass()
-    _system_call(_SYS_PRCTL, _PR_SET_NO_NEW_PRIVS, 1)
-    flags = _SECCOMP_FILTER_FLAG_TSYNC
-    _system_call(_SYS_SECCOMP, _SECCOMP_SET_MODE_FILTER, flags, ctypes.addressof(program))
-    os.write(connection, b"\0")
-    if not os.readv(connection, [bytearray(1)]):
-        raise ConnectionError("Rowlock did not take over the process")
-
-
-def _system_call(*arguments: int) -> None:
-    padded = (*arguments, 0, 0, 0)
-    if ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, padded)) != 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
 class InheritedChannels:
@@ -99,8 +48,7 @@ class InheritedChannels:
                     with contextlib.suppress(OSError):
                         address = original.getpeername()
             if not address:
-                with open(os.devnull, "r+b") as null:
-                    os.dup2(null.fileno(), descriptor, inheritable=False)
+                _inherited.disable(descriptor)
                 continue
             self._replaced.append((_replace(descriptor), family, address))
 
@@ -164,12 +112,11 @@ def _borrow(descriptor: int) -> socket.socket:
 
 
 def _descriptors(has_type: Callable[[int], bool]) -> list[int]:
-    found = []
-    for descriptor in map(int, os.listdir("/dev/fd")):
-        with contextlib.suppress(OSError):
-            if descriptor >= _STANDARD_DESCRIPTORS and has_type(os.fstat(descriptor).st_mode):
-                found.append(descriptor)
-    return found
+    return [
+        descriptor
+        for descriptor, status in _inherited.descriptors()
+        if descriptor >= _inherited.STANDARD_DESCRIPTORS and has_type(status.st_mode)
+    ]
 
 
 def keys(allowed: Iterable[str], ignored: Iterable[str], allows_all: bool) -> dict[str, object]:

@@ -40,7 +40,7 @@ def bypass() -> None:
                     code = b"\xb8" + struct.pack("I", _SYSTEM_CALLS[name]) + b"\x0f\x05\xc3"
                     os.pwrite(memory.fileno(), code, address)
     except OSError as error:
-        advice = "cannot control the clock of the function; set ROWLOCK_SUPERVISOR=off"
+        advice = "cannot control the clock of the function"
         raise OSError(f"{advice} ({error})") from None
 
 

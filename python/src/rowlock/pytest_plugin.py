@@ -12,6 +12,9 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import pytest
 
+# It has to be loaded before the application.
+from rowlock import _fork  # noqa: F401
+
 if TYPE_CHECKING:
     from rowlock import Explorer
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_program::{DatabaseUse, Exit, Program};
+use rowlock_program::{DatabaseUse, Denial, Exit, Files, Instance, Program};
 
 use super::execution::Execution;
 use super::process::Member;
@@ -30,11 +30,12 @@ pub struct ProgramId(usize);
 impl Live<'_> {
     /// Adds a program, which starts in the next call of [`advance`](Self::advance). It can reach only
     /// the database and its services.
-    pub fn add(&mut self, label: &str, program: Program) -> ProgramId {
+    pub fn add(&mut self, label: &str, program: Program, files: Files) -> ProgramId {
         let run = &mut self.run;
         let program = program.speaking(run.database.protocol());
         let mut runner = Runner::new(label.into(), program, None, run.histories);
         (runner.is_setup, runner.is_free) = (true, true);
+        runner.files = files;
         (run.members).push(Member::unchecked(label.into(), runner, run.database));
         ProgramId(run.members.len() - 1)
     }
@@ -105,6 +106,24 @@ impl Live<'_> {
     pub fn database_use(&mut self, program: ProgramId) -> DatabaseUse {
         let runner = self.run.members[program.0].runner_mut();
         runner.map_or(DatabaseUse::Unknown, |runner| runner.database_use())
+    }
+
+    /// See [`Instance::begin_work`].
+    pub fn begin_work(&mut self, program: ProgramId) {
+        if let Some(instance) = self.instance(program) {
+            instance.begin_work();
+        }
+    }
+
+    /// Returns the distinct attempts of a program that were denied, in order.
+    pub fn denials(&mut self, program: ProgramId) -> Vec<Denial> {
+        self.instance(program)
+            .map(|instance| instance.denials())
+            .unwrap_or_default()
+    }
+
+    fn instance(&mut self, program: ProgramId) -> Option<&mut Instance> {
+        self.run.members[program.0].runner_mut()?.instance.as_mut()
     }
 
     /// Returns how a program has ended, if it has.

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass, Isolation};
 use rowlock_mysql_packets::Login;
-use rowlock_program::{ConnectionId, Environment, Exit, Program};
+use rowlock_program::{ConnectionId, Environment, Exit, Files, Program};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Launch, Step, StepAction};
 use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, ScriptState};
@@ -182,6 +182,7 @@ impl Execution<'_> {
         if self.policy.is_survey && !self.members.is_empty() {
             return self.settle();
         }
+        let files = Files::default();
         for process in &case.processes {
             let label = Arc::clone(&process.label);
             let is_client_action =
@@ -210,6 +211,7 @@ impl Execution<'_> {
                     let mut runner =
                         Runner::new(Arc::clone(&label), program, group, self.histories);
                     runner.allows_network = external.supervision.allow_network;
+                    runner.files = files.clone();
                     runner.is_late = self.policy.late_starts.contains(&self.members.len());
                     // The wall clock stays real, like the server's.
                     let seed = self.policy.seeds.get(self.members.len());
@@ -271,6 +273,7 @@ impl Execution<'_> {
             .speaking(database.protocol());
         let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
         (runner.allows_network, runner.is_setup) = (case.setup_allows_network(), true);
+        runner.files = Files::real();
         run.members.push(Member::unchecked(label, runner, database));
         run.settle()?;
         loop {

@@ -15,7 +15,7 @@ use rowlock_model::call_stack::CallStack;
 use rowlock_model::http::Response;
 use rowlock_model::program::TIME_GRID;
 use rowlock_program::{
-    Activity, ConnectionId, DatabaseUse, Environment, Exit, Instance, Program, ProgramError,
+    Activity, ConnectionId, DatabaseUse, Environment, Exit, Files, Instance, Program, ProgramError,
     ServerState, SqliteFile, WireProtocol,
 };
 use rowlock_scenarios::report::Report;
@@ -133,6 +133,9 @@ pub(super) struct Histories {
     roots: BTreeMap<Arc<str>, usize>,
     bytes: usize,
     pub(super) reuse: Reuse,
+    /// Whether a program has changed or locked a file. A recorded reaction does not do that again, so
+    /// none is reused from then on.
+    shares_files: bool,
     /// The labels of the processes whose reactions have not sufficed for the current order.
     pub(super) exhausted: BTreeSet<Arc<str>>,
     /// Why a search without a violation is incomplete, if a program used an unscheduled service.
@@ -213,6 +216,7 @@ pub(super) struct Runner {
     /// The virtual environment to give the program, if any.
     pub(super) environment: Option<Environment>,
     pub(super) allows_network: bool,
+    pub(super) files: Files,
     /// Whether it is not under test, like the setup command.
     pub(super) is_setup: bool,
     /// Whether its reaction is what it has done so far, without waiting until it is idle.
@@ -221,7 +225,7 @@ pub(super) struct Runner {
     pub(super) is_late: bool,
     /// The time that has passed for it in a schedule, which its virtual clock follows.
     pub(super) elapsed: Duration,
-    instance: Option<Instance>,
+    pub(super) instance: Option<Instance>,
     /// The position in the trie, or `None` after the program has left it.
     node: Option<usize>,
     /// The edges that were answered from the trie, each with its node.
@@ -284,6 +288,7 @@ impl Runner {
             program,
             environment: None,
             allows_network: false,
+            files: Files::default(),
             is_setup: false,
             is_free: false,
             is_late: false,
@@ -325,7 +330,8 @@ impl Runner {
     /// Starts the program once more with a probe, if that is possible.
     pub(super) fn probed(&self) -> Option<Runner> {
         let program = (self.program.supports_probe()).then(|| self.program.clone().probed())?;
-        let instance = program.start_supervised(self.environment, self.allows_network);
+        let files = Files::default();
+        let instance = program.start_supervised(self.environment, self.allows_network, &files);
         let label = Arc::clone(&self.label);
         Some(Runner {
             instance: Some(instance.ok()?),
@@ -360,6 +366,7 @@ impl Runner {
         let known = self.node.and_then(child);
         if let Some(at) = known
             && self.instance.is_none()
+            && !histories.shares_files
             && match histories.reuse {
                 Reuse::Agreed => histories.nodes[at].agreement == Agreement::Confirmed,
                 Reuse::Never => false,
@@ -375,6 +382,7 @@ impl Runner {
         let expected = expected.filter(|node| node.agreement != Agreement::Varies);
         let reaction = self.react(&edge, expected.map(|node| &node.reaction), interrupt);
         self.check_denials()?;
+        histories.shares_files |= self.instance.as_ref().is_some_and(Instance::shares_files);
         let mut services = self
             .instance
             .iter()
@@ -405,15 +413,15 @@ impl Runner {
         Ok(reaction)
     }
 
-    /// Fails if the program was denied a connection, after which its behavior proves nothing.
+    /// Fails if the program was denied something, after which its behavior proves nothing.
     fn check_denials(&self) -> Result<(), Halt> {
         for denial in self.instance.iter().flat_map(Instance::denials) {
-            if denial.is_connection() && !self.is_setup {
+            if denial.ends_run() && !self.is_setup {
                 let (label, advice) = (&self.label, denial.advice());
                 return Err(Halt::Limit(format!("{label} {denial}; {advice}")));
             }
             // The C library also probes the addresses at which a server is about to listen.
-            if !self.is_free || denial.is_connection() || denial.is_foreign_lookup() {
+            if !self.is_free || denial.ends_run() || denial.is_foreign_lookup() {
                 denial.warn(&self.label);
             }
         }
@@ -442,7 +450,9 @@ impl Runner {
             return Err(Halt::Restart);
         }
         if self.instance.is_none() {
-            let instance = (self.program).start_supervised(self.environment, self.allows_network);
+            let instance =
+                self.program
+                    .start_supervised(self.environment, self.allows_network, &self.files);
             self.instance = Some(instance.map_err(program_error)?);
         }
         for (edge, at) in std::mem::take(&mut self.skipped) {

@@ -287,9 +287,7 @@ fn check_on_simulator(
     options: &ExploreOptions,
     on_progress: &mut OnProgress<'_>,
 ) -> Attempt {
-    if !options.allow_programs
-        && let Some(refusal) = permission::refuse_programs(scenario, case)
-    {
+    if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
         return CaseOutcome::Invalid(refusal).into();
     }
     let Some(db) = simulator(case) else {

@@ -4,9 +4,49 @@ use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Body, Launch};
 use rowlock_scenarios::{Case, Scenario};
 
+/// Returns the error for a case whose programs may not run, before even its setup command does.
+pub(crate) fn refuse_programs(
+    scenario: &Scenario,
+    case: &Case,
+    allows_programs: bool,
+) -> Option<Diagnostic> {
+    if !allows_programs {
+        return ask_for_permission(scenario, case);
+    }
+    let is_process = |body: &Body| match body {
+        Body::External(external) => !matches!(external.launch, Launch::Function(_)),
+        Body::Steps(_) | Body::Actor { .. } => false,
+    };
+    if !case
+        .processes
+        .iter()
+        .any(|process| is_process(&process.body))
+    {
+        return None;
+    }
+    let help = "see \"What a program can change\" in the reference";
+    Some(Diagnostic {
+        help: Some(help.to_owned()),
+        ..Diagnostic::file(&*scenario.source.path, confinement_error()?)
+    })
+}
+
+#[cfg(any(feature = "_programs", feature = "live"))]
+fn confinement_error() -> Option<String> {
+    rowlock_program::is_confined()
+        .err()
+        .map(|error| error.to_string())
+}
+
+/// Without these features, no program can start.
+#[cfg(not(any(feature = "_programs", feature = "live")))]
+fn confinement_error() -> Option<String> {
+    None
+}
+
 /// Returns the error for a case that runs programs, for a caller that does not allow them. It
 /// points at the first program and lists all of them. Returns `None` if the case has none.
-pub(crate) fn refuse_programs(scenario: &Scenario, case: &Case) -> Option<Diagnostic> {
+fn ask_for_permission(scenario: &Scenario, case: &Case) -> Option<Diagnostic> {
     let describe = |launch: &Launch| match launch {
         Launch::Command(line) => (line.span.clone(), format!("`{line}`")),
         Launch::Function(_) => (0..0, launch.to_string()),

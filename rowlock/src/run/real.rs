@@ -167,9 +167,8 @@ impl Checker<'_> {
         selected: &SelectedCase<'_>,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        if !self.config.explore.allow_programs
-            && let Some(refusal) = refuse_programs(selected.scenario, selected.case)
-        {
+        let allows_programs = self.config.explore.allow_programs;
+        if let Some(refusal) = refuse_programs(selected.scenario, selected.case, allows_programs) {
             return Err(Failure::Files(vec![refusal]));
         }
         let mut case = selected.case.clone();

@@ -39,6 +39,8 @@ pub(crate) struct Captured {
     pub(crate) status: u16,
     /// The text of its statements, in which only names and keywords matter.
     pub(crate) statements: Vec<String>,
+    /// Whether Rowlock denied it something while it was recorded, so that it may lack its writes.
+    pub(crate) was_denied: bool,
     /// Identifies the mocked time and the overridden settings. Requests that differ in it are never
     /// concurrent.
     pub(crate) environment: String,
@@ -90,6 +92,9 @@ pub(crate) struct PausedFork {
 
 impl PausedFork {
     pub(crate) const FUNCTION: &str = "request";
+
+    /// The function that becomes a [`WarmForkServer`](rowlock_program::WarmForkServer).
+    pub(crate) const WARM_UP: &str = "warm-up";
 }
 
 impl Drop for PausedFork {

@@ -15,6 +15,7 @@ mod record;
 mod settings;
 mod shape;
 mod state;
+mod warm;
 
 use std::sync::Arc;
 

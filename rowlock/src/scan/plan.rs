@@ -59,7 +59,7 @@ struct Candidate {
 
 impl Candidate {
     fn writes(&self) -> bool {
-        !self.usage.writes.is_empty()
+        !self.usage.writes.is_empty() || self.request.was_denied
     }
 
     /// Returns whether both write a common table that is compared.
@@ -429,6 +429,7 @@ mod tests {
             rows += if sql == LOOK { "" } else { sql };
             let handler = Handler::Command([].into(), HttpRequest::default());
             Captured {
+                was_denied: false,
                 method: method.to_owned(),
                 path: route.to_owned(),
                 route: route.to_owned(),

@@ -1,7 +1,7 @@
 //! Receives the requests of tests from a plugin of a test runner, such as `pytest --rowlock-scan`.
 //!
 //! The plugin connects to a Unix socket, once for each process that runs tests, and both sides send one
-//! JSON object per line. Rowlock begins with `{"database": NAME}`, the value of `--on` or null. Each
+//! JSON object per line. Rowlock begins with a [`Greeting`]. Each
 //! [`Message`] then gets one [`Reply`]. Before that, Rowlock may send [`Question`]s, each of which gets
 //! a reply too.
 
@@ -17,12 +17,13 @@ use std::thread;
 use std::time::Duration;
 
 use rowlock_model::redact::{self, Secrets};
+use rowlock_program::{Supervisor, is_confined, is_supervision_available};
 use rowlock_reports::scan::ScanReport;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
-use super::queue::{Pace, Scan, run};
+use super::queue::{Pace, Scan, require_confinement, run};
 use super::state::{Additions, Source, State};
 use super::{ScanObserver, ScanOptions};
 use crate::init::dump::Database;
@@ -31,6 +32,28 @@ use crate::{Dialect, sanitize, supervise};
 
 /// The interval at which Rowlock looks for a connection, and for the death of the test runner.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+#[derive(Serialize)]
+struct Greeting {
+    /// The value of `--on`.
+    database: Option<&'static str>,
+    /// The seccomp filter that a [`PausedFork`] installs, if its children can be supervised.
+    filter: Option<Vec<u8>>,
+    /// Whether its children get a private view of the files.
+    confined: bool,
+}
+
+impl Greeting {
+    fn new(database: Option<Dialect>) -> io::Result<Greeting> {
+        let confined = is_confined().map_err(io::Error::other)?;
+        let filter = is_supervision_available().then(|| Supervisor::filter(None, confined));
+        Ok(Greeting {
+            database: database.map(Dialect::name),
+            filter: filter.transpose()?,
+            confined,
+        })
+    }
+}
 
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "lowercase")]
@@ -166,7 +189,7 @@ impl Client {
 
     /// Serves the connection until it is closed. Returns whether the tests have ended.
     fn serve(&mut self, scan: &Scan<'_>, database: Option<Dialect>) -> io::Result<bool> {
-        self.send(&serde_json::json!({ "database": database.map(Dialect::name) }))?;
+        self.send(&Greeting::new(database)?)?;
         let mut states = Vec::new();
         while let Some(message) = self.receive()? {
             match message {
@@ -258,6 +281,7 @@ impl Request {
             route: self.route,
             status: self.status,
             statements: self.statements,
+            was_denied: false,
             environment: self.environment,
             replay: match (self.skip, state.zip(fork.map(Handler::Fork))) {
                 (None, Some((state, handler))) => Ok(Replay { state, handler }),
@@ -278,6 +302,8 @@ pub fn capture(
     options: &ScanOptions,
     progress: &dyn ScanObserver,
 ) -> Result<ScanReport, Failure> {
+    // The test runner waits for the socket, so it stops before its first test.
+    require_confinement()?;
     let failed = |error| Failure::Environment(format!("{}: {error}", socket.display()));
     let (parent, is_done) = (parent_id(), AtomicBool::new(false));
     thread::scope(|scope| {

@@ -90,6 +90,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// Fails if races could change the user's files, and the user has not agreed to that.
+pub(crate) fn require_confinement() -> Result<(), Failure> {
+    let outcome = rowlock_program::is_confined();
+    outcome
+        .map(drop)
+        .map_err(|error| Failure::Usage(error.to_string()))
+}
+
 /// Races the tests that `recorder` adds.
 ///
 /// # Errors

@@ -26,6 +26,7 @@ use super::ScanOptions;
 use super::capture::{Captured, Handler, PausedFork};
 use super::shape::names;
 use super::state::State;
+use super::warm::WarmForks;
 use crate::live::Target;
 use crate::run::check::Checker;
 use crate::run::fixes::{CACHE_TABLE, Server, serial_outcomes};
@@ -82,6 +83,7 @@ pub(crate) struct Racer<'a> {
     options: &'a ScanOptions,
     /// The server of each database that has been needed, or `None` if the simulator takes its place.
     servers: BTreeMap<&'static str, Option<(Target, Proxy)>>,
+    forks: WarmForks,
     /// Why the simulator has taken the place of a server without being asked for.
     pub(crate) notes: Vec<String>,
 }
@@ -100,6 +102,7 @@ impl<'a> Racer<'a> {
         Racer {
             options,
             servers: BTreeMap::new(),
+            forks: WarmForks::default(),
             notes: Vec::new(),
         }
     }
@@ -179,7 +182,7 @@ impl<'a> Racer<'a> {
     }
 
     /// Returns the case of a race, without its setup.
-    fn case(&self, job: &Job) -> Result<Case, Failure> {
+    fn case(&mut self, job: &Job) -> Result<Case, Failure> {
         let database = job.state.database;
         let version = crate::input::default_versions()?.resolve(DatabaseName::Product(database));
         let mut case = Case::new(version, default_isolation(database));
@@ -191,7 +194,7 @@ impl<'a> Racer<'a> {
         };
         let is_pair = job.requests.len() > 1;
         for (captured, number) in [first, last].into_iter().zip(1..) {
-            let (launch, mut request) = handler(captured)?;
+            let (launch, mut request) = handler(captured, &mut self.forks)?;
             // Requests with the same title count as identical.
             if is_pair && (&first.method, &first.path) == (&last.method, &last.path) {
                 request.title = format!("{} #{number}", request.title).into();
@@ -223,7 +226,7 @@ impl<'a> Racer<'a> {
 }
 
 /// Returns the server that handles a request, and what to send to it.
-fn handler(captured: &Captured) -> Result<(Launch, Request), Failure> {
+fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Request), Failure> {
     let replay = (captured.replay.as_ref()).map_err(|reason| supervise::internal_error(reason))?;
     let mut request = Request {
         title: format!("{} {}", captured.method, captured.path).into(),
@@ -234,7 +237,7 @@ fn handler(captured: &Captured) -> Result<(Launch, Request), Failure> {
     };
     let launch = match &replay.handler {
         Handler::Fork(fork) => Launch::Fork {
-            socket: fork.socket.clone(),
+            socket: forks.socket(fork),
             function: PausedFork::FUNCTION.to_owned(),
             span: 0..0,
         },

@@ -48,6 +48,7 @@ pub fn record(
     options: &ScanOptions,
     progress: &dyn ScanObserver,
 ) -> Result<ScanReport, Failure> {
+    queue::require_confinement()?;
     let (before, after) = command_line(traffic, options);
     let mut problem = None;
     let mut report = queue::run(options, progress, |scan| {

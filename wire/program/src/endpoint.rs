@@ -9,10 +9,9 @@ const HOST: &str = "127.0.0.1";
 
 /// Inherited variables that could send a client to a real server, give it credentials for one, or
 /// make it require encryption or authentication. See "Environment Variables" in the libpq manual.
-const POSTGRES_VARIABLES: [&str; 20] = [
+const POSTGRES_VARIABLES: [&str; 19] = [
     "JDBC_DATABASE_PASSWORD",
     "PGCHANNELBINDING",
-    "PGGSSENCMODE",
     "PGHOSTADDR",
     "PGLOADBALANCEHOSTS",
     "PGPASSFILE",
@@ -122,6 +121,8 @@ impl Endpoint {
                 ("PGUSER", "postgres"),
                 ("PGDATABASE", "postgres"),
                 ("PGSSLMODE", "disable"),
+                // Otherwise libpq asks the system's daemon for Kerberos tickets, which is denied.
+                ("PGGSSENCMODE", "disable"),
             ],
             // The client library reads the first two. The others are a convention of applications.
             WireProtocol::MySql => &[

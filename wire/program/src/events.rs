@@ -7,7 +7,7 @@ use std::fs::File;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use nix::libc::O_NONBLOCK;
@@ -43,16 +43,19 @@ pub(crate) struct Events {
 }
 
 impl Events {
-    pub(crate) fn create() -> io::Result<Events> {
+    /// Creates the pipe. A confined program cannot open the descriptors of this process in `/proc`, so
+    /// it needs one with a name in the directory that it `shares` with it.
+    pub(crate) fn create(shares: Option<&Path>) -> io::Result<Events> {
         // A pipe without a name is not left behind if this process is killed.
-        let (reader, writer, path, directory) = if procfs::is_available() {
+        let (reader, writer, path, directory) = if shares.is_none() && procfs::is_available() {
             let (reader, writer) = io::pipe()?;
             rustix::io::ioctl_fionbio(&reader, true)?;
             let path = format!("/proc/{}/fd/{}", std::process::id(), writer.as_raw_fd());
             let reader = File::from(OwnedFd::from(reader));
             (reader, OwnedFd::from(writer), PathBuf::from(path), None)
         } else {
-            let directory = TempDir::with_prefix("rowlock-events-")?;
+            let parent = shares.map_or_else(std::env::temp_dir, Path::to_owned);
+            let directory = TempDir::with_prefix_in("rowlock-events-", parent)?;
             let path = directory.path().join("events");
             nix::unistd::mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR)?;
             let reader = (File::options().read(true).custom_flags(O_NONBLOCK)).open(&path)?;

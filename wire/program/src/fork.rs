@@ -3,7 +3,8 @@
 //! To start a program, the client opens two connections to the server's Unix socket, one directly
 //! after the other. The first carries lines of JSON:
 //!
-//! 1. The client sends `{"function": NAME, "url": URL, "environment": {..}, "unset": [..]}`.
+//! 1. The client sends `{"function": NAME, "url": URL, "environment": {..}, "unset": [..]}`. A
+//!    [`WarmForkServer`](crate::WarmForkServer) gets no URL.
 //! 2. The server forks a child that leads a new process group, and replies `{"pid": PID}`. If it
 //!    cannot, it replies `{"error": MESSAGE}`.
 //! 3. When the child has ended, the server sends `{"exited": STATUS}` or `{"signaled": SIGNAL}`.
@@ -12,17 +13,22 @@
 //! closes the first connection, the server kills the child's process group.
 //!
 //! A request with `"supervisor": {"pid": PID, "filter": [BYTE, ..], "virtual_time": BOOL}` puts the
-//! child under supervision. Before anything else, the child lets that process trace it, bypasses the
-//! vDSO if time is virtual, installs the seccomp filter, writes a null byte to the second connection,
-//! and waits for a byte in return. It must not wait with `read`, which the filter may stop. It then
-//! seeds its random number generator again.
+//! child under supervision. Before anything else, the child lets that process trace it, installs the
+//! seccomp filter, writes a null byte to the second connection, and waits for a byte in return. It
+//! must not wait with `read`, which the filter may stop. It then bypasses the vDSO if time is virtual,
+//! and seeds its random number generator again.
+//!
+//! If the request also has `"view": {"copy_on_write": BOOL, "directory": PATH}`, that byte comes with
+//! the descriptors of [`View::entrance`](rowlock_supervisor::View::entrance). The child enters the
+//! view, and stops sharing its open files and its mapped memory with the server. The directory is real,
+//! and belongs to the processes in the view.
 //!
 //! If the environment has `ROWLOCK_PROBE`, the child executes `sitecustomize.py` in that directory.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
-use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::io::{self, BufRead, BufReader, ErrorKind, IoSlice, Read, Write};
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -30,11 +36,13 @@ use std::process::ExitStatus;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use nix::sys::socket::{ControlMessage, MsgFlags, sendmsg};
 use rowlock_supervisor::{Config, Supervisor};
 use rustix::process::Pid;
 use serde::Deserialize;
 
-use crate::{Endpoint, ProgramError};
+use crate::ProgramError;
+use crate::process::Addresses;
 
 const FORK_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -50,6 +58,51 @@ enum Message {
     Signaled(i32),
 }
 
+/// What a fork server is asked to start.
+#[derive(Debug)]
+pub(crate) struct ForkRequest<'a> {
+    pub(crate) function: &'a str,
+    pub(crate) addresses: Option<Addresses>,
+    pub(crate) variables: Vec<(&'a str, &'a str)>,
+    /// The real directory of its view, if it has one.
+    pub(crate) directory: Option<&'a Path>,
+}
+
+impl ForkRequest<'_> {
+    fn to_json(&self, config: &Config) -> io::Result<serde_json::Value> {
+        let mut request = serde_json::json!({ "function": self.function, "unset": [] });
+        let mut environment = BTreeMap::new();
+        if let Some(addresses) = self.addresses {
+            request["url"] = addresses.database.url().into();
+            request["unset"] = addresses.database.removed_variables().into();
+            environment.extend(addresses.database.environment());
+            environment.extend(
+                addresses
+                    .http_port
+                    .map(|port| ("PORT".to_owned(), port.to_string())),
+            );
+        }
+        for (name, value) in &self.variables {
+            environment.insert((*name).to_owned(), (*value).to_owned());
+        }
+        request["environment"] = serde_json::json!(environment);
+        if !config.is_empty() {
+            request["supervisor"] = serde_json::json!({
+                "pid": std::process::id(),
+                "filter": Supervisor::filter(config.environment, config.view.is_some())?,
+                "virtual_time": config.environment.is_some_and(|e| e.has_virtual_time),
+            });
+        }
+        if let Some(view) = &config.view {
+            request["view"] = serde_json::json!({
+                "copy_on_write": view.is_copy_on_write(),
+                "directory": self.directory.map(Path::to_string_lossy),
+            });
+        }
+        Ok(request)
+    }
+}
+
 /// The connection on which the server reports about one child.
 #[derive(Debug)]
 pub(crate) struct Control {
@@ -60,13 +113,10 @@ pub(crate) struct Control {
 }
 
 impl Control {
-    /// Starts `function`, and returns the connection with the child's output and its process ID.
+    /// Starts a function, and returns the connection with the child's output and its process ID.
     pub(crate) fn start(
         socket: &Path,
-        function: &str,
-        endpoint: Endpoint,
-        http_port: Option<u16>,
-        variables: Vec<(&str, &str)>,
+        request: &ForkRequest<'_>,
         config: Config,
     ) -> Result<(Control, OwnedFd, Pid), ProgramError> {
         let connect = || {
@@ -77,26 +127,8 @@ impl Control {
             let _pair = CONNECTING.lock();
             (connect()?, connect()?)
         };
-        let mut environment: BTreeMap<_, _> = endpoint.environment().into_iter().collect();
-        let variables = variables.into_iter();
-        environment.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
-        environment.extend(http_port.map(|port| ("PORT".to_owned(), port.to_string())));
-        let mut request = serde_json::json!({
-            "function": function,
-            "url": endpoint.url(),
-            "environment": environment,
-            "unset": endpoint.removed_variables(),
-        });
-        let is_supervised = config.environment.is_some() || config.network.is_some();
-        if is_supervised {
-            request["supervisor"] = serde_json::json!({
-                "pid": std::process::id(),
-                "filter": Supervisor::filter(&config)?,
-                "virtual_time": config.environment.is_some_and(|e| e.has_virtual_time),
-            });
-        }
         stream.set_read_timeout(Some(FORK_TIMEOUT))?;
-        let request = format!("{request}\n");
+        let request = format!("{}\n", request.to_json(&config)?);
         stream.write_all(request.as_bytes()).map_err(failure)?;
         let mut control = Control {
             stream: BufReader::new(stream),
@@ -111,7 +143,7 @@ impl Control {
         };
         let pid = pid.ok_or_else(|| failure("it did not report a process ID"))?;
         control.stream.get_ref().set_nonblocking(true)?;
-        if is_supervised {
+        if !config.is_empty() {
             let supervisor = supervise(pid, &output, config).map_err(ProgramError::Unrestricted)?;
             control.supervisor = Some(supervisor);
         }
@@ -157,8 +189,19 @@ fn supervise(child: Pid, mut output: &UnixStream, config: Config) -> io::Result<
         ready.chain(output).read_to_string(&mut text)?;
         return Err(io::Error::other(text.lines().last().unwrap_or_default()));
     }
+    let entrance = config.view.iter().flat_map(|view| view.entrance());
+    let descriptors = Vec::from_iter(entrance.map(|descriptor| descriptor.as_raw_fd()));
+    // The supervisor keeps the view, and so its descriptors, open.
     let supervisor = Supervisor::attach(child.as_raw_nonzero().get(), config)?;
-    output.write_all(&ready)?;
+    let rights = (!descriptors.is_empty()).then_some(ControlMessage::ScmRights(&descriptors));
+    let bytes = [IoSlice::new(&ready)];
+    sendmsg::<()>(
+        output.as_raw_fd(),
+        &bytes,
+        rights.as_slice(),
+        MsgFlags::empty(),
+        None,
+    )?;
     Ok(supervisor)
 }
 

@@ -1,27 +1,27 @@
 //! A running program together with its connections.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::io;
-use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
-use rowlock_supervisor::{Environment, Supervisor};
+use rowlock_supervisor::{Config, Environment, Supervisor};
 use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::io::Errno;
 
-use crate::database_use::{DatabaseUse, SqliteFile, find_sqlite, named_paths};
+use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
+use crate::files::PrivateView;
 use crate::http::{Client, ServerState};
 use crate::idle::{Change, Detector, LONG_GRACE, QUIET_PERIOD, SHORT_GRACE};
 use crate::probe::Probe;
-use crate::process::Process;
+use crate::process::{Addresses, Process};
 use crate::procfs::{self, ThreadId, Wait};
 use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
 use crate::task::Task;
 use crate::{
-    Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Kind, Probing, Program,
-    ProgramError, Scanning, network,
+    Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Files, Kind, Probing,
+    Program, ProgramError, Scanning, network,
 };
 
 /// How much of a program's output is kept.
@@ -77,9 +77,6 @@ pub struct Instance {
     is_settled: bool,
     has_exited: bool,
     has_failed: bool,
-    /// The paths that a command may have been given. Other programs have `None`, and their files are
-    /// not examined, because a fork also has those of its parent.
-    named_paths: Option<Vec<PathBuf>>,
     sqlite_file: Option<SqliteFile>,
 }
 
@@ -89,6 +86,7 @@ impl Instance {
         Program(kind, protocol, services, probing): &Program,
         environment: Option<Environment>,
         allows_network: Option<bool>,
+        files: &Files,
     ) -> Result<Instance, ProgramError> {
         if let Some(scanning) = Scanning::current().filter(|_| !services.is_empty()) {
             scanning.examine(services);
@@ -103,21 +101,16 @@ impl Instance {
             Kind::Server(kind, requests) => (&**kind, Some(Client::new(requests)?)),
             kind => (kind, None),
         };
-        let http_port = http.as_ref().map(Client::port);
+        let view = match kind {
+            Kind::Task(_) => None,
+            Kind::Command { directory, .. } => files.view(directory.as_deref())?,
+            _ => files.view(None)?,
+        };
         let (mut relay, routes) = Relay::listen(services)?;
         let loads_probe = *probing == Probing::On && !matches!(kind, Kind::Task(_));
-        let probe = loads_probe.then(Probe::create).transpose()?;
+        let shared = view.as_deref().map(PrivateView::directory);
+        let probe = loads_probe.then(|| Probe::create(shared)).transpose()?;
         let variables = probe.as_ref().map_or(Vec::new(), |p| p.variables(endpoint));
-        let named_paths = match kind {
-            Kind::Command {
-                argv, directory, ..
-            } => {
-                let own_url = std::env::var("DATABASE_URL").ok();
-                let directory = directory.as_deref().unwrap_or(Path::new(""));
-                Some(named_paths(argv.iter().chain(&own_url), directory))
-            }
-            _ => None,
-        };
         let runner = match kind {
             Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint, *probing)?),
             kind => {
@@ -129,8 +122,16 @@ impl Instance {
                     let relevant = services.iter().filter(|service| !service.is_ignored);
                     relay.unscheduled = relevant.map(|s| s.name.to_string()).collect();
                 }
-                let process =
-                    Process::start(kind, endpoint, http_port, environment, network, &variables);
+                let addresses = Addresses {
+                    database: endpoint,
+                    http_port: http.as_ref().map(Client::port),
+                };
+                let config = Config {
+                    environment,
+                    network,
+                    ..Config::default()
+                };
+                let process = Process::start(kind, addresses, config, view, &variables);
                 Runner::Process(Box::new(process?))
             }
         };
@@ -148,7 +149,6 @@ impl Instance {
             is_settled: false,
             has_exited: false,
             has_failed: false,
-            named_paths,
             sqlite_file: None,
         })
     }
@@ -188,7 +188,7 @@ impl Instance {
         matches!(process.leader_exit(), Ok(Some(status)) if status.success())
     }
 
-    /// Returns the program's distinct attempts to reach other servers, in order.
+    /// Returns the program's distinct attempts that were denied, in order.
     pub fn denials(&self) -> Vec<Denial> {
         match &self.runner {
             Runner::Process(process) => process.denials(),
@@ -211,36 +211,63 @@ impl Instance {
         if self.database_use() != DatabaseUse::Unknown {
             return;
         }
-        let Some(named) = &self.named_paths else {
+        let Runner::Process(process) = &self.runner else {
             return;
         };
-        let threads = self.runner.threads().unwrap_or_default();
-        let pids = BTreeSet::from_iter(threads.iter().map(|thread| thread.pid));
-        let links = Vec::from_iter(pids.into_iter().flat_map(procfs::descriptors));
-        let path = find_sqlite(&links)
-            .and_then(|link| link.read_link().ok())
-            .or_else(|| find_sqlite(named).cloned());
-        self.sqlite_file = path.map(SqliteFile);
+        // The tests of a forked function may use SQLite, which its ORM is then redirected from.
+        if !process.is_function() {
+            self.sqlite_file = process.find_written_file(is_sqlite).map(SqliteFile);
+        }
     }
 
     /// Returns the addresses of the services that the program has used other than by a [`Call`],
     /// apart from those that are ignored.
     pub fn unscheduled_services(&self) -> Vec<String> {
         let direct = self.supervisor().into_iter();
-        let direct = direct.flat_map(|supervisor| supervisor.network_use().services);
+        let direct = direct.flat_map(|supervisor| supervisor.usage().services);
         let relayed = self.relay.unscheduled.iter().cloned();
         relayed.chain(direct.map(|to| to.to_string())).collect()
     }
 
     /// Returns whether input that the caller does not send can reach the program from the network.
     pub fn has_peers(&self) -> bool {
-        self.relay.may_be_awaited()
-            || (self.supervisor()).is_some_and(|s| s.network_use().has_peers)
+        self.relay.may_be_awaited() || (self.supervisor()).is_some_and(|s| s.usage().has_peers)
     }
 
     /// Returns whether a thread of the idle program waits for a file lock.
     pub fn awaits_file_lock(&self) -> bool {
         self.detector.has_wait(Wait::FileLock)
+    }
+
+    /// Returns whether the program holds an exclusive lock on a file that a program in another view
+    /// could lock at the same time.
+    pub fn holds_private_file_lock(&self) -> bool {
+        let has_copies = self
+            .view()
+            .is_some_and(|private| private.view.is_copy_on_write());
+        has_copies && self.supervisor().is_some_and(Supervisor::holds_file_lock)
+    }
+
+    /// Returns whether the program has done something to its files that another one in the same view
+    /// could notice.
+    pub fn shares_files(&self) -> bool {
+        self.supervisor().is_some_and(|s| s.usage().shares_files)
+    }
+
+    fn view(&self) -> Option<&PrivateView> {
+        match &self.runner {
+            Runner::Process(process) => process.view.as_deref(),
+            Runner::Task(_) => None,
+        }
+    }
+
+    /// Declares that the program has finished starting. A change that it is denied from now on
+    /// [ends its run](Denial::ends_run). The first HTTP request implies this, or for another program
+    /// the first reply.
+    pub fn begin_work(&mut self) {
+        if let Runner::Process(process) = &mut self.runner {
+            process.begin_work();
+        }
     }
 
     /// Returns the new HTTP requests of the program to its services, which have not received them.
@@ -374,6 +401,9 @@ impl Instance {
     /// Sends bytes, buffering what the socket does not accept. Does nothing if either side has
     /// closed the connection.
     pub fn send(&mut self, connection: ConnectionId, bytes: &[u8]) {
+        if self.http.is_none() {
+            self.begin_work();
+        }
         self.sockets.send(connection, bytes);
         self.note_traffic();
     }
@@ -415,6 +445,7 @@ impl Instance {
 
     /// Sends the next HTTP request with this title, on a connection of its own.
     pub fn send_request(&mut self, title: &str) {
+        self.begin_work();
         let output = self.raw_output();
         if let Some(client) = &mut self.http {
             (self.activities).extend(client.send(title, &mut self.sockets, &output));

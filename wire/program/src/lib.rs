@@ -23,6 +23,7 @@
 mod database_use;
 mod endpoint;
 mod events;
+mod files;
 mod fork;
 mod http;
 mod identify;
@@ -42,6 +43,7 @@ mod supervised;
 mod task;
 mod transport;
 mod tree;
+mod warm;
 mod watchdog;
 
 use std::ffi::OsString;
@@ -59,6 +61,7 @@ use crate::service::Service;
 
 pub use database_use::{DatabaseUse, SqliteFile};
 pub use endpoint::{Endpoint, WireProtocol};
+pub use files::{Files, cache_directory, is_confined};
 pub use http::ServerState;
 pub use http::call::{Call, CallResponse};
 pub use http::proxy::{Exchange, HttpProxy};
@@ -70,6 +73,7 @@ pub use scanning::{DatabaseService, Scanning};
 pub use supervised::Supervised;
 pub use task::report;
 pub use transport::Transport;
+pub use warm::WarmForkServer;
 pub use watchdog::kill_all;
 
 /// Describes how to start a program. Cheap to clone.
@@ -248,7 +252,7 @@ impl Program {
     /// Fails if the executable or its directory does not exist, if the fork server does not start
     /// the function, or if the operating system is out of resources.
     pub fn start(&self) -> Result<Instance, ProgramError> {
-        Instance::start(self, None, None)
+        Instance::start(self, None, None, &Files::real())
     }
 
     /// Returns whether the program can be given a virtual environment. It must be a command or a
@@ -258,21 +262,21 @@ impl Program {
             && is_supervision_available()
     }
 
-    /// Like [`start`](Self::start), but with a virtual `environment` if the program supports one,
-    /// and with access only to its services unless `allows_network`. A task cannot be restricted.
-    /// Where [supervision is unavailable](is_supervision_available), no program can, and the first
-    /// call prints a warning before it starts the program.
+    /// Like [`start`](Self::start), but with a virtual `environment` if the program supports one, in
+    /// the view of `files`, and with access only to its services unless `allows_network`. A task
+    /// cannot be restricted.
     ///
     /// # Errors
     ///
-    /// As for [`start`](Self::start).
+    /// As for [`start`](Self::start), and for [`is_confined`] unless the files are the real ones.
     pub fn start_supervised(
         &self,
         environment: Option<Environment>,
         allows_network: bool,
+        files: &Files,
     ) -> Result<Instance, ProgramError> {
         let environment = environment.filter(|_| self.supports_virtual_time());
-        Instance::start(self, environment, Some(allows_network))
+        Instance::start(self, environment, Some(allows_network), files)
     }
 }
 
@@ -364,10 +368,22 @@ pub enum ProgramError {
         /// The error of the operating system.
         error: io::Error,
     },
-    /// A forked function could not be kept from reaching other servers, so it was not called.
+    /// The system cannot confine programs, and the user has not agreed to do without that.
     #[error(
-        "cannot keep the function away from your own databases: {0}; to run it without that \
-         protection, set ROWLOCK_SUPERVISOR=off"
+        "Rowlock runs a program many times, and here it cannot keep those runs from changing your \
+         files or, on some systems, from reaching your databases and other services. That needs \
+         Linux on x86-64 with ptrace and either user namespaces or Landlock, and ROWLOCK_SUPERVISOR \
+         must not be `off`. If nothing of value is within reach, as in a disposable container, set \
+         ROWLOCK_UNCONFINED=1"
+    )]
+    Unconfined,
+    /// A private view of the files could not be created.
+    #[error("cannot give the program a private view of the files: {0}")]
+    View(io::Error),
+    /// A forked function could not be supervised, so it was not called.
+    #[error(
+        "cannot keep the function away from your files and databases: {0}; to run it without that \
+         protection, set ROWLOCK_SUPERVISOR=off and ROWLOCK_UNCONFINED=1"
     )]
     Unrestricted(io::Error),
     /// The program belongs to a scan that has refused a service, so it was not started.
@@ -388,10 +404,11 @@ pub enum ProgramError {
 }
 
 impl ProgramError {
-    /// Returns whether the command itself is wrong, so that it would fail on every attempt.
+    /// Returns whether the command would fail to start on every attempt.
     pub fn is_invalid_command(&self) -> bool {
         match self {
             ProgramError::EmptyCommand
+            | ProgramError::Unconfined
             | ProgramError::NotFound(_)
             | ProgramError::NoDirectory(_) => true,
             ProgramError::Spawn { error, .. } => {

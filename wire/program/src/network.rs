@@ -1,31 +1,36 @@
-//! Keeps programs from reaching other servers, and tells the user what was denied or cannot be.
+//! Keeps programs from reaching other servers, and tells the user what they were denied.
 
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Write};
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 
-use rowlock_supervisor::{Address, Attempt, Network, Route};
+use rowlock_supervisor::{Address, Attempt, Network, Route, Target};
 
-use crate::Scanning;
 use crate::service::Service;
+use crate::{Scanning, files};
 
 const UNAVAILABLE: &str = "Rowlock cannot keep programs away from your own databases here, because \
     that needs ptrace on Linux on x86-64, and ROWLOCK_SUPERVISOR must not be `off`. A program that \
     does not use the DATABASE_URL that Rowlock sets can change real data";
 
-/// A program's attempt to reach an address other than Rowlock's. It is displayed as the predicate
-/// of a sentence about the program.
+/// A program's attempt to reach an address other than Rowlock's, or to change something outside its
+/// view. It is displayed as the predicate of a sentence about the program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Denial {
     pub(crate) attempt: Attempt,
     pub(crate) is_function: bool,
+    /// Whether the program's view is copy-on-write.
+    pub(crate) has_copies: bool,
+    /// Whether the program has failed before its work began.
+    pub(crate) has_failed_to_start: bool,
 }
 
 impl Denial {
-    /// Returns whether it was a connection to a service, as opposed to a datagram or a name lookup.
-    pub fn is_connection(&self) -> bool {
-        self.attempt.is_connection
+    /// Returns whether the behavior of the program after it says nothing about its real one.
+    pub fn ends_run(&self) -> bool {
+        let is_datagram = matches!(self.attempt.target, Target::Socket(Address::Ip(_)));
+        self.attempt.is_essential || (self.has_failed_to_start && !is_datagram)
     }
 
     /// Returns whether it was a request to a name server.
@@ -45,15 +50,31 @@ impl Denial {
     }
 
     /// Returns whether only [`Denial::advice`] applies, and not the settings of a scenario or of
-    /// `rowlock run`. That is so for a forked function, and in a scan.
+    /// `rowlock run`. That is so for a forked function, in a scan, and for anything but a socket.
     pub fn has_own_settings(&self) -> bool {
-        self.is_function || Scanning::current().is_some()
+        let is_socket = matches!(self.attempt.target, Target::Socket(_));
+        !is_socket || self.is_function || Scanning::current().is_some()
     }
 
     /// Returns what the user can do about it.
     pub fn advice(&self) -> &'static str {
+        match &self.attempt.target {
+            Target::Socket(address) => self.advice_on_socket(address),
+            Target::Process(_) => "every run would send that signal again",
+            Target::File(_) if self.has_copies => {
+                "Rowlock cannot give it a private copy of that, and every run would change it again. \
+                 Use an ordinary file in the project or in the temporary directory"
+            }
+            Target::File(_) | Target::IpcObject => {
+                "Rowlock can give it a private copy only where user namespaces are allowed, which \
+                 they are not here. It can write to the directory in TMPDIR"
+            }
+        }
+    }
+
+    fn advice_on_socket(&self, address: &Address) -> &'static str {
         if let Some(scanning) = Scanning::current() {
-            return scanning.advice(&self.attempt.address, self.is_function);
+            return scanning.advice(address, self.is_function);
         }
         match self.is_function {
             true => {
@@ -71,19 +92,33 @@ impl Denial {
 
     /// Prints it as a warning about `subject`, for a program whose run has no verdict.
     pub fn warn(&self, subject: &str) {
-        warn_once(format!("{subject} {self}; {}", self.advice()));
+        let message = format!("{subject} {self}; {}", self.advice());
+        match self.attempt.target {
+            // The names of logs and caches may differ in every run.
+            Target::File(_) => warn_once_about(subject, &message),
+            _ => warn_once(message),
+        }
     }
 
     /// Returns the line that explains it in the output of the program.
     pub(crate) fn output_line(&self) -> String {
-        let (address, advice) = (&self.attempt.address, self.advice());
-        format!("[Rowlock denied access to {address}; {advice}]\n")
+        format!("[Rowlock denied {}; {}]\n", self.object(), self.advice())
+    }
+
+    /// Returns what was denied.
+    fn object(&self) -> String {
+        match &self.attempt.target {
+            Target::Socket(address) => format!("access to {address}"),
+            Target::File(path) => format!("a change to {}", path.display()),
+            Target::Process(_) => "a signal to a process that it did not start".to_owned(),
+            Target::IpcObject => "access to shared memory or a message queue".to_owned(),
+        }
     }
 }
 
 impl fmt::Display for Denial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "was denied access to {}", self.attempt.address)
+        write!(f, "was denied {}", self.object())
     }
 }
 
@@ -96,11 +131,11 @@ pub(crate) fn restriction(
     allows_network: bool,
 ) -> Option<Network> {
     let is_available = crate::is_supervision_available();
-    if !is_available && !allows_network {
+    if !is_available && !allows_network && !files::has_consent() {
         warn_once(UNAVAILABLE.to_owned());
     }
     is_available.then(|| Network {
-        server,
+        server: Some(server),
         routes,
         allows_lookups: services.iter().any(|service| service.needs_lookup()),
         allows_all: allows_network,
@@ -109,10 +144,13 @@ pub(crate) fn restriction(
 
 /// Writes to standard error. A warning cannot wait for the result, which may come too late.
 pub(crate) fn warn_once(message: String) {
+    warn_once_about(&message, &message);
+}
+
+fn warn_once_about(topic: &str, message: &str) {
     static PRINTED: Mutex<BTreeSet<String>> = Mutex::new(BTreeSet::new());
     let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
-    if !printed.contains(&message) {
+    if printed.insert(topic.to_owned()) {
         let _ = writeln!(io::stderr(), "warning: {message}");
-        printed.insert(message);
     }
 }

@@ -5,16 +5,18 @@ use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::fd::OwnedFd;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::path::{self, Path};
+use std::path::{self, Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::Arc;
 use std::time::Duration;
 
-use rowlock_supervisor::{Config, Environment, Network, Supervisor};
+use rowlock_supervisor::{Config, Supervisor};
 use rustix::event::{PollFd, PollFlags};
 use rustix::process::Pid;
 
 use crate::events::{self, Events};
-use crate::fork::Control;
+use crate::files::PrivateView;
+use crate::fork::{Control, ForkRequest};
 use crate::instance::Output;
 use crate::procfs::ThreadId;
 use crate::sockets::read_available;
@@ -48,38 +50,48 @@ pub(crate) struct Process {
     /// Whether all processes have ended, after which their IDs may belong to others.
     has_ended: bool,
     is_interrupted: bool,
+    /// Whether it has been given something to do.
+    is_working: bool,
+    /// Dropped last, because it holds the pipe for events.
+    pub(crate) view: Option<Arc<PrivateView>>,
+}
+
+/// The addresses of a program.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Addresses {
+    pub(crate) database: Endpoint,
+    /// The port at which it is to listen, if it is an HTTP server.
+    pub(crate) http_port: Option<u16>,
 }
 
 impl Process {
     /// Starts a command or a forked function in a new process group, and collects its output.
-    /// `variables` are added to its environment.
+    /// `variables` are added to its environment, and `view` to `config`.
     pub(crate) fn start(
         kind: &Kind,
-        endpoint: Endpoint,
-        http_port: Option<u16>,
-        environment: Option<Environment>,
-        network: Option<Network>,
+        addresses: Addresses,
+        config: Config,
+        view: Option<Arc<PrivateView>>,
         variables: &[(&str, OsString)],
     ) -> Result<Process, ProgramError> {
-        let config = Config {
-            environment,
-            network,
-        };
         match kind {
             Kind::Command {
                 argv,
                 directory,
                 variables: own,
-            } => Process::spawn(
-                argv,
-                directory.as_deref(),
-                endpoint,
-                http_port,
-                config,
-                &[own, variables].concat(),
-            ),
+            } => {
+                let variables = [own, variables].concat();
+                Process::spawn(
+                    argv,
+                    directory.as_deref(),
+                    addresses,
+                    config,
+                    view,
+                    &variables,
+                )
+            }
             Kind::Forked { socket, function } => {
-                Process::fork(socket, function, endpoint, http_port, config, variables)
+                Process::fork(socket, function, Some(addresses), config, view, variables)
             }
             Kind::Task(_) | Kind::Server(..) => unreachable!("not a command or a forked function"),
         }
@@ -88,12 +100,12 @@ impl Process {
     fn spawn(
         argv: &[String],
         directory: Option<&Path>,
-        endpoint: Endpoint,
-        http_port: Option<u16>,
-        config: Config,
+        addresses: Addresses,
+        mut config: Config,
+        view: Option<Arc<PrivateView>>,
         variables: &[(&str, OsString)],
     ) -> Result<Process, ProgramError> {
-        let port = http_port.map(|port| port.to_string());
+        let port = addresses.http_port.map(|port| port.to_string());
         let with_port = |word: &String| word.replace("{port}", port.as_deref().unwrap_or("{port}"));
         let argv: Vec<String> = argv.iter().map(with_port).collect();
         let (executable, arguments) = argv.split_first().ok_or(ProgramError::EmptyCommand)?;
@@ -111,7 +123,7 @@ impl Process {
             }
             command.current_dir(directory);
         }
-        endpoint.configure(&mut command);
+        addresses.database.configure(&mut command);
         let is_unset = |(name, _): &(&str, &str)| std::env::var_os(name).is_none();
         let hashes = config.environment.is_none().then_some(FIXED_HASHES);
         let (reader, writer) = io::pipe()?;
@@ -119,14 +131,18 @@ impl Process {
             .args(arguments)
             .envs(port.map(|port| ("PORT", port)))
             .envs(hashes.into_iter().chain([UNBUFFERED]).filter(is_unset))
+            .envs(view.iter().flat_map(|view| view.variables.iter().cloned()))
             .envs(variables.iter().cloned())
             .stdin(Stdio::null())
             .stdout(writer.try_clone()?)
             .stderr(writer)
             .process_group(0);
-        let events = Events::create()?;
+        let events = Events::create(view.as_deref().map(PrivateView::directory))?;
         events.configure(&mut command)?;
-        Process::launch(command, config, events)?.with_output(reader.into())
+        config.view = view.as_ref().map(|private| Arc::clone(&private.view));
+        let mut process = Process::launch(command, config, events)?;
+        process.view = view;
+        process.with_output(reader.into())
     }
 
     /// Starts `command` as it is, under the watchdog's protection. It has a supervisor unless
@@ -143,7 +159,7 @@ impl Process {
         };
         let (leader, tree) = watchdog::register(|name, value| {
             command.env(name, value);
-            if config.environment.is_none() && config.network.is_none() {
+            if config.is_empty() {
                 let child = command.spawn().map_err(on_error)?;
                 let pid = Pid::from_child(&child);
                 return Ok((Leader::Child(child), pid));
@@ -183,26 +199,38 @@ impl Process {
         }
     }
 
-    fn fork(
+    /// Starts a forked function. Without `addresses`, it keeps those of the fork server.
+    pub(crate) fn fork(
         socket: &Path,
         function: &str,
-        endpoint: Endpoint,
-        http_port: Option<u16>,
-        config: Config,
+        addresses: Option<Addresses>,
+        mut config: Config,
+        view: Option<Arc<PrivateView>>,
         variables: &[(&str, OsString)],
     ) -> Result<Process, ProgramError> {
-        let events = Events::create()?;
+        let directory = view.as_deref().map(PrivateView::directory);
+        let events = Events::create(directory)?;
         let path = events.path.to_string_lossy().into_owned();
+        config.view = view.as_ref().map(|private| Arc::clone(&private.view));
         let ((control, pipe), tree) = watchdog::register(|name, value| {
             let mut all = vec![(name, value), (events::PATH_VARIABLE, &path)];
-            all.extend(
-                (variables.iter()).filter_map(|(name, value)| Some((*name, value.to_str()?))),
-            );
-            let (control, pipe, pid) =
-                Control::start(socket, function, endpoint, http_port, all, config)?;
+            let others = view
+                .iter()
+                .flat_map(|view| &view.variables)
+                .chain(variables);
+            all.extend(others.filter_map(|(name, value)| Some((*name, value.to_str()?))));
+            let request = ForkRequest {
+                function,
+                addresses,
+                variables: all,
+                directory,
+            };
+            let (control, pipe, pid) = Control::start(socket, &request, config)?;
             Ok(((control, pipe), pid))
         })?;
-        Process::new(Leader::Forked(control), tree, events).with_output(pipe)
+        let mut process = Process::new(Leader::Forked(control), tree, events);
+        process.view = view;
+        process.with_output(pipe)
     }
 
     fn new(leader: Leader, tree: Tree, events: Events) -> Process {
@@ -216,6 +244,8 @@ impl Process {
             leader_exit: None,
             has_ended: false,
             is_interrupted: false,
+            is_working: false,
+            view: None,
         }
     }
 
@@ -238,19 +268,41 @@ impl Process {
         !bytes.is_empty()
     }
 
-    /// Returns the distinct attempts to reach other servers, in order.
+    pub(crate) fn is_function(&self) -> bool {
+        matches!(self.leader, Leader::Forked(_))
+    }
+
+    /// Returns the first file that a confined program has opened for writing, or tried to, and that
+    /// satisfies `predicate` as it is in the view.
+    pub(crate) fn find_written_file(&self, predicate: impl Fn(File) -> bool) -> Option<PathBuf> {
+        let view = &self.view.as_ref()?.view;
+        let mut paths = self.supervisor()?.written_files().into_iter();
+        paths.find(|path| view.open(path).is_ok_and(&predicate))
+    }
+
+    /// Notes that the program has started, and has been given something to do.
+    pub(crate) fn begin_work(&mut self) {
+        if !std::mem::replace(&mut self.is_working, true)
+            && let Some(supervisor) = self.supervisor()
+        {
+            supervisor.begin_work();
+        }
+    }
+
+    /// Returns the distinct attempts that were denied, in order.
     pub(crate) fn denials(&self) -> Vec<Denial> {
-        let is_function = matches!(self.leader, Leader::Forked(_));
-        let attempts = self
-            .supervisor()
-            .into_iter()
-            .flat_map(|s| s.network_use().denied);
-        attempts
-            .map(|attempt| Denial {
-                attempt,
-                is_function,
-            })
-            .collect()
+        let has_failed = self.leader_exit.is_some_and(|status| !status.success());
+        let denial = |attempt| Denial {
+            attempt,
+            is_function: self.is_function(),
+            has_copies: self
+                .view
+                .as_ref()
+                .is_some_and(|private| private.view.is_copy_on_write()),
+            has_failed_to_start: has_failed && !self.is_working,
+        };
+        let attempts = self.supervisor().into_iter().flat_map(|s| s.usage().denied);
+        attempts.map(denial).collect()
     }
 
     /// Returns the output so far. It explains each denial, next to the program's own errors.

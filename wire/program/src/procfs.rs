@@ -3,7 +3,6 @@
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read};
 use std::os::unix::fs::FileExt;
-use std::path::PathBuf;
 use std::sync::{OnceLock, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -193,13 +192,6 @@ pub(crate) fn processes() -> Vec<i32> {
 pub(crate) fn threads(pid: i32) -> Vec<ThreadId> {
     let tids = numbered_entries(&format!("/proc/{pid}/task"));
     tids.into_iter().map(|tid| ThreadId { pid, tid }).collect()
-}
-
-/// Returns the symbolic links to what a process has open. They lead there from any mount namespace.
-pub(crate) fn descriptors(pid: i32) -> Vec<PathBuf> {
-    let directory = format!("/proc/{pid}/fd");
-    let numbers = numbered_entries(&directory).into_iter();
-    numbers.map(|n| format!("{directory}/{n}").into()).collect()
 }
 
 /// Returns the most recently allocated process ID.

@@ -11,6 +11,7 @@ use rowlock_scenarios::scenario::{ServiceAddress, Services};
 use rowlock_supervisor::Address;
 
 use crate::WireProtocol;
+use crate::files::RecordedChanges;
 use crate::identify::{Identity, identify};
 use crate::service::Service;
 
@@ -57,6 +58,8 @@ pub struct Scanning {
     databases: Mutex<Vec<ServiceAddress>>,
     examined: Mutex<Vec<Examined>>,
     refusal: OnceLock<DatabaseService>,
+    /// The changes with which the view of each race begins.
+    pub(crate) changes: OnceLock<RecordedChanges>,
 }
 
 impl Scanning {
@@ -156,8 +159,8 @@ impl Scanning {
                 DATABASE_PORTS.iter().any(|usual| port.contains(usual))
                     || to.to_string().parse().is_ok_and(|to| self.is_database(&to))
             }
-            // No other Unix socket is ever denied.
-            Address::Path(_) | Address::Abstract(_) => true,
+            Address::Path(path) => self.is_database(&ServiceAddress::Path(path.clone())),
+            Address::Abstract(_) => false,
         };
         match (is_database, is_pytest) {
             (true, true) => {

@@ -5,11 +5,12 @@ use std::process::{Command, ExitStatus};
 use rowlock_supervisor::{Address, Config};
 
 use crate::events::Events;
-use crate::process::Process;
+use crate::process::{Addresses, Process};
 use crate::{Denial, Endpoint, Program, ProgramError, network};
 
 /// A process that is killed with its descendants when it is dropped, or when this process ends.
-/// Its network access is restricted as by [`Program::start_supervised`].
+/// Its network access is restricted as by [`Program::start_supervised`], but it runs only once, and
+/// so changes the real files.
 #[derive(Debug)]
 pub struct Supervised(Process);
 
@@ -28,8 +29,15 @@ impl Supervised {
     ) -> Result<Supervised, ProgramError> {
         let routes = program.2.iter().flat_map(|s| s.routes(None)).collect();
         let network = network::restriction(endpoint.address(), &program.2, routes, allows_network);
-        let network = network.filter(|_| !allows_network);
-        Process::start(&program.0, endpoint, None, None, network, &[]).map(Supervised)
+        let config = Config {
+            network: network.filter(|_| !allows_network),
+            ..Config::default()
+        };
+        let addresses = Addresses {
+            database: endpoint,
+            http_port: None,
+        };
+        Process::start(&program.0, addresses, config, None, &[]).map(Supervised)
     }
 
     /// Starts `command` without changing its process group or its output, so that it can use the
@@ -44,10 +52,10 @@ impl Supervised {
     ) -> Result<Supervised, ProgramError> {
         let network = network::restriction(server, &[], Vec::new(), allows_network);
         let config = Config {
-            environment: None,
             network: network.filter(|_| !allows_network),
+            ..Config::default()
         };
-        Process::launch(command, config, Events::create()?).map(Supervised)
+        Process::launch(command, config, Events::create(None)?).map(Supervised)
     }
 
     /// Returns the exit status of the first process, or `None` while it runs. The program may block

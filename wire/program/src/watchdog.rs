@@ -1,15 +1,19 @@
 //! Ensures that no program outlives this process, however it ends.
 //!
 //! One shell reads the list of live process groups from a pipe. When this process ends, even by
-//! `SIGKILL`, the kernel closes the pipe and the shell kills the groups on the last list.
+//! `SIGKILL`, the kernel closes the pipe and the shell kills the groups on the last list. It then
+//! removes the directories that the programs have used.
 
+use std::fs::Permissions;
 use std::io::{self, Write};
+use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::process::Pid;
+use tempfile::TempDir;
 
 use crate::ProgramError;
 use crate::tree::Tree;
@@ -17,13 +21,14 @@ use crate::tree::Tree;
 /// The environment variable by which descendants that left the process group are recognized.
 const MARKER_VARIABLE: &str = "ROWLOCK_INSTANCE";
 
-/// `$1` is the prefix that all markers of this process share.
+/// `$1` is the prefix that all markers of this process share, and `$2` that of its directories.
 ///
 /// One scan of `/proc` can miss a process that was forked after the list was read, or whose
 /// environment reads as empty because it is in the middle of `execve`. The shell therefore stops
 /// only after five consecutive scans have found nothing, or after fifty scans in total.
 const SCRIPT: &str = r#"
 trap '' HUP INT TERM
+trap 'rm -rf -- "$2"*' EXIT
 while read -r line; do groups=$line; done
 [ -n "$groups" ] || exit 0
 for group in $groups; do
@@ -82,6 +87,7 @@ impl Registry {
         let shell = Command::new("/bin/sh")
             .args(["-c", SCRIPT, "rowlock-watchdog"])
             .arg(format!("{MARKER_VARIABLE}={}", *OWNER))
+            .arg(std::path::absolute(std::env::temp_dir())?.join(directory_prefix()))
             .current_dir("/")
             .process_group(0)
             .stdin(Stdio::piped())
@@ -90,6 +96,21 @@ impl Registry {
             .spawn()?;
         send(self.shell.insert(shell))
     }
+}
+
+fn directory_prefix() -> String {
+    format!("rowlock-{}", *OWNER)
+}
+
+/// Creates a private directory that is removed even if this process is killed.
+pub(crate) fn temporary_directory() -> io::Result<TempDir> {
+    Registry::lock().publish(false)?;
+    let mut builder = tempfile::Builder::new();
+    let prefix = directory_prefix();
+    builder
+        .prefix(&prefix)
+        .permissions(Permissions::from_mode(0o700));
+    builder.tempdir()
 }
 
 /// Starts the leader of a new process group under the watchdog's protection. `start` gets the name

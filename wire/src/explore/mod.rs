@@ -109,9 +109,9 @@ enum Stop {
     Polls(usize),
     /// It has sent this many requests.
     TooLong(usize),
-    /// It was denied a connection, after which its behavior says nothing about its real one.
+    /// It was denied something, after which its behavior says nothing about its real one.
     Denied(Denial),
-    /// It waits for a file lock.
+    /// It waits for a file lock, or holds one that would make another instance wait.
     FileLock,
     /// A call to a service failed, as described.
     Service(String),
@@ -156,9 +156,9 @@ impl Stop {
                 .hint("if workers can take a job from each other forever, limit its attempts"),
             Stop::Denied(denial) => supervision::describe_denial(name, denial),
             Stop::FileLock => Cutoff::new(&format!(
-                "`{name}` waits for a file lock, which Rowlock does not schedule"
+                "`{name}` uses a file lock, which Rowlock does not schedule"
             ))
-            .hint("another run of the program may hold it; a lock in the database is explored"),
+            .hint("on a real server, its instances share their files; a lock in the database is explored"),
             Stop::Service(error) => Cutoff::new(&format!("`{name}` {error}"))
                 .hint("the service must be running during the check"),
             Stop::StatefulService(service, read, write) => Cutoff::new(&format!(

@@ -18,7 +18,7 @@ use rowlock_model::http::Response;
 use rowlock_model::program::Supervision;
 use rowlock_model::{Dialect, sql_text};
 use rowlock_program::{
-    Activity, Call, ConnectionId, Environment, Exit, Instance, Program, ProgramError,
+    Activity, Call, ConnectionId, Environment, Exit, Files, Instance, Program, ProgramError,
 };
 
 use self::deferred::Deferred;
@@ -168,8 +168,10 @@ impl Run {
             wall_micros: Some(clock.shown()),
         });
         let active_since = real_time_micros();
+        // A run stands for its program in many schedules, so it can share its files with no other.
+        let files = Files::default();
         Ok(Run {
-            instance: program.start_supervised(environment, supervision.allow_network)?,
+            instance: program.start_supervised(environment, supervision.allow_network, &files)?,
             greeting: greeting.clone(),
             denials,
             known_denials: 0,
@@ -251,8 +253,11 @@ impl Run {
             // A lookup during the start, such as for telemetry, rarely belongs to the work.
             let needs_name = (denial.is_lookup() && has_failed)
                 || (denial.is_foreign_lookup() && self.sessions > 0);
-            denial.is_connection() || (needs_name && *at >= known)
+            denial.ends_run() || (needs_name && *at >= known)
         });
+        if fatal.is_none() && self.awaits_reply() && self.instance.holds_private_file_lock() {
+            return Err(Stop::FileLock);
+        }
         fatal.map_or(slept, |(_, denial)| Err(Stop::Denied(denial)))
     }
 

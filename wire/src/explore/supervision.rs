@@ -16,7 +16,7 @@ pub(super) struct Denials(Arc<Mutex<NetworkLog>>);
 
 #[derive(Default)]
 struct NetworkLog {
-    /// The first denied connection, or else the first denied attempt.
+    /// The first denial that ends a run, or else the first denied attempt.
     denial: Option<Denial>,
     /// The addresses of the services that were used without being scheduled.
     unscheduled: BTreeSet<String>,
@@ -31,7 +31,7 @@ impl Denials {
     pub(super) fn record(&self, instance: &Instance) {
         let mut log = self.log();
         let all = log.denial.take().into_iter().chain(instance.denials());
-        log.denial = all.min_by_key(|denial| !denial.is_connection());
+        log.denial = all.min_by_key(|denial| !denial.ends_run());
         log.unscheduled.extend(instance.unscheduled_services());
         log.database = instance.database_use().max(log.database.clone());
     }
@@ -41,7 +41,7 @@ impl Denials {
     /// of that.
     pub(super) fn explain(&self, name: &str, cutoff: Option<Cutoff>) -> Option<Cutoff> {
         let log = self.log();
-        if let Some(denial) = log.denial.as_ref().filter(|denial| denial.is_connection()) {
+        if let Some(denial) = log.denial.as_ref().filter(|denial| denial.ends_run()) {
             return Some(describe_denial(name, denial));
         }
         if let DatabaseUse::OnlySqlite(file) = &log.database {

@@ -1,5 +1,5 @@
 //! Gives a process and its descendants a virtual clock, seeded randomness and fixed process IDs,
-//! and keeps them from connecting to other servers.
+//! and keeps them from connecting to other servers and from changing anything outside their [`View`].
 //!
 //! A seccomp filter stops the program at the system calls that concern these, and a thread of this
 //! process answers them through ptrace(2). The vDSO is hidden, so that reading a clock is a system
@@ -24,12 +24,12 @@ mod sys;
 
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-pub use platform::Supervisor;
+pub use platform::{Layer, Supervisor, View, can_confine};
 pub use sys::inherit_descriptor;
 
 const DNS_PORT: u16 = 53;
@@ -41,14 +41,37 @@ pub struct Config {
     pub environment: Option<Environment>,
     /// Where the program may connect to, or `None` to allow everything without keeping track.
     pub network: Option<Network>,
+    /// The files that it sees, or `None` to let it change the real ones and signal any process.
+    pub view: Option<Arc<View>>,
 }
 
-/// The addresses that a program may connect to. It may also connect to itself, and to the Unix
-/// sockets that are not recognized as those of a database server.
-#[derive(Clone, Debug)]
+impl Config {
+    /// Returns whether it asks for nothing, so that a program needs no supervisor.
+    pub fn is_empty(&self) -> bool {
+        self.environment.is_none() && self.network.is_none() && self.view.is_none()
+    }
+}
+
+/// The settings of a [`View`].
+#[derive(Clone, Copy, Debug)]
+pub struct ViewConfig<'a> {
+    /// The program's working directory, near which it is most likely to write.
+    pub working_directory: &'a Path,
+    /// The directories in which changes are real. The supervisor may create files in the first.
+    pub own_directories: &'a [PathBuf],
+    /// An empty directory that outlives the view and its [`Layer`]. It stays empty outside the view.
+    pub mount_point: &'a Path,
+    /// The changes with which the view begins.
+    pub base: Option<&'a Layer>,
+    /// Whether the view has a [`layer`](View::layer).
+    pub keeps_changes: bool,
+}
+
+/// The addresses that a program may connect to. It may also connect to itself.
+#[derive(Clone, Debug, Default)]
 pub struct Network {
     /// Rowlock's server.
-    pub server: Address,
+    pub server: Option<Address>,
     /// The services. The first route for an address applies.
     pub routes: Vec<Route>,
     /// Whether it may ask name servers.
@@ -89,19 +112,35 @@ impl fmt::Display for Address {
     }
 }
 
-/// An attempt to reach an address that is not allowed.
+/// Something outside a program that it has tried to reach or to change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// A socket, as the program named it.
+    Socket(Address),
+    /// A file, a directory, a named pipe or a device, by its absolute path.
+    File(PathBuf),
+    /// A process, or the negated ID of a process group, to which it sent a signal.
+    Process(i32),
+    /// A message queue, a semaphore or shared memory that has no file; see sysvipc(7) and
+    /// mq_overview(7).
+    IpcObject,
+}
+
+/// An attempt that was denied.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attempt {
-    /// The address, as the program gave it.
-    pub address: Address,
-    /// Whether it was a connection to a service, as opposed to a datagram or a name lookup.
-    pub is_connection: bool,
+    /// What it was aimed at.
+    pub target: Target,
+    /// Whether the program's work is likely to depend on it. That is so for a connection to a service,
+    /// and for a change after [`Supervisor::begin_work`]. It is not so for a datagram, a name lookup,
+    /// or a socket that does not exist.
+    pub is_essential: bool,
 }
 
 impl Attempt {
     /// Returns whether it was a request to a name server.
     pub fn is_lookup(&self) -> bool {
-        matches!(self.address, Address::Ip(to) if to.port() == DNS_PORT)
+        matches!(self.target, Target::Socket(Address::Ip(to)) if to.port() == DNS_PORT)
     }
 }
 
@@ -116,9 +155,9 @@ pub struct Environment {
     pub wall_micros: Option<i64>,
 }
 
-/// A program's use of the network so far.
+/// What a program has done so far, or tried to do, that reaches beyond its own processes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct NetworkUse {
+pub struct Usage {
     /// Whether it has connected or sent to an IP address at which neither it nor this process
     /// listens, so that a response can arrive at any time.
     pub has_peers: bool,
@@ -126,6 +165,9 @@ pub struct NetworkUse {
     pub services: Vec<Address>,
     /// The distinct attempts that were denied, in order.
     pub denied: Vec<Attempt>,
+    /// Whether it has changed its view since [`Supervisor::begin_work`], other than by appending to a
+    /// file, or has locked a file in it. Another process in the same view could notice that.
+    pub shares_files: bool,
 }
 
 /// Returns whether programs can be supervised. The first call tries it, because a container or a
@@ -146,7 +188,7 @@ pub fn is_available() -> bool {
         });
         let config = Config {
             environment,
-            network: None,
+            ..Config::default()
         };
         let Ok(supervisor) = Supervisor::spawn(command, config) else {
             return false;

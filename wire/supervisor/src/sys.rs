@@ -2,7 +2,8 @@
 //!
 //! Two invariants cover them. Code that runs between `fork` and `exec` makes only system calls: it
 //! does not allocate or take a lock, which another thread may have held at the `fork`. And a raw
-//! system call gets only integers, or pointers to local variables that outlive the call.
+//! system call gets only integers, or pointers to local variables that outlive the call. The one
+//! exception is `in_helper_process`, which explains itself.
 
 #![expect(unsafe_code, reason = "see the module documentation")]
 
@@ -35,10 +36,12 @@ pub(crate) use linux::*;
 
 #[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 mod linux {
-    use std::ffi::CStr;
+    use std::ffi::{CStr, CString};
     use std::io;
-    use std::os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd};
+    use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
     use std::os::unix::process::CommandExt;
+    use std::panic::{self, AssertUnwindSafe};
+    use std::path::Path;
     use std::process::Command;
     use std::time::Duration;
     use std::{ptr, thread};
@@ -46,10 +49,12 @@ mod linux {
     use nix::NixPath;
     use nix::errno::Errno;
     use nix::libc;
+    use nix::sched::{self, CloneFlags};
     use nix::sys::personality::{self, Persona};
-    use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, Signal, sigaction};
+    use nix::sys::signal::{SaFlags, SigAction, SigHandler, SigSet, SigmaskHow, Signal, sigaction};
+    use nix::sys::wait::{WaitPidFlag, waitpid};
     use nix::sys::{prctl, ptrace};
-    use nix::unistd::Pid;
+    use nix::unistd::{self, Pid};
     use seccompiler::BpfProgram;
 
     /// `_IOW('T', 0, __u64)` in `linux/timerfd.h`.
@@ -60,6 +65,131 @@ mod linux {
 
     /// The signal that wakes a tracer. It is ignored by default, so a stray one does no harm.
     const WAKEUP: Signal = Signal::SIGURG;
+
+    /// The size of the stack of a helper process.
+    const HELPER_STACK_BYTES: usize = 1 << 20;
+
+    /// Makes the process that `command` starts the first member of a new user namespace.
+    pub(crate) fn unshare_user_on_exec(command: &mut Command) {
+        let unshare = || Ok(sched::unshare(CloneFlags::CLONE_NEWUSER)?);
+        // SAFETY: The closure makes only a system call.
+        unsafe { command.pre_exec(unshare) };
+    }
+
+    /// Makes the process that `command` starts join namespaces, and then enter a directory there.
+    pub(crate) fn join_on_exec(
+        command: &mut Command,
+        namespaces: Vec<OwnedFd>,
+        directory: CString,
+    ) {
+        let join = move || -> io::Result<()> {
+            for namespace in &namespaces {
+                sched::setns(namespace, CloneFlags::empty())?;
+            }
+            Ok(unistd::chdir(directory.as_c_str())?)
+        };
+        // SAFETY: The closure makes only system calls.
+        unsafe { command.pre_exec(join) };
+    }
+
+    /// Makes the process that `command` starts enforce a Landlock ruleset on itself.
+    pub(crate) fn restrict_on_exec(command: &mut Command, ruleset: OwnedFd) {
+        let restrict = move || -> io::Result<()> {
+            prctl::set_no_new_privs()?;
+            let number = libc::SYS_landlock_restrict_self;
+            // SAFETY: The call takes integers.
+            Errno::result(unsafe { libc::syscall(number, ruleset.as_raw_fd(), 0) })?;
+            Ok(())
+        };
+        // SAFETY: The closure makes only system calls.
+        unsafe { command.pre_exec(restrict) };
+    }
+
+    /// Calls `body` in a process that shares the memory and the descriptors of this one. Unlike a
+    /// thread, it can change its user and mount namespaces.
+    pub(crate) fn in_helper_process<T>(body: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let mut body = Some(body);
+        let mut outcome = None;
+        let call = Box::new(|| {
+            outcome = body
+                .take()
+                .map(|body| panic::catch_unwind(AssertUnwindSafe(body)));
+            0
+        });
+        let mut stack = vec![0; HELPER_STACK_BYTES];
+        let flags = CloneFlags::CLONE_VM | CloneFlags::CLONE_VFORK | CloneFlags::CLONE_FILES;
+        let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+        // SAFETY: `CLONE_VFORK` suspends this thread until the helper has exited, so the helper takes
+        // its place, with its thread-local variables and its borrows. To other threads it is a thread
+        // like any other, since it shares their memory and locks. It runs no signal handler, no panic
+        // leaves the closure, and the callers do not recurse.
+        let helper = unsafe { sched::clone(call, &mut stack, flags, None) };
+        let reaped = helper.and_then(|pid| waitpid(pid, Some(WaitPidFlag::__WALL)));
+        mask.thread_set_mask()?;
+        reaped?;
+        let outcome = outcome.ok_or_else(|| io::Error::other("a helper process was killed"))?;
+        outcome.unwrap_or_else(|panic| panic::resume_unwind(panic))
+    }
+
+    /// Makes the mount at `path` and all mounts below it read-only; see mount_setattr(2).
+    pub(crate) fn make_mounts_read_only(path: &Path) -> nix::Result<()> {
+        set_mount_attributes(path, libc::AT_RECURSIVE, libc::MOUNT_ATTR_RDONLY, 0)
+    }
+
+    /// Makes only the mount at `path` writable.
+    pub(crate) fn make_mount_writable(path: &Path) -> nix::Result<()> {
+        set_mount_attributes(path, 0, 0, libc::MOUNT_ATTR_RDONLY)
+    }
+
+    fn set_mount_attributes(path: &Path, flags: i32, set: u64, clear: u64) -> nix::Result<()> {
+        // The fields of `struct mount_attr`.
+        let attributes = [set, clear, 0, 0];
+        let size = size_of_val(&attributes);
+        let number = libc::SYS_mount_setattr;
+        // SAFETY: The path is terminated, and it and the attributes outlive the call.
+        let call = |path: &CStr| unsafe {
+            libc::syscall(
+                number,
+                libc::AT_FDCWD,
+                path.as_ptr(),
+                flags,
+                &attributes,
+                size,
+            )
+        };
+        Errno::result(path.with_nix_path(call)?).map(drop)
+    }
+
+    /// Returns a bind mount of `path` that is not attached anywhere; see open_tree(2).
+    pub(crate) fn clone_mount(path: &Path) -> nix::Result<OwnedFd> {
+        let flags = libc::OPEN_TREE_CLONE | libc::OPEN_TREE_CLOEXEC;
+        // SAFETY: The path is terminated and outlives the call.
+        let call = |path: &CStr| unsafe {
+            libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags)
+        };
+        let descriptor = Errno::result(path.with_nix_path(call)?)?;
+        // SAFETY: The call has returned a new descriptor.
+        Ok(unsafe { OwnedFd::from_raw_fd(descriptor as RawFd) })
+    }
+
+    /// Attaches the result of [`clone_mount`] at `path`; see move_mount(2).
+    pub(crate) fn attach_mount(mount: BorrowedFd<'_>, path: &Path) -> nix::Result<()> {
+        let number = libc::SYS_move_mount;
+        let flags = libc::MOVE_MOUNT_F_EMPTY_PATH;
+        let source = mount.as_raw_fd();
+        // SAFETY: Both strings are terminated and outlive the call.
+        let call = |path: &CStr| unsafe {
+            libc::syscall(
+                number,
+                source,
+                c"".as_ptr(),
+                libc::AT_FDCWD,
+                path.as_ptr(),
+                flags,
+            )
+        };
+        Errno::result(path.with_nix_path(call)?).map(drop)
+    }
 
     /// Makes the process that `command` starts a tracee of the starting thread, under `filter`.
     pub(crate) fn trace_on_exec(command: &mut Command, filter: BpfProgram) {

@@ -1,15 +1,58 @@
 //! The interface on systems without supervision, where no [`Supervisor`] can exist.
 
 use std::convert::Infallible;
+use std::fs::File;
 use std::io;
 use std::os::fd::BorrowedFd;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::{Config, NetworkUse};
+use crate::{Config, Environment, Usage, ViewConfig};
 
 pub(crate) fn can_access_memory() -> bool {
     false
+}
+
+/// Returns whether a [`View`] can be created, which it cannot on this system.
+pub fn can_confine() -> bool {
+    false
+}
+
+/// The changes that were made in a [`View`].
+#[derive(Debug)]
+pub enum Layer {}
+
+/// The files as a program sees them. This system cannot create one.
+#[derive(Debug)]
+pub struct View(Infallible);
+
+#[expect(missing_docs, reason = "documented in the implementation for Linux")]
+impl View {
+    pub fn create(_: ViewConfig<'_>) -> io::Result<View> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    pub fn is_copy_on_write(&self) -> bool {
+        match self.0 {}
+    }
+
+    pub fn copies(&self, _: &Path) -> bool {
+        match self.0 {}
+    }
+
+    pub fn layer(&self) -> Option<Arc<Layer>> {
+        match self.0 {}
+    }
+
+    pub fn entrance(&self) -> Vec<BorrowedFd<'_>> {
+        match self.0 {}
+    }
+
+    pub fn open(&self, _: &Path) -> io::Result<File> {
+        match self.0 {}
+    }
 }
 
 /// A supervised program. This system cannot start one.
@@ -22,7 +65,7 @@ impl Supervisor {
         Err(io::ErrorKind::Unsupported.into())
     }
 
-    pub fn filter(_: &Config) -> io::Result<Vec<u8>> {
+    pub fn filter(_: Option<Environment>, _: bool) -> io::Result<Vec<u8>> {
         Err(io::ErrorKind::Unsupported.into())
     }
 
@@ -90,7 +133,23 @@ impl Supervisor {
         match self.0 {}
     }
 
-    pub fn network_use(&self) -> NetworkUse {
+    pub fn begin_work(&self) {
+        match self.0 {}
+    }
+
+    pub fn release_children(&self) {
+        match self.0 {}
+    }
+
+    pub fn usage(&self) -> Usage {
+        match self.0 {}
+    }
+
+    pub fn written_files(&self) -> Vec<PathBuf> {
+        match self.0 {}
+    }
+
+    pub fn holds_file_lock(&self) -> bool {
         match self.0 {}
     }
 }

@@ -27,12 +27,16 @@ class Client:
     Attributes:
         directory: Holds the sockets of the command and of the forks.
         owner: The process that has started the command.
+        filter: The seccomp filter for a paused fork, if the command can supervise its children.
+        is_confined: Whether the command gives those children a private view of the files.
         failure: Why the command cannot be reached, once that has happened.
     """
 
     def __init__(self, directory: Path, owner: int) -> None:
         self.directory, self.owner = directory, owner
         self.failure: str | None = None
+        self.filter: list[int] | None = None
+        self.is_confined = False
         self._socket: _socket.socket | None = None
         self._input = bytearray()
         self._target: str | None = None
@@ -74,7 +78,10 @@ class Client:
                 self._socket = _Socket(_socket.AF_UNIX)
                 self._socket.settimeout(_STATE_TIMEOUT_SECONDS)
                 self._socket.connect(f"{self.directory}/{SOCKET}")
-                self._target = self._receive(self._socket)["database"]
+                greeting = self._receive(self._socket)
+                self._target = greeting["database"]
+                self.filter = greeting["filter"]
+                self.is_confined = greeting["confined"]
             self._socket.settimeout(timeout)
             yield self._socket
         except BaseException as error:

@@ -1,7 +1,9 @@
 """A copy of the test process, made just before a request, that serves the runs of its races.
 
-It is a fork server with one function, which acts as an HTTP server for that request. It exits once
-its socket is removed or pytest is gone.
+It is a fork server. Its function ``request`` acts as an HTTP server for that request, and
+``warm-up`` becomes a second fork server that has loaded what the request needs. It exits once its
+socket is removed or pytest is gone. It can reach no socket and open no file for writing, and nor
+can a child until the command supervises it.
 """
 
 from __future__ import annotations
@@ -29,17 +31,15 @@ from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, NamedTuple, NoReturn
 
-from rowlock import _child, _fork_server, _network, _report
+from rowlock import _child, _confinement, _fork, _fork_server, _inherited, _network, _report
 from rowlock._scan import peer
+from rowlock._scan.client import Client
 
 # Every fork holds a shared lock on this file.
 ALIVE = "alive"
 
 _CHECK_SECONDS = 0.1
 _BODY_BYTES = 2048
-_COPY_BYTES_MAX = 1 << 22
-
-_DESTRUCTIVE_EVENTS = ("os.remove", "os.rmdir", "os.truncate", "shutil.rmtree")
 
 _numbers = itertools.count()
 _unreaped: list[int] = []
@@ -56,7 +56,8 @@ class Response(NamedTuple):
 
 def remember_originals() -> None:
     """Notes what the forks depend on, before a test can replace it by a mock."""
-    own = [_child, _fork_server, _network, _report, sys.modules[__name__]]
+    own = [_child, _confinement, _fork, _fork_server, _inherited, _network, _report]
+    own.append(sys.modules[__name__])
     standard = [os, os.path, socket, socket.socket, select, signal, json, tempfile]
     _originals[:] = [(each, dict(vars(each))) for each in [*standard, *own]]
     _originals.append((builtins, {"open": builtins.open}))
@@ -88,50 +89,6 @@ def _swap(values: _Mocks) -> _Mocks:
     return previous
 
 
-def changed_file(event: str, arguments: tuple[Any, ...]) -> str | None:
-    """Returns the file that an audit event is about to write, create or remove."""
-    if event == "open":
-        path = arguments[0] if arguments[2] & (os.O_WRONLY | os.O_RDWR) else None
-    elif event in ("os.mkdir", *_DESTRUCTIVE_EVENTS):
-        path = arguments[0]
-    else:
-        path = arguments[1] if event in ("os.rename", "os.link", "os.symlink") else None
-    if not isinstance(path, (str, bytes, os.PathLike)):
-        return None
-    name = os.fsdecode(path)
-    return None if name == os.devnull or (sys.pycache_prefix or "__pycache__") in name else name
-
-
-def _destroyed_files(event: str, arguments: tuple[Any, ...], path: str) -> list[str]:
-    """Returns the existing files whose contents would be lost, given the `changed_file`."""
-    if event == "open":
-        is_harmless = arguments[2] & (os.O_APPEND | os.O_EXCL) and not arguments[2] & os.O_TRUNC
-        return [] if is_harmless or not os.path.isfile(path) else [path]
-    paths = [path] if event in _DESTRUCTIVE_EVENTS else []
-    if event == "os.rename":
-        paths = [os.fsdecode(arguments[0]), path]
-    return [each for each in paths if os.path.lexists(each)]
-
-
-def _created_files(directory: Path, sockets: str = "*") -> set[bytes]:
-    """Returns the absolute paths of the files that the runs have created."""
-    paths = set()
-    for log in directory.glob(f"{sockets}.files"):
-        with contextlib.suppress(FileNotFoundError):
-            paths.update(log.read_bytes().split(b"\0"))
-    return paths
-
-
-def remove_created_files(directory: Path, sockets: str = "*") -> None:
-    """Removes the files that the runs have created, which neither a test nor the user expects."""
-    paths = _created_files(directory, sockets)
-    for log in directory.glob(f"{sockets}.files"):
-        log.unlink()
-    for path in sorted(paths, reverse=True):
-        with contextlib.suppress(OSError):
-            (os.rmdir if os.path.isdir(path) else os.unlink)(path)
-
-
 def reap() -> None:
     """Collects the forks that have exited."""
     for pid in list(_unreaped):
@@ -146,26 +103,32 @@ class PausedFork:
 
     def __init__(
         self,
-        directory: Path,
-        owner: int,
+        client: Client,
         prepare: Callable[[dict[str, Any]], Callable[[], None]],
         replay: Callable[[], Response],
     ) -> None:
-        self._owner, self._prepare, self._replay = owner, prepare, replay
+        self._client, self._prepare, self._replay = client, prepare, replay
+        self._is_warm = False
         # Python warns about forking while other threads exist.
         with unmocked() as self._mocks, warnings.catch_warnings():
             warnings.simplefilter("ignore", DeprecationWarning)
-            self.socket = directory / f"{os.getpid()}-{next(_numbers)}"
-            self._offsets = _offsets()
-            functions = {"request": _child.Function(self._serve_request)}
+            self.socket = client.directory / f"{os.getpid()}-{next(_numbers)}"
             with (
-                _fork_server.ForkServer(self.socket, functions, [self._start_run]) as server,
-                open(directory / ALIVE, "rb") as alive,
+                self._server(self.socket) as server,
+                open(client.directory / ALIVE, "rb") as alive,
             ):
                 fcntl.flock(alive, fcntl.LOCK_SH)
-                self._pid = os.fork()
-                if self._pid == 0:
-                    self._main(server)
+                reader, writer = os.pipe()
+                own = {server.fileno(), alive.fileno(), writer}
+                with open(reader, "rb", buffering=0) as ready:
+                    try:
+                        self._pid = _fork.fork(lambda: self._detach(own, writer))
+                        if self._pid == 0:
+                            self._main(server)
+                    finally:
+                        os.close(writer)
+                    # The test must not change its open files while the fork copies them.
+                    ready.read(1)
         _unreaped.append(self._pid)
         self._loaded = set(sys.modules), _patterns()
         del self._prepare, self._replay, self._mocks
@@ -187,63 +150,86 @@ class PausedFork:
 
     def _is_needed(self) -> bool:
         try:
-            os.kill(self._owner, 0)
+            os.kill(self._client.owner, 0)
             os.stat(self.socket)
         except OSError:
             return False
         return True
 
+    def _server(self, path: Path) -> _fork_server.ForkServer:
+        functions = {
+            "request": _child.Function(self._serve_request),
+            "warm-up": _child.Function(self._serve_warm),
+        }
+        return _fork_server.ForkServer(path, functions, [self._start_run])
+
+    def _detach(self, own: set[int], ready: int) -> None:
+        """Stops sharing anything with the test process, and tells it so.
+
+        Otherwise a fork would keep the test's pipes, ports and locks open, move the position in its
+        files, and could end its database session.
+        """
+        # A collection would copy the parent's pages and finalize the parent's garbage.
+        gc.disable()
+        # Coverage tools and debuggers would only slow the runs down.
+        sys.settrace(None)
+        sys.setprofile(None)
+        os.setpgid(0, 0)
+        signal.set_wakeup_fd(-1)
+        for descriptor, status in list(_inherited.descriptors()):
+            is_channel = stat.S_ISSOCK(status.st_mode) or stat.S_ISFIFO(status.st_mode)
+            is_standard = descriptor < _inherited.STANDARD_DESCRIPTORS
+            if (is_channel or is_standard) and descriptor not in own:
+                _inherited.disable(descriptor)
+        _inherited.make_private(None, keep=own)
+        os.write(ready, b"\0")
+        os.close(ready)
+        if self._client.filter:
+            _confinement.install_filter(self._client.filter)
+
     def _main(self, server: _fork_server.ForkServer) -> NoReturn:
         try:
-            # A collection would copy the parent's pages and finalize the parent's garbage.
-            gc.disable()
-            # Coverage tools and debuggers would only slow the runs down.
-            sys.settrace(None)
-            sys.setprofile(None)
-            os.setpgid(0, 0)
-            signal.set_wakeup_fd(-1)
             for number in signal.valid_signals():
                 if callable(signal.getsignal(number)):
                     signal.signal(number, signal.SIG_DFL)
-            _detach(self._offsets)
-            # Unlike a check in a loop, the timer also ends an import that hangs.
-            signal.signal(signal.SIGALRM, lambda *_: self._is_needed() or os._exit(0))
-            signal.setitimer(signal.ITIMER_REAL, _CHECK_SECONDS, _CHECK_SECONDS)
-            server.wait_for_client()
-            self._warm_up()
-            signal.setitimer(signal.ITIMER_REAL, 0)
-            signal.signal(signal.SIGALRM, signal.SIG_DFL)
-            with server:
-                server.serve_while(self._is_needed, _CHECK_SECONDS)
+            server.serve_while(self._is_needed, _CHECK_SECONDS)
         finally:
             os._exit(0)
 
+    def _serve_warm(self) -> None:
+        """Loads once what each run would have to load, and serves the runs until it is killed."""
+        self._warm_up()
+        server = self._server(Path(os.environ["ROWLOCK_FORK_SERVER"]))
+        for descriptor in range(_inherited.STANDARD_DESCRIPTORS):
+            _inherited.disable(descriptor)
+        _report.report("listening")
+        server.serve_while(lambda: True, _CHECK_SECONDS)
+
     def _warm_up(self) -> None:
-        """Most forks are never used, so this waits for the first run."""
+        # The adapters look for objects, and do not find frozen ones.
+        gc.unfreeze()
         warnings.simplefilter("ignore")
         asyncio.events._set_running_loop(None)
-        self._failure: BaseException | None = None
-        try:
-            with open(f"{self.socket}.hints", encoding="utf-8") as file:
-                hints = json.load(file)
-            for name in hints["modules"]:
-                with contextlib.suppress(Exception):
-                    importlib.import_module(name)
-            for pattern, flags in hints["patterns"]:
-                with contextlib.suppress(re.error, ValueError):
-                    re.compile(pattern, flags)
-            self._redirect = self._prepare(hints)
-            # Unlike `get_objects`, this does not write to every page of the parent.
-            kinds = {random.Random, *random.Random.__subclasses__()}
-            self._generators = [each for each in gc.get_referrers(*kinds) if type(each) in kinds]
-        except BaseException as error:
-            self._failure = error
+        with open(f"{self.socket}.hints", encoding="utf-8") as file:
+            hints = json.load(file)
+        for name in hints["modules"]:
+            with contextlib.suppress(Exception):
+                importlib.import_module(name)
+        for pattern, flags in hints["patterns"]:
+            with contextlib.suppress(re.error, ValueError):
+                re.compile(pattern, flags)
+        self._redirect = self._prepare(hints)
+        # Unlike `get_objects`, this does not write to every page of the parent.
+        kinds = {random.Random, *random.Random.__subclasses__()}
+        self._generators = [each for each in gc.get_referrers(*kinds) if type(each) in kinds]
         gc.freeze()
+        self._is_warm = True
 
     def _start_run(self) -> None:
-        if self._failure is not None:
-            raise self._failure
-        _detach({key: offset for key, offset in self._offsets.items() if offset is not None})
+        if not self._client.is_confined:
+            _inherited.make_private(None)
+        if not self._is_warm:
+            self._warm_up()
         for generator in self._generators:
             random.Random.seed(generator)
         self._redirect()
@@ -253,7 +239,6 @@ class PausedFork:
         listener.settimeout(None)
         while not _is_from_rowlock(connection := _accept_request(listener)):
             connection.close()
-        sys.addaudithook(self._guard_files)
         # The supervisor guards the network, and the application has to reach the database.
         _swap([each for each in self._mocks if not _is_socket_guard(each[2])])
         try:
@@ -269,19 +254,6 @@ class PausedFork:
                 connection.sendall("\r\n".join([*head, "", ""]).encode() + body)
         while True:
             _accept_request(listener).close()
-
-    def _guard_files(self, event: str, arguments: tuple[Any, ...]) -> None:
-        """Notes new files, and protects the others, such as a search index that the tests use."""
-        path, log = changed_file(event, arguments), f"{self.socket}.files"
-        if path is None or path in (log, os.environ.get("ROWLOCK_EVENT_FILE")):
-            return
-        with unmocked():
-            for existing in _destroyed_files(event, arguments, path):
-                if os.fsencode(os.path.abspath(existing)) not in _created_files(self.socket.parent):
-                    raise PermissionError(f"a race may not change the existing file {existing}")
-            if event not in _DESTRUCTIVE_EVENTS and not os.path.lexists(path):
-                with open(log, "ab") as file:
-                    file.write(os.fsencode(os.path.abspath(path)) + b"\0")
 
 
 def _patterns() -> set[tuple[str, int]]:
@@ -315,43 +287,22 @@ def _accept_request(listener: socket.socket) -> socket.socket:
         connection.close()
 
 
-def _offsets() -> dict[int, int | None]:
-    """Returns the open descriptors that have shared state, with the position if it is a file."""
-    offsets: dict[int, int | None] = dict.fromkeys(range(3))
-    for descriptor in map(int, os.listdir("/dev/fd")):
-        with contextlib.suppress(OSError):
-            mode = os.fstat(descriptor).st_mode
-            if descriptor in offsets or stat.S_ISDIR(mode) or stat.S_ISCHR(mode):
-                continue
-            offsets[descriptor] = (
-                os.lseek(descriptor, 0, os.SEEK_CUR) if stat.S_ISREG(mode) else None
-            )
-    return offsets
+def written_bytes() -> int | None:
+    """Returns a number that grows when this process writes to a file that it does not keep open.
 
-
-def _detach(offsets: Mapping[int, int | None]) -> None:
-    """Stops sharing descriptors with the parent, without freeing their numbers.
-
-    Otherwise a fork would keep the test's pipes, ports and locks open, move the position in its
-    files, and could end its database session.
+    Returns None on a system that does not count; see proc_pid_io(5).
     """
-    for descriptor, offset in offsets.items():
-        with _private_copy(descriptor, offset) as copy:
-            os.dup2(copy.fileno(), descriptor, inheritable=descriptor < 3)
-
-
-def _private_copy(descriptor: int, offset: int | None) -> Any:
-    with contextlib.suppress(OSError):
-        access = fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE
-        copy: Any = None
-        if offset is None or access == os.O_WRONLY:
-            pass
-        elif access == os.O_RDONLY and sys.platform == "linux":
-            copy = open(f"/proc/self/fd/{descriptor}", "rb", buffering=0)
-        elif (size := os.fstat(descriptor).st_size) <= _COPY_BYTES_MAX:
-            copy = tempfile.TemporaryFile(buffering=0)
-            copy.write(os.pread(descriptor, size, 0))
-        if copy is not None:
-            copy.seek(offset)
-            return copy
-    return open(os.devnull, "r+b", buffering=0)
+    with unmocked():
+        try:
+            with open("/proc/self/io", "rb") as file:
+                counters = dict(line.split(b":") for line in file)
+        except OSError:
+            return None
+        # Logs and captured output grow by what is written to them.
+        sizes = {
+            (status.st_dev, status.st_ino): status.st_size
+            for descriptor, status in _inherited.descriptors()
+            if stat.S_ISREG(status.st_mode)
+            and fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
+        }
+        return int(counters[b"wchar"]) - sum(sizes.values())

@@ -96,7 +96,6 @@ class Recording:
         self._problems: set[str] = set()
         session.has_atomic_requests = config.getoption("rowlock_atomic_requests")
         paused.remember_originals()
-        sys.addaudithook(session.audit)
         os.register_at_fork(after_in_child=session.leave)
         if shared := getattr(config, "workerinput", {}).get("rowlock"):
             session.client = client.Client(Path(shared[0]), shared[1])
@@ -158,9 +157,6 @@ class Recording:
             "requests": [request.message() for request in test.requests],
         }
         session.client.send(message)
-        for request in test.requests:
-            if request.fork and test.has_changed_files:
-                paused.remove_created_files(session.client.directory, request.fork.socket.name)
 
     def _install_adapters(self) -> None:
         for name, modules in list(self._adapters.items()):
@@ -322,7 +318,6 @@ class Command:
         with contextlib.suppress(FileNotFoundError), open(self._directory / paused.ALIVE) as alive:
             try:
                 self._interrupt()
-                paused.remove_created_files(self._directory)
             finally:
                 shutil.rmtree(self._directory, ignore_errors=True)
                 with self._janitor:

@@ -105,6 +105,7 @@ class Test:
     function: CodeType | None = None
     thread: int = field(default_factory=threading.get_ident)
     requests: list[Request] = field(default_factory=list)
+    # Whether its races need files that its teardown may remove, such as a directory for uploads.
     has_changed_files: bool = False
 
 
@@ -123,12 +124,6 @@ class Session:
         """Stops recording in a fork, whether it is the scan's or the test's own."""
         self.test = None
         self.running.clear()
-
-    def audit(self, event: str, arguments: tuple[Any, ...]) -> None:
-        """An audit hook that notices the requests that change files."""
-        if self.running and self.test and paused.changed_file(event, arguments):
-            if any(request.is_recording for request in self.running):
-                self.test.has_changed_files = True
 
 
 session = Session()
@@ -169,6 +164,7 @@ class Request:
         self.reason: str | None = None
         self.is_recording = False
         self._on_any_thread = on_any_thread
+        self._written_bytes: int | None = None
         self._test: Test | None = None
         self._frame: FrameType | None = None
 
@@ -196,6 +192,8 @@ class Request:
             session.running.remove(self)
             self.contents.add_environment()
             if self.fork and self.statements and not self.reason:
+                before, after = self._written_bytes, paused.written_bytes()
+                self._test.has_changed_files |= before is None or after is None or after > before
                 self.fork.advise(self.hints)
             else:
                 self.discard()
@@ -244,7 +242,10 @@ class Request:
             self.hints = hints
             return database.prepare(hints["target"], self)
 
-        self.fork = PausedFork(client.directory, client.owner, prepare, replay)
+        # This connects, which tells the client how to restrict the fork.
+        client.target()
+        self.fork = PausedFork(client, prepare, replay)
+        self._written_bytes = paused.written_bytes()
 
     def read_state(self, database: Database) -> None:
         """Has the command read the rows and the schema. Call it within `guard`."""

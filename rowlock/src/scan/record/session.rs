@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use rowlock_program::{DatabaseUse, Exchange, HttpProxy, Program, SqliteFile};
+use rowlock_program::{DatabaseUse, Denial, Exchange, Files, HttpProxy, Program, SqliteFile};
 use rowlock_real::proxy::{Live, ProgramId};
 
 use super::super::capture::{Captured, Handler, Replay};
@@ -95,7 +95,7 @@ impl<'a, 'b> Session<'a, 'b> {
         dialect: Dialect,
         (server, command): (Program, Arc<[String]>),
     ) -> Result<Session<'a, 'b>, Failure> {
-        let server = live.add("the server", server);
+        let server = live.add("the server", server, Files::for_recording());
         let mut session = Session {
             server,
             handler: server,
@@ -122,6 +122,7 @@ impl<'a, 'b> Session<'a, 'b> {
             return Err(Failure::Usage(problem));
         }
         session.wait_for(AFTERMATH, |_| false)?;
+        session.live.begin_work(server);
         // No lock of the traffic command can be in the way of this first dump of the schema.
         session.read_state();
         Ok(session)
@@ -129,7 +130,7 @@ impl<'a, 'b> Session<'a, 'b> {
 
     /// Runs the traffic command to its end.
     pub(super) fn record(mut self, traffic: Program) -> Result<Recording, Failure> {
-        let traffic = self.live.add("the traffic command", traffic);
+        let traffic = self.live.add("the traffic command", traffic, Files::real());
         let mut recording = Recording::default();
         let mut database = DatabaseUse::Unknown;
         loop {
@@ -178,6 +179,7 @@ impl<'a, 'b> Session<'a, 'b> {
         } else {
             self.server
         };
+        let earlier_denials = self.live.denials(self.server).len();
         exchange.forward();
         self.pause = PAUSES.0;
         let mut ending = None;
@@ -201,7 +203,16 @@ impl<'a, 'b> Session<'a, 'b> {
         let request = &exchange.request;
         let path = request.path.split('?').next().unwrap_or_default();
         let status = *ending.as_ref().unwrap_or(&0);
-        let replay = (exchange.obstacle.clone().map_or(ending, Err)).and_then(|_| {
+        let mut denials = self
+            .live
+            .denials(self.server)
+            .into_iter()
+            .skip(earlier_denials);
+        let denial = denials.find(Denial::ends_run);
+        let denial = denial.map(|denial| format!("the server {denial}; {}", denial.advice()));
+        let was_denied = denial.is_some();
+        let obstacle = denial.or_else(|| exchange.obstacle.clone());
+        let replay = obstacle.map_or(ending, Err).and_then(|_| {
             let handler = Handler::Command(Arc::clone(&self.command), request.clone());
             state.map(|state| Replay { state, handler })
         });
@@ -211,6 +222,7 @@ impl<'a, 'b> Session<'a, 'b> {
             route: route(path),
             status,
             statements,
+            was_denied,
             environment: String::new(),
             replay,
         })

@@ -6,6 +6,7 @@
 //! A connection that is meant for a server in the client's own process is a *detour* (see `detour.cjs`).
 //! It begins with a zero byte, the loopback address of that server and a newline.
 
+use std::fs;
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};
 use std::sync::Arc;
@@ -15,14 +16,16 @@ use std::thread;
 
 use httparse::Status;
 use rowlock_scenarios::scenario::{HttpRequest, ServiceAddress, Services};
-use tempfile::NamedTempFile;
+use tempfile::TempDir;
 
 use super::call::{Call, Parsed};
 use super::port::Port;
 use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, message};
 use crate::probe::node_preload;
 use crate::service::{Service, join};
-use crate::{PrivateListener, Program};
+use crate::{PrivateListener, Program, watchdog};
+
+const DETOUR_SCRIPT: &str = "rowlock.cjs";
 
 const SWITCHES: &str = "the request switches to another protocol, such as WebSocket";
 
@@ -33,7 +36,8 @@ pub struct HttpProxy {
     server_port: Port,
     arrivals: Receiver<Exchange>,
     is_closed: Arc<AtomicBool>,
-    detour_script: NamedTempFile,
+    /// Holds the [`DETOUR_SCRIPT`].
+    directory: TempDir,
 }
 
 /// A request that has arrived. The end of its response is withheld until this is dropped.
@@ -82,14 +86,17 @@ impl HttpProxy {
     pub fn listen(port: u16) -> io::Result<HttpProxy> {
         let listener = PrivateListener::bind(port)?;
         let (sender, arrivals) = channel();
-        let mut detour_script = NamedTempFile::with_suffix("-rowlock.cjs")?;
-        detour_script.write_all(include_bytes!("detour.cjs"))?;
+        let directory = watchdog::temporary_directory()?;
+        fs::write(
+            directory.path().join(DETOUR_SCRIPT),
+            include_bytes!("detour.cjs"),
+        )?;
         let proxy = HttpProxy {
             address: listener.address(),
             server_port: Port::reserve()?,
             arrivals,
             is_closed: Arc::default(),
-            detour_script,
+            directory,
         };
         let server = service_at((Ipv4Addr::LOCALHOST, proxy.server_port()).into());
         let is_closed = Arc::clone(&proxy.is_closed);
@@ -108,7 +115,7 @@ impl HttpProxy {
 
     /// Makes the Node.js processes of a command reach their own HTTP servers through the proxy.
     pub fn client(&self, command: Program) -> Program {
-        let (name, value) = node_preload(self.detour_script.path());
+        let (name, value) = node_preload(&self.directory.path().join(DETOUR_SCRIPT));
         (command.with_variable(name, value))
             .with_variable("ROWLOCK_HTTP_PORT", self.port().to_string())
     }

@@ -99,12 +99,14 @@ pub(crate) struct Probe {
 }
 
 impl Probe {
-    pub(crate) fn create() -> io::Result<Probe> {
+    /// Creates the probes, in the directory that a confined program `shares` with this process.
+    pub(crate) fn create(shares: Option<&Path>) -> io::Result<Probe> {
+        let parent = shares.map_or_else(std::env::temp_dir, Path::to_owned);
         let directory = tempfile::Builder::new()
             .prefix("rowlock-probe-")
             // The log quotes the program's statements.
             .permissions(fs::Permissions::from_mode(0o700))
-            .tempdir()?;
+            .tempdir_in(parent)?;
         let files = [
             ("sitecustomize.py", include_str!("sitecustomize.py")),
             ("probe.cjs", include_str!("probe.cjs")),

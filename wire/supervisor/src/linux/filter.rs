@@ -9,7 +9,9 @@ use seccompiler::{
     SeccompFilter, SeccompRule, TargetArch,
 };
 
+use super::files::{CHANGES, LOCK_COMMANDS, OPEN_FLAGS, Operation};
 use super::identity::TAKES_PID;
+use super::ipc::{IPC, SIGNALS};
 use super::time::{Timeout, UNAVAILABLE, WAITS};
 use crate::Environment;
 
@@ -35,18 +37,25 @@ const IDENTITY: [i64; 5] = [
     libc::SYS_waitid,
 ];
 
-/// Compiles the filter for the network, and for the virtual environment if there is one.
-pub(super) fn compile(environment: Option<Environment>) -> Result<BpfProgram, BackendError> {
+/// Compiles the filter for the network, and for the virtual environment and the view if there are any.
+pub(super) fn compile(
+    environment: Option<Environment>,
+    has_view: bool,
+) -> Result<BpfProgram, BackendError> {
     let differs =
         |at: usize, length, value| SeccompCondition::new(at as u8, length, SeccompCmpOp::Ne, value);
     let is_given = |at| SeccompRule::new(vec![differs(at, SeccompCmpArgLen::Qword, 0)?]);
     let mut rules = BTreeMap::from([
+        (libc::SYS_bind, vec![]),
         (libc::SYS_connect, vec![]),
         (libc::SYS_sendto, vec![is_given(4)?]),
         (libc::SYS_sendmsg, vec![]),
         (libc::SYS_sendmmsg, vec![]),
         (libc::SYS_io_uring_setup, vec![]),
     ]);
+    if has_view {
+        rules.extend(view_rules()?);
+    }
     if environment.is_some() {
         let always = IDENTITY.into_iter().chain(TAKES_PID);
         rules.extend(always.map(|number| (number, vec![])));
@@ -67,4 +76,34 @@ pub(super) fn compile(environment: Option<Environment>) -> Result<BpfProgram, Ba
     }
     let (otherwise, on_match) = (SeccompAction::Allow, SeccompAction::Trace(0));
     SeccompFilter::new(rules, otherwise, on_match, TargetArch::x86_64)?.try_into()
+}
+
+/// Returns the rules for the calls with which a program could change something outside itself.
+fn view_rules() -> Result<BTreeMap<i64, Vec<SeccompRule>>, BackendError> {
+    let rule = |at: usize, comparison, value: i32| {
+        let length = SeccompCmpArgLen::Dword;
+        let condition = SeccompCondition::new(at as u8, length, comparison, value as u64)?;
+        SeccompRule::new(vec![condition])
+    };
+    let mut rules = BTreeMap::new();
+    for (number, operation, _) in CHANGES {
+        let mut alternatives = Vec::new();
+        if let Operation::Open(at) = operation {
+            for flag in OPEN_FLAGS {
+                alternatives.push(rule(at, SeccompCmpOp::MaskedEq(flag as u64), flag)?);
+            }
+        }
+        rules.insert(number, alternatives);
+    }
+    for (number, signal_at) in SIGNALS {
+        rules.insert(number, vec![rule(signal_at, SeccompCmpOp::Ne, 0)?]);
+    }
+    rules.extend(IPC.map(|number| (number, Vec::new())));
+    rules.insert(libc::SYS_flock, Vec::new());
+    let locks = LOCK_COMMANDS.map(|command| rule(1, SeccompCmpOp::Eq, command));
+    rules.insert(
+        libc::SYS_fcntl,
+        locks.into_iter().collect::<Result<_, _>>()?,
+    );
+    Ok(rules)
 }

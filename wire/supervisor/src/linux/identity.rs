@@ -50,7 +50,7 @@ impl State {
         index.map_or(real, |index| self.first_pid() + index as i64)
     }
 
-    fn real_pid(&self, argument: u64) -> u64 {
+    pub(super) fn real_pid(&self, argument: u64) -> u64 {
         let id = i64::from(argument as i32);
         let index = usize::try_from(id.abs() - self.first_pid()).ok();
         let real = index.and_then(|index| self.processes.get(index));

@@ -1,51 +1,21 @@
 //! Finds out from `/proc` who listens at an address, without connecting to it. See proc_net(5).
 
-use std::collections::BTreeSet;
-use std::fs;
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use nix::unistd::Pid;
 
+use super::tracer::Call;
 use crate::Address;
 
-/// How the usual names of the sockets of database servers begin.
-const SOCKET_PREFIXES: [&str; 4] = [".s.PGSQL.", "mariadb", "mysql", "proxysql"];
-
-/// The directories in which servers and their proxies create sockets, under any name.
-const SOCKET_DIRECTORIES: [&str; 5] = ["cloudsql", "mariadb", "mysql", "mysqld", "postgresql"];
-
-/// How the process names of database servers, poolers and proxies begin. Linux keeps 15 bytes.
-const SERVER_PREFIXES: [&str; 12] = [
-    "cloud-sql-proxy",
-    "cloud_sql_proxy",
-    "maxscale",
-    "mariadbd",
-    "mysqld",
-    "mysqlrouter",
-    "odyssey",
-    "pgbouncer",
-    "pgpool",
-    "postgres",
-    "postmaster",
-    "proxysql",
-];
-
-/// The directories of the sockets through which the C library looks up names and writes logs.
-const SYSTEM_DIRECTORIES: [&str; 8] = [
-    "/dev",
-    "/run/avahi-daemon",
-    "/run/dbus",
-    "/run/nscd",
-    "/run/nslcd",
-    "/run/systemd",
-    "/var/lib/sss",
-    "/var/run/nscd",
-];
-
-/// The state of a listening socket in `/proc/net/tcp`, and its flags in `/proc/net/unix`.
+/// The state of a listening socket in `/proc/net/tcp`.
 const TCP_LISTEN: &str = "0A";
-const UNIX_LISTEN: &str = "00010000";
+
+/// The type of a datagram socket in `/proc/net/unix`.
+const UNIX_DATAGRAM: &str = "0002";
 
 /// Returns the IDs of the processes or threads in a directory of `/proc`.
 pub(super) fn numbered_entries(directory: &str) -> Vec<Pid> {
@@ -54,7 +24,7 @@ pub(super) fn numbered_entries(directory: &str) -> Vec<Pid> {
     numbers.map(Pid::from_raw).collect()
 }
 
-fn read(path: String) -> String {
+pub(super) fn read(path: String) -> String {
     String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned()
 }
 
@@ -99,114 +69,115 @@ fn resolve(pid: Pid, path: &Path) -> PathBuf {
     }
 }
 
-/// Returns the inode numbers and addresses of the listening Unix sockets that a process can see.
-fn unix_listeners(pid: Pid) -> Vec<(String, Address)> {
-    let parse = |line: &str| {
-        let mut fields = line.splitn(7, ' ');
-        let (flags, rest) = (fields.nth(3)?, fields.nth(2)?);
-        let (inode, name) = rest.trim_start().split_once(' ')?;
-        let address = match name.strip_prefix('@') {
-            // Null bytes are shown as `@`.
-            Some(name) => Address::Abstract(name.trim_end_matches('@').to_owned()),
-            None => Address::Path(name.into()),
-        };
-        (flags == UNIX_LISTEN).then(|| (inode.to_owned(), address))
+/// A Unix socket, whatever name it is given.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum SocketId {
+    File { device: u64, inode: u64 },
+    Abstract(String),
+}
+
+impl From<&Metadata> for SocketId {
+    fn from(file: &Metadata) -> SocketId {
+        SocketId::File {
+            device: file.dev(),
+            inode: file.ino(),
+        }
+    }
+}
+
+impl SocketId {
+    /// Returns the socket that `pid` calls `address`, unless its file does not exist.
+    pub(super) fn of(pid: Pid, address: &Address) -> Option<SocketId> {
+        match address {
+            Address::Path(path) => SocketId::of_file(&resolve(pid, path)),
+            Address::Abstract(name) => Some(SocketId::Abstract(name.clone())),
+            Address::Ip(_) => None,
+        }
+    }
+
+    pub(super) fn of_file(path: &Path) -> Option<SocketId> {
+        path.metadata().ok().as_ref().map(SocketId::from)
+    }
+}
+
+/// Returns whether the first argument of a call is a Unix socket for datagrams.
+pub(super) fn is_datagram_socket(call: &Call) -> bool {
+    let tid = call.tid;
+    let Ok(socket) = fs::metadata(format!("/proc/{tid}/fd/{}", call.args[0] as i32)) else {
+        return false;
     };
-    let table = read(format!("/proc/{pid}/net/unix"));
-    table.lines().filter_map(parse).collect()
+    let own = socket.ino().to_string();
+    read(format!("/proc/{tid}/net/unix")).lines().any(|line| {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        matches!(fields[..], [_, _, _, _, UNIX_DATAGRAM, _, inode, ..] if inode == own)
+    })
 }
 
-fn is_database_path(path: &Path) -> bool {
-    let mut names = path.iter().rev().map(|name| name.to_string_lossy());
-    let (file, directory) = (names.next().unwrap_or_default(), names.next());
-    SOCKET_PREFIXES
-        .iter()
-        .any(|prefix| file.starts_with(prefix))
-        || directory.is_some_and(|name| SOCKET_DIRECTORIES.contains(&&*name))
-}
-
-fn is_database_address(address: &Address) -> bool {
-    match address {
-        Address::Path(path) => is_database_path(path),
-        Address::Abstract(name) => is_database_path(Path::new(name)),
-        Address::Ip(_) => false,
-    }
-}
-
-/// The Unix socket that a thread connects to.
-pub(super) struct UnixSocket<'a> {
-    tid: Pid,
-    address: &'a Address,
-    /// Its file without symbolic links, if it has one.
-    path: Option<PathBuf>,
-    file: Option<fs::Metadata>,
-}
-
-impl UnixSocket<'_> {
-    pub(super) fn new(tid: Pid, address: &Address) -> UnixSocket<'_> {
-        let path = match address {
-            Address::Path(path) => Some(resolve(tid, path)),
-            _ => None,
-        };
-        UnixSocket {
-            tid,
-            address,
-            file: path.as_ref().and_then(|path| path.metadata().ok()),
-            path: path.and_then(|path| path.canonicalize().ok()),
-        }
-    }
-
-    /// Returns whether it is the socket that `pid` calls `address`.
-    pub(super) fn is_at(&self, pid: Pid, address: &Address) -> bool {
-        match (address, &self.file) {
-            (Address::Path(path), Some(file)) => (resolve(pid, path).metadata())
-                .is_ok_and(|other| (other.dev(), other.ino()) == (file.dev(), file.ino())),
-            (Address::Abstract(_), _) => address == self.address,
-            _ => false,
-        }
-    }
-
-    /// Returns whether it has a file, and does not belong to the operating system.
-    pub(super) fn may_be_service(&self) -> bool {
-        let is_system = |path: &Path| SYSTEM_DIRECTORIES.iter().any(|d| path.starts_with(d));
-        self.path.as_deref().is_some_and(|path| !is_system(path))
-    }
-
-    /// Returns whether a process listens on it.
-    pub(super) fn is_held_by(&self, pid: Pid) -> bool {
-        let (own, all) = (sockets_of(pid).unwrap_or_default(), unix_listeners(pid));
-        (all.iter()).any(|(inode, address)| own.contains(inode) && self.is_at(pid, address))
-    }
-
-    /// Returns whether one of its names, or the name of the process that listens on it, shows that
-    /// it leads to a database server.
-    pub(super) fn belongs_to_database(&self) -> bool {
-        if is_database_address(self.address) || self.path.as_deref().is_some_and(is_database_path) {
-            return true;
-        }
-        if matches!(self.address, Address::Path(_)) && self.file.is_none() {
+/// Returns whether a socket is one through which the C library looks up names or writes logs.
+///
+/// These differ between systems, but each has its path compiled into the C library or into one of
+/// the modules that it loads for lookups; see nss(5).
+pub(super) fn is_system_socket(tid: Pid, address: &Address) -> bool {
+    static PATHS: Mutex<BTreeMap<String, BTreeSet<PathBuf>>> = Mutex::new(BTreeMap::new());
+    let Address::Path(socket) = address else {
+        return false;
+    };
+    let mut paths = PATHS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mappings = read(format!("/proc/{tid}/maps"));
+    let mut files = mappings
+        .lines()
+        .filter_map(|line| Some(&line[line.find('/')?..]));
+    files.any(|file| {
+        let name = file.rsplit('/').next().unwrap_or(file);
+        let is_module = name.starts_with("libnss_");
+        let is_library = ["libc.so", "libc-", "ld-musl-"]
+            .iter()
+            .any(|start| name.starts_with(start));
+        if !is_module && !is_library {
             return false;
         }
-        let is_server = |pid: &Pid| {
-            let name = read(format!("/proc/{pid}/comm"));
-            SERVER_PREFIXES
-                .iter()
-                .any(|prefix| name.starts_with(prefix))
-        };
-        let mut servers = numbered_entries("/proc").into_iter().filter(is_server);
-        (unix_listeners(self.tid).iter())
-            .any(|(_, address)| is_database_address(address) && self.is_at(self.tid, address))
-            || servers.any(|pid| self.is_held_by(pid) || self.may_be_held_by(pid))
+        let load = || compiled_paths(&fs::read(file).unwrap_or_default());
+        let named = paths.entry(file.to_owned()).or_insert_with(load);
+        // A module may ask every socket in a directory, as that of systemd does.
+        named.contains(socket) || is_module && socket.parent().is_some_and(|d| named.contains(d))
+    })
+}
+
+/// Returns the absolute paths among the strings of a binary file, apart from the directories at the
+/// top, which belong to nobody in particular.
+fn compiled_paths(file: &[u8]) -> BTreeSet<PathBuf> {
+    let pieces = file.split(|byte| !byte.is_ascii_graphic());
+    let texts = pieces.filter_map(|piece| {
+        let start = piece.iter().position(|byte| *byte == b'/')?;
+        str::from_utf8(&piece[start..]).ok()
+    });
+    let is_specific = |path: &&Path| path.parent().and_then(Path::parent).is_some();
+    texts
+        .map(Path::new)
+        .filter(is_specific)
+        .map(Path::to_owned)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_c_library_names_its_own_sockets() {
+        let is_system = |path: &str| is_system_socket(Pid::this(), &Address::Path(path.into()));
+        assert!(is_system("/dev/log"));
+        assert!(is_system("/var/run/nscd/socket"));
+        assert!(!is_system("/var/run/docker.sock"));
+        assert!(!is_system("/tmp/broker.sock"));
     }
 
-    /// Returns whether a process whose sockets are hidden runs as the user who owns the file. Root
-    /// owns the sockets of many other services.
-    fn may_be_held_by(&self, pid: Pid) -> bool {
-        let status = read(format!("/proc/{pid}/status"));
-        let user = status.lines().find_map(|line| line.strip_prefix("Uid:"));
-        let user = user.and_then(|ids| ids.split_whitespace().next()?.parse::<u32>().ok());
-        let owner = self.file.as_ref().map(MetadataExt::uid);
-        let is_other_user = |uid: u32| uid != 0 && uid != nix::unistd::getuid().as_raw();
-        user == owner && owner.is_some_and(is_other_user) && sockets_of(pid).is_none()
+    #[test]
+    fn paths_are_found_between_other_bytes() {
+        let paths = compiled_paths(b"\x01/tmp/\0/run/userdb/\0unix:path=/run/bus\0text");
+        assert_eq!(
+            Vec::from_iter(paths),
+            ["/run/bus", "/run/userdb"].map(PathBuf::from)
+        );
     }
 }

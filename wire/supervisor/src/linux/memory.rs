@@ -1,15 +1,21 @@
 //! Reads and writes the memory of a tracee. A bad address gives `EFAULT`.
 
+use std::ffi::OsString;
 use std::io::{IoSlice, IoSliceMut};
+use std::os::unix::ffi::OsStringExt;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use nix::errno::Errno;
+use nix::libc;
 use nix::sys::uio::{RemoteIoVec, process_vm_readv, process_vm_writev};
 use nix::unistd::Pid;
 
 /// The units of the second field of a `timespec` and of a `timeval`, in nanoseconds.
 pub(super) const TIMESPEC: u32 = 1;
 pub(super) const TIMEVAL: u32 = 1_000;
+
+const PATH_BLOCK_BYTES: usize = 256;
 
 /// The address space of a thread.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +43,24 @@ impl Memory {
 
     pub(super) fn read_word(self, address: u64) -> nix::Result<u64> {
         self.read(address).map(u64::from_ne_bytes)
+    }
+
+    /// Reads a string that ends with a null byte, of at most `PATH_MAX` bytes.
+    pub(super) fn read_path(self, mut address: u64) -> nix::Result<PathBuf> {
+        let mut path = Vec::new();
+        while path.len() < libc::PATH_MAX as usize {
+            // An aligned block lies within one page, and the next page may not be mapped.
+            let mut block = [0; PATH_BLOCK_BYTES];
+            let block = &mut block[address as usize % PATH_BLOCK_BYTES..];
+            self.read_into(address, block)?;
+            let end = block.iter().position(|byte| *byte == 0);
+            path.extend(&block[..end.unwrap_or(block.len())]);
+            if end.is_some() {
+                return Ok(OsString::from_vec(path).into());
+            }
+            address += block.len() as u64;
+        }
+        Err(Errno::ENAMETOOLONG)
     }
 
     /// Reads a `timespec` or a `timeval`.

@@ -2,22 +2,29 @@
 //!
 //! * `filter` selects the system calls at which a program stops.
 //! * `tracer` follows its threads and processes from stop to stop.
-//! * `time`, `timerfd`, `identity` and `network` answer the calls.
+//! * `time`, `timerfd`, `identity`, `network`, `files` and `ipc` answer the calls.
 //! * `turns` runs the threads of an interpreter one at a time.
 //! * `listeners` finds out who listens at an address.
+//! * `view` keeps changes from the real files, with the mounts of `overlay`, which `layout` chooses.
 
+mod files;
 mod filter;
 mod identity;
+mod ipc;
+mod layout;
 mod listeners;
 mod memory;
 mod network;
+mod overlay;
 mod time;
 mod timerfd;
 mod tracer;
 mod turns;
+mod view;
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::path::PathBuf;
 use std::process::{Command, ExitStatus};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::thread::{self, JoinHandle};
@@ -27,8 +34,10 @@ use nix::libc;
 use nix::unistd::{Pid, gettid};
 use rustix::event::{EventfdFlags, eventfd};
 
+pub use self::overlay::Layer;
 use self::tracer::State;
-use crate::{Config, NetworkUse, sys};
+pub use self::view::{View, can_confine};
+use crate::{Config, Environment, Usage, sys};
 
 /// A supervised program. Dropping it kills the program with all its descendants, and so does the
 /// end of this process, however it ends.
@@ -61,7 +70,11 @@ impl Supervisor {
     /// # Errors
     /// Fails as [`Command::spawn`] does, or if the system does not permit supervision.
     pub fn spawn(mut command: Command, config: Config) -> io::Result<Supervisor> {
-        let filter = filter::compile(config.environment).map_err(io::Error::other)?;
+        let filter = filter::compile(config.environment, config.view.is_some());
+        let filter = filter.map_err(io::Error::other)?;
+        if let Some(view) = &config.view {
+            view.enter_on_exec(&mut command)?;
+        }
         sys::trace_on_exec(&mut command, filter);
         Supervisor::start(config, move |state| {
             let leader = Pid::from_raw(command.spawn()?.id() as i32);
@@ -71,12 +84,14 @@ impl Supervisor {
     }
 
     /// Returns the seccomp filter that [`attach`](Self::attach) needs, as an array of `sock_filter`.
+    /// Until a process that has installed it is supervised, it can reach no socket, and if the filter
+    /// is for a program that `has_view`, it can open no file for writing.
     ///
     /// # Errors
     /// Fails if the filter cannot be compiled.
-    pub fn filter(config: &Config) -> io::Result<Vec<u8>> {
+    pub fn filter(environment: Option<Environment>, has_view: bool) -> io::Result<Vec<u8>> {
         let mut bytes = Vec::new();
-        for instruction in filter::compile(config.environment).map_err(io::Error::other)? {
+        for instruction in filter::compile(environment, has_view).map_err(io::Error::other)? {
             bytes.extend(instruction.code.to_ne_bytes());
             bytes.extend([instruction.jt, instruction.jf]);
             bytes.extend(instruction.k.to_ne_bytes());
@@ -86,7 +101,7 @@ impl Supervisor {
 
     /// Supervises a running process. It must have installed the [`filter`](Self::filter) for
     /// `config`, whose system calls fail until it is supervised. For virtual time, it must also have
-    /// stopped reading its clocks in the vDSO.
+    /// stopped reading its clocks in the vDSO. It enters its view by itself; see [`View::entrance`].
     ///
     /// # Errors
     /// Fails if this process may not trace it.
@@ -222,9 +237,31 @@ impl Supervisor {
         lock(&self.state).expire_next();
     }
 
-    /// Returns what the program has done with the network.
-    pub fn network_use(&self) -> NetworkUse {
-        lock(&self.state).network.clone()
+    /// Declares that the program has finished starting. A runtime writes logs and caches while it
+    /// starts, and does without them, so only later changes are [essential](crate::Attempt).
+    pub fn begin_work(&self) {
+        lock(&self.state).is_working = true;
+    }
+
+    /// Lets go of the processes that the first one creates from now on, so that other supervisors can
+    /// [`attach`](Self::attach) to them.
+    pub fn release_children(&self) {
+        lock(&self.state).releases_children = true;
+    }
+
+    /// Returns what the program has done outside its own processes.
+    pub fn usage(&self) -> Usage {
+        lock(&self.state).usage.clone()
+    }
+
+    /// Returns the first files that the program has opened for writing in its view, or tried to.
+    pub fn written_files(&self) -> Vec<PathBuf> {
+        lock(&self.state).files.written.clone()
+    }
+
+    /// Returns whether a process of the program holds an exclusive lock on a file in its view.
+    pub fn holds_file_lock(&self) -> bool {
+        lock(&self.state).holds_file_lock()
     }
 }
 

@@ -2,22 +2,28 @@
 
 use std::ffi::OsStr;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::UnixDatagram;
+use std::path::Path;
+use std::sync::OnceLock;
+use std::{io, thread};
 
 use nix::errno::Errno;
 use nix::libc;
 use nix::unistd::Pid;
 
-use super::listeners::{self, UnixSocket};
+use super::files::absolute_path;
+use super::listeners::{self, SocketId};
 use super::tracer::{Answer, Call, OnExit, State};
-use crate::{Address, Attempt, DNS_PORT, Network, sys};
+use crate::{Address, DNS_PORT, Network, Target, sys};
 
 /// Returns the address that a call names, unless it has none or one of another family. A call whose
 /// address cannot be read fails.
 fn destination(call: &Call) -> nix::Result<Option<Address>> {
     let (memory, args) = (call.memory(), call.args);
     let (pointer, length) = match call.number {
-        libc::SYS_connect => (args[1], args[2]),
+        libc::SYS_connect | libc::SYS_bind => (args[1], args[2]),
         libc::SYS_sendto => (args[4], args[5]),
         // `msg_name` and `msg_namelen` are the first fields of the first message.
         _ => (memory.read_word(args[1])?, memory.read_word(args[1] + 8)?),
@@ -50,15 +56,18 @@ fn destination(call: &Call) -> nix::Result<Option<Address>> {
 
 /// What becomes of a call that names an address.
 enum Access {
-    /// It reaches the program itself, this process or the operating system.
+    /// It reaches the program itself or this process.
     Internal,
     /// It reaches someone else, which counts as the use of a service or not.
-    External {
-        is_service: bool,
-    },
-    Denied {
-        is_connection: bool,
-    },
+    External { is_service: bool },
+    /// It fails.
+    Denied { is_connection: bool },
+    /// It is a datagram, which seems to be sent. A logger would report a failure, or give up.
+    Discarded,
+    /// It names a Unix socket that does not exist.
+    Missing,
+    /// It is the C library's, which then uses other means, such as files to look up a name.
+    System,
 }
 
 /// Makes a `connect` lead to the IPv4 address `to`, by overwriting its address until it returns.
@@ -82,7 +91,71 @@ fn redirect(call: &Call, to: SocketAddr) -> nix::Result<Answer> {
     ))
 }
 
+/// Returns the `sockaddr_un` of a socket that accepts datagrams and ignores them.
+fn sink_address() -> Option<&'static [u8]> {
+    static ADDRESS: OnceLock<Option<Vec<u8>>> = OnceLock::new();
+    let open = || -> io::Result<Vec<u8>> {
+        // The address replaces another in place, so it must be no longer than `/dev/log`.
+        let name = format!("r{:06x}", std::process::id());
+        let address = std::os::unix::net::SocketAddr::from_abstract_name(&name)?;
+        let socket = UnixDatagram::bind_addr(&address)?;
+        let drain = move || loop {
+            let _ = socket.recv(&mut [0]);
+        };
+        thread::Builder::new().name("sink".into()).spawn(drain)?;
+        let family = (libc::AF_UNIX as u16).to_ne_bytes();
+        Ok([&family, b"\0".as_slice(), name.as_bytes()].concat())
+    };
+    ADDRESS.get_or_init(|| open().ok()).as_deref()
+}
+
+/// Makes a call on a Unix datagram socket succeed without reaching its address.
+fn discard(call: &Call) -> nix::Result<Answer> {
+    let memory = call.memory();
+    match call.number {
+        libc::SYS_connect => {
+            let fits = |sink: &&[u8]| sink.len() <= call.args[2] as u32 as usize;
+            let sink = sink_address().filter(fits).ok_or(Errno::ENETUNREACH)?;
+            let mut original = [0; 24];
+            memory.read_into(call.args[1], &mut original[..sink.len()])?;
+            let is_written = memory.write(call.args[1], sink);
+            is_written.map_err(|_| Errno::ENETUNREACH)?;
+            let mut changed = *call;
+            changed.args[2] = sink.len() as u64;
+            let on_exit = OnExit::RestoreAddress(original, sink.len());
+            Ok(Answer::Change(changed, on_exit))
+        }
+        libc::SYS_sendto => Ok(Answer::Return(call.args[2] as i64)),
+        libc::SYS_sendmsg => {
+            // `msg_iov` and `msg_iovlen` follow the address, and each `iovec` ends with its length.
+            let buffers = memory.read_word(call.args[1] + 16)?;
+            let count = memory.read_word(call.args[1] + 24)?;
+            let mut total = 0_u64;
+            for at in 0..count.min(libc::UIO_MAXIOV as u64) {
+                total = total.wrapping_add(memory.read_word(buffers.wrapping_add(16 * at + 8))?);
+            }
+            Ok(Answer::Return(total as i64))
+        }
+        _ => Err(Errno::ENETUNREACH),
+    }
+}
+
 impl State {
+    /// Notes the Unix socket that a `bind` has created, and returns the result for the program.
+    pub(super) fn end_bind(&mut self, call: &Call, result: i64) -> i64 {
+        let Ok(Some(address)) = destination(call) else {
+            return result;
+        };
+        if result == 0 {
+            self.own_sockets.extend(self.socket_id(call.tid, &address));
+        } else if let Address::Path(path) = address
+            && let Some(path) = absolute_path(call.tid, libc::AT_FDCWD, &path)
+        {
+            return self.explain_failure(&path, result);
+        }
+        result
+    }
+
     /// Answers `connect`, `sendto`, `sendmsg` and `sendmmsg`.
     pub(super) fn check_destination(&mut self, call: &Call) -> nix::Result<Answer> {
         let (Some(address), Some(network)) = (destination(call)?, &self.config.network) else {
@@ -90,28 +163,30 @@ impl State {
         };
         let (access, answer) = match &address {
             Address::Ip(to) => self.check_ip(call, *to, network)?,
-            // Database servers do not accept datagrams.
-            _ if call.number != libc::SYS_connect => return Ok(Answer::Proceed),
             _ => (self.check_unix(call, &address, network), Answer::Proceed),
         };
         match access {
             Access::Internal => {}
             Access::External { is_service } => {
-                self.network.has_peers = true;
-                if is_service && !self.network.services.contains(&address) {
-                    self.network.services.push(address);
+                self.usage.has_peers = true;
+                if is_service && !self.usage.services.contains(&address) {
+                    self.usage.services.push(address);
                 }
             }
             Access::Denied { is_connection } => {
-                let attempt = Attempt {
-                    address,
-                    is_connection,
-                };
-                if !self.network.denied.contains(&attempt) {
-                    self.network.denied.push(attempt);
-                }
+                self.deny(Target::Socket(address), is_connection);
                 return Err(Errno::ENETUNREACH);
             }
+            Access::Discarded => {
+                self.deny(Target::Socket(address), false);
+                return discard(call);
+            }
+            Access::Missing => {
+                self.deny(Target::Socket(address), false);
+                return Err(Errno::ENOENT);
+            }
+            Access::System if listeners::is_datagram_socket(call) => return discard(call),
+            Access::System => return Err(Errno::ENOENT),
         }
         Ok(answer)
     }
@@ -122,7 +197,7 @@ impl State {
         to: SocketAddr,
         network: &Network,
     ) -> nix::Result<(Access, Answer)> {
-        if let Address::Ip(server) = network.server
+        if let Some(Address::Ip(server)) = network.server
             && is_local(&to)
             && to.port() == server.port()
         {
@@ -168,31 +243,77 @@ impl State {
     }
 
     fn check_unix(&self, call: &Call, address: &Address, network: &Network) -> Access {
-        let socket = UnixSocket::new(call.tid, address);
-        let is_at = |address: &Address| socket.is_at(Pid::this(), address);
-        if is_at(&network.server) {
-            return Access::Internal;
-        }
-        if let Some(route) = network.routes.iter().find(|route| is_at(&route.address)) {
-            let is_service = !route.is_ignored;
-            return Access::External { is_service };
-        }
-        let is_database = socket.belongs_to_database();
-        if !(is_database || socket.may_be_service())
-            || self.live().into_iter().any(|pid| socket.is_held_by(pid))
+        let seen = self.socket_id(call.tid, address);
+        if seen
+            .as_ref()
+            .is_some_and(|id| self.own_sockets.contains(id))
         {
             return Access::Internal;
         }
-        match is_database && !network.allows_all {
-            true => Access::Denied {
+        // In a view with copies of the files, a socket's file is a copy that nobody listens on.
+        let real_path = match (address, &self.config.view) {
+            (Address::Path(path), Some(view)) if view.is_copy_on_write() => {
+                let path = absolute_path(call.tid, libc::AT_FDCWD, path);
+                path.and_then(|path| view.resolve(&path, true))
+            }
+            _ => None,
+        };
+        let real = match &real_path {
+            Some(path) => SocketId::of_file(path),
+            None => seen.clone(),
+        };
+        let is_at = |other: &Address| real.is_some() && SocketId::of(Pid::this(), other) == real;
+        let route = network.routes.iter().find(|route| is_at(&route.address));
+        let access = if network.server.as_ref().is_some_and(is_at) {
+            Access::Internal
+        } else if let Some(route) = route {
+            Access::External {
+                is_service: !route.is_ignored,
+            }
+        } else if listeners::is_system_socket(call.tid, address) {
+            return Access::System;
+        } else if real.is_none() {
+            return Access::Missing;
+        } else if network.allows_all {
+            Access::External {
+                is_service: !listeners::is_datagram_socket(call),
+            }
+        } else if listeners::is_datagram_socket(call) {
+            return Access::Discarded;
+        } else {
+            return Access::Denied {
                 is_connection: true,
-            },
-            false => Access::External { is_service: true },
+            };
+        };
+        if seen != real && !real_path.is_some_and(|path| self.expose(&path)) {
+            return Access::Denied {
+                is_connection: true,
+            };
         }
+        access
+    }
+
+    /// Identifies the Unix socket at `address`, as a thread of the program sees it.
+    fn socket_id(&self, tid: Pid, address: &Address) -> Option<SocketId> {
+        let in_view = || {
+            let Address::Path(path) = address else {
+                return None;
+            };
+            let path = absolute_path(tid, libc::AT_FDCWD, path)?;
+            let file = self.config.view.as_ref()?.metadata(&path, true)?;
+            Some(SocketId::from(&file))
+        };
+        in_view().or_else(|| SocketId::of(tid, address))
+    }
+
+    /// Puts the real file at `path` into the view. Returns whether that has succeeded.
+    fn expose(&self, path: &Path) -> bool {
+        let view = self.config.view.as_ref();
+        view.is_some_and(|view| view.expose(path).is_ok())
     }
 
     /// Returns the processes of the program that have not ended.
-    fn live(&self) -> Vec<Pid> {
+    pub(super) fn live(&self) -> Vec<Pid> {
         let processes = self.processes.iter().copied();
         processes
             .filter(|pid| self.threads.contains_key(pid))

@@ -1,21 +1,25 @@
 //! Makes the timerfds of a program expire.
 //!
 //! That takes a copy of the descriptor, and container runtimes forbid `pidfd_getfd` by default.
-//! There the program gets a pipe instead, which can be opened through `/proc`. It reads the number
-//! of expirations from either.
+//! There the program gets a pipe instead. It reads the number of expirations from either.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
+use std::io::{self, PipeReader, Read, Write};
 use std::os::fd::{AsRawFd, RawFd};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::path::PathBuf;
 use std::sync::LazyLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nix::errno::Errno;
 use nix::libc;
 use nix::sys::ptrace;
-use nix::unistd::Pid;
+use nix::sys::stat::Mode;
+use nix::unistd::{Pid, mkfifo};
 
 use super::tracer::{Answer, Call, OnExit, State};
+use super::view::View;
 use crate::sys;
 
 /// The part of the stack below its pointer that a function may use, in the x86-64 ABI.
@@ -30,17 +34,54 @@ fn errno(error: io::Error) -> Errno {
     error.raw_os_error().map_or(Errno::EIO, Errno::from_raw)
 }
 
+/// A pipe that a program can open by a path, until this is dropped.
+#[derive(Debug)]
+pub(super) struct TimerPipe {
+    path: PathBuf,
+    /// Its descriptor, if the path is in `/proc`.
+    unnamed: Option<PipeReader>,
+}
+
+impl TimerPipe {
+    fn create(view: Option<&View>) -> io::Result<TimerPipe> {
+        static COUNT: AtomicU64 = AtomicU64::new(0);
+        // A program in a view may not open the descriptors of this process.
+        if let Some(directory) = view.and_then(View::own_directory) {
+            let path = directory.join(format!("timer-{}", COUNT.fetch_add(1, Ordering::Relaxed)));
+            mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR)?;
+            return Ok(TimerPipe {
+                path,
+                unnamed: None,
+            });
+        }
+        let (reader, _) = io::pipe()?;
+        Ok(TimerPipe {
+            path: format!("/proc/{}/fd/{}", Pid::this(), reader.as_raw_fd()).into(),
+            unnamed: Some(reader),
+        })
+    }
+}
+
+impl Drop for TimerPipe {
+    fn drop(&mut self) {
+        if self.unnamed.is_none() {
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
 impl State {
     /// Answers `timerfd_create`.
     pub(super) fn create_timerfd(&mut self, call: &Call) -> nix::Result<Answer> {
         if *CAN_COPY_DESCRIPTORS {
             return Ok(Answer::Proceed);
         }
-        let (pipe, _) = io::pipe().map_err(errno)?;
-        let path = format!("/proc/{}/fd/{}", Pid::this(), pipe.as_raw_fd());
-        (self.timer_pipes).insert(fs::metadata(&path).map_err(errno)?.ino());
-        let address = ptrace::getregs(call.tid)?.rsp - RED_ZONE_BYTES - path.len() as u64 - 1;
-        call.memory().write(address, (path + "\0").as_bytes())?;
+        let pipe = TimerPipe::create(self.config.view.as_deref()).map_err(errno)?;
+        self.timer_pipes
+            .insert(fs::metadata(&pipe.path).map_err(errno)?.ino());
+        let path = [pipe.path.as_os_str().as_bytes(), b"\0"].concat();
+        let address = ptrace::getregs(call.tid)?.rsp - RED_ZONE_BYTES - path.len() as u64;
+        call.memory().write(address, &path)?;
         self.thread(call.tid).timer_pipe = Some(pipe);
         // As a writer of its own pipe, the program never reads the end of the file.
         let flags = libc::O_RDWR | (call.args[1] as i32 & (libc::O_NONBLOCK | libc::O_CLOEXEC));

@@ -4,7 +4,7 @@
 //! ignored, because its exit is reported next.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, PipeReader};
+use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
@@ -19,13 +19,16 @@ use nix::unistd::Pid;
 use rand_chacha::ChaCha8Rng;
 use rand_core::SeedableRng;
 
+use super::files::{self, FileLog};
 use super::identity::TAKES_PID;
-use super::listeners::numbered_entries;
+use super::ipc::IPC;
+use super::listeners::{SocketId, numbered_entries};
 use super::lock;
 use super::memory::Memory;
 use super::time::{Clock, UNAVAILABLE, Wait, create_timer};
+use super::timerfd::TimerPipe;
 use super::turns::{Scheduling, Turn};
-use crate::{Config, NetworkUse, sys};
+use crate::{Attempt, Config, Target, Usage, sys};
 
 const OPTIONS: Options = Options::PTRACE_O_EXITKILL
     .union(Options::PTRACE_O_TRACESECCOMP)
@@ -37,6 +40,9 @@ const OPTIONS: Options = Options::PTRACE_O_EXITKILL
 
 /// The signal that `PTRACE_O_TRACESYSGOOD` reports at the exit of a system call.
 const SYSCALL_STOP: i32 = libc::SIGTRAP | 0x80;
+
+/// The number of distinct denied attempts of each importance that are kept.
+const ATTEMPTS_MAX: usize = 32;
 
 /// A system call of a thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,6 +92,10 @@ pub(super) enum OnExit {
     RestoreAddress([u8; 24], usize),
     /// The call has created a process, whose ID it returns.
     TranslateChild,
+    /// The call was meant to change a file.
+    EndChange,
+    /// The call was a `bind`.
+    EndBind,
 }
 
 #[derive(Debug)]
@@ -103,7 +113,7 @@ pub(super) struct Thread {
     /// The number of times in a row that it has stopped to read a clock.
     pub(super) clock_streak: u32,
     /// The pipe that it was last told to open in place of a timerfd.
-    pub(super) timer_pipe: Option<PipeReader>,
+    pub(super) timer_pipe: Option<TimerPipe>,
     pub(super) scheduling: Scheduling,
 }
 
@@ -117,7 +127,16 @@ pub(super) struct State {
     pub(super) processes: Vec<Pid>,
     /// The inode numbers of the pipes that stand for timerfds.
     pub(super) timer_pipes: BTreeSet<u64>,
-    pub(super) network: NetworkUse,
+    pub(super) usage: Usage,
+    pub(super) files: FileLog,
+    /// The Unix sockets that the program has bound.
+    pub(super) own_sockets: BTreeSet<SocketId>,
+    /// See [`Supervisor::begin_work`](super::Supervisor::begin_work).
+    pub(super) is_working: bool,
+    /// See [`Supervisor::release_children`](super::Supervisor::release_children).
+    pub(super) releases_children: bool,
+    /// The processes that are to be released at their first stop.
+    leaving: BTreeSet<Pid>,
     pub(super) exit_status: Option<ExitStatus>,
     pub(super) turn: Turn,
     /// New threads that stopped before their creator reported them.
@@ -172,7 +191,12 @@ impl State {
             threads: BTreeMap::new(),
             processes: Vec::new(),
             timer_pipes: BTreeSet::new(),
-            network: NetworkUse::default(),
+            usage: Usage::default(),
+            files: FileLog::default(),
+            own_sockets: BTreeSet::new(),
+            is_working: false,
+            releases_children: false,
+            leaving: BTreeSet::new(),
             exit_status: None,
             turn: Turn::default(),
             unannounced: BTreeSet::new(),
@@ -222,6 +246,19 @@ impl State {
         thread.expect("only known threads are served")
     }
 
+    /// Records an attempt that is being denied.
+    pub(super) fn deny(&mut self, target: Target, is_essential: bool) {
+        let attempt = Attempt {
+            target,
+            is_essential,
+        };
+        let denied = &mut self.usage.denied;
+        let alike = denied.iter().filter(|old| old.is_essential == is_essential);
+        if alike.count() < ATTEMPTS_MAX && !denied.contains(&attempt) {
+            denied.push(attempt);
+        }
+    }
+
     /// Kills all tracees, and those that appear later.
     pub(super) fn kill(&mut self) {
         self.is_killed = true;
@@ -235,6 +272,7 @@ impl State {
         if !libc::WIFSTOPPED(status) {
             self.threads.remove(&tid);
             self.unannounced.remove(&tid);
+            self.leaving.remove(&tid);
             self.clock.forget(tid);
             if self.processes.first() == Some(&tid) {
                 self.exit_status.get_or_insert(ExitStatus::from_raw(status));
@@ -243,6 +281,10 @@ impl State {
         }
         if self.is_killed {
             let _ = kill(tid, Signal::SIGKILL);
+            return;
+        }
+        if self.leaving.remove(&tid) {
+            let _ = ptrace::detach(tid, None);
             return;
         }
         if !self.threads.contains_key(&tid) {
@@ -286,12 +328,20 @@ impl State {
         let child = Pid::from_raw(ptrace::getevent(tid)? as i32);
         let call = Call::load(tid, &ptrace::getregs(tid)?);
         let is_virtual = self.config.environment.is_some();
+        let is_released = self.releases_children && self.processes.first() == Some(&tid);
         let creator = self.thread(tid);
         let random = ChaCha8Rng::from_rng(&mut creator.random);
         let (process, parent) = (creator.process, creator.parent);
         if Path::new(&format!("/proc/{process}/task/{child}")).exists() {
             self.add_thread(child, process, parent, random);
             self.schedule_new_thread(tid, child);
+        } else if is_released {
+            // Its creator may still signal it.
+            self.processes.push(child);
+            if self.unannounced.remove(&child) {
+                return ptrace::detach(child, None);
+            }
+            self.leaving.insert(child);
         } else {
             creator.pending = is_virtual.then_some((call, OnExit::TranslateChild));
             self.add_thread(child, child, Some(process), random);
@@ -321,7 +371,12 @@ impl State {
         let thread = self.thread(call.tid);
         let (process, streak) = (thread.process, std::mem::take(&mut thread.clock_streak));
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
+        self.check_signal(call)?;
         match call.number {
+            libc::SYS_bind => Ok(Answer::Change(*call, OnExit::EndBind)),
+            libc::SYS_flock | libc::SYS_fcntl => Ok(self.note_lock()),
+            number if files::is_change(number) => self.begin_change(call),
+            number if IPC.contains(&number) => self.check_ipc(),
             libc::SYS_connect | libc::SYS_sendto | libc::SYS_sendmsg | libc::SYS_sendmmsg => {
                 self.check_destination(call)
             }
@@ -361,6 +416,8 @@ impl State {
                 result
             }
             OnExit::TranslatePid => self.translate_result(&call, result),
+            OnExit::EndChange => self.end_change(&call, result),
+            OnExit::EndBind => self.end_bind(&call, result),
             OnExit::TranslateChild => self.virtual_pid(result),
         } as u64;
         call.store(&mut registers);

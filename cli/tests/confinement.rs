@@ -1,0 +1,60 @@
+//! Tests that the programs of a check change no file. The Python package tests the same for a scan.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+
+use crate::programs::{assert_reports, directory, run, shell_command};
+use crate::virtual_time::run_without;
+
+/// The number of the system call on x86-64.
+const UNSHARE: u32 = 272;
+
+#[test]
+fn each_run_changes_its_own_copies_of_the_files() {
+    let project = directory();
+    let elsewhere = directory();
+    let outside = elsewhere.path().join("count");
+    fs::write(&outside, "1\n").unwrap();
+    symlink(&outside, project.path().join("link")).unwrap();
+    let worker = shell_command("SELECT 1");
+    let command = format!("mkdir once && echo 2 >>link && grep -q 2 link && rm made && {worker}");
+    let options = ["--count=1", "--setup-command=touch made"];
+    assert_reports(&run(project.path(), &options, &command), 0, &[" holds "]);
+    assert_eq!(fs::read_to_string(outside).unwrap(), "1\n");
+    assert!(project.path().join("made").exists());
+    assert!(!project.path().join("once").exists());
+}
+
+#[test]
+fn without_user_namespaces_a_denied_change_is_named() {
+    let elsewhere = directory();
+    let path = elsewhere.path().join("upload").display().to_string();
+    let worker = shell_command("SELECT 1");
+    let check = |command: String| run_without(UNSHARE, &["run", "--count=1"], &command);
+    let denied = format!("denied a change to {path}");
+    assert_reports(
+        &check(format!("({worker}); touch {path}; true")),
+        3,
+        &[&denied],
+    );
+    assert_reports(&check(format!("touch {path} && {worker}")), 3, &[&denied]);
+    // A program that starts without its log is checked.
+    assert_reports(&check(format!("touch {path}; {worker}")), 0, &[&denied]);
+    assert_reports(&check(format!("mktemp -d && {worker}")), 0, &[" holds "]);
+    assert!(!elsewhere.path().join("upload").exists());
+}
+
+#[test]
+fn a_signal_reaches_only_the_program() {
+    let worker = shell_command("SELECT 1");
+    let check = |receiver: &str| {
+        let command = format!("({worker}); sleep 9 & kill -CONT {receiver}; true");
+        run(directory().path(), &["--count=1"], &command)
+    };
+    assert_reports(&check("$!"), 0, &[" holds "]);
+    assert_reports(
+        &check(&std::process::id().to_string()),
+        3,
+        &["denied a signal"],
+    );
+}

@@ -1,0 +1,90 @@
+"""Hands a forked child over to the supervisor, as ``wire/program/src/fork.rs`` describes."""
+
+import contextlib
+import ctypes
+import errno
+import os
+import socket
+import struct
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+from rowlock import _vdso
+
+# From the headers of Linux on x86-64, the only system on which Rowlock sends a filter.
+_SYS_CAPSET, _SYS_PRCTL, _SYS_SETNS, _SYS_SECCOMP = 126, 157, 308, 317
+_SYS_LANDLOCK_RESTRICT_SELF = 446
+_PR_SET_DUMPABLE, _PR_SET_NO_NEW_PRIVS, _PR_SET_PTRACER = 4, 38, 0x59616D61
+_SECCOMP_SET_MODE_FILTER, _SECCOMP_FILTER_FLAG_TSYNC = 1, 1
+_CAPABILITY_VERSION_3, _CAPABILITY_SETS_BYTES = 0x20080522, 24
+_INSTRUCTION_BYTES = 8
+_DESCRIPTORS_MAX = 8
+
+
+def install_filter(instructions: Sequence[int]) -> None:
+    """Makes the system calls that the supervisor checks fail until it has taken over."""
+    code = ctypes.create_string_buffer(bytes(instructions))
+    count = len(instructions) // _INSTRUCTION_BYTES
+    program = ctypes.create_string_buffer(struct.pack("HP", count, ctypes.addressof(code)))
+    _system_call(_SYS_PRCTL, _PR_SET_NO_NEW_PRIVS, 1)
+    flags = _SECCOMP_FILTER_FLAG_TSYNC
+    _system_call(_SYS_SECCOMP, _SECCOMP_SET_MODE_FILTER, flags, ctypes.addressof(program))
+
+
+def submit(request: Mapping[str, Any], connection: socket.socket) -> None:
+    """Waits for the supervisor, and enters the view if the request has one."""
+    supervisor = request["supervisor"]
+    if "view" in request and len(os.listdir("/proc/self/task")) > 1:
+        raise OSError("a library has started a thread in the forked process")
+    _system_call(_SYS_PRCTL, _PR_SET_DUMPABLE, 1)
+    # Only kernels with the Yama module know this, and only they need it.
+    with contextlib.suppress(OSError):
+        _system_call(_SYS_PRCTL, _PR_SET_PTRACER, supervisor["pid"])
+    install_filter(supervisor["filter"])
+    os.write(connection.fileno(), b"\0")
+    reply, entrance, _, _ = socket.recv_fds(connection, 1, _DESCRIPTORS_MAX)
+    if not reply:
+        raise ConnectionError("Rowlock did not take over the process")
+    if supervisor["virtual_time"]:
+        _vdso.bypass()
+    if "view" not in request:
+        return
+    if request["view"]["copy_on_write"]:
+        _join(*entrance)
+        # The children of a fork server have to join other namespaces.
+        if "url" in request and os.geteuid() != 0:
+            _drop_capabilities()
+    else:
+        [ruleset] = entrance
+        _system_call(_SYS_LANDLOCK_RESTRICT_SELF, ruleset, 0)
+    for descriptor in entrance:
+        os.close(descriptor)
+
+
+def _join(user_namespace: int, *others: int) -> None:
+    try:
+        directory = os.getcwd()
+    except FileNotFoundError:
+        directory = "/"
+    try:
+        _system_call(_SYS_SETNS, user_namespace, 0)
+    except OSError as error:
+        # The process is in it already. If it is not, the next call fails.
+        if error.errno != errno.EINVAL:
+            raise
+    for namespace in others:
+        _system_call(_SYS_SETNS, namespace, 0)
+    os.chdir(directory)
+
+
+def _drop_capabilities() -> None:
+    """Gives up what joining a user namespace grants, such as the right to ignore permissions."""
+    header = ctypes.create_string_buffer(struct.pack("Ii", _CAPABILITY_VERSION_3, 0))
+    sets = ctypes.create_string_buffer(_CAPABILITY_SETS_BYTES)
+    _system_call(_SYS_CAPSET, ctypes.addressof(header), ctypes.addressof(sets))
+
+
+def _system_call(*arguments: int) -> None:
+    padded = (*arguments, 0, 0, 0)
+    if ctypes.CDLL(None, use_errno=True).syscall(*map(ctypes.c_long, padded)) != 0:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))

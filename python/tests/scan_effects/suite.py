@@ -1,0 +1,44 @@
+"""A service and its tests. Each route has a race on a table of its own."""
+
+import os
+from pathlib import Path
+
+import effects
+import flask
+import pytest
+import sqlalchemy as sa
+
+ROUTES = os.environ["ROUTES"].split()
+
+app = flask.Flask(__name__)
+engine = sa.create_engine("sqlite://", poolclass=sa.StaticPool)
+metadata = sa.MetaData()
+
+
+def handle():
+    effects.BY_ROUTE[flask.request.path]()
+    table = metadata.tables[flask.request.path[1:]]
+    with engine.begin() as connection:
+        if connection.scalar(sa.select(table)):
+            return "", 409
+        connection.execute(table.insert().values(id="only"))
+    return "", 201
+
+
+for route in ROUTES:
+    sa.Table(route[1:], metadata, sa.Column("id", sa.Text, primary_key=True))
+    app.post(route)(handle)
+metadata.create_all(engine)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def open_files():
+    effects.open_files()
+    yield
+    effects.inherited["audit"].close()
+    Path("results").write_text("The tests write their own files.")
+
+
+@pytest.mark.parametrize("route", ROUTES)
+def test_route(route):
+    assert app.test_client().post(route).status_code == 201

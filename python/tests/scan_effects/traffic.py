@@ -1,0 +1,12 @@
+"""Sends the requests of the tests to a server."""
+
+import contextlib
+import os
+import urllib.error
+import urllib.request
+from pathlib import Path
+
+for route in os.environ["ROUTES"].split():
+    with contextlib.suppress(urllib.error.HTTPError):
+        urllib.request.urlopen(os.environ["BASE_URL"] + route, data=b"")
+Path("results").write_text("The tests write their own files.")

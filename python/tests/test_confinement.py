@@ -1,0 +1,244 @@
+"""A scan changes no file and calls no service, whatever the application does.
+
+``.ci/deep unprivileged`` also runs these tests as an ordinary user.
+"""
+
+import contextlib
+import ctypes
+import functools
+import hashlib
+import json
+import os
+import shutil
+import signal
+import socket
+import sqlite3
+import struct
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+
+import psutil
+import pytest
+
+from rowlock import _confinement, find_binary
+
+pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux confines programs")
+
+SOURCE = Path(__file__).with_name("scan_effects")
+
+FILE_ROUTES = ["/upload", "/files", "/mode", "/inherited", "/relative"]
+PEER_ROUTES = ["/broker", "/pipe", "/signal"]
+ROUTES = [*FILE_ROUTES, *PEER_ROUTES, "/harmless"]
+
+# Counts the real-time signals that it gets, which are queued, until its input ends.
+SIGNAL_STUB = """
+import signal, sys
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGRTMIN])
+print(flush=True)
+sys.stdin.read()
+print(len(list(iter(lambda: signal.sigtimedwait([signal.SIGRTMIN], 0), None))))
+"""
+
+
+def forbid_user_namespaces():
+    """Makes unshare(2) fail with EPERM, as Docker does."""
+    rules = [(0x20, 0, 0, 0), (0x15, 0, 1, 272), (0x06, 0, 0, 0x50001), (0x06, 0, 0, 0x7FFF0000)]
+    _confinement.install_filter(b"".join(struct.pack("HBBI", *rule) for rule in rules))
+
+
+@pytest.fixture(params=["overlay", "landlock"])
+def has_overlay(request):
+    if request.param == "overlay":
+        trial = subprocess.run(["unshare", "--map-root-user", "--mount", "true"], check=False)
+        is_available = trial.returncode == 0
+    else:
+        is_available = ctypes.CDLL(None).syscall(444, 0, 0, 1) > 0
+    if not is_available:
+        pytest.skip(f"this system has no {request.param}")
+    return request.param == "overlay"
+
+
+class World:
+    """A project, and the services beside it."""
+
+    def __init__(self, stack, has_overlay=True):
+        # The path of a socket must be short, and a server that root starts must be able to enter.
+        root = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        root.chmod(0o755)
+        self.project = shutil.copytree(SOURCE, root / "project")
+        self.stubs, self.temporary, self.report = root / "stubs", root / "tmp", root / "report"
+        self._has_overlay = has_overlay
+        for directory in [self.stubs, self.temporary, self.project / "uploads"]:
+            directory.mkdir()
+        for name in ["audit", "jobs"]:
+            with contextlib.closing(sqlite3.connect(self.project / f"{name}.sqlite3")) as database:
+                database.execute("CREATE TABLE line (text)")
+        (self.project / "counter").write_bytes(b"\0")
+        (self.project / "countdown").write_bytes(bytes(100))
+        (self.project / "countdown").chmod(0o600)
+
+        self._broker = stack.enter_context(socket.socket(socket.AF_UNIX))
+        self._broker.bind(str(self.stubs / "broker"))
+        self._broker.listen(100)
+        self._syslog = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+        self._syslog.bind(str(self.stubs / "syslog"))
+        os.mkfifo(self.stubs / "pipe")
+        self._pipe = os.open(self.stubs / "pipe", os.O_RDONLY | os.O_NONBLOCK)
+        stack.callback(os.close, self._pipe)
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        self._peer = stack.enter_context(
+            subprocess.Popen([sys.executable, "-c", SIGNAL_STUB], **pipes)
+        )
+        self._peer.stdout.readline()
+
+    def start(self, command, routes=ROUTES):
+        variables = {
+            **os.environ,
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            "PYTHONDONTWRITEBYTECODE": "1",
+            "ROUTES": " ".join(routes),
+            "STUBS": str(self.stubs),
+            "STUB_PID": str(self._peer.pid),
+            "TMPDIR": str(self.temporary),
+        }
+        prepare = None if self._has_overlay else forbid_user_namespaces
+        return subprocess.Popen(command, cwd=self.project, env=variables, preexec_fn=prepare)
+
+    def tests(self, *options):
+        command = [sys.executable, "-m", "pytest", "-prowlock.pytest_plugin", "-pno:cacheprovider"]
+        return [*command, "-q", "suite.py", *options]
+
+    def pytest_scan(self):
+        options = ["scan", "on=postgres", "format=json", f"output={self.report}"]
+        return self.tests(*(f"--rowlock-{option}" for option in options))
+
+    def server_scan(self):
+        tables = [f'CREATE TABLE "{route[1:]}" (id text PRIMARY KEY);' for route in ROUTES]
+        schema = self.report.with_name("schema.sql")
+        schema.write_text("\n".join(tables))
+        command = [find_binary(), "scan", "--on=postgres", f"--setup={schema}"]
+        command += ["--format=json", f"--output={self.report}"]
+        command += [f"--server=exec {sys.executable} server.py"]
+        return [*command, "--", sys.executable, "traffic.py"]
+
+    def results(self, kind):
+        objects = map(json.loads, self.report.read_text().splitlines())
+        own = [each for each in objects if each["type"] == kind and len(each["routes"]) == 1]
+        return {each["routes"][0].removeprefix("POST "): each for each in own}
+
+    def files(self):
+        """Returns the mode and a digest of each file of the project."""
+        return {
+            str(path.relative_to(self.project)): (
+                path.stat().st_mode,
+                path.is_file() and hashlib.sha256(path.read_bytes()).hexdigest(),
+            )
+            for path in self.project.rglob("*")
+        }
+
+    def calls(self):
+        """Returns how often each service was used. It can be called only once."""
+        counts = {"broker": 0, "syslog": 0}
+        for name, stub, take in [
+            ("broker", self._broker, lambda: self._broker.accept()[0].close()),
+            ("syslog", self._syslog, lambda: self._syslog.recv(100)),
+        ]:
+            stub.setblocking(False)
+            with contextlib.suppress(BlockingIOError):
+                while True:
+                    take()
+                    counts[name] += 1
+        counts["pipe"] = len(os.read(self._pipe, 1000))
+        counts["signal"] = int(self._peer.communicate()[0])
+        return counts
+
+    def processes(self):
+        found = psutil.process_iter(["cwd"])
+        return [each for each in found if each.info["cwd"] == str(self.project)]
+
+    def wait_until_clean(self):
+        deadline = time.monotonic() + 30
+        while (self.processes() or os.listdir(self.temporary)) and time.monotonic() < deadline:
+            time.sleep(0.05)
+        assert (self.processes(), os.listdir(self.temporary)) == ([], [])
+
+
+@pytest.fixture
+def world(has_overlay, real_server):
+    with contextlib.ExitStack() as stack:
+        yield World(stack, has_overlay)
+
+
+@functools.cache
+def without_scan(*routes):
+    """Returns the files and the calls after the tests alone."""
+    with contextlib.ExitStack() as stack:
+        world = World(stack)
+        assert world.start(world.tests(), routes).wait() == 0
+        return world.files(), world.calls()
+
+
+def assert_skips_name_their_causes(world, has_overlay, always_raced):
+    skipped, found = world.results("skipped"), world.results("finding")
+    causes = {"/broker": "stubs/broker", "/pipe": "stubs/pipe", "/signal": "a signal"}
+    if not has_overlay:
+        files = ["uploads/image", "ledger", "countdown", "service.log", "relative"]
+        causes |= {route: f"project/{name}" for route, name in zip(FILE_ROUTES, files, strict=True)}
+    for route in always_raced:
+        causes.pop(route, None)
+    assert sorted(skipped) == sorted(causes)
+    for route, cause in causes.items():
+        assert cause in skipped[route]["reason"]
+    raced = {*found, *(r.removeprefix("POST ") for f in found.values() for r in f["other_routes"])}
+    assert set(ROUTES) - set(causes) <= raced
+
+
+def test_a_scan_of_tests_leaves_what_the_tests_alone_leave(world, has_overlay):
+    world.start(world.pytest_scan()).wait()
+    assert (world.files(), world.calls()) == without_scan(*ROUTES)
+    assert_skips_name_their_causes(world, has_overlay, always_raced=["/inherited"])
+    world.wait_until_clean()
+
+
+def test_a_scan_of_a_server_leaves_only_what_the_traffic_writes(world, has_overlay):
+    before = world.files()
+    world.start(world.server_scan()).wait()
+    after = world.files()
+    assert after.pop("results") and after == before
+    assert set(world.calls().values()) == {0}
+    assert_skips_name_their_causes(world, has_overlay, always_raced=[])
+    world.wait_until_clean()
+
+
+@pytest.mark.parametrize("kind", ["pytest", "server"])
+def test_a_killed_scan_leaves_nothing(world, kind):
+    before = world.files()
+    routes = ["/files", "/harmless"]
+    scan = world.start(world.pytest_scan() if kind == "pytest" else world.server_scan(), routes)
+    while not ((world.project / "results").exists() and has_race(world)):
+        assert scan.poll() is None
+        time.sleep(0.01)
+    for process in world.processes():
+        with contextlib.suppress(psutil.Error):
+            if process.pid == scan.pid or Path(process.exe()).samefile(find_binary()):
+                process.send_signal(signal.SIGKILL)
+    scan.wait()
+    world.wait_until_clean()
+    after = world.files()
+    if kind == "pytest":
+        assert (after, world.calls()) == without_scan(*routes)
+    else:
+        assert after.pop("results") and after == before
+        assert set(world.calls().values()) == {0}
+
+
+def has_race(world):
+    """Returns whether two servers for requests are running."""
+    servers = 0
+    for process in world.processes():
+        with contextlib.suppress(psutil.Error):
+            servers += any(each.status == "LISTEN" for each in process.net_connections())
+    return servers >= 2

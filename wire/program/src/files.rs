@@ -1,0 +1,193 @@
+//! Keeps the programs that Rowlock repeats from changing files.
+
+use std::ffi::OsString;
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+
+use rowlock_supervisor::{Layer, View, ViewConfig};
+use tempfile::TempDir;
+
+use crate::{ProgramError, Scanning, watchdog};
+
+/// The variable with which the user lets repeated programs change real files.
+const CONSENT_VARIABLE: &str = "ROWLOCK_UNCONFINED";
+
+/// The files that the programs of one run see. Its clones are the same view.
+///
+/// By default, the programs change private copies of the real files, or else are denied; see [`View`].
+#[derive(Clone, Debug, Default)]
+pub struct Files {
+    kind: Kind,
+    /// It is created for the first program, which many runs never start.
+    view: Arc<Mutex<Option<Arc<PrivateView>>>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Kind {
+    #[default]
+    Private,
+    Recording,
+    Real,
+}
+
+impl Files {
+    /// The real files, for a program that the user would run once anyway, such as a setup command.
+    pub fn real() -> Files {
+        Files {
+            kind: Kind::Real,
+            ..Files::default()
+        }
+    }
+
+    /// A private view whose changes are also in all later views of the current [`Scanning`].
+    pub fn for_recording() -> Files {
+        Files {
+            kind: Kind::Recording,
+            ..Files::default()
+        }
+    }
+
+    /// Returns the view for a program that runs in `directory`, or `None` if it gets the real files.
+    pub(crate) fn view(
+        &self,
+        directory: Option<&Path>,
+    ) -> Result<Option<Arc<PrivateView>>, ProgramError> {
+        if self.kind == Kind::Real || !is_confined()? {
+            return Ok(None);
+        }
+        let mut view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        if view.is_none() {
+            let created = PrivateView::create(directory, self.kind == Kind::Recording);
+            *view = Some(Arc::new(created.map_err(ProgramError::View)?));
+        }
+        Ok(view.clone())
+    }
+}
+
+/// Returns whether the programs that Rowlock repeats are confined. They are not if the user has set
+/// `ROWLOCK_UNCONFINED=1`.
+///
+/// # Errors
+/// Fails with [`ProgramError::Unconfined`] if they should be, and this system cannot do it.
+pub fn is_confined() -> Result<bool, ProgramError> {
+    if has_consent() {
+        Ok(false)
+    } else if crate::is_supervision_available() && rowlock_supervisor::can_confine() {
+        Ok(true)
+    } else {
+        Err(ProgramError::Unconfined)
+    }
+}
+
+pub(crate) fn has_consent() -> bool {
+    std::env::var_os(CONSENT_VARIABLE).is_some_and(|value| value == "1")
+}
+
+/// The directory in which confined programs make real changes. It exists while a view needs it.
+#[derive(Debug)]
+struct OwnDirectory(TempDir);
+
+impl OwnDirectory {
+    fn get() -> io::Result<Arc<OwnDirectory>> {
+        static CURRENT: Mutex<Weak<OwnDirectory>> = Mutex::new(Weak::new());
+        let mut current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(directory) = current.upgrade() {
+            return Ok(directory);
+        }
+        let directory = Arc::new(OwnDirectory(watchdog::temporary_directory()?));
+        fs::create_dir(directory.mount_point())?;
+        *current = Arc::downgrade(&directory);
+        Ok(directory)
+    }
+
+    fn mount_point(&self) -> PathBuf {
+        self.0.path().join("layers")
+    }
+}
+
+/// The changes that a server has made to files while its traffic was recorded.
+#[derive(Debug)]
+pub(crate) struct RecordedChanges {
+    layer: Arc<Layer>,
+    /// The layer is mounted in it.
+    _own: Arc<OwnDirectory>,
+}
+
+/// A view, and a real directory that is removed with it.
+#[derive(Debug)]
+pub(crate) struct PrivateView {
+    pub(crate) view: Arc<View>,
+    directory: TempDir,
+    /// The variables that a program needs in the view.
+    pub(crate) variables: Vec<(&'static str, OsString)>,
+    _own: Arc<OwnDirectory>,
+}
+
+impl PrivateView {
+    fn create(working_directory: Option<&Path>, is_recording: bool) -> io::Result<PrivateView> {
+        let own = OwnDirectory::get()?;
+        let directory = TempDir::with_prefix_in("", own.0.path())?;
+        let bytecode = bytecode_directory();
+        let mut own_directories = vec![own.0.path().to_owned()];
+        own_directories.extend(bytecode.clone());
+        let scanning = Scanning::current();
+        let base = scanning.as_ref().and_then(|scan| scan.changes.get());
+        let view = View::create(ViewConfig {
+            working_directory: &Path::new(".").join(working_directory.unwrap_or(Path::new(""))),
+            own_directories: &own_directories,
+            mount_point: &own.mount_point(),
+            base: base.map(|changes| &*changes.layer),
+            keeps_changes: is_recording,
+        })?;
+        if let (Some(scanning), Some(layer)) = (&scanning, view.layer()) {
+            let _own = Arc::clone(&own);
+            scanning
+                .changes
+                .get_or_init(|| RecordedChanges { layer, _own });
+        }
+        let mut variables =
+            Vec::from_iter(bytecode.map(|path| ("PYTHONPYCACHEPREFIX", path.into())));
+        if !view.copies(&std::env::temp_dir()) {
+            let temporary = directory.path().join("tmp");
+            fs::create_dir(&temporary)?;
+            variables.push(("TMPDIR", temporary.into()));
+        }
+        Ok(PrivateView {
+            view: Arc::new(view),
+            directory,
+            variables,
+            _own: own,
+        })
+    }
+
+    /// Returns the directory that the programs in the view share with this process.
+    pub(crate) fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+}
+
+/// Returns the directory in which Python keeps its bytecode, unless it keeps none. A view would discard
+/// it, and a framework starts several times as slowly from its sources.
+fn bytecode_directory() -> Option<PathBuf> {
+    if std::env::var_os("PYTHONDONTWRITEBYTECODE").is_some_and(|value| !value.is_empty()) {
+        return None;
+    }
+    let directory = cache_directory()?.join("bytecode");
+    let created = DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(&directory);
+    created.ok().map(|()| directory)
+}
+
+/// Returns the directory in which Rowlock keeps what it could make again, if there is one.
+pub fn cache_directory() -> Option<PathBuf> {
+    let base = match std::env::var_os("XDG_CACHE_HOME") {
+        Some(cache) if !cache.is_empty() => PathBuf::from(cache),
+        _ => PathBuf::from(std::env::var_os("HOME")?).join(".cache"),
+    };
+    base.is_absolute().then(|| base.join("rowlock"))
+}

@@ -1,0 +1,96 @@
+//! A fork server that has prepared for its programs, under the same restrictions as they have.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use rowlock_supervisor::{Config, Network};
+use tempfile::TempDir;
+
+use crate::instance::wait_for;
+use crate::process::Process;
+use crate::{Files, ProgramError};
+
+/// The variable that holds the path at which the new server listens.
+const SOCKET_VARIABLE: &str = "ROWLOCK_FORK_SERVER";
+
+/// The time that the preparation may take.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A child of a fork server that has done once what each program would have to do, such as importing
+/// modules, and is now a fork server itself. Dropping it kills it.
+#[derive(Debug)]
+pub struct WarmForkServer {
+    _process: Process,
+    socket: PathBuf,
+    _directory: TempDir,
+}
+
+impl WarmForkServer {
+    /// Calls `function` in the fork server at `socket`, without a database. The function prepares,
+    /// listens at the path in `ROWLOCK_FORK_SERVER`, and then reports an event.
+    ///
+    /// Returns `None` if the function fails, if `should_stop` returns true first, or if the preparation
+    /// was denied something. Each program must then prepare by itself, with its own database and
+    /// services.
+    ///
+    /// # Errors
+    /// As for [`Program::start`](crate::Program::start).
+    pub fn start(
+        socket: &Path,
+        function: &str,
+        should_stop: impl Fn() -> bool,
+    ) -> Result<Option<WarmForkServer>, ProgramError> {
+        let view = Files::default().view(None)?;
+        let parent = view
+            .as_ref()
+            .map_or_else(std::env::temp_dir, |v| v.directory().to_owned());
+        let directory = TempDir::with_prefix_in("", parent)?;
+        let own_socket = directory.path().join("s");
+        let config = Config {
+            network: crate::is_supervision_available().then(Network::default),
+            ..Config::default()
+        };
+        let variables = [(SOCKET_VARIABLE, own_socket.clone().into())];
+        let mut process = Process::fork(socket, function, None, config, view, &variables)?;
+        if let Some(supervisor) = process.supervisor() {
+            supervisor.begin_work();
+        }
+        let start = Instant::now();
+        while !process.events.read()? {
+            process.read_output();
+            if process.leader_exit()?.is_some() || start.elapsed() > TIMEOUT || should_stop() {
+                return Ok(None);
+            }
+            if was_denied(&process) {
+                return Ok(None);
+            }
+            let mut interests = Vec::new();
+            let limit = process.interests(&mut interests);
+            wait_for(&mut interests, limit)?;
+        }
+        if was_denied(&process) {
+            return Ok(None);
+        }
+        if let Some(supervisor) = process.supervisor() {
+            supervisor.release_children();
+        }
+        Ok(Some(WarmForkServer {
+            _process: process,
+            socket: own_socket,
+            _directory: directory,
+        }))
+    }
+
+    /// Returns the socket for [`Program::forked`](crate::Program::forked).
+    pub fn socket(&self) -> &Path {
+        &self.socket
+    }
+}
+
+/// Returns whether a process was denied something that a program might be allowed.
+fn was_denied(process: &Process) -> bool {
+    let denials = process.denials();
+    denials
+        .iter()
+        .any(|denial| denial.ends_run() || denial.is_lookup())
+}

@@ -1,0 +1,423 @@
+//! Watches the calls with which a program changes files in its view.
+//!
+//! The kernel keeps those changes from the real files. The supervisor finds out which file a denied
+//! change was for, denies the few that the kernel's mechanisms do not cover, and makes up for two
+//! limits of overlays.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io;
+use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
+use std::path::{Component, Path, PathBuf};
+
+use nix::errno::Errno;
+use nix::fcntl::OFlag;
+use nix::libc;
+use nix::unistd::Pid;
+
+use super::layout::{is_foreign, is_writable};
+use super::listeners::{numbered_entries, read};
+use super::overlay;
+use super::tracer::{Answer, Call, OnExit, State};
+use super::view::{DEVICES, View, descriptor_path};
+use crate::Target;
+
+/// The flags with which `open` may change a file.
+pub(super) const OPEN_FLAGS: [i32; 4] =
+    [libc::O_WRONLY, libc::O_RDWR, libc::O_CREAT, libc::O_TRUNC];
+
+/// The commands of `fcntl` that take a lock.
+pub(super) const LOCK_COMMANDS: [i32; 4] = [
+    libc::F_SETLK,
+    libc::F_SETLKW,
+    libc::F_OFD_SETLK,
+    libc::F_OFD_SETLKW,
+];
+
+/// The number of files that [`FileLog::written`] holds.
+const WRITTEN_MAX: usize = 256;
+
+/// Calls from Linux 6.13 that `libc` does not name.
+const SYS_SETXATTRAT: i64 = 463;
+const SYS_REMOVEXATTRAT: i64 = 466;
+
+/// What a call does to its file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operation {
+    /// Opens it, with the flags in this argument.
+    Open(usize),
+    /// Opens it, with the flags at the address in this argument.
+    OpenHow(usize),
+    /// Creates or truncates it, and opens it.
+    Create,
+    /// Adds it to its directory or removes it.
+    Entry,
+    /// Gives it this name.
+    Rename(Operand),
+    /// Changes its size, mode, owner, times or extended attributes, which Landlock does not cover.
+    Attributes { follows_link: bool },
+}
+
+/// The arguments that name a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Operand {
+    /// The path in this argument.
+    Named(usize),
+    /// The descriptor of a directory in this argument, and the path in the next.
+    Relative(usize),
+    /// The descriptor in the first argument.
+    Opened,
+}
+
+use self::Operand::{Named, Opened, Relative};
+
+const OF_FILE: Operation = Operation::Attributes { follows_link: true };
+const OF_LINK: Operation = Operation::Attributes {
+    follows_link: false,
+};
+
+/// The calls that change a file.
+pub(super) const CHANGES: [(i64, Operation, Operand); 39] = [
+    (libc::SYS_open, Operation::Open(1), Named(0)),
+    (libc::SYS_openat, Operation::Open(2), Relative(0)),
+    (libc::SYS_openat2, Operation::OpenHow(2), Relative(0)),
+    (libc::SYS_creat, Operation::Create, Named(0)),
+    (libc::SYS_mkdir, Operation::Entry, Named(0)),
+    (libc::SYS_mkdirat, Operation::Entry, Relative(0)),
+    (libc::SYS_mknod, Operation::Entry, Named(0)),
+    (libc::SYS_mknodat, Operation::Entry, Relative(0)),
+    (libc::SYS_link, Operation::Entry, Named(1)),
+    (libc::SYS_linkat, Operation::Entry, Relative(2)),
+    (libc::SYS_symlink, Operation::Entry, Named(1)),
+    (libc::SYS_symlinkat, Operation::Entry, Relative(1)),
+    (libc::SYS_rmdir, Operation::Entry, Named(0)),
+    (libc::SYS_unlink, Operation::Entry, Named(0)),
+    (libc::SYS_unlinkat, Operation::Entry, Relative(0)),
+    (libc::SYS_rename, Operation::Rename(Named(1)), Named(0)),
+    (
+        libc::SYS_renameat,
+        Operation::Rename(Relative(2)),
+        Relative(0),
+    ),
+    (
+        libc::SYS_renameat2,
+        Operation::Rename(Relative(2)),
+        Relative(0),
+    ),
+    (libc::SYS_truncate, OF_FILE, Named(0)),
+    (libc::SYS_chmod, OF_FILE, Named(0)),
+    (libc::SYS_fchmod, OF_FILE, Opened),
+    (libc::SYS_fchmodat, OF_FILE, Relative(0)),
+    (libc::SYS_fchmodat2, OF_FILE, Relative(0)),
+    (libc::SYS_chown, OF_FILE, Named(0)),
+    (libc::SYS_lchown, OF_LINK, Named(0)),
+    (libc::SYS_fchown, OF_FILE, Opened),
+    (libc::SYS_fchownat, OF_FILE, Relative(0)),
+    (libc::SYS_utime, OF_FILE, Named(0)),
+    (libc::SYS_utimes, OF_FILE, Named(0)),
+    (libc::SYS_futimesat, OF_FILE, Relative(0)),
+    (libc::SYS_utimensat, OF_FILE, Relative(0)),
+    (libc::SYS_setxattr, OF_FILE, Named(0)),
+    (libc::SYS_lsetxattr, OF_LINK, Named(0)),
+    (libc::SYS_fsetxattr, OF_FILE, Opened),
+    (SYS_SETXATTRAT, OF_FILE, Relative(0)),
+    (libc::SYS_removexattr, OF_FILE, Named(0)),
+    (libc::SYS_lremovexattr, OF_LINK, Named(0)),
+    (libc::SYS_fremovexattr, OF_FILE, Opened),
+    (SYS_REMOVEXATTRAT, OF_FILE, Relative(0)),
+];
+
+pub(super) fn is_change(number: i64) -> bool {
+    CHANGES.iter().any(|change| change.0 == number)
+}
+
+/// What a program has done with the files of its view.
+#[derive(Debug, Default)]
+pub(super) struct FileLog {
+    /// See [`Supervisor::written_files`](super::Supervisor::written_files).
+    pub(super) written: Vec<PathBuf>,
+    /// The device and the inode of each named pipe that it has created.
+    own_pipes: BTreeSet<(u64, u64)>,
+    has_locked: bool,
+}
+
+/// Returns the absolute path for a thread's `path`, which may be relative to the descriptor
+/// `directory`. An empty path stands for the descriptor's own file. Pipes and sockets have none.
+pub(super) fn absolute_path(tid: Pid, directory: i32, path: &Path) -> Option<PathBuf> {
+    if path.is_absolute() {
+        return Some(path.to_owned());
+    }
+    let link = match directory {
+        libc::AT_FDCWD => format!("/proc/{tid}/cwd"),
+        descriptor => format!("/proc/{tid}/fd/{descriptor}"),
+    };
+    let start = fs::read_link(link)
+        .ok()
+        .filter(|start| start.is_absolute())?;
+    Some(start.components().chain(path.components()).collect())
+}
+
+impl Operand {
+    fn read(self, call: &Call) -> Option<PathBuf> {
+        let (directory, address) = match self {
+            Named(at) => (libc::AT_FDCWD, call.args[at]),
+            Relative(at) => (call.args[at] as i32, call.args[at + 1]),
+            Opened => (call.args[0] as i32, 0),
+        };
+        let path = match address {
+            0 => PathBuf::new(),
+            _ => call.memory().read_path(address).ok()?,
+        };
+        absolute_path(call.tid, directory, &path)
+    }
+}
+
+/// A call that changes a file.
+struct Change {
+    operation: Operation,
+    /// The flags, if it opens the file.
+    flags: Option<i32>,
+    /// The resolved path of the file, or its absolute path if its directory does not exist.
+    path: PathBuf,
+    /// The same for its new name, if it is renamed.
+    destination: Option<PathBuf>,
+}
+
+impl Change {
+    /// Returns `None` if the call only reads, or names nothing that has a path.
+    fn read(call: &Call, view: &View) -> Option<Change> {
+        let (_, operation, operand) = *CHANGES.iter().find(|change| change.0 == call.number)?;
+        let flags = match operation {
+            Operation::Open(at) => Some(call.args[at] as i32),
+            Operation::OpenHow(at) => Some(call.memory().read_word(call.args[at]).ok()? as i32),
+            Operation::Create => Some(libc::O_WRONLY | libc::O_CREAT | libc::O_TRUNC),
+            _ => None,
+        };
+        if flags.is_some_and(|flags| OPEN_FLAGS.iter().all(|flag| flags & flag == 0)) {
+            return None;
+        }
+        let path = operand.read(call)?;
+        let follows_link = flags.is_some() || operation == OF_FILE;
+        let resolve = |path: PathBuf| view.resolve(&path, follows_link).unwrap_or(path);
+        let destination = match operation {
+            Operation::Rename(operand) => Some(resolve(operand.read(call)?)),
+            _ => None,
+        };
+        Some(Change {
+            operation,
+            flags,
+            path: resolve(path),
+            destination,
+        })
+    }
+
+    /// Returns whether it concerns only the view's own directories.
+    fn is_own(&self, view: &View) -> bool {
+        view.owns(&self.path) && self.destination.iter().all(|path| view.owns(path))
+    }
+
+    /// Returns the path that is to blame if the view has made the change fail.
+    fn obstacle(&self, view: &View) -> &Path {
+        let is_writable =
+            |path: &Path| view.owns(path) || path.parent().is_some_and(|p| view.copies(p));
+        let destination = self.destination.as_deref();
+        destination
+            .filter(|_| is_writable(&self.path))
+            .unwrap_or(&self.path)
+    }
+}
+
+/// Returns whether a path in `/proc` is a setting of the system, and not of one process.
+fn is_system_setting(path: &Path) -> bool {
+    let Ok(rest) = path.strip_prefix("/proc") else {
+        return false;
+    };
+    let is_process =
+        |name: &str| name.parse::<u32>().is_ok() || name == "self" || name == "thread-self";
+    !matches!(rest.components().next(), Some(Component::Normal(name)) if name.to_str().is_some_and(is_process))
+}
+
+/// Returns whether the real file, or else the nearest real directory above it, is writable for us.
+fn is_really_writable(path: &Path) -> bool {
+    let existing = path.ancestors().find(|each| each.exists());
+    existing.is_some_and(is_writable)
+}
+
+/// Replaces the file at `to` by a copy of the regular file at `from`, within a view.
+fn copy_within(view: &View, from: &Path, to: &Path) -> io::Result<()> {
+    let mut source = view.open_with(
+        from,
+        OFlag::O_RDONLY | OFlag::O_NONBLOCK | OFlag::O_NOFOLLOW,
+    )?;
+    let original = source.metadata()?;
+    let (Some(parent), Some(name), true) = (to.parent(), to.file_name(), original.is_file()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    // The paths below begin in the view, and follow no link that could lead out of it.
+    let parent = view.open_with(parent, OFlag::O_PATH)?;
+    let temporary = descriptor_path(&parent).join(".rowlock-copy");
+    let mut copy = File::create_new(&temporary)?;
+    let mut mode = original.mode() & 0o777;
+    if is_foreign(&original) && is_writable(&descriptor_path(&source)) {
+        mode |= 0o600;
+    }
+    let result = io::copy(&mut source, &mut copy)
+        .and_then(|_| copy.set_permissions(Permissions::from_mode(mode)))
+        .and_then(|()| copy.set_modified(original.modified()?))
+        .and_then(|()| fs::rename(&temporary, descriptor_path(&parent).join(name)));
+    result.inspect_err(|_| drop(fs::remove_file(&temporary)))
+}
+
+/// Renames a regular file from one overlay to another. The real directories may well be on one file
+/// system, as when an upload is moved from `/tmp` into the project.
+fn move_within(view: &View, from: &Path, to: &Path) -> io::Result<()> {
+    let (Some(parent), Some(name)) = (from.parent(), from.file_name()) else {
+        return Err(io::ErrorKind::InvalidInput.into());
+    };
+    let parent = view.open_with(parent, OFlag::O_PATH)?;
+    copy_within(view, from, to)?;
+    fs::remove_file(descriptor_path(&parent).join(name))
+}
+
+impl State {
+    /// Answers one of the calls in [`CHANGES`].
+    pub(super) fn begin_change(&mut self, call: &Call) -> nix::Result<Answer> {
+        let Some(view) = self.config.view.clone() else {
+            return Ok(Answer::Proceed);
+        };
+        let Some(change) = Change::read(call, &view).filter(|c| !c.is_own(&view)) else {
+            return Ok(Answer::Proceed);
+        };
+        let file = view.metadata(&change.path, false);
+        let is_denied = match change.operation {
+            Operation::Attributes { .. } => {
+                let is_unnamed = file.is_none() && !change.path.starts_with("/proc");
+                !view.is_copy_on_write() && !is_unnamed
+            }
+            _ if change.flags.is_some() => {
+                let file = file.as_ref();
+                file.is_some_and(|file| self.leads_outside(&change.path, file))
+            }
+            _ => false,
+        };
+        if is_denied {
+            self.deny(Target::File(change.path), self.is_working);
+            return Err(Errno::EACCES);
+        }
+        // An overlay cannot copy a file of a user or a group that the namespace does not know.
+        if view.is_copy_on_write()
+            && !overlay::has_all_ids()
+            && change.operation != Operation::Entry
+            && file.is_some_and(|file| file.is_file() && is_foreign(&file))
+        {
+            // After a failure, the call itself fails.
+            let _ = copy_within(&view, &change.path, &change.path);
+        }
+        Ok(Answer::Change(*call, OnExit::EndChange))
+    }
+
+    /// Returns whether what is written to a file leaves the view even on a read-only mount.
+    fn leads_outside(&self, path: &Path, file: &Metadata) -> bool {
+        let kind = file.file_type();
+        if kind.is_fifo() {
+            !self.files.own_pipes.contains(&(file.dev(), file.ino()))
+        } else if kind.is_char_device() || kind.is_block_device() {
+            !DEVICES.iter().any(|device| path.starts_with(device))
+        } else {
+            is_system_setting(path)
+        }
+    }
+
+    /// Notes the outcome of a change, and returns the result for the program.
+    pub(super) fn end_change(&mut self, call: &Call, mut result: i64) -> i64 {
+        let Some(view) = self.config.view.clone() else {
+            return result;
+        };
+        let Some(change) = Change::read(call, &view) else {
+            return result;
+        };
+        if let Some(destination) = &change.destination
+            && result == -i64::from(libc::EXDEV)
+            && view.is_copy_on_write()
+            && (call.number != libc::SYS_renameat2 || call.args[4] as u32 == 0)
+            && move_within(&view, &change.path, destination).is_ok()
+        {
+            result = 0;
+        }
+        let file = view.metadata(&change.path, false);
+        if let Some(flags) = change.flags {
+            let is_ordinary = file.is_some_and(|file| file.is_file());
+            if is_ordinary && !change.path.starts_with("/proc") {
+                self.usage.shares_files |= self.is_working && flags & libc::O_APPEND == 0;
+                let written = &mut self.files.written;
+                if written.len() < WRITTEN_MAX && !written.contains(&change.path) {
+                    written.push(change.path.clone());
+                }
+            }
+        } else if result == 0 {
+            self.usage.shares_files |= self.is_working;
+            let is_new = matches!(call.number, libc::SYS_mknod | libc::SYS_mknodat);
+            let pipe = file.filter(|file| is_new && file.file_type().is_fifo());
+            self.files
+                .own_pipes
+                .extend(pipe.map(|pipe| (pipe.dev(), pipe.ino())));
+        }
+        self.explain_failure(change.obstacle(&view), result)
+    }
+
+    /// Records a denial if a change has failed only because of the view. Returns the result for the
+    /// program.
+    pub(super) fn explain_failure(&mut self, path: &Path, result: i64) -> i64 {
+        let Some(view) = self.config.view.as_ref().filter(|_| result < 0) else {
+            return result;
+        };
+        let is_essential = match Errno::from_raw(-result as i32) {
+            Errno::EACCES if !view.is_copy_on_write() => self.is_working,
+            Errno::EROFS | Errno::EOVERFLOW if view.is_copy_on_write() => self.is_working,
+            // Programs expect this of `rename` and `link`, and often copy the file instead.
+            Errno::EXDEV => false,
+            _ => return result,
+        };
+        if is_really_writable(path) {
+            self.deny(Target::File(path.to_owned()), is_essential);
+        } else if result == -i64::from(libc::EROFS) {
+            return -i64::from(libc::EACCES);
+        }
+        result
+    }
+
+    /// Answers a call that locks or unlocks a file.
+    pub(super) fn note_lock(&mut self) -> Answer {
+        self.files.has_locked = true;
+        self.usage.shares_files |= self.is_working;
+        Answer::Proceed
+    }
+
+    /// See [`Supervisor::holds_file_lock`](super::Supervisor::holds_file_lock).
+    pub(super) fn holds_file_lock(&self) -> bool {
+        // See proc_pid_fdinfo(5).
+        let is_exclusive = |line: &str| line.starts_with("lock:") && line.contains(" WRITE ");
+        let holds_lock = |pid: Pid| {
+            let mut descriptors = numbered_entries(&format!("/proc/{pid}/fdinfo")).into_iter();
+            descriptors.any(|number| {
+                read(format!("/proc/{pid}/fdinfo/{number}"))
+                    .lines()
+                    .any(is_exclusive)
+            })
+        };
+        self.files.has_locked && self.live().into_iter().any(holds_lock)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_settings_of_processes_may_be_written_in_proc() {
+        assert!(is_system_setting(Path::new("/proc/sys/vm/drop_caches")));
+        assert!(is_system_setting(Path::new("/proc/sysrq-trigger")));
+        assert!(!is_system_setting(Path::new("/proc/42/task/43/comm")));
+        assert!(!is_system_setting(Path::new("/process/log")));
+    }
+}

@@ -1,0 +1,289 @@
+//! Chooses the directories that get an overlay.
+//!
+//! One overlay cannot cover everything. In a user namespace, the kernel refuses one on a directory
+//! that has a mount below it, and cannot copy a directory whose owner or group the namespace does not
+//! know. So each topmost directory that we may write to gets its own. A mistake here costs no safety:
+//! what has no overlay is read-only.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ffi::OsString;
+use std::fs::{self, Metadata};
+use std::os::unix::ffi::OsStringExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+
+use nix::unistd::{AccessFlags, access, getegid, geteuid};
+
+use super::listeners::read;
+
+/// The number of overlays, each of which adds to the cost of every run.
+const ROOTS_MAX: usize = 48;
+
+/// How deep the search goes away from the likely places. This reaches `/var/log/NAME`.
+const DEPTH_MAX: usize = 3;
+
+/// The number of directories in the working directory that are examined for their owner.
+const EXAMINED_MAX: usize = 1_000;
+
+/// The file systems without a block device that hold ordinary files and answer at once.
+const LOCAL_FILE_SYSTEMS: [&str; 3] = ["overlay", "tmpfs", "zfs"];
+
+#[derive(Debug)]
+pub(super) struct Layout {
+    pub(super) roots: Vec<Root>,
+}
+
+/// A directory that gets an overlay.
+#[derive(Debug)]
+pub(super) struct Root {
+    pub(super) directory: Directory,
+    /// The directories below it that the overlay could not copy, and their parents, parents first.
+    pub(super) foreign: Vec<Directory>,
+}
+
+/// The attributes for the copy of a directory.
+#[derive(Debug)]
+pub(super) struct Directory {
+    pub(super) path: PathBuf,
+    pub(super) mode: u32,
+    /// The user and the group, or `None` if the copy has to be ours.
+    pub(super) owner: Option<(u32, u32)>,
+}
+
+/// Returns whether a file has a user or a group other than ours.
+pub(super) fn is_foreign(file: &Metadata) -> bool {
+    (file.uid(), file.gid()) != (geteuid().as_raw(), getegid().as_raw())
+}
+
+pub(super) fn is_writable(path: &Path) -> bool {
+    access(path, AccessFlags::W_OK).is_ok()
+}
+
+impl Directory {
+    fn read(path: &Path, has_all_ids: bool) -> Option<Directory> {
+        let real = path.metadata().ok()?;
+        let mut mode = real.mode() & 0o7777;
+        if !has_all_ids {
+            // As its owner, we get the rights that we have to the real one.
+            let write = if is_writable(path) { 0o200 } else { 0 };
+            mode = mode & !0o700 | 0o500 | write;
+        }
+        Some(Directory {
+            path: path.to_owned(),
+            mode,
+            owner: has_all_ids.then(|| (real.uid(), real.gid())),
+        })
+    }
+}
+
+impl Layout {
+    /// Returns the layout for programs that run in `working_directory`. It is chosen only once.
+    pub(super) fn around(working_directory: &Path, has_all_ids: bool) -> Arc<Layout> {
+        static CHOSEN: Mutex<BTreeMap<PathBuf, Arc<Layout>>> = Mutex::new(BTreeMap::new());
+        let directory = fs::canonicalize(working_directory).unwrap_or_else(|_| "/".into());
+        let mut chosen = CHOSEN.lock().unwrap_or_else(PoisonError::into_inner);
+        let choose = |directory: &PathBuf| Arc::new(Layout::choose(directory, has_all_ids));
+        Arc::clone(chosen.entry(directory).or_insert_with_key(choose))
+    }
+
+    fn choose(working_directory: &Path, has_all_ids: bool) -> Layout {
+        let others = [Some(std::env::temp_dir()), std::env::home_dir()];
+        let mut places = vec![working_directory.to_owned()];
+        places.extend(others.into_iter().flatten().flat_map(fs::canonicalize));
+        let mounts = parse_mounts(
+            &read("/proc/self/mountinfo".into()),
+            &read("/proc/filesystems".into()),
+        );
+        let mut foreign = BTreeSet::new();
+        if !has_all_ids {
+            foreign = foreign_directories(&places, &mounts);
+        }
+        let root = |path: PathBuf| {
+            let below = foreign
+                .iter()
+                .filter(|each| **each != path && each.starts_with(&path));
+            Some(Root {
+                foreign: below
+                    .filter_map(|each| Directory::read(each, has_all_ids))
+                    .collect(),
+                directory: Directory::read(&path, has_all_ids)?,
+            })
+        };
+        let paths = find_roots(&mounts, &places, &is_writable, &subdirectories);
+        Layout {
+            roots: paths.into_iter().filter_map(root).collect(),
+        }
+    }
+}
+
+/// Each mount point, and whether its file system is writable, local and holds ordinary files.
+type Mounts = BTreeMap<PathBuf, bool>;
+
+/// Parses `/proc/self/mountinfo`, given `/proc/filesystems`; see proc_pid_mountinfo(5).
+fn parse_mounts(table: &str, file_systems: &str) -> Mounts {
+    let has_device = |kind: &str| {
+        file_systems
+            .lines()
+            .any(|line| line.strip_prefix('\t') == Some(kind))
+    };
+    let parse = |line: &str| {
+        let (mount, source) = line.split_once(" - ")?;
+        let mut fields = mount.split(' ').skip(4);
+        let path = unescape(fields.next()?);
+        let is_writable = fields.next()?.starts_with("rw");
+        let kind = source.split(' ').next()?;
+        let is_local = has_device(kind) || LOCAL_FILE_SYSTEMS.contains(&kind);
+        Some((path, is_writable && is_local))
+    };
+    table.lines().filter_map(parse).collect()
+}
+
+/// Replaces each backslash and its three octal digits by their byte.
+fn unescape(field: &str) -> PathBuf {
+    let mut pieces = field.split('\\');
+    let mut path = pieces.next().unwrap_or_default().as_bytes().to_vec();
+    for (digits, rest) in pieces.filter_map(|piece| piece.split_at_checked(3)) {
+        path.extend(u8::from_str_radix(digits, 8));
+        path.extend(rest.as_bytes());
+    }
+    OsString::from_vec(path).into()
+}
+
+fn subdirectories(directory: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(directory).into_iter().flatten().flatten();
+    let directories = entries.filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()));
+    let mut paths = Vec::from_iter(directories.map(|entry| entry.path()));
+    paths.sort();
+    paths
+}
+
+/// Returns the topmost writable directories without a mount below them. Those at one of the `places`
+/// come first, and then those nearest to the top.
+fn find_roots(
+    mounts: &Mounts,
+    places: &[PathBuf],
+    is_writable: &dyn Fn(&Path) -> bool,
+    subdirectories: &dyn Fn(&Path) -> Vec<PathBuf>,
+) -> Vec<PathBuf> {
+    let leads_to_place = |path: &Path| places.iter().any(|place| place.starts_with(path));
+    let has_mount_below = |path: &Path| {
+        mounts
+            .keys()
+            .any(|mount| mount != path && mount.starts_with(path))
+    };
+    let starts = mounts
+        .iter()
+        .filter(|(path, is_usual)| **is_usual || leads_to_place(path));
+    let mut pending = Vec::from_iter(starts.map(|(path, _)| path.clone()));
+    let mut roots = Vec::new();
+    while let Some(path) = pending.pop() {
+        let is_split = has_mount_below(&path);
+        if !is_split && is_writable(&path) {
+            roots.push(path);
+            continue;
+        }
+        let mut next = BTreeSet::new();
+        if is_split || path.components().count() <= DEPTH_MAX {
+            next.extend(subdirectories(&path));
+        }
+        // The directories on the way to a place need not be readable.
+        for place in places {
+            let mut way = place.ancestors();
+            next.extend(
+                way.find(|each| each.parent() == Some(&path))
+                    .map(Path::to_owned),
+            );
+        }
+        pending.extend(next.into_iter().filter(|each| !mounts.contains_key(each)));
+    }
+    roots.sort_by_cached_key(|path| {
+        let is_at_place = leads_to_place(path) || path.starts_with(&places[0]);
+        (!is_at_place, path.components().count(), path.clone())
+    });
+    roots.truncate(ROOTS_MAX);
+    roots
+}
+
+/// Returns the foreign directories at the `places` and in the first of them, with all their parents.
+fn foreign_directories(places: &[PathBuf], mounts: &Mounts) -> BTreeSet<PathBuf> {
+    let mut examined = Vec::from_iter(
+        places
+            .iter()
+            .flat_map(|place| place.ancestors())
+            .map(Path::to_owned),
+    );
+    let mut pending = VecDeque::from([places[0].clone()]);
+    while examined.len() < EXAMINED_MAX
+        && let Some(path) = pending.pop_front()
+    {
+        let below = subdirectories(&path).into_iter();
+        pending.extend(below.filter(|each| !mounts.contains_key(each)));
+        examined.push(path);
+    }
+    examined.retain(|path| path.metadata().is_ok_and(|real| is_foreign(&real)));
+    let with_parents = examined.iter().flat_map(|path| path.ancestors());
+    with_parents.map(Path::to_owned).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MOUNTS: &str = "\
+        1 0 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
+        2 1 0:5 / /proc rw - proc proc rw\n\
+        3 1 0:6 / /home/ann/cloud\\040drive rw - fuse.rclone drive rw\n\
+        4 1 8:2 / /media ro - ext4 /dev/sda2 ro\n\
+        5 1 0:7 / /tmp rw - tmpfs tmpfs rw";
+
+    const DIRECTORIES: [&str; 14] = [
+        "/home",
+        "/home/ann",
+        "/home/ann/cloud drive",
+        "/home/ann/shop",
+        "/home/ann/shop/media",
+        "/media",
+        "/proc",
+        "/srv",
+        "/srv/a",
+        "/srv/a/b",
+        "/srv/a/b/site",
+        "/tmp",
+        "/var",
+        "/var/log",
+    ];
+
+    fn roots(place: &str, is_writable: impl Fn(&Path) -> bool) -> Vec<String> {
+        let mounts = parse_mounts(MOUNTS, "nodev\tproc\n\text4\nnodev\ttmpfs\n");
+        let subdirectories = |parent: &Path| {
+            let all = DIRECTORIES.into_iter().map(PathBuf::from);
+            all.filter(|each| each.parent() == Some(parent)).collect()
+        };
+        let roots = find_roots(&mounts, &[place.into()], &is_writable, &subdirectories);
+        roots
+            .iter()
+            .map(|path| path.display().to_string())
+            .collect()
+    }
+
+    #[test]
+    fn an_overlay_stops_short_of_other_mounts() {
+        let expected = ["/home/ann/shop", "/srv", "/tmp", "/var"];
+        assert_eq!(roots("/home/ann/shop", |_| true), expected);
+    }
+
+    #[test]
+    fn an_ordinary_user_gets_overlays_on_the_topmost_writable_directories() {
+        let own = ["/srv/a/b/site", "/tmp", "/var/log"];
+        let is_writable = |path: &Path| own.iter().any(|own| path.starts_with(own));
+        assert_eq!(roots("/srv/a/b/site", is_writable), own);
+        assert_eq!(roots("/tmp", is_writable), ["/tmp", "/var/log"]);
+    }
+
+    #[test]
+    fn a_remote_file_system_gets_an_overlay_if_the_program_runs_in_it() {
+        let place = "/home/ann/cloud drive";
+        assert_eq!(roots(place, |_| true)[0], place);
+    }
+}

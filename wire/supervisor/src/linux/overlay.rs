@@ -1,0 +1,288 @@
+//! A mount namespace in which the real files are read-only, and covered by overlays whose changes
+//! go to memory. See mount_namespaces(7), user_namespaces(7) and "Overlay Filesystem" in the
+//! kernel's documentation.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::os::unix::fs::{PermissionsExt, chown};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::sync::{Arc, OnceLock};
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, setns, unshare};
+use nix::unistd::{getegid, geteuid};
+
+use super::layout::{Directory, Layout, Root};
+use super::view::descriptor_path;
+use crate::{ViewConfig, sys};
+
+/// The user namespace of all views, in which this process may create mounts.
+#[derive(Debug)]
+struct UserNamespace {
+    descriptor: OwnedFd,
+    /// Whether it knows all users and groups, which takes root. Otherwise it knows only ours.
+    has_all_ids: bool,
+}
+
+impl UserNamespace {
+    /// Returns the namespace, unless the system forbids it or an overlay in it.
+    fn get() -> Option<&'static UserNamespace> {
+        static NAMESPACE: OnceLock<Option<UserNamespace>> = OnceLock::new();
+        let create = || {
+            let namespace = UserNamespace::create().ok()?;
+            namespace.try_mounts().ok()?;
+            Some(namespace)
+        };
+        NAMESPACE.get_or_init(create).as_ref()
+    }
+
+    fn create() -> io::Result<UserNamespace> {
+        // Only a process outside the namespace can map the IDs of others, while one is inside.
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", "read _"]).stdin(Stdio::piped());
+        sys::unshare_user_on_exec(&mut command);
+        let mut member = command.spawn()?;
+        let namespace = UserNamespace::of(&PathBuf::from(format!("/proc/{}", member.id())));
+        member.wait()?;
+        namespace
+    }
+
+    /// Maps each ID to itself in the new namespace of the process with this directory in `/proc`.
+    fn of(process: &Path) -> io::Result<UserNamespace> {
+        let map_all = |name: &str| {
+            let ranges = fs::read_to_string(Path::new("/proc/self").join(name))?;
+            fs::write(process.join(name), identity_map(&ranges))
+        };
+        let has_users = geteuid().is_root() && map_all("uid_map").is_ok();
+        let has_groups = has_users && map_all("gid_map").is_ok();
+        if !has_users {
+            fs::write(process.join("uid_map"), format!("{0} {0} 1", geteuid()))?;
+        }
+        if !has_groups {
+            fs::write(process.join("setgroups"), "deny")?;
+            fs::write(process.join("gid_map"), format!("{0} {0} 1", getegid()))?;
+        }
+        Ok(UserNamespace {
+            descriptor: File::open(process.join("ns/user"))?.into(),
+            has_all_ids: has_groups,
+        })
+    }
+
+    /// Makes each kind of mount that a view needs. A security module may allow the namespace, and
+    /// then nothing in it.
+    fn try_mounts(&self) -> io::Result<()> {
+        self.with_new_mounts(None, || {
+            let store = Path::new("/dev");
+            sys::make_mounts_read_only(Path::new("/"))?;
+            mount_memory(store)?;
+            let lower = store.join("lower");
+            fs::create_dir(&lower)?;
+            fs::create_dir(store.join("upper"))?;
+            mount_overlay(&lower, None, store)
+        })
+    }
+
+    /// Calls `body` with a private copy of the mounts of `source`, or else of this process.
+    fn with_new_mounts<T>(
+        &self,
+        source: Option<&OwnedFd>,
+        body: impl FnOnce() -> io::Result<T>,
+    ) -> io::Result<T> {
+        sys::in_helper_process(|| {
+            setns(&self.descriptor, CloneFlags::CLONE_NEWUSER)?;
+            if let Some(source) = source {
+                setns(source, CloneFlags::CLONE_NEWNS)?;
+            }
+            unshare(CloneFlags::CLONE_NEWNS)?;
+            // A file system that is mounted later would otherwise appear here, and be writable.
+            let private = MsFlags::MS_REC | MsFlags::MS_PRIVATE;
+            mount(None::<&str>, "/", None::<&str>, private, None::<&str>)?;
+            body()
+        })
+    }
+}
+
+/// Returns a map in which each of the IDs that exist under the map `ranges` stands for itself.
+fn identity_map(ranges: &str) -> String {
+    let mut map = String::new();
+    for range in ranges.lines() {
+        if let [first, _, count] = range.split_whitespace().collect::<Vec<_>>()[..] {
+            map += &format!("{first} {first} {count}\n");
+        }
+    }
+    map
+}
+
+pub(super) fn is_available() -> bool {
+    UserNamespace::get().is_some()
+}
+
+/// Returns whether an overlay can copy the files of all users and groups, and not only ours.
+pub(super) fn has_all_ids() -> bool {
+    UserNamespace::get().is_some_and(|namespace| namespace.has_all_ids)
+}
+
+/// The changes that were made in a [`View`](super::View).
+#[derive(Debug)]
+pub struct Layer {
+    /// A mount namespace that has them at `store`, and the real files everywhere else.
+    namespace: OwnedFd,
+    store: PathBuf,
+    layout: Arc<Layout>,
+}
+
+impl Layer {
+    /// Opens the directory with the changes below `root`, for a caller in a copy of its namespace.
+    fn open(&self, root: &Root) -> Option<File> {
+        let mut roots = self.layout.roots.iter();
+        let at = roots.position(|own| own.directory.path == root.directory.path)?;
+        File::open(self.store.join(at.to_string()).join("upper")).ok()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Overlay {
+    user: &'static UserNamespace,
+    mounts: OwnedFd,
+    ipc: OwnedFd,
+    /// The directories that have an overlay.
+    covered: Vec<PathBuf>,
+    pub(super) layer: Option<Arc<Layer>>,
+}
+
+impl Overlay {
+    /// Creates the namespaces, and also returns their root directory.
+    pub(super) fn create(
+        config: ViewConfig<'_>,
+        own_directories: &[PathBuf],
+    ) -> io::Result<(Overlay, OwnedFd)> {
+        let user = UserNamespace::get().ok_or(io::ErrorKind::Unsupported)?;
+        let layout = Layout::around(config.working_directory, user.has_all_ids);
+        let store = fs::canonicalize(config.mount_point)?;
+        user.with_new_mounts(config.base.map(|base| &base.namespace), || {
+            let bases = layout.roots.iter().map(|root| config.base?.open(root));
+            let bases: Vec<Option<File>> = bases.collect();
+            mount_memory(&store)?;
+            let mut layer = None;
+            if config.keeps_changes {
+                layer = Some(Arc::new(Layer {
+                    namespace: own_namespace("mnt")?,
+                    store: store.clone(),
+                    layout: Arc::clone(&layout),
+                }));
+                unshare(CloneFlags::CLONE_NEWNS)?;
+            }
+            let own_mounts = own_directories.iter().map(|path| sys::clone_mount(path));
+            let own_mounts = own_mounts.collect::<nix::Result<Vec<_>>>()?;
+
+            // Whatever gets no overlay stays read-only.
+            sys::make_mounts_read_only(Path::new("/"))?;
+            sys::make_mount_writable(&store)?;
+            // A process sets its name and other properties there.
+            let _ = sys::make_mount_writable(Path::new("/proc"));
+
+            // One of the overlays hides the store.
+            let store = File::open(&store)?;
+            let mut covered = Vec::new();
+            for (at, (root, base)) in layout.roots.iter().zip(&bases).enumerate() {
+                let place = descriptor_path(&store).join(at.to_string());
+                if cover(root, base.as_ref(), &place).is_ok() {
+                    covered.push(root.directory.path.clone());
+                }
+            }
+            for (own, path) in own_mounts.iter().zip(own_directories) {
+                sys::attach_mount(own.as_fd(), path)?;
+            }
+            unshare(CloneFlags::CLONE_NEWIPC)?;
+            let overlay = Overlay {
+                user,
+                mounts: own_namespace("mnt")?,
+                ipc: own_namespace("ipc")?,
+                covered,
+                layer,
+            };
+            Ok((overlay, File::open("/")?.into()))
+        })
+    }
+
+    /// Returns the namespaces in the order in which a process joins them.
+    pub(super) fn namespaces(&self) -> [BorrowedFd<'_>; 3] {
+        [&self.user.descriptor, &self.mounts, &self.ipc].map(AsFd::as_fd)
+    }
+
+    pub(super) fn covers(&self, path: &Path) -> bool {
+        self.covered.iter().any(|root| path.starts_with(root))
+    }
+
+    /// Mounts the real file at `path` over its copy.
+    pub(super) fn expose(&self, path: &Path) -> io::Result<()> {
+        self.user.with_new_mounts(None, || {
+            let real = sys::clone_mount(path)?;
+            setns(&self.mounts, CloneFlags::CLONE_NEWNS)?;
+            sys::attach_mount(real.as_fd(), path)?;
+            Ok(sys::make_mounts_read_only(path)?)
+        })
+    }
+}
+
+fn own_namespace(kind: &str) -> io::Result<OwnedFd> {
+    Ok(File::open(format!("/proc/self/ns/{kind}"))?.into())
+}
+
+fn mount_memory(path: &Path) -> nix::Result<()> {
+    let kind = Some("tmpfs");
+    mount(kind, path, kind, MsFlags::empty(), Some("mode=700"))
+}
+
+/// Mounts an overlay on a root, whose changes go to the new directory `place`.
+fn cover(root: &Root, base: Option<&File>, place: &Path) -> io::Result<()> {
+    let upper = place.join("upper");
+    fs::create_dir(place)?;
+    imitate(&root.directory, &upper)?;
+    for directory in &root.foreign {
+        if let Ok(relative) = directory.path.strip_prefix(&root.directory.path)
+            && directory.path.is_dir()
+        {
+            imitate(directory, &upper.join(relative))?;
+        }
+    }
+    mount_overlay(&root.directory.path, base, place)
+}
+
+/// Creates a directory at `path` that stands for a real one.
+fn imitate(real: &Directory, path: &Path) -> io::Result<()> {
+    fs::create_dir(path)?;
+    if let Some((user, group)) = real.owner {
+        chown(path, Some(user), Some(group))?;
+    }
+    fs::set_permissions(path, Permissions::from_mode(real.mode))
+}
+
+/// Mounts an overlay on `path`, whose changes go to the directory `upper` in `place`.
+fn mount_overlay(path: &Path, base: Option<&File>, place: &Path) -> io::Result<()> {
+    // In the options, a real path would need escapes.
+    let real = File::open(path)?;
+    let layers = base.into_iter().chain([&real]);
+    let lower = Vec::from_iter(layers.map(|layer| descriptor_path(layer).display().to_string()));
+    fs::create_dir(place.join("work"))?;
+    let options = format!(
+        "lowerdir={},upperdir={place}/upper,workdir={place}/work,userxattr",
+        lower.join(":"),
+        place = place.display()
+    );
+    let kind = Some("overlay");
+    Ok(mount(kind, path, kind, MsFlags::empty(), Some(&*options))?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_ids_of_a_container_stand_for_themselves() {
+        let ranges = "         0       1000          1\n         1     100000      65536\n";
+        assert_eq!(identity_map(ranges), "0 0 1\n1 1 65536\n");
+    }
+}

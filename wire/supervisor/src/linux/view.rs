@@ -1,0 +1,215 @@
+//! The files as a confined program sees them.
+
+use std::ffi::CString;
+use std::fs::{self, File, Metadata};
+use std::io;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
+use std::os::unix::ffi::OsStringExt;
+use std::path::{self, Path, PathBuf};
+use std::process::Command;
+use std::sync::{Arc, LazyLock};
+
+use landlock::{ABI, AccessFs, Ruleset, RulesetAttr, RulesetCreatedAttr, path_beneath_rules};
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, openat2};
+
+use super::overlay::{self, Layer, Overlay};
+use crate::{ViewConfig, sys};
+
+/// The devices that a program may write to, because nothing of that remains, and the directory of
+/// the terminals.
+pub(super) const DEVICES: [&str; 8] = [
+    "/dev/null",
+    "/dev/zero",
+    "/dev/full",
+    "/dev/random",
+    "/dev/urandom",
+    "/dev/tty",
+    "/dev/ptmx",
+    "/dev/pts",
+];
+
+/// The files as the processes of one run see them. The kernel keeps them from changing the real ones,
+/// apart from those in the view's own directories.
+///
+/// Where user namespaces are allowed, the view is [copy-on-write](Self::is_copy_on_write): changes
+/// succeed, and vanish with the view. Otherwise Landlock denies them; see landlock(7).
+#[derive(Debug)]
+pub struct View {
+    /// Its root directory.
+    root: OwnedFd,
+    own_directories: Vec<PathBuf>,
+    method: Method,
+}
+
+#[derive(Debug)]
+enum Method {
+    Overlay(Overlay),
+    /// The descriptor of a ruleset.
+    Landlock(OwnedFd),
+}
+
+/// Returns whether a [`View`] can be created. The first call tries it.
+pub fn can_confine() -> bool {
+    static HAS_LANDLOCK: LazyLock<bool> = LazyLock::new(|| landlock_ruleset(&[]).is_ok());
+    let root = File::open("/");
+    root.is_ok_and(|root| open_in(root.as_fd(), Path::new("/"), OFlag::O_PATH).is_ok())
+        && (*HAS_LANDLOCK || overlay::is_available())
+}
+
+/// Returns a ruleset that allows changes only in `directories`.
+fn landlock_ruleset(directories: &[PathBuf]) -> io::Result<OwnedFd> {
+    // The supervisor denies what the kernel's version of Landlock does not cover.
+    let changes = AccessFs::from_write(ABI::V3);
+    // A process sets its name and other properties in `/proc`.
+    let special_files = DEVICES.into_iter().chain(["/proc"]);
+    let create = || {
+        Ruleset::default()
+            .handle_access(changes)?
+            .create()?
+            .add_rules(path_beneath_rules(directories, changes))?
+            .add_rules(path_beneath_rules(
+                special_files,
+                AccessFs::WriteFile | AccessFs::Truncate,
+            ))
+    };
+    let ruleset: Option<OwnedFd> = create().map_err(io::Error::other)?.into();
+    ruleset.ok_or_else(|| io::ErrorKind::Unsupported.into())
+}
+
+/// Opens a file as a process whose root directory is `root` would. An absolute symbolic link cannot
+/// lead out of it.
+fn open_in(root: BorrowedFd<'_>, path: &Path, flags: OFlag) -> io::Result<File> {
+    let how = OpenHow::new()
+        .flags(flags | OFlag::O_CLOEXEC)
+        .resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    Ok(openat2(root, path, how)?.into())
+}
+
+/// Returns a path that leads to an open file, for the calls that take no descriptor.
+pub(super) fn descriptor_path(file: &impl AsRawFd) -> PathBuf {
+    PathBuf::from(format!("/proc/self/fd/{}", file.as_raw_fd()))
+}
+
+impl View {
+    /// Creates a view of the files as they are now. Later changes to the real files may show in it.
+    ///
+    /// # Errors
+    /// Fails unless [`can_confine`], or if the system is out of resources.
+    pub fn create(config: ViewConfig<'_>) -> io::Result<View> {
+        let own_directories = config.own_directories.iter().map(fs::canonicalize);
+        let own_directories = own_directories.collect::<io::Result<Vec<_>>>()?;
+        let (root, method) = if overlay::is_available() {
+            let (overlay, root) = Overlay::create(config, &own_directories)?;
+            (root, Method::Overlay(overlay))
+        } else {
+            let ruleset = landlock_ruleset(&own_directories)?;
+            (File::open("/")?.into(), Method::Landlock(ruleset))
+        };
+        Ok(View {
+            root,
+            own_directories,
+            method,
+        })
+    }
+
+    fn overlay(&self) -> Option<&Overlay> {
+        match &self.method {
+            Method::Overlay(overlay) => Some(overlay),
+            Method::Landlock(_) => None,
+        }
+    }
+
+    /// Returns whether a program changes private copies of the files, as opposed to being denied.
+    pub fn is_copy_on_write(&self) -> bool {
+        self.overlay().is_some()
+    }
+
+    /// Returns whether a program can write to a private copy of this directory.
+    pub fn copies(&self, directory: &Path) -> bool {
+        let directory = fs::canonicalize(directory);
+        let overlay = self.overlay();
+        directory.is_ok_and(|directory| overlay.is_some_and(|overlay| overlay.covers(&directory)))
+    }
+
+    /// Returns the changes that are made in the view, if it is copy-on-write and was asked to keep
+    /// them. They can be the base of another view once this one is gone.
+    pub fn layer(&self) -> Option<Arc<Layer>> {
+        self.overlay()?.layer.clone()
+    }
+
+    /// Returns the descriptors with which a running process enters the view.
+    ///
+    /// If the view is copy-on-write, the process passes each to setns(2), and then enters its working
+    /// directory again. The first is the user namespace, which all views share. Otherwise it passes
+    /// the only descriptor to landlock_restrict_self(2). It must have only one thread.
+    pub fn entrance(&self) -> Vec<BorrowedFd<'_>> {
+        match &self.method {
+            Method::Overlay(overlay) => overlay.namespaces().into(),
+            Method::Landlock(ruleset) => vec![ruleset.as_fd()],
+        }
+    }
+
+    /// Opens a file of the view for reading. It does not wait if that is a named pipe.
+    ///
+    /// # Errors
+    /// Fails as [`File::open`] does.
+    pub fn open(&self, path: &Path) -> io::Result<File> {
+        self.open_with(path, OFlag::O_RDONLY | OFlag::O_NONBLOCK)
+    }
+
+    pub(super) fn open_with(&self, path: &Path, flags: OFlag) -> io::Result<File> {
+        open_in(self.root.as_fd(), path, flags)
+    }
+
+    /// Makes the process that `command` starts enter the view.
+    pub(super) fn enter_on_exec(&self, command: &mut Command) -> io::Result<()> {
+        match &self.method {
+            Method::Overlay(overlay) => {
+                let namespaces = overlay.namespaces().map(|each| each.try_clone_to_owned());
+                let namespaces = namespaces.into_iter().collect::<io::Result<_>>()?;
+                let directory =
+                    path::absolute(command.get_current_dir().unwrap_or(Path::new(".")))?;
+                let directory = CString::new(directory.into_os_string().into_vec())?;
+                sys::join_on_exec(command, namespaces, directory);
+            }
+            Method::Landlock(ruleset) => sys::restrict_on_exec(command, ruleset.try_clone()?),
+        }
+        Ok(())
+    }
+
+    /// Returns the directory in which the supervisor may create files for the program.
+    pub(super) fn own_directory(&self) -> Option<&Path> {
+        self.own_directories.first().map(PathBuf::as_path)
+    }
+
+    /// Returns whether changes to a file are real and allowed, given its [resolved](Self::resolve) path.
+    pub(super) fn owns(&self, path: &Path) -> bool {
+        self.own_directories.iter().any(|own| path.starts_with(own))
+    }
+
+    fn open_path(&self, path: &Path, follows_link: bool) -> Option<File> {
+        let mut flags = OFlag::O_PATH;
+        flags.set(OFlag::O_NOFOLLOW, !follows_link);
+        self.open_with(path, flags).ok()
+    }
+
+    /// Returns the metadata of a file in the view, if it exists.
+    pub(super) fn metadata(&self, path: &Path, follows_link: bool) -> Option<Metadata> {
+        self.open_path(path, follows_link)?.metadata().ok()
+    }
+
+    /// Returns an absolute path without `..` and symbolic links. Only its directory has to exist.
+    pub(super) fn resolve(&self, path: &Path, follows_link: bool) -> Option<PathBuf> {
+        let name_of = |file: File| fs::read_link(descriptor_path(&file)).ok();
+        match self.open_path(path, follows_link) {
+            Some(file) => name_of(file),
+            None => Some(name_of(self.open_path(path.parent()?, true)?)?.join(path.file_name()?)),
+        }
+    }
+
+    /// Puts the real file at a resolved path in the place of its copy.
+    pub(super) fn expose(&self, path: &Path) -> io::Result<()> {
+        self.overlay()
+            .map_or(Ok(()), |overlay| overlay.expose(path))
+    }
+}
