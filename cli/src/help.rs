@@ -16,7 +16,7 @@ use crate::{output, tips};
 const SECTIONS: [(&str, &[&str]); 4] = [
     (
         "Find race conditions",
-        &["scan", "run", "init", "check", "merge", "replay"],
+        &["scan", "run", "check", "merge", "replay"],
     ),
     ("Inspect", &["show", "list", "locks"]),
     ("Other commands", &[]),
@@ -32,7 +32,6 @@ Examples:
   rowlock scan --setup schema.sql --server 'node server.js' -- npm test
   rowlock run --setup schema.sql -- python worker.py
   rowlock run --setup schema.sql --request 'POST /orders' -- node server.js
-  rowlock init schema.sql
   rowlock check scenario.toml --confirm";
 
 /// Parses the command line. Prints the help or an error and exits if that is what it calls for.

@@ -56,7 +56,6 @@ fn main() -> ExitCode {
 /// Runs one subcommand.
 fn run(args: Args, output: &output::Output) -> Result<exit::Exit, Failure> {
     match args.command {
-        Command::Init(args) => command::init::run(args, output),
         Command::Schema(_) => command::schema::run(output),
         Command::Scan(args) => command::scan::run(args, output),
         Command::Run(args) => command::run::run(args, output),

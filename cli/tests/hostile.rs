@@ -244,7 +244,6 @@ fn every_command_stops_an_endless_statement() {
         ("replay a.schedule --on sim", ", in session `p`: DO"),
         ("spec a.spec --on sim", ", in session `isolation/a/a`: DO"),
         ("locks --setup a.sql VALUES(1)", &setup),
-        ("init a.sql --database postgres", &setup),
         ("serve --setup a.sql", &setup),
     ] {
         let run = inputs.run(&format!("{arguments} {TIME}"));
@@ -433,7 +432,7 @@ fn links_must_be_in_the_project() {
     for arguments in [
         "check app/linked",
         "replay app/linked --on sim",
-        "init app/db --output app/new.toml",
+        "locks --setup app/db VALUES(1)",
         "spec app/t/a.spec --on sim --expected app/r",
     ] {
         let run = inputs.run(arguments);

@@ -129,7 +129,7 @@ fn a_file_that_is_not_a_scenario_gets_one_line() {
     for (file, advice) in [
         ("worker.py", "use `rowlock run`"),
         ("worker", "use `rowlock run`"),
-        ("schema.sql", "`rowlock init`"),
+        ("schema.sql", "`setup_file`"),
     ] {
         for command in ["check", "show"] {
             let ended = rowlock(directory.path(), &[command, file]);
@@ -188,7 +188,7 @@ fn migrations_that_are_programs_need_a_dump_or_a_setup_command() {
     fs::create_dir_all(&versions).unwrap();
     fs::write(versions.join("1975ea83b712_create.py"), "").unwrap();
     for path in ["alembic", "alembic/versions"] {
-        let ended = rowlock(directory.path(), &["init", path]);
+        let ended = rowlock(directory.path(), &["locks", "--setup", path, "SELECT 1"]);
         assert_reports(&ended, 2, &["a dump", "--setup-command"]);
     }
 }

@@ -150,7 +150,6 @@ fn required_arguments(command: &str) -> &'static [&'static str] {
         "check" | "show" | "list" => &["in/race.toml"],
         "replay" | "spec" => &["in/race.toml", "--on", "sim"],
         "mirror" => &["in/race.toml", "--on", "sqlite"],
-        "init" => &["in/schema.sql", "--step", "SELECT 1"],
         "locks" => &["--setup", "in/schema.sql", "SELECT 1"],
         "run" | "serve" => &["--", "./missing"],
         "scan" => &["--server", "./missing", "--", "./missing"],
@@ -234,7 +233,6 @@ fn no_format_repeats_a_password_from_a_file() {
         }
         workspace.assert_silent(&["replay", "in/a.schedule", "--on", "sim"], &[]);
         workspace.assert_silent(&["spec", "in/a.spec", "--on", "sim"], &[]);
-        workspace.assert_silent(&["init", "in/a.sql"], &[]);
         workspace.assert_silent(&["serve", "--setup", "in/a.sql", "--", "true"], &[]);
     }
 }
@@ -295,19 +293,14 @@ fn links_are_not_followed() {
     for name in ["r.html", "plot.svg", schedule] {
         symlink(workspace.path("in/victim"), workspace.path(name)).unwrap();
     }
-    for name in ["scenario.toml", "rowlock.schema.json", ".s.PGSQL.5432"] {
-        symlink(workspace.path("in/absent"), workspace.path(name)).unwrap();
-    }
+    symlink(workspace.path("in/absent"), workspace.path(".s.PGSQL.5432")).unwrap();
     symlink(workspace.path("in"), workspace.path("tmp/rowlock")).unwrap();
-    workspace.input("schema.sql", "CREATE TABLE t (n int)");
     for (command, code) in [
         ("check in/race.toml --html r.html --write-schedules out", 1),
         (
             "bench claims --on sqlite --rows 1 --workers 1 --batch 1 --svg plot.svg",
             0,
         ),
-        ("init in/schema.sql --step COMMIT", 2),
-        ("init in/schema.sql --step COMMIT --output new.toml", 0),
         ("serve --socket . -- true", 4),
     ] {
         let (actual, _, all) = workspace.words(command);
@@ -323,7 +316,7 @@ fn links_are_not_followed() {
         fs::read_to_string(workspace.path("in/victim")).unwrap(),
         "intact"
     );
-    assert_eq!(fs::read_dir(workspace.path("in")).unwrap().count(), 3);
+    assert_eq!(fs::read_dir(workspace.path("in")).unwrap().count(), 2);
 }
 
 #[test]

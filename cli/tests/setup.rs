@@ -1,15 +1,11 @@
-//! Tests of `setup_file`, of migrations directories, and of `rowlock init`.
+//! Tests of `setup_file` and of migrations directories.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use rowlock::internals::scenarios::setup;
-use rowlock::live::{Connector, SqliteTarget};
 use rowlock::{DbError, Explorer, Session, SetupFile, Verify};
 use tempfile::TempDir;
-
-const SHOP_DUMP: &str = include_str!("setup/shop.sql");
 
 const LOST_UPDATE: &str = r#"
 [[process]]
@@ -56,10 +52,6 @@ fn rowlock(directory: impl AsRef<Path>, arguments: &[&str], code: i32) -> String
 #[track_caller]
 fn assert_contains(text: &str, expected: &str) {
     assert!(text.contains(expected), "`{expected}` is not in:\n{text}");
-}
-
-fn read(directory: &TempDir, name: &str) -> String {
-    fs::read_to_string(directory.path().join(name)).expect("the file should exist")
 }
 
 /// Returns the files that are loaded from a directory with these names, or the error.
@@ -221,160 +213,15 @@ fn the_library_loads_migrations() {
 }
 
 #[test]
-fn init_demonstrates_a_lost_update_on_each_database() {
-    let mysql = "CREATE TABLE shop (id int AUTO_INCREMENT PRIMARY KEY, kind enum('a') NOT NULL);
-        CREATE TABLE products (id int PRIMARY KEY, shop int NOT NULL, stock int NOT NULL,
-          FOREIGN KEY (shop) REFERENCES shop (id))";
-    let sqlite = "CREATE TABLE products (id integer PRIMARY KEY AUTOINCREMENT, stock int)";
-    for (schema, database) in [
-        (SHOP_DUMP, "postgres:15"),
-        (mysql, "mysql"),
-        (sqlite, "sqlite"),
-    ] {
-        let directory = project(&[("db/1_init.sql", schema)]);
-        let arguments = ["init", "db", "--output", "tests/race.toml"];
-        assert_contains(
-            &rowlock(&directory, &arguments, 0),
-            "rowlock check tests/race.toml",
-        );
-        let text = read(&directory, "tests/race.toml");
-        assert!(text.starts_with("#:schema ./rowlock.schema.json\n"));
-        assert_contains(&text, &format!("databases = [\"{database}\"]"));
-        assert_contains(&text, "Concurrent updates of products.stock");
-        let editor_schema = read(&directory, "tests/rowlock.schema.json");
-        assert_eq!(editor_schema, rowlock(&directory, &["schema"], 0));
-        let verdict = rowlock(&directory, &["check", "tests"], 1);
-        assert_contains(&verdict, "violated: no update is lost");
-        rowlock(&directory, &["check", "tests", "--variant", "fixed"], 0);
-
-        assert_contains(&rowlock(&directory, &arguments, 2), "already exists");
-        assert_eq!(read(&directory, "tests/race.toml"), text);
-    }
-}
-
-#[test]
-fn init_turns_a_dump_and_two_queries_into_a_counterexample() {
-    let steps = [
-        "--step=job: SELECT id FROM jobs WHERE state = 'ready' AND id = 7",
-        "--step=UPDATE jobs SET state = 'running', attempts = attempts + 1 WHERE id = :job.id",
-    ];
-    let never = "--never=SELECT id FROM jobs WHERE attempts > 1";
-    let rows = "--rows=INSERT INTO jobs (id, state, args) VALUES (7, 'ready', '[]')";
-    for (options, property) in [
-        (&[never][..], "invariant 1"),
-        (&[never, rows], "invariant 1"),
-        (&[], "no race"),
-    ] {
-        let directory = project(&[("schema.sql", SHOP_DUMP)]);
-        rowlock(
-            &directory,
-            &[&["init", "schema.sql"], &steps[..], options].concat(),
-            0,
-        );
-        assert_contains(
-            &read(&directory, "scenario.toml"),
-            "when = \"job.rows > 0\"",
-        );
-        let verdict = rowlock(&directory, &["check", "scenario.toml"], 1);
-        assert_contains(&verdict, &format!("violated: {property}"));
-    }
-}
-
-#[test]
-fn init_generates_a_row_that_satisfies_a_check_constraint() {
-    let schema = "CREATE TABLE t (id int PRIMARY KEY, n int NOT NULL CHECK (n > 0));";
-    let directory = project(&[("schema.sql", schema)]);
-    rowlock(
-        &directory,
-        &["init", "schema.sql", "--step", "UPDATE t SET n = n + 1"],
-        0,
-    );
-    assert_contains(&read(&directory, "scenario.toml"), "VALUES (1, 1)");
-}
-
-#[test]
 fn an_archive_or_a_url_in_place_of_a_file_is_explained() {
     let directory = project(&[("app.dump", "PGDMP\u{1}")]);
-    assert_contains(&rowlock(&directory, &["init", "app.dump"], 2), "pg_restore");
+    assert_contains(
+        &rowlock(&directory, &["locks", "--setup", "app.dump", "SELECT 1"], 2),
+        "pg_restore",
+    );
     let url = "postgres://app:s3cret@127.0.0.1:1/app";
     for arguments in [&["check", url][..], &["locks", "--setup", url, "SELECT 1"]] {
         let text = rowlock(&directory, arguments, 2);
         assert!(!text.contains("s3cret"), "{text}");
-    }
-}
-
-#[test]
-fn init_writes_nothing_for_invalid_input() {
-    let directory = project(&[
-        ("good.sql", "CREATE TABLE t (n int)"),
-        ("bad.sql", "\nDROP TABLE t"),
-    ]);
-    assert_contains(&rowlock(&directory, &["init", "bad.sql"], 2), "bad.sql:2:");
-    let arguments = ["init", "good.sql", "--step", "UPDATE t SET n = :read.n"];
-    assert_contains(&rowlock(&directory, &arguments, 2), "unknown step `read`");
-    assert_eq!(fs::read_dir(&directory).unwrap().count(), 2);
-}
-
-#[test]
-fn init_does_not_change_an_sqlite_database() {
-    let directory = project(&[]);
-    let file = directory.path().join("app.db");
-    tokio::runtime::Runtime::new().unwrap().block_on(async {
-        let connector = Connector::Sqlite(SqliteTarget::file(&file));
-        let mut session = connector.connect(None).await.unwrap();
-        let table = "CREATE TABLE account (id integer PRIMARY KEY AUTOINCREMENT, balance int)";
-        session.execute(table, &[]).await.unwrap();
-    });
-    let before = fs::read(&file).unwrap();
-    rowlock(&directory, &["init", "app.db"], 0);
-    assert_eq!(fs::read(&file).unwrap(), before);
-    rowlock(
-        &directory,
-        &["check", "scenario.toml", "--variant", "fixed"],
-        0,
-    );
-    rowlock(
-        &directory,
-        &["init", "sqlite:missing.db", "-o", "other.toml"],
-        4,
-    );
-    assert!(!directory.path().join("missing.db").exists());
-}
-
-#[test]
-fn init_passes_a_password_only_through_the_environment() {
-    let url = "postgres://app:s%33cret@localhost/shop?schema=public&sslmode=disable";
-    let directory = project(&[("bin/unused", "")]);
-    assert_contains(&rowlock(&directory, &["init", url], 4), "requires pg_dump");
-    let install = |name: &str, script: &str| {
-        let path = directory.path().join("bin").join(name);
-        fs::write(&path, format!("#!/bin/sh\n{script}")).unwrap();
-        fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
-    };
-    install("mysqldump", "echo \"denied: $MYSQL_PWD $*\" >&2; exit 1");
-    install(
-        "pg_dump",
-        "[ \"$PGPASSWORD\" = s3cret ] || exit 1
-         echo \"-- $*\"
-         echo \"CREATE USER MAPPING FOR app SERVER s OPTIONS (password 's3cret');\"
-         echo 'CREATE TABLE account (balance int);'",
-    );
-    let denied = rowlock(&directory, &["init", "mysql://app:s3cret@db/shop"], 4);
-    assert_contains(&denied, "denied: *** --user=app --host=db");
-    let texts = [
-        denied,
-        rowlock(&directory, &["init", "postgres://app:1/s3cret@db/shop"], 2),
-        rowlock(&directory, &["init", "oracle://app:s3cret@db/shop"], 2),
-        rowlock(&directory, &["init", "host=db password=s3cret"], 2),
-        rowlock(&directory, &["init", url], 0),
-        read(&directory, "scenario.toml"),
-        read(&directory, "scenario.schema.sql"),
-    ];
-    assert_contains(
-        &texts[6],
-        "=postgresql://app@localhost/shop?sslmode=disable\n",
-    );
-    for text in texts {
-        assert!(!text.contains("cret"), "{text}");
     }
 }

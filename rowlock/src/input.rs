@@ -130,7 +130,7 @@ fn read_input(file: &Path) -> Result<Source, Box<Diagnostic>> {
     let message = match extension {
         _ if is_input => return source,
         Some("sql") => {
-            "this is not a scenario file; pass a schema to `rowlock init` or `rowlock run --setup`"
+            "this is not a scenario file; name it as the `setup_file` of one, or use `rowlock run --setup`"
         }
         _ => "this is not a scenario file; to check a program, use `rowlock run`",
     };

@@ -26,7 +26,7 @@
 //! | `live` | no | `Confirm`, `run::check`, replays, and sessions on real servers, through Tokio |
 //! | `tls` | no | TLS for the commands that require it of PostgreSQL. `live` includes it |
 //! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
-//! | `tools` | no | All of the above, and the rest of the `rowlock` command: `shard`, `init`, `locks`, `serve` and `bench` |
+//! | `tools` | no | All of the above, and the rest of the `rowlock` command: `shard`, `locks`, `serve` and `bench` |
 //!
 //! # A first test
 //!
@@ -277,8 +277,6 @@ mod describe;
 mod effects;
 #[cfg(feature = "live")]
 mod html;
-#[cfg(feature = "tools")]
-pub mod init;
 #[cfg(feature = "live")]
 pub mod input;
 #[cfg(feature = "tools")]

@@ -23,30 +23,17 @@ fn fences(markdown: &str, language: &str) -> Vec<(usize, String)> {
     found
 }
 
+/// The scenarios of the tutorials name other files, and `python/tests/test_docs.py` runs them.
 #[test]
 fn every_scenario_in_the_documentation_is_valid() {
-    let documents = [
-        (
-            "docs/reference/scenario.md",
-            include_str!("../../docs/reference/scenario.md"),
-            5,
-        ),
-        (
-            "docs/tutorial/first-scenario.md",
-            include_str!("../../docs/tutorial/first-scenario.md"),
-            2,
-        ),
-    ];
-    for (path, markdown, minimum) in documents {
-        let mut examples = fences(markdown, "toml");
-        // A block without a title is a fragment.
-        examples.retain(|(_, text)| text.lines().any(|line| line.starts_with("title = ")));
-        assert!(examples.len() >= minimum, "{path}");
-        for (line, text) in examples {
-            let source = Source::new(format!("{path}, block at line {line}"), text);
-            if let Err(error) = Scenario::parse(source) {
-                panic!("{error}");
-            }
+    let mut examples = fences(include_str!("../../docs/reference/scenario.md"), "toml");
+    // A block without a title is a fragment.
+    examples.retain(|(_, text)| text.lines().any(|line| line.starts_with("title = ")));
+    assert!(examples.len() >= 5);
+    for (line, text) in examples {
+        let path = format!("docs/reference/scenario.md, block at line {line}");
+        if let Err(error) = Scenario::parse(Source::new(path, text)) {
+            panic!("{error}");
         }
     }
 }

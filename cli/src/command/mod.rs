@@ -3,7 +3,6 @@
 pub(crate) mod bench;
 pub(crate) mod check;
 pub(crate) mod completions;
-pub(crate) mod init;
 pub(crate) mod list;
 pub(crate) mod locks;
 pub(crate) mod merge;
@@ -41,7 +40,6 @@ pub(crate) struct Args {
 #[derive(Debug, Subcommand)]
 #[expect(clippy::large_enum_variant, reason = "there is only one")]
 pub(crate) enum Command {
-    Init(init::Args),
     Scan(scan::Args),
     Run(run::Args),
     Check(check::Args),
@@ -71,11 +69,14 @@ impl Command {
             | Command::Replay(_)
             | Command::Mirror(_)
             | Command::Spec(_) => true,
-            Command::Show(_) | Command::List(_) | Command::Servers(_) | Command::Bench(_) => false,
-            Command::Serve(_) | Command::Init(_) | Command::Schema(_) | Command::Completions(_) => {
-                false
-            }
-            Command::Locks(_) => false,
+            Command::Show(_)
+            | Command::List(_)
+            | Command::Locks(_)
+            | Command::Serve(_)
+            | Command::Servers(_)
+            | Command::Schema(_)
+            | Command::Completions(_)
+            | Command::Bench(_) => false,
         }
     }
 }

@@ -3,9 +3,7 @@
 use clap::{Arg, Command};
 
 /// The commands that `rowlock -h` lists.
-pub(super) const COMMANDS: [&str; 8] = [
-    "scan", "run", "init", "check", "replay", "show", "list", "locks",
-];
+pub(super) const COMMANDS: [&str; 7] = ["scan", "run", "check", "replay", "show", "list", "locks"];
 
 /// The ID of an argument, and its summary.
 type Entry = (&'static str, &'static str);

@@ -37,7 +37,6 @@ pub struct SqliteTarget {
     busy_timeout: Duration,
     is_durable: bool,
     sandbox: Sandbox,
-    is_read_only: bool,
 }
 
 impl SqliteTarget {
@@ -49,7 +48,6 @@ impl SqliteTarget {
             busy_timeout: Duration::ZERO,
             is_durable: true,
             sandbox: Sandbox::Off,
-            is_read_only: false,
         }
     }
 
@@ -57,13 +55,6 @@ impl SqliteTarget {
     #[must_use]
     pub fn throwaway(mut self) -> SqliteTarget {
         self.is_durable = false;
-        self
-    }
-
-    /// Opens the file for reading only. It is not created if it is missing.
-    #[must_use]
-    pub fn read_only(mut self) -> SqliteTarget {
-        self.is_read_only = true;
         self
     }
 
@@ -82,11 +73,9 @@ impl SqliteTarget {
 
     /// Opens a connection to the file.
     pub(crate) async fn connect(&self) -> Result<SqliteConn, DbError> {
-        let access = match self.is_read_only {
-            true => OpenFlags::SQLITE_OPEN_READ_ONLY,
-            false => OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_CREATE,
-        };
-        let flags = access | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+        let flags = OpenFlags::SQLITE_OPEN_READ_WRITE
+            | OpenFlags::SQLITE_OPEN_CREATE
+            | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let connection = Connection::open_with_flags(&self.file, flags).map_err(convert_error)?;
         if self.sandbox == Sandbox::On {
             sandbox::sqlite::confine(&connection).map_err(convert_error)?;

@@ -37,15 +37,6 @@ pub fn replace(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
     Ok(())
 }
 
-/// Creates a file, and its directory if necessary.
-///
-/// # Errors
-/// Fails as [`replace`] does, and if `path` exists, even as a dangling link.
-pub fn create(path: &Path, content: &[u8], access: Access) -> io::Result<()> {
-    prepare(path, content, access)?.persist_noclobber(path)?;
-    Ok(())
-}
-
 /// Returns whether `path` is a device such as `/dev/stdout`, a descriptor such as `/dev/fd/3`, or a
 /// named pipe of this user.
 pub fn is_stream(path: &Path) -> bool {
@@ -88,7 +79,7 @@ pub fn default_directory() -> io::Result<PathBuf> {
 ///
 /// # Errors
 /// Fails as [`replace`] does.
-pub fn create_directory(directory: &Path) -> io::Result<()> {
+fn create_directory(directory: &Path) -> io::Result<()> {
     // Linux applies a similar rule, but only with `fs.protected_symlinks`.
     for path in path::absolute(directory)?.ancestors() {
         let is_foreign =

@@ -7,6 +7,7 @@
 
 mod baseline;
 mod capture;
+mod dump;
 mod plan;
 mod protocol;
 mod queue;

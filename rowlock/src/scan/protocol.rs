@@ -25,8 +25,7 @@ use serde::{Deserialize, Serialize};
 use super::capture::{Captured, Handler, Origin, PausedFork, Replay, Test};
 use super::queue::{Pace, Scan, require_confinement, run};
 use super::state::{Additions, Source, State};
-use super::{ScanObserver, ScanOptions};
-use crate::init::dump::Database;
+use super::{ScanObserver, ScanOptions, dump};
 use crate::run::Failure;
 use crate::{Dialect, sanitize, supervise};
 
@@ -259,9 +258,7 @@ impl Source for Client {
 
     fn dump_schema(&mut self) -> Result<String, String> {
         let url: String = self.ask(&Question::Url)?;
-        let dump = Database::parse(&url).and_then(|found| found.map(|d| d.dump()).transpose());
-        (dump.map_err(|failure| failure.to_string())?)
-            .ok_or_else(|| "the address of the tests' database is unknown".to_owned())
+        dump::schema(&url)
     }
 
     fn model_schema(&mut self, target: Dialect) -> Result<String, String> {
