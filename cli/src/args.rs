@@ -158,7 +158,7 @@ pub(crate) struct CheckOptions {
     pub(crate) seeds: Option<u16>,
     /// Run a swarm of N random searches with different seeds and strategies, and stop at the first
     /// violation; --random sets the number of schedules of each [default: 1000]
-    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "strategy", "iterative"], value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
+    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "strategy"], value_parser = clap::value_parser!(u16).range(1..), help_heading = "Random search")]
     pub(crate) swarm: Option<u16>,
     /// Scheduler for random schedules: uniform, pct (or pct:DEPTH), pos or urw
     #[arg(
@@ -172,9 +172,6 @@ pub(crate) struct CheckOptions {
     /// Skip the estimate of how much of the state space the random schedules covered (faster)
     #[arg(long, requires = "sampling", help_heading = "Random search")]
     pub(crate) no_coverage: bool,
-    /// Search with delay bounds 0 to 3 first, then exhaustively
-    #[arg(long, conflicts_with = "random", help_heading = "Search")]
-    pub(crate) iterative: bool,
     /// Where statements can be preempted: `row` (inside statements, the default) or `statement`
     /// (only when they block, which is faster but misses races)
     #[arg(long, value_name = "LEVEL", help_heading = "What to check")]

@@ -142,7 +142,6 @@ fn parse_search(args: &args::CheckOptions) -> Result<SearchMode, Failure> {
             strategy,
             coverage: !args.no_coverage,
         }),
-        None if args.iterative => SearchMode::Iterative,
         None => SearchMode::Exhaustive,
     })
 }
@@ -189,7 +188,6 @@ fn parse_real(args: &args::CheckOptions) -> Result<Option<LiveTarget>, Failure> 
         ("another --on", args.on.len() > 1),
         ("--random", args.random.is_some()),
         ("--swarm", args.swarm.is_some()),
-        ("--iterative", args.iterative),
         ("--plans", args.plans.is_some()),
         ("--granularity", args.granularity.is_some()),
     ];

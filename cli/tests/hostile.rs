@@ -236,7 +236,6 @@ fn every_command_stops_an_endless_statement() {
     let setup = format!(", in the setup: {LOOP}");
     for (arguments, activity) in [
         ("check step.toml", &*step),
-        ("check step.toml --iterative", &step),
         ("check step.toml --random 5", &step),
         ("check setup.toml", &setup),
         ("check never.toml", ", in the query of property `n`: WITH"),

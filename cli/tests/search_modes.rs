@@ -113,7 +113,7 @@ fn every_search_mode_gives_the_expected_verdict() {
     let check = ["check", files.to_str().expect("text")];
     let all = cases(&check);
     assert!(all.len() > 30);
-    for mode in ["--reduce=none", "--iterative", "--random=400"] {
+    for mode in ["--reduce=none", "--random=400"] {
         let found = cases(&[&check[..], &[mode]].concat());
         assert_eq!(found.len(), all.len());
         for (found, case) in found.iter().zip(&all) {
@@ -125,7 +125,7 @@ fn every_search_mode_gives_the_expected_verdict() {
 #[test]
 fn loops_give_the_expected_verdict() {
     let files = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/loops");
-    for mode in ["--reduce=all", "--reduce=none", "--iterative"] {
+    for mode in ["--reduce=all", "--reduce=none"] {
         let found = cases(&["check", files.to_str().expect("text"), mode]);
         assert!(found.len() > 10);
     }
@@ -140,7 +140,7 @@ fn every_search_mode_respects_its_limits() {
         .replace("<> 8", "<> 24");
     fs::write(&scenario, many).expect("written");
     let scenario = scenario.to_str().expect("text");
-    for mode in ["--reduce=none", "--iterative", "--random=1000000"] {
+    for mode in ["--reduce=none", "--random=1000000"] {
         let (text, code) = run(&["check", scenario, mode, "--max-memory=4K"]);
         assert_eq!(code, Some(3), "{mode}: {text}");
         assert!(

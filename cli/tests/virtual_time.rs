@@ -413,12 +413,7 @@ fn a_worker_may_connect_anew_for_every_poll() {
 
 #[test]
 fn removed_options_name_their_replacements() {
-    for option in [
-        "--clock=1",
-        "--sleeps=0",
-        "--virtual-time=off",
-        "--iterative",
-    ] {
+    for option in ["--clock=1", "--sleeps=0", "--virtual-time=off"] {
         assert_reports(
             &run(directory().path(), &[option], "true"),
             2,

@@ -41,8 +41,6 @@ pub enum IncompleteReason {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SearchStage {
-    /// The pass of a delay-bounded search that allows this many delays.
-    Delays(u32),
     /// The pass after the one that allowed this many preemptions and found no violation.
     AfterPreemptions(u32),
     /// The search of programs after the one that allowed this many delays and found no violation.
@@ -109,7 +107,6 @@ impl SearchStage {
     /// Writes the clause that follows the cause, with its leading punctuation.
     fn write_clause(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            SearchStage::Delays(count) => write!(f, ", with {count} delays"),
             SearchStage::AfterPreemptions(0) => {
                 f.write_str("; no violation with atomic statements")
             }

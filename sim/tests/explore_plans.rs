@@ -47,7 +47,6 @@ fn in_every_mode(explorer: impl Fn() -> Explorer) -> Vec<Exploration> {
     let results = [
         explorer().run(),
         (unreduced.run_detailed(&mut keep_going)).map(|found| found.exploration),
-        explorer().run_delay_bounded(&mut keep_going),
         explorer().run_dpor(&mut keep_going),
     ];
     results.map(|found| found.expect("explored")).to_vec()

@@ -82,26 +82,6 @@ fn lost_update() -> Explorer {
 }
 
 #[test]
-fn delay_bounding_finds_a_minimal_counterexample_early() {
-    let all = lost_update().run().expect("explored");
-    let (all, states) = (violation(all.verdict), all.counts.states);
-    let first = lost_update()
-        .run_delay_bounded(&mut |_| ControlFlow::Continue(()))
-        .expect("explored");
-    assert!(
-        first.counts.states < states,
-        "{} of {states}",
-        first.counts.states
-    );
-    let first = violation(first.verdict);
-    assert_eq!(first.property, all.property);
-    assert_eq!(first.schedule.events, all.schedule.events);
-    // An invariant that holds is still checked exhaustively.
-    let holds = queue(3, 2, 1).run_delay_bounded(&mut |_| ControlFlow::Continue(()));
-    assert_eq!(holds.expect("explored").verdict, Verdict::Holds);
-}
-
-#[test]
 fn random_failures_shrink_to_the_minimal_schedule() {
     let expected = violation(lost_update().run().expect("explored").verdict);
     for (seed, strategy) in [
@@ -232,12 +212,6 @@ fn counterexample_is_independent_of_irrelevant_faults() {
     assert_eq!(expected.events.len(), 4, "{expected:#?}");
     let on_progress = &mut |_: &_| ControlFlow::Continue(());
     let same = |found: Verdict| assert_eq!(violation(found).schedule.events, expected.events);
-    same(
-        explorer()
-            .run_delay_bounded(on_progress)
-            .expect("explored")
-            .verdict,
-    );
     same(explorer().run_dpor(on_progress).expect("explored").verdict);
     for seed in 1..=10 {
         let random = Random {

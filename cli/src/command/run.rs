@@ -160,10 +160,6 @@ fn reject_removed_options(args: &Args) -> Result<(), Failure> {
             "--virtual-time has been removed: the clocks of a program always follow the server's; \
              use --delays 0 for a smaller search, or ROWLOCK_SUPERVISOR=off for real clocks",
         ),
-        (
-            args.options.iterative,
-            "--iterative does not apply to programs: runs with few --delays come first by default",
-        ),
     ];
     match removed.into_iter().find(|(is_given, _)| *is_given) {
         Some((_, message)) => Err(Failure::Usage(message.to_owned())),

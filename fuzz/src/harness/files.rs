@@ -101,7 +101,6 @@ fn check(scenario: &Scenario) -> Option<String> {
         return None;
     }
     let search = match selector % 7 {
-        1 => SearchMode::Iterative,
         4.. => SearchMode::Random(Random {
             executions: 3,
             ..Random::default()

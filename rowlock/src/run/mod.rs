@@ -117,8 +117,6 @@ pub enum SearchMode {
     /// Covers every schedule within the bounds.
     #[default]
     Exhaustive,
-    /// Tries the schedules with few delays first (iterative delay bounding), and then all others.
-    Iterative,
     /// Runs random schedules, which can find a violation but cannot show that there is none.
     Random(Random),
 }
@@ -455,7 +453,6 @@ fn run(
             Ok(explorer.run_detailed(on_progress)?.exploration)
         }
         SearchMode::Exhaustive => explorer.run_with(on_progress),
-        SearchMode::Iterative => explorer.run_delay_bounded(on_progress),
         SearchMode::Random(random) => explorer.random(random, on_progress),
     }
 }

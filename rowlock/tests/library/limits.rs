@@ -26,17 +26,13 @@ fn keep_going(_: &Progress) -> ControlFlow<String> {
     ControlFlow::Continue(())
 }
 
-const MODES: [fn(Explorer) -> Result<Exploration, ExploreError>; 3] = [
-    Explorer::run,
-    |explorer| explorer.run_delay_bounded(&mut keep_going),
-    |explorer| {
-        let random = Random {
-            executions: 10,
-            ..Random::default()
-        };
-        explorer.random(random, &mut keep_going)
-    },
-];
+const MODES: [fn(Explorer) -> Result<Exploration, ExploreError>; 2] = [Explorer::run, |explorer| {
+    let random = Random {
+        executions: 10,
+        ..Random::default()
+    };
+    explorer.random(random, &mut keep_going)
+}];
 
 /// Interrupts at one of the polls.
 struct Countdown(Cell<u32>);

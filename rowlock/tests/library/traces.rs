@@ -214,9 +214,8 @@ fn states_agree_with_a_direct_run_on_the_engine() {
 #[test]
 fn every_search_mode_records_without_changing_its_result() {
     let scenario = parse(LOST_UPDATE);
-    let modes: [fn(&mut ExploreOptions); 4] = [
+    let modes: [fn(&mut ExploreOptions); 3] = [
         |_| {},
-        |options| options.search = SearchMode::Iterative,
         |options| options.search = SearchMode::Random(Random::default()),
         |options| options.guarantees = vec![Guarantee::NoGSingle],
     ];

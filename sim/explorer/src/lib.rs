@@ -12,7 +12,7 @@
 //! * `property` checks invariants, monitors, serializability and liveness.
 //! * `reduction` prunes the state space with sleep sets and symmetry.
 //! * [`memo`] memoizes the steps of a simulated server.
-//! * `search` contains the exhaustive, delay-bounded and random searches, and replays and shrinks
+//! * `search` contains the exhaustive and random searches, and replays and shrinks
 //!   counterexamples. The exhaustive search can run on several threads.
 //! * `recorder` records the rows and locks at each step of a run, for reports.
 //! * `coverage` finds the parts of a program that a search never exercised.

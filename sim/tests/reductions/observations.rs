@@ -318,12 +318,8 @@ fn the_first_observation_gets_the_right_result_in_every_mode() {
         ..Random::default()
     };
     holds(late_reader(2));
-    for found in [
-        late_reader(2).run_delay_bounded(proceed),
-        late_reader(2).run_dpor(proceed),
-    ] {
-        assert_eq!(found.expect("the search runs").verdict, Verdict::Holds);
-    }
+    let found = late_reader(2).run_dpor(proceed);
+    assert_eq!(found.expect("the search runs").verdict, Verdict::Holds);
     let sampled = late_reader(2).random(random, proceed).expect("it runs");
     assert!(
         matches!(sampled.verdict, Verdict::Incomplete(_)),

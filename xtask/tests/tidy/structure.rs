@@ -51,7 +51,8 @@ const MAX_LINES_PER_FILE: usize = 1_000;
 
 /// Names and phrases that the project no longer uses, each with its replacement.
 const RETIRED: &[(&str, &str)] = &[
-    ("--anytime", "--iterative"),
+    ("--anytime", "the default search"),
+    ("--iterative", "the default search"),
     ("run by run", "stateless DPOR"),
     ("the seam", "the `Session` and `Host` traits"),
     ("claim form", "claim strategy"),

@@ -1,6 +1,5 @@
 //! Search algorithms over the state space, and the replay and shrinking of counterexamples.
 
-pub(crate) mod delay_bounded;
 pub(crate) mod dfs;
 pub(crate) mod levels;
 mod limited;

@@ -1,22 +1,20 @@
-//! Iterative delay bounding, and the steps that follow any search: minimizing its counterexample
-//! and checking liveness.
+//! The steps that follow any search: minimizing its counterexample and checking liveness.
 
 use std::ops::ControlFlow;
 
 use rowlock_engine::database::Abstraction;
 use rowlock_engine::{interrupt, limits};
 use rowlock_model::Guarantee;
-use rowlock_model::inconclusive::{IncompleteReason, SearchStage, VacuousReason};
+use rowlock_model::inconclusive::{IncompleteReason, VacuousReason};
 use rowlock_model::schedule::Choice;
-use rowlock_model::verdict::{Exploration, Limits, Verdict, Violation};
+use rowlock_model::verdict::{Limits, Verdict, Violation};
 
-use super::delay_bounded::{self, BoundedResult, DelayBoundedSearch};
 use super::dfs::{OnProgress, Search, StopCondition};
 use crate::error::ExploreError;
-use crate::explorer::{ActiveExploration, Explorer};
+use crate::explorer::ActiveExploration;
 use crate::property::liveness::{LivenessChecker, LivenessResult};
 use crate::state::choices::is_fault;
-use crate::state::global::{Budget, PathAbort};
+use crate::state::global::Budget;
 
 /// The state limit of the search that minimizes a counterexample found by another mode.
 pub(crate) const MINIMIZE_STATES_MAX: u64 = 50_000;
@@ -25,58 +23,7 @@ fn is_liveness(guarantee: &Guarantee) -> bool {
     matches!(guarantee, Guarantee::CanFinish | Guarantee::NoStarvation)
 }
 
-impl Explorer {
-    /// Like [`run_with`](Self::run_with), but explores schedules with few delays first. This finds
-    /// shallow bugs early in state spaces that are too large to exhaust.
-    ///
-    /// # Errors
-    /// See [`run`](Self::run).
-    pub fn run_delay_bounded(
-        self,
-        progress: &mut OnProgress<'_>,
-    ) -> Result<Exploration, ExploreError> {
-        self.deferring_probe().run_limited(|run, limits| {
-            run.in_passes_and_plans(limits, progress, |run, progress| {
-                run.delay_bounded_pass(limits, progress)
-            })
-        })
-    }
-}
-
 impl ActiveExploration {
-    fn delay_bounded_pass(
-        &mut self,
-        limits: &Limits,
-        progress: &mut OnProgress<'_>,
-    ) -> Result<Exploration, ExploreError> {
-        for bound in delay_bounded::BOUNDS {
-            let mut search = DelayBoundedSearch::new(&mut self.global, &mut self.checks, limits);
-            let found = search.run(bound, progress);
-            let (states, transitions) = (search.states(), search.transitions);
-            let verdict = match found {
-                Ok(BoundedResult::NoViolation) => continue,
-                Err(PathAbort::Error(ExploreError::Interrupted(limit))) => Verdict::stopped(limit),
-                Ok(BoundedResult::Stopped(limit)) => Verdict::Incomplete(
-                    IncompleteReason::Stopped(limit).at(SearchStage::Delays(bound)),
-                ),
-                Ok(BoundedResult::Violated(path)) => self.shrunk_verdict(path)?,
-                Err(PathAbort::Error(error)) => return Err(error),
-                Err(PathAbort::Unsupported(unsupported)) => {
-                    Verdict::Unsupported(Box::new(unsupported))
-                }
-                Err(PathAbort::Violation { .. }) => {
-                    unreachable!("violations are recorded, not propagated")
-                }
-            };
-            let mut counts = self.counts();
-            counts.states = states;
-            counts.transitions = transitions;
-            return Ok(self.exploration(verdict, counts));
-        }
-        let detailed = self.search(limits, progress, true)?;
-        Ok(detailed.exploration)
-    }
-
     /// Shrinks a violating path and returns its verdict.
     pub(crate) fn shrunk_verdict(&mut self, path: Vec<Choice>) -> Result<Verdict, ExploreError> {
         let found = self.counterexample(&path)?;
