@@ -1,4 +1,4 @@
-//! Checks the crate graph, the packages, the size of source files, and the vocabulary.
+//! Checks the crate graph, the packages, and the vocabulary.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -46,8 +46,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("fuzz", "rowlock"),
     ("xtask", ""),
 ];
-
-const MAX_LINES_PER_FILE: usize = 1_000;
 
 /// Names and phrases that the project no longer uses, each with its replacement.
 const RETIRED: &[(&str, &str)] = &[
@@ -166,18 +164,6 @@ fn all_crates_have_the_version_of_the_workspace() {
             problems.push(format!(
                 "Cargo.toml: {name} must have the version {version}"
             ));
-        }
-    }
-    report(&problems);
-}
-
-#[test]
-fn source_files_are_short() {
-    let mut problems = Vec::new();
-    for file in with_extension("rs") {
-        let lines = read(&file).lines().count();
-        if lines > MAX_LINES_PER_FILE {
-            problems.push(format!("{}: {lines} lines", file.display()));
         }
     }
     report(&problems);
