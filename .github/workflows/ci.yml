@@ -25,6 +25,15 @@ jobs:
       - uses: Swatinem/rust-cache@v2
       - run: .ci/run
 
+  lints:
+    runs-on: ubuntu-latest
+    container: rust:1.95-bookworm
+    steps:
+      - uses: actions/checkout@v5
+      - run: rustup component add clippy
+      - uses: Swatinem/rust-cache@v2
+      - run: .ci/deep lints
+
   book:
     runs-on: ubuntu-latest
     steps:

@@ -205,7 +205,7 @@ fn assert_counts_match_model(workers_max: usize) {
 
 #[test]
 fn counts_match_the_model_for_every_crash_bound() {
-    assert_counts_match_model(if crate::is_full_run() { 4 } else { 3 });
+    assert_counts_match_model(if rowlock_testing::is_full_run() { 4 } else { 3 });
 }
 
 #[test]

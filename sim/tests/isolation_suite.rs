@@ -32,7 +32,7 @@ fn main() -> ExitCode {
         fetch_suite()
     };
     let required = std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|v| v != "0");
-    let is_full_run = !cfg!(debug_assertions) || std::env::var_os("ROWLOCK_FULL_TESTS").is_some();
+    let is_full_run = rowlock_testing::is_full_run();
     let mut trials = Vec::new();
     for (name, permutations) in listed_permutations() {
         let suite = suite.clone();

@@ -37,9 +37,3 @@ fn sweep_size(full: u32) -> u32 {
     let percent = percent.map_or(100, |text| text.parse().expect("a whole number"));
     (full * percent).div_ceil(100)
 }
-
-/// Returns whether tests should use their full input sizes, which need optimized engines. `./test`
-/// builds those with debug assertions, and therefore sets the environment variable.
-fn is_full_run() -> bool {
-    !cfg!(debug_assertions) || std::env::var_os("ROWLOCK_FULL_TESTS").is_some()
-}

@@ -9,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use libtest_mimic::{Failed, Trial};
 use rowlock::internals::real::server::{Installed, PostgresServer};
 use rowlock::{DatabaseName, Dialect, MariaDbVersion, PostgresVersion, ServerVersion};
+use rowlock_testing::is_full_run;
 use tempfile::TempDir;
 
 type TestResult = Result<(), Failed>;
@@ -34,6 +35,12 @@ const DATABASES: [(Dialect, &str); 4] = [
     (Dialect::MariaDb, "mariadb"),
     (Dialect::Sqlite, "sqlite"),
 ];
+
+/// Except in a full run, the search of each case of the corpus stops after this many states.
+const SAMPLE_STATES: &str = "1000";
+
+/// Except in a full run, one in this many counterexamples is replayed.
+const SAMPLE_STRIDE: usize = 5;
 
 /// The default versions. All other tests use PostgreSQL 15 and MariaDB 10.11.
 const NEWEST: [ServerVersion; 2] = [
@@ -146,10 +153,10 @@ fn rejects_non_disposable_database() -> TestResult {
     Ok(())
 }
 
-/// Every violation that `check` finds in the corpus is reproduced on the server, step by step.
+/// The violations that `check` finds in the corpus are reproduced on the server, step by step.
 fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
     let suffix = format!("-{database}-");
-    let mut replay = vec!["replay".to_owned(), "--on".to_owned(), database.to_owned()];
+    let mut paths = Vec::new();
     for entry in std::fs::read_dir(schedules)? {
         let path = entry?.path().display().to_string();
         let file = path.rsplit('/').next().unwrap_or(&path);
@@ -167,22 +174,45 @@ fn replay_confirms_violations(database: &str, schedules: &Path) -> TestResult {
         }
         if file.contains(&suffix) && (!stops || database == "postgres" || file.contains("-innodb-"))
         {
-            replay.push(path);
+            paths.push(path);
         }
     }
-    if replay.len() < 20 {
-        return Err(format!("{} schedules", replay.len() - 3).into());
+    if paths.len() < 17 {
+        return Err(format!("{} schedules", paths.len()).into());
     }
+    paths.sort();
+    let stride = if is_full_run() { 1 } else { SAMPLE_STRIDE };
+    let mut replay = vec!["replay", "--on", database];
+    replay.extend(paths.iter().step_by(stride).map(String::as_str));
     expect_exit(&rowlock(&replay), 0)
 }
 
-/// Returns a directory with the schedules of all violations that `check` finds.
+/// Returns a directory with the schedules of the violations that `check` finds.
 fn write_schedules() -> TempDir {
     let directory = TempDir::new().expect("a temporary directory can be created");
     let target = directory.path().display().to_string();
-    let checked = rowlock(&["check", "scenarios", "--write-schedules", &target]);
-    expect_exit(&checked, 0).unwrap_or_else(|error| panic!("{error:?}"));
+    let check = ["check", "scenarios", "--write-schedules", &target];
+    let checked = if is_full_run() {
+        expect_exit(&rowlock(&check), 0)
+    } else {
+        check_small_cases(&check)
+    };
+    checked.unwrap_or_else(|error| panic!("{error:?}"));
     directory
+}
+
+/// Runs `check` with a limit on states. Every case must have its expected verdict, except for the
+/// few that reach the limit.
+fn check_small_cases(check: &[&str]) -> TestResult {
+    let options = ["--max-states", SAMPLE_STATES, "--format", "json"];
+    let mut cases = json_results(&rowlock(&[check, &options].concat()), 3)?;
+    cases.retain(|line| line["type"] == "case");
+    let unmet: Vec<_> = cases.iter().filter(|case| case["met"] != true).collect();
+    for case in &unmet {
+        assert_eq!(case["verdict"], "incomplete", "{case}");
+    }
+    assert!(unmet.len() < cases.len() / 20, "{} incomplete", unmet.len());
+    Ok(())
 }
 
 fn names_newest_version(schedule: &str) -> std::io::Result<bool> {

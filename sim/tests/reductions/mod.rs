@@ -330,7 +330,7 @@ fn long_test_rng() -> TestRng {
 /// Returns the number of programs for a default test: all of them in a release build, a sixth under
 /// `./test`, and otherwise a tenth.
 fn quick(programs: u32) -> u32 {
-    match (crate::is_full_run(), cfg!(debug_assertions)) {
+    match (rowlock_testing::is_full_run(), cfg!(debug_assertions)) {
         (true, false) => programs,
         (true, true) => programs / 6,
         (false, _) => programs / 10,
