@@ -15,8 +15,10 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-latest
-    # ./provision needs root and Debian's package archive.
-    container: rust:1.95-bookworm
+    # ./provision needs root and Debian's package archive, and some tests need user namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged
     timeout-minutes: 40
     steps:
       - uses: actions/checkout@v5

@@ -23,10 +23,10 @@ jobs:
     name: ${{ matrix.stage }}
     needs: list
     runs-on: ubuntu-latest
-    # ./provision needs root and Debian's package archive, and the supervisor needs ptrace.
+    # ./provision needs root and Debian's package archive, and some tests need user namespaces.
     container:
       image: rust:1.95-bookworm
-      options: --cap-add SYS_PTRACE
+      options: --privileged
     timeout-minutes: 360
     strategy:
       fail-fast: false

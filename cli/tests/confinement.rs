@@ -1,7 +1,9 @@
 //! Tests that the programs of a check change no file. The Python package tests the same for a scan.
 
 use std::fs;
+use std::io::{self, Write};
 use std::os::unix::fs::symlink;
+use std::process::Command;
 
 use crate::programs::{assert_reports, directory, run, shell_command};
 use crate::virtual_time::run_without;
@@ -11,6 +13,17 @@ const UNSHARE: u32 = 272;
 
 #[test]
 fn each_run_changes_its_own_copies_of_the_files() {
+    let trial = Command::new("unshare")
+        .args(["--map-root-user", "--mount", "true"])
+        .output();
+    if !trial.is_ok_and(|output| output.status.success()) {
+        let is_required =
+            std::env::var_os("ROWLOCK_REQUIRE_LIVE").is_some_and(|value| value != "0");
+        assert!(!is_required, "user namespaces are forbidden");
+        // The test harness would capture `eprintln`.
+        writeln!(io::stderr(), "skipped: user namespaces are forbidden").unwrap();
+        return;
+    }
     let project = directory();
     let elsewhere = directory();
     let outside = elsewhere.path().join("count");

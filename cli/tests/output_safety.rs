@@ -374,15 +374,23 @@ fn a_file_runs_programs_only_with_the_flag() {
             "a.toml",
             &format!("title = 'a'\ndatabases = ['postgres']\n{keys}"),
         );
+        // The file shows whether the program has run.
+        let check = |options: &str| {
+            let line = format!("check in/a.toml{options}");
+            workspace.run(
+                &Vec::from_iter(line.split(' ')),
+                &[("ROWLOCK_UNCONFINED", "1")],
+            )
+        };
         for options in ["", " --confirm", " --on postgres", " --random 1 --jobs 2"] {
-            let (code, _, all) = workspace.words(&format!("check in/a.toml{options}"));
+            let (code, _, all) = check(options);
             assert_eq!(code, 2, "{all}");
             for expected in ["in/a.toml:3:", "--allow-programs", program] {
                 assert!(all.contains(expected), "{expected}: {all}");
             }
         }
         assert!(!workspace.path("in/ran").exists());
-        workspace.words("check in/a.toml --allow-programs");
+        check(" --allow-programs");
         assert_eq!(workspace.path("in/ran").exists(), keys.contains("touch"));
     }
 }

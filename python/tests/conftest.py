@@ -1,6 +1,7 @@
 """Fixtures that several test modules use."""
 
 import os
+import platform
 import re
 import signal
 import subprocess
@@ -12,6 +13,8 @@ from rowlock import find_binary
 # The results must not depend on which servers are installed. A test that wants one says so.
 os.environ["ROWLOCK_REAL_SERVER"] = "never"
 os.environ["ROWLOCK_FIXES"] = "never"
+if (platform.system(), platform.machine()) != ("Linux", "x86_64"):
+    os.environ["ROWLOCK_UNCONFINED"] = "1"
 
 
 @pytest.fixture(scope="session")

@@ -25,7 +25,9 @@ import pytest
 
 from rowlock import _confinement, find_binary
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux confines programs")
+pytestmark = pytest.mark.skipif(
+    "ROWLOCK_UNCONFINED" in os.environ, reason="programs are not confined"
+)
 
 SOURCE = Path(__file__).with_name("scan_effects")
 

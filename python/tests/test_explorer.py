@@ -53,7 +53,9 @@ def test_a_failure_shows_the_report(rowlock, tmp_path):
         assert part in page.read_text(encoding="utf-8")
 
 
-def test_a_violation_is_searched_once(rowlock, tmp_path):
+def test_a_violation_is_searched_once(rowlock, tmp_path, monkeypatch):
+    monkeypatch.setenv("ROWLOCK_UNCONFINED", "1")
+
     def worker(url):
         with (tmp_path / "runs").open("a") as runs:
             runs.write("x")

@@ -15,7 +15,7 @@ import psycopg
 import pytest
 from test_explorer import INCREMENT, increment, two
 
-from rowlock import Explorer, RowlockError, RowlockError, _network
+from rowlock import Explorer, RowlockError, _network
 
 
 def value(url):

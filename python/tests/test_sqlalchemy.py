@@ -65,7 +65,13 @@ def test_other_options_are_kept_and_new_engines_are_rebound(rowlock):
     two(rowlock, worker).assert_holds()
 
 
-def test_a_creator_and_another_database_are_replaced(rowlock, tmp_path):
+@pytest.fixture
+def real_files(monkeypatch):
+    """Lets the test see a file that a function creates."""
+    monkeypatch.setenv("ROWLOCK_UNCONFINED", "1")
+
+
+def test_a_creator_and_another_database_are_replaced(rowlock, tmp_path, real_files):
     custom = create_engine("postgresql+psycopg://", creator=lambda: psycopg.connect("host=/absent"))
     sqlite = create_engine(f"sqlite:///{tmp_path}/own.db").execution_options(logging_token="a")
     rowlock.process(lambda: increment(custom)).process(lambda: increment(sqlite))
@@ -73,7 +79,7 @@ def test_a_creator_and_another_database_are_replaced(rowlock, tmp_path):
     assert not (tmp_path / "own.db").exists()
 
 
-def test_a_new_engine_for_another_database_is_replaced(rowlock, tmp_path):
+def test_a_new_engine_for_another_database_is_replaced(rowlock, tmp_path, real_files):
     url = f"sqlite:///{tmp_path}/own.db"
     two(rowlock, lambda: increment(create_engine(url, echo=False))).assert_holds()
     assert not (tmp_path / "own.db").exists()

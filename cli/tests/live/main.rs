@@ -35,6 +35,9 @@ fn rowlock_command() -> std::process::Command {
     let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_rowlock"));
     command.env("ROWLOCK_REAL_SERVER", "never");
     command.env("ROWLOCK_FIXES", "never");
+    if !cfg!(all(target_os = "linux", target_arch = "x86_64")) {
+        command.env("ROWLOCK_UNCONFINED", "1");
+    }
     command
 }
 
