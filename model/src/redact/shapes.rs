@@ -135,6 +135,12 @@ fn find_named(text: &str, found: &mut Vec<Range<usize>>) {
                 || member
                     .is_some_and(|name| name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'))
         };
+        // A `token` in SQL may be a counter or a label, but a string in a JSON message is neither.
+        let is_json = is_quoted && text[..=at].ends_with("\":");
+        let kind = match kind {
+            Kind::Token if is_json => Kind::Credential,
+            kind => kind,
+        };
         if !is_expression && kind.admits(content) {
             found.push(value);
         }
