@@ -229,9 +229,8 @@ impl<'a> Planner<'a> {
         is_own
     }
 
-    /// Returns the races of a test that are not like an earlier one. `is_lasting` is whether its
-    /// requests can still be sent after it has ended.
-    pub(super) fn plan(&mut self, test: Test, is_lasting: bool) -> Vec<Job> {
+    /// Returns the races of a test that are not like an earlier one.
+    pub(super) fn plan(&mut self, test: Test) -> Vec<Job> {
         let (options, origin) = (self.options, test.origin);
         self.report.tests += 1;
         self.report.requests += test.requests.len();
@@ -256,7 +255,7 @@ impl<'a> Planner<'a> {
                 earlier.push(candidate);
             }
         }
-        for edit in earlier.into_iter().filter(|c| is_lasting && c.is_edit()) {
+        for edit in earlier.into_iter().filter(Candidate::is_edit) {
             let is_like = |old: &Candidate| {
                 old.shares_start(&edit) && old.request.endpoint() == edit.request.endpoint()
             };
@@ -450,7 +449,7 @@ mod tests {
             let order = Vec::from_iter(job.known_turns.iter().map(|turn| turn.process));
             format!("{} {order:?}", job.race.routes.join(", "))
         };
-        planner.plan(test, true).into_iter().map(describe).collect()
+        planner.plan(test).into_iter().map(describe).collect()
     }
 
     #[test]
@@ -548,14 +547,14 @@ mod tests {
         let options = ScanOptions::default();
         let mut planner = Planner::new(&options);
         let requests = [("POST", "/a", BUY), ("POST", "/b", BUY)];
-        let jobs = planner.plan(test(&requests), false);
+        let jobs = planner.plan(test(&requests));
         let [.., earlier_start, later_start] = &jobs[..] else {
             panic!("too few races");
         };
         planner.withdraw(&earlier_start.race, "it got status 404".to_owned());
         assert_eq!(planner.report().notes, [""; 0]);
         // A pair like an earlier one is not raced, so it does not make up for that.
-        assert!(planner.plan(test(&requests), false).is_empty());
+        assert!(planner.plan(test(&requests)).is_empty());
         planner.withdraw(&later_start.race, "it got status 409".to_owned());
         let expected = "Not raced: 1 pair of routes that could not be sent together, such as \
                         `POST /a` with `POST /b`: it got status 404";

@@ -180,7 +180,7 @@ impl Scan<'_> {
         for request in &mut test.requests {
             request.hide_secrets(&redact::known());
         }
-        let jobs = lock(&self.planner).plan(test, pace != Pace::Now);
+        let jobs = lock(&self.planner).plan(test);
         let own = self.update(|queue| {
             let first = queue.planned;
             if queue.failure.is_none() {
