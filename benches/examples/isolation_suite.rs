@@ -186,9 +186,12 @@ fn format_ranges(numbers: &[usize]) -> String {
             _ => ranges.push((number, number)),
         }
     }
-    let texts = ranges.iter().map(|(first, last)| match first == last {
-        true => first.to_string(),
-        false => format!("{first}-{last}"),
+    let texts = ranges.iter().map(|(first, last)| {
+        if first == last {
+            first.to_string()
+        } else {
+            format!("{first}-{last}")
+        }
     });
     texts.collect::<Vec<_>>().join(",")
 }
@@ -234,9 +237,12 @@ fn table(directory: &Path) {
         }
         let reasons: Vec<String> = reasons
             .iter()
-            .map(|(reason, of)| match of.len() == numbers.len() {
-                true => reason.clone(),
-                false => format!("{}: {reason}", format_ranges(of)),
+            .map(|(reason, of)| {
+                if of.len() == numbers.len() {
+                    reason.clone()
+                } else {
+                    format!("{}: {reason}", format_ranges(of))
+                }
             })
             .collect();
         println!(

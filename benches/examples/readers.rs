@@ -93,10 +93,7 @@ fn for_each_order(
         for_each_order(next, order, visit)?;
         order.pop();
     }
-    match is_complete {
-        true => visit(order),
-        false => Ok(()),
-    }
+    if is_complete { visit(order) } else { Ok(()) }
 }
 
 /// Runs one interleaving and returns, for each process, whether it was aborted. An aborted process

@@ -54,19 +54,20 @@ fn claim(database: &str, locks: bool) -> Claim {
             "sqlite" => "BEGIN IMMEDIATE",
             _ => "BEGIN",
         }),
-        find: match locks && database != "sqlite" {
-            true => {
-                "SELECT id FROM job WHERE state = 'ready' ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"
-            }
-            false => "SELECT id FROM job WHERE state = 'ready' ORDER BY id LIMIT 1",
+        find: if locks && database != "sqlite" {
+            "SELECT id FROM job WHERE state = 'ready' ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"
+        } else {
+            "SELECT id FROM job WHERE state = 'ready' ORDER BY id LIMIT 1"
         },
-        mark: match numbered {
-            true => "UPDATE job SET state = 'running' WHERE id = $1",
-            false => "UPDATE job SET state = 'running' WHERE id = ?",
+        mark: if numbered {
+            "UPDATE job SET state = 'running' WHERE id = $1"
+        } else {
+            "UPDATE job SET state = 'running' WHERE id = ?"
         },
-        finish: match numbered {
-            true => "UPDATE job SET state = 'done' WHERE id = $1",
-            false => "UPDATE job SET state = 'done' WHERE id = ?",
+        finish: if numbered {
+            "UPDATE job SET state = 'done' WHERE id = $1"
+        } else {
+            "UPDATE job SET state = 'done' WHERE id = ?"
         },
     }
 }
@@ -94,9 +95,10 @@ fn explore(db: impl Engine, case: Case<'_>) {
             rows.join(", ")
         ))
         .steps("worker", (), move |one, ()| async move {
-            Ok::<_, DbError>(match worker(one, claim).await? {
-                true => Control::Again(()),
-                false => Control::Done,
+            Ok::<_, DbError>(if worker(one, claim).await? {
+                Control::Again(())
+            } else {
+                Control::Done
             })
         })
         .count(case.workers)

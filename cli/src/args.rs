@@ -310,9 +310,10 @@ pub(crate) struct SandboxOption {
 
 impl From<SandboxOption> for rowlock::live::Sandbox {
     fn from(option: SandboxOption) -> Self {
-        match option.no_sandbox {
-            true => Self::Off,
-            false => Self::On,
+        if option.no_sandbox {
+            Self::Off
+        } else {
+            Self::On
         }
     }
 }

@@ -60,9 +60,10 @@ fn put_examples_first(command: Command) -> Command {
 fn hide_passwords(command: Command) -> Command {
     let command = command.mut_args(|arg| {
         let value = arg.get_env().and_then(std::env::var_os);
-        match value.is_some_and(|value| sanitize::has_password(&value.to_string_lossy())) {
-            true => arg.hide_env_values(true),
-            false => arg,
+        if value.is_some_and(|value| sanitize::has_password(&value.to_string_lossy())) {
+            arg.hide_env_values(true)
+        } else {
+            arg
         }
     });
     command.mut_subcommands(hide_passwords)

@@ -143,9 +143,10 @@ impl Output {
         };
         if let Some(path) = html.save()? {
             let line = format!("HTML report: {}", path.display());
-            match is_human {
-                true => self.line(&line)?,
-                false => self.error_line(&line),
+            if is_human {
+                self.line(&line)?;
+            } else {
+                self.error_line(&line);
             }
         }
         Ok(exit)

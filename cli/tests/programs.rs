@@ -51,9 +51,10 @@ async fn program() {
         // A reading changes how the program is explored.
         let reads_clock =
             [":due", ":uuid", ":epoch", ":wall", ":seconds"].map(|name| statement.contains(name));
-        let now = match reads_clock.contains(&true) {
-            true => wall_clock(),
-            false => wall_start,
+        let now = if reads_clock.contains(&true) {
+            wall_clock()
+        } else {
+            wall_start
         };
         let seconds = |elapsed: Duration| elapsed.as_secs_f64().round().to_string();
         let due = civil::timestamp((now + Duration::from_secs(60)).as_micros() as i64);

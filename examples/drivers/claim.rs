@@ -42,9 +42,11 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let url = env::var("DATABASE_URL")?;
     let has = |flag: &str| env::args().any(|arg| arg == flag);
     let select = if has("--lock") { LOCKED } else { UNLOCKED };
-    match has("sqlx") {
-        true if url.starts_with("mysql:") => Ok(with_sqlx_on_mysql(&url, select).await?),
-        true => Ok(with_sqlx(&url, select).await?),
-        false => Ok(with_tokio_postgres(&url, select).await?),
+    if !has("sqlx") {
+        Ok(with_tokio_postgres(&url, select).await?)
+    } else if url.starts_with("mysql:") {
+        Ok(with_sqlx_on_mysql(&url, select).await?)
+    } else {
+        Ok(with_sqlx(&url, select).await?)
     }
 }

@@ -35,9 +35,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
         };
         let (id, token): (i32, i32) = (job.get(0), job.get(1));
         sleep(Duration::from_secs(5)).await; // the work
-        let updated = match env::args().any(|argument| argument == "--fence") {
-            true => client.execute(FENCED, &[&id, &token]).await?,
-            false => client.execute(ACKNOWLEDGE, &[&id]).await?,
+        let updated = if env::args().any(|argument| argument == "--fence") {
+            client.execute(FENCED, &[&id, &token]).await?
+        } else {
+            client.execute(ACKNOWLEDGE, &[&id]).await?
         };
         if updated > 0 {
             report(&format!("job {id} acknowledged"))?;

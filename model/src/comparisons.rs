@@ -44,9 +44,10 @@ pub fn record(outcome: impl Hash, operands: impl Hash) {
 #[inline(always)]
 pub fn record_operator(result: impl Fn(Ordering) -> bool, order: Ordering, operands: impl Hash) {
     if is_recording() {
-        match result(Ordering::Less) == result(Ordering::Greater) {
-            true => add(order, operands),
-            false => add(result(order), operands),
+        if result(Ordering::Less) == result(Ordering::Greater) {
+            add(order, operands);
+        } else {
+            add(result(order), operands);
         }
     }
 }

@@ -274,9 +274,10 @@ impl DbError {
     /// Returns the message to show to a user: the server's message, followed by a remark if
     /// [`is_parser_failure`](Self::is_parser_failure) holds.
     pub fn full_message(&self) -> Cow<'_, str> {
-        match self.is_parser_failure() {
-            true => format!("{} ({PARSER_FAILURE})", self.message).into(),
-            false => Cow::Borrowed(&self.message),
+        if self.is_parser_failure() {
+            format!("{} ({PARSER_FAILURE})", self.message).into()
+        } else {
+            Cow::Borrowed(&self.message)
         }
     }
 

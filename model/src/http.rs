@@ -29,9 +29,10 @@ impl Request {
     /// `Host` defaults to `localhost`, without the port, which differs between runs. `Content-Type`
     /// defaults to JSON if the body starts with `{` or `[`, and to a form otherwise.
     pub fn to_bytes(&self) -> Vec<u8> {
-        let content_type = match self.body.trim_start().starts_with(['{', '[']) {
-            true => "application/json",
-            false => "application/x-www-form-urlencoded",
+        let content_type = if self.body.trim_start().starts_with(['{', '[']) {
+            "application/json"
+        } else {
+            "application/x-www-form-urlencoded"
         };
         let length = self.body.len().to_string();
         let mut headers = vec![

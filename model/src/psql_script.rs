@@ -106,9 +106,10 @@ pub fn translate(script: &str, setup: &[String]) -> Translation {
             continue;
         }
         // An empty statement would otherwise be taken together with the meta-command after it.
-        let statement = match rest.starts_with(';') {
-            true => ";",
-            false => &rest[..first_statement(rest, Dialect::Postgres)],
+        let statement = if rest.starts_with(';') {
+            ";"
+        } else {
+            &rest[..first_statement(rest, Dialect::Postgres)]
         };
         at = start + statement.len();
         let words = words(statement);

@@ -112,9 +112,12 @@ impl TransactionState {
     /// Returns the statement that ends the added transaction, if there is one. It is rolled back if its
     /// last statement has failed, as when an exception leaves a block.
     pub fn end_added(&mut self) -> Option<&'static str> {
-        std::mem::take(&mut self.is_added).then(|| match std::mem::take(&mut self.has_failed) {
-            true => "ROLLBACK",
-            false => "COMMIT",
+        std::mem::take(&mut self.is_added).then(|| {
+            if std::mem::take(&mut self.has_failed) {
+                "ROLLBACK"
+            } else {
+                "COMMIT"
+            }
         })
     }
 

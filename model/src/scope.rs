@@ -92,9 +92,10 @@ fn counted(count: impl Into<u64>, singular: &str, plural: &str) -> String {
 impl Scope {
     fn faults(&self) -> String {
         let bounds = &self.bounds;
-        let crashes = match self.detects_crashes_immediately {
-            true => ("crash detected immediately", "crashes detected immediately"),
-            false => ("crash", "crashes"),
+        let crashes = if self.detects_crashes_immediately {
+            ("crash detected immediately", "crashes detected immediately")
+        } else {
+            ("crash", "crashes")
         };
         let kinds = [
             (bounds.crashes, crashes),
@@ -109,9 +110,10 @@ impl Scope {
         if bounds.crashes > 0 && !self.crash_only.is_empty() {
             allowed[0] += &format!(" (only of {})", self.crash_only.join(" or "));
         }
-        match allowed.is_empty() {
-            true => "no faults".to_owned(),
-            false => allowed.join(", "),
+        if allowed.is_empty() {
+            "no faults".to_owned()
+        } else {
+            allowed.join(", ")
         }
     }
 

@@ -282,9 +282,10 @@ pub fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = &str> {
     std::iter::from_fn(move || {
         let (start, rest) = (at, &sql[at..]);
         let first = rest.chars().next()?;
-        at = match is_in_word(first) {
-            true => at + rest.find(|c| !is_in_word(c)).unwrap_or(rest.len()),
-            false => skip_quoted_or_comment(sql, at, dialect).unwrap_or(at + first.len_utf8()),
+        at = if is_in_word(first) {
+            at + rest.find(|c| !is_in_word(c)).unwrap_or(rest.len())
+        } else {
+            skip_quoted_or_comment(sql, at, dialect).unwrap_or(at + first.len_utf8())
         };
         Some(&sql[start..at])
     })

@@ -214,9 +214,10 @@ impl SpecHarness for LiveSpecHarness {
             if !until_done && self.is_blocked(connection)? {
                 // The query may have completed since the last read.
                 self.read(connection)?;
-                return Ok(match self.connections[connection].done {
-                    true => QueryStatus::Finished,
-                    false => QueryStatus::Blocked,
+                return Ok(if self.connections[connection].done {
+                    QueryStatus::Finished
+                } else {
+                    QueryStatus::Blocked
                 });
             }
             if Instant::now() > deadline {

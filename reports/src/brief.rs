@@ -63,9 +63,10 @@ pub(crate) fn explanation(violation: &Violation, limit: usize, options: &RenderO
         }
         lines.extend(wrapped);
     }
-    match lines.is_empty() {
-        true => String::new(),
-        false => lines.join("\n") + "\n\n",
+    if lines.is_empty() {
+        String::new()
+    } else {
+        lines.join("\n") + "\n\n"
     }
 }
 
@@ -106,27 +107,24 @@ pub(crate) fn counterexample(
     let is_unfolded = (is_quiet || shown.len() == events.len())
         && (1..events.len()).contains(&marked.len())
         && events.len() + everything.extra_lines(&ranked, Form::Full) <= room;
-    let mut lines = match is_unfolded {
-        true => {
-            let others = everything.shown.difference(&shown).copied();
-            let ranked = Vec::from_iter(ranked.iter().copied().chain(others));
-            shown.clone_from(&everything.shown);
-            Listing {
-                marked,
-                ..everything
-            }
-            .lines(&ranked, room)
+    let mut lines = if is_unfolded {
+        let others = everything.shown.difference(&shown).copied();
+        let ranked = Vec::from_iter(ranked.iter().copied().chain(others));
+        shown.clone_from(&everything.shown);
+        Listing {
+            marked,
+            ..everything
         }
-        false => {
-            let ranked = &ranked[..room.min(ranked.len())];
-            shown = ranked.iter().copied().collect();
-            let listing = Listing::new(violation, &frames, shown.clone(), options);
-            // The assignments and errors that the explanation is about matter more than the output.
-            let decisive = Vec::from_iter(mentioned(violation).intersection(&shown).copied());
-            let needed = shown.len() + listing.extra_lines(&decisive, Form::Essentials);
-            let most = limit.saturating_sub(out.lines().count() + 2);
-            listing.lines(ranked, room.max(needed.min(most)))
-        }
+        .lines(&ranked, room)
+    } else {
+        let ranked = &ranked[..room.min(ranked.len())];
+        shown = ranked.iter().copied().collect();
+        let listing = Listing::new(violation, &frames, shown.clone(), options);
+        // The assignments and errors that the explanation is about matter more than the output.
+        let decisive = Vec::from_iter(mentioned(violation).intersection(&shown).copied());
+        let needed = shown.len() + listing.extra_lines(&decisive, Form::Essentials);
+        let most = limit.saturating_sub(out.lines().count() + 2);
+        listing.lines(ranked, room.max(needed.min(most)))
     };
     let footer = match events.len() - shown.len() {
         0 if is_unfolded => format!("● part of the violation; {rest} shows the statements in full"),
@@ -178,9 +176,10 @@ pub(crate) fn decisive_steps(
     );
     lines.extend((!lines.is_empty() && !ranked.is_empty()).then(String::new));
     lines.extend(listing.lines(&ranked, limit));
-    match lines.is_empty() {
-        true => String::new(),
-        false => format!("\n{}\n\n", lines.join("\n")),
+    if lines.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}\n\n", lines.join("\n"))
     }
 }
 
@@ -369,9 +368,10 @@ fn locations(frames: &[Frame], shown: &BTreeSet<usize>) -> BTreeMap<usize, Strin
         let is_scenario = Path::new(&call.path)
             .extension()
             .is_some_and(|e| e == "toml");
-        match is_scenario && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
-            true => (at, format!("line {}", call.line)),
-            false => (at, truncate_start(&text, LOCATION_MAX_WIDTH)),
+        if is_scenario && width(&call.path) + ":999".len() > LOCATION_MAX_WIDTH {
+            (at, format!("line {}", call.line))
+        } else {
+            (at, truncate_start(&text, LOCATION_MAX_WIDTH))
         }
     };
     located.map(location).collect()
@@ -581,9 +581,10 @@ fn update(frame: &Frame, columns: &[&str], room: usize, count: usize) -> Option<
 /// Returns the arguments of a statement in brackets, cut to `limit` columns, after a space.
 fn arguments(statement: &Statement, limit: usize) -> String {
     let args = Vec::from_iter(statement.args.iter().map(|arg| one_line(&arg.to_string())));
-    match args.is_empty() {
-        true => String::new(),
-        false => format!(" [{}]", truncate(&args.join(", "), limit)),
+    if args.is_empty() {
+        String::new()
+    } else {
+        format!(" [{}]", truncate(&args.join(", "), limit))
     }
 }
 

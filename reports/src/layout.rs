@@ -64,9 +64,10 @@ pub fn wrap(text: &str, limit: usize, hang: usize) -> Vec<String> {
         });
         let by_phrase = fill(phrases, limit, &indent);
         let by_clause = fill(line.split_inclusive("; "), limit, &indent);
-        match line.contains("; ") && by_clause.len() <= by_phrase.len() {
-            true => by_clause,
-            false => by_phrase,
+        if line.contains("; ") && by_clause.len() <= by_phrase.len() {
+            by_clause
+        } else {
+            by_phrase
         }
     };
     mask(text).lines().flat_map(wrap_line).collect()

@@ -57,9 +57,10 @@ impl ConfirmationReport {
 
     /// Returns the result as a sentence, such as `confirmed on PostgreSQL 18.1`.
     pub fn message(&self) -> String {
-        let place = match self.has_programs {
-            true => format!("on {} with the real programs", self.server),
-            false => format!("on {}", self.server),
+        let place = if self.has_programs {
+            format!("on {} with the real programs", self.server)
+        } else {
+            format!("on {}", self.server)
         };
         let ignored = self.describe_ignored();
         match &self.confirmation {
@@ -211,9 +212,10 @@ impl NoViolationReport {
             0 => String::new(),
             count => format!("; {} per process", pluralize(count.into(), "round")),
         };
-        let timers = match self.has_programs {
-            true => "timers and threads of programs",
-            false => "timers",
+        let timers = if self.has_programs {
+            "timers and threads of programs"
+        } else {
+            "timers"
         };
         format!("{server}{deployment}; {faults}{rounds}; {timers} not explored")
     }

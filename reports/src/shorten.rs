@@ -57,9 +57,10 @@ pub(crate) fn with_assignments(sql: &str, columns: &[&str]) -> Option<String> {
             .next()?
             .last()?;
         let name = text(target).trim_matches(['"', '`']);
-        parts.push(match columns.iter().any(|c| c.eq_ignore_ascii_case(name)) {
-            true => &sql[assignment.first()?.start..assignment.last()?.end],
-            false => "…",
+        parts.push(if columns.iter().any(|c| c.eq_ignore_ascii_case(name)) {
+            &sql[assignment.first()?.start..assignment.last()?.end]
+        } else {
+            "…"
         });
     }
     parts.dedup();
@@ -106,9 +107,10 @@ pub(crate) fn without_qualifiers(sql: &str) -> String {
         };
         out.push_str(&sql[from..token.start]);
         from = token.end;
-        match !has_join && sql[from..].starts_with('.') {
-            true => from += 1,
-            false => out.push_str(name),
+        if !has_join && sql[from..].starts_with('.') {
+            from += 1;
+        } else {
+            out.push_str(name);
         }
     }
     out + &sql[from..]

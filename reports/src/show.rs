@@ -36,9 +36,10 @@ pub fn schedule(path: &str, file: &ScheduleFile, options: &RenderOptions) -> Str
 pub fn header(scenario: &Scenario, options: &RenderOptions) -> String {
     let title = paint(options.palette.strong, &scenario.title);
     let path = paint(options.palette.dim, &scenario.source.path);
-    match scenario.description.is_empty() {
-        true => format!("{title}\n{path}\n"),
-        false => format!("{title}\n{path}\n\n{}\n", scenario.description.trim()),
+    if scenario.description.is_empty() {
+        format!("{title}\n{path}\n")
+    } else {
+        format!("{title}\n{path}\n\n{}\n", scenario.description.trim())
     }
 }
 

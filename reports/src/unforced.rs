@@ -32,9 +32,10 @@ impl UnforcedReport {
 
     /// Returns whether the schedule was reproduced, or the result is inconclusive.
     pub fn status(&self) -> Status {
-        match self.is_reproduced() {
-            true => Status::Pass,
-            false => Status::Inconclusive,
+        if self.is_reproduced() {
+            Status::Pass
+        } else {
+            Status::Inconclusive
         }
     }
 }
@@ -47,9 +48,10 @@ pub fn text(report: &UnforcedReport, columns: Columns, options: &RenderOptions) 
         evidence,
     } = report.reproduction;
     let status = report.status();
-    let result = match report.is_reproduced() {
-        true => format!("reproduced {reproduced} of {rounds}"),
-        false => "not reproduced".to_owned(),
+    let result = if report.is_reproduced() {
+        format!("reproduced {reproduced} of {rounds}")
+    } else {
+        "not reproduced".to_owned()
     };
     let method = match evidence {
         Evidence::Property => "the scenario's processes ran freely, and the property was checked",
@@ -95,9 +97,10 @@ struct UnforcedObject<'a> {
 
 /// Renders the result as JSON. `command` is the object's type, `replay` or `mirror`.
 pub fn json(report: &UnforcedReport, command: &str) -> String {
-    let verdict = match report.is_reproduced() {
-        true => "reproduced",
-        false => "not reproduced",
+    let verdict = if report.is_reproduced() {
+        "reproduced"
+    } else {
+        "not reproduced"
     };
     json::line(&UnforcedObject {
         schema: SCHEMA,

@@ -114,9 +114,10 @@ impl<F: Fn(&[Effect]) -> bool> Monitor for EffectMonitor<F> {
             name: name.to_owned(),
             values: values.to_vec(),
         });
-        match self.is_end_condition || (self.accepts)(effects) {
-            true => MonitorResult::Happened,
-            false => violation(effects),
+        if self.is_end_condition || (self.accepts)(effects) {
+            MonitorResult::Happened
+        } else {
+            violation(effects)
         }
     }
 
@@ -131,9 +132,10 @@ impl<F: Fn(&[Effect]) -> bool> Monitor for EffectMonitor<F> {
     }
 
     fn end(&self, effects: &Vec<Effect>) -> MonitorResult {
-        match !self.is_end_condition || (self.accepts)(effects) {
-            true => MonitorResult::Ok,
-            false => violation(effects),
+        if !self.is_end_condition || (self.accepts)(effects) {
+            MonitorResult::Ok
+        } else {
+            violation(effects)
         }
     }
 
@@ -152,8 +154,9 @@ fn violation(effects: &[Effect]) -> MonitorResult {
         format!("{}({})", effect.name, values.join(", "))
     };
     let effects: Vec<_> = effects.iter().map(describe).collect();
-    MonitorResult::Violated(match effects.is_empty() {
-        true => "no effects".to_owned(),
-        false => format!("effects: {}", effects.join(", ")),
+    MonitorResult::Violated(if effects.is_empty() {
+        "no effects".to_owned()
+    } else {
+        format!("effects: {}", effects.join(", "))
     })
 }

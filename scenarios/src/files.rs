@@ -60,9 +60,10 @@ impl Project {
     /// that is the working directory or has a manifest, or else the input's own directory.
     pub fn of(input: &Path) -> Project {
         let working = fs::canonicalize(".").unwrap_or_default();
-        let directory = match input.is_dir() {
-            true => Some(input),
-            false => input.parent(),
+        let directory = if input.is_dir() {
+            Some(input)
+        } else {
+            input.parent()
         };
         // Text from memory or from a pipe has no directory of its own.
         let origin = directory.and_then(|directory| fs::canonicalize(directory).ok());
@@ -167,11 +168,12 @@ fn is_system(path: &Path) -> bool {
 }
 
 fn refuse_system_file(path: &Path) -> io::Result<()> {
-    match is_system(path) {
-        true => Err(denied(
+    if is_system(path) {
+        Err(denied(
             "an input cannot name a file under /proc, /sys or /dev".to_owned(),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -207,9 +209,10 @@ pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
 /// # Errors
 /// Fails if `path` does not exist or is not a regular file.
 pub fn require_regular(path: &Path) -> io::Result<()> {
-    match fs::metadata(path)?.is_file() {
-        true => Ok(()),
-        false => Err(io::Error::other("not a regular file")),
+    if fs::metadata(path)?.is_file() {
+        Ok(())
+    } else {
+        Err(io::Error::other("not a regular file"))
     }
 }
 

@@ -37,9 +37,10 @@ impl Toy {
     }
 
     fn grant(&mut self) {
-        let next = match self.last_first {
-            true => self.queue.pop_back(),
-            false => self.queue.pop_front(),
+        let next = if self.last_first {
+            self.queue.pop_back()
+        } else {
+            self.queue.pop_front()
         };
         self.holder = next;
         if let Some(session) = next {

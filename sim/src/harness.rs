@@ -353,11 +353,10 @@ impl Harness for SimHarness {
             return Ok(());
         }
         self.step(session, |db| {
-            let request = match statement.batch {
-                true => Request::Batch(statement.sql.clone()),
-                false => {
-                    Request::Exec(db.prepare(&statement.sql), statement.args.as_slice().into())
-                }
+            let request = if statement.batch {
+                Request::Batch(statement.sql.clone())
+            } else {
+                Request::Exec(db.prepare(&statement.sql), statement.args.as_slice().into())
             };
             db.submit(id, &request)
         })
@@ -490,12 +489,13 @@ impl Harness for SimHarness {
 
 impl Pauses for SimHarness {
     fn prepare_pauses(&mut self, _: &[PauseAt]) -> Result<(), HarnessError> {
-        match self.db.is_preemptible() {
-            true => Ok(()),
-            false => Err(failure(format!(
+        if self.db.is_preemptible() {
+            Ok(())
+        } else {
+            Err(failure(format!(
                 "{} statements cannot be preempted",
                 self.db.dialect()
-            ))),
+            )))
         }
     }
 

@@ -20,9 +20,12 @@ fn matrix_cells_match_the_recorded_results() {
     let mut differences = Vec::new();
     for cell in cells.iter().filter(|cell| cell.engine == "SQLite") {
         let wal = cell.level.starts_with("WAL");
-        let mut harness = SimHarness::new("simulated SQLite", move || match wal {
-            true => Sqlite::default().with_wal(),
-            false => Sqlite::default(),
+        let mut harness = SimHarness::new("simulated SQLite", move || {
+            if wal {
+                Sqlite::default().with_wal()
+            } else {
+                Sqlite::default()
+            }
         });
         let script = anomalies.iter().find(|a| a.name == cell.anomaly);
         let script = script.expect("a script for the cell");

@@ -441,9 +441,10 @@ fn compare(filter: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
                 kinds,
             )),
             (_, version) => {
-                let flavor = match version.starts_with("10.11.") {
-                    true => Flavor::MARIADB_10_11,
-                    false => Flavor::MARIADB_11_8,
+                let flavor = if version.starts_with("10.11.") {
+                    Flavor::MARIADB_10_11
+                } else {
+                    Flavor::MARIADB_11_8
                 };
                 run(explore_cell(
                     MySql::new(flavor),

@@ -67,12 +67,13 @@ fn fetch_suite() -> Result<PathBuf, String> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/isolation_suite/fetch.sh");
     let output = Command::new(&script).arg(&target).output();
     let output = output.map_err(|error| format!("{}: {error}", script.display()))?;
-    match output.status.success() {
-        true => Ok(target),
-        false => Err(format!(
+    if output.status.success() {
+        Ok(target)
+    } else {
+        Err(format!(
             "PostgreSQL's isolation suite cannot be fetched: {}",
             String::from_utf8_lossy(&output.stderr).trim()
-        )),
+        ))
     }
 }
 
@@ -113,8 +114,9 @@ fn run_spec(suite: &Path, name: &str, permutations: &[usize]) -> Result<(), Fail
             }
         }
     }
-    match runs.len() == permutations.len() {
-        true => Ok(()),
-        false => Err("not every permutation was run".into()),
+    if runs.len() == permutations.len() {
+        Ok(())
+    } else {
+        Err("not every permutation was run".into())
     }
 }

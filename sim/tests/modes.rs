@@ -277,9 +277,10 @@ fn state_that_cannot_finish_is_found() {
     // forever.
     let keep = |mut worker: Worker, has: bool| async move {
         let mut session = worker.session();
-        let sql = match has {
-            true => "SELECT 1",
-            false => "SELECT pg_advisory_lock(1)",
+        let sql = if has {
+            "SELECT 1"
+        } else {
+            "SELECT pg_advisory_lock(1)"
         };
         session
             .execute(sql, &[])

@@ -218,9 +218,10 @@ impl Model for Queue {
 /// and transitions.
 pub(crate) fn exhaust(size: Size, symmetry: bool) -> (u64, u64) {
     let checker = Queue(size).checker().threads(1);
-    let checker = match symmetry {
-        true => checker.symmetry_fn(State::sorted).spawn_dfs().join(),
-        false => checker.spawn_dfs().join(),
+    let checker = if symmetry {
+        checker.symmetry_fn(State::sorted).spawn_dfs().join()
+    } else {
+        checker.spawn_dfs().join()
     };
     checker.assert_properties();
     let (unique, generated) = (checker.unique_state_count(), checker.state_count());

@@ -181,19 +181,22 @@ fn databases(args: &Args) -> Vec<Dialect> {
         Dialect::Sqlite,
     ];
     let named: Vec<Dialect> = all.into_iter().filter(is_named).collect();
-    match named.is_empty() {
-        true => vec![Dialect::Postgres],
-        false => named,
+    if named.is_empty() {
+        vec![Dialect::Postgres]
+    } else {
+        named
     }
 }
 
 /// Returns the scenario that the command line describes, without its databases and isolation levels.
 fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
     let properties = properties(args);
-    let guarantees = match properties.is_empty() && args.options.guarantee.is_none() {
-        true => Guarantee::DEFAULT.to_vec(),
-        false if properties.is_empty() => vec![Guarantee::NoLeak, Guarantee::NoDeadlock],
-        false => Vec::new(),
+    let guarantees = if properties.is_empty() && args.options.guarantee.is_none() {
+        Guarantee::DEFAULT.to_vec()
+    } else if properties.is_empty() {
+        vec![Guarantee::NoLeak, Guarantee::NoDeadlock]
+    } else {
+        Vec::new()
     };
     let duration = |option: &str, text: &str| {
         parse_duration(text).map_err(|error| Failure::Usage(format!("{option}: {error}")))
@@ -289,17 +292,19 @@ fn process_name(command: &[String]) -> String {
     let name = stem.unwrap_or_default().to_string_lossy();
     let is_valid = name.starts_with(|c: char| c.is_ascii_alphabetic())
         && (name.chars()).all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
-    match is_valid {
-        true => name.into_owned(),
-        false => "program".to_owned(),
+    if is_valid {
+        name.into_owned()
+    } else {
+        "program".to_owned()
     }
 }
 
 /// Returns the name under which the check is reported: that of its setup, or else of the process.
 fn report_name(args: &Args) -> String {
     let paths = args.setup.iter().map(|path| path.display().to_string());
-    match args.setup.is_empty() {
-        true => process_name(&args.command),
-        false => paths.collect::<Vec<_>>().join(" + "),
+    if args.setup.is_empty() {
+        process_name(&args.command)
+    } else {
+        paths.collect::<Vec<_>>().join(" + ")
     }
 }

@@ -193,9 +193,10 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         if let Some(count) = added {
             let lines = pluralize(count as u64, "line");
             let line = format!("Added {lines} to {}", path.display());
-            match is_human {
-                true => output.line(&line)?,
-                false => output.error_line(&line),
+            if is_human {
+                output.line(&line)?;
+            } else {
+                output.error_line(&line);
             }
         }
         Ok(exit)

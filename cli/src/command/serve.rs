@@ -62,9 +62,10 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let on_ready = |url: &str| {
         // The terminal also sends Ctrl-C to the command, which may need the server to shut down.
         interrupt::install_handler();
-        match options.command.is_empty() {
-            true => output.line(url),
-            false => Ok(()),
+        if options.command.is_empty() {
+            output.line(url)
+        } else {
+            Ok(())
         }
     };
     let served = serve::run(&options, on_ready, &|failure| {

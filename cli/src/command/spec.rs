@@ -346,12 +346,11 @@ fn compare_with_server(
             let output = same.map_or("", |other| &other.output);
             Difference::first(output, &run.output)
         });
-        differences = match differences.is_empty() {
-            true => found.collect(),
-            false => {
-                let before = differences.into_iter();
-                before.zip(found).map(|(old, new)| old.and(new)).collect()
-            }
+        differences = if differences.is_empty() {
+            found.collect()
+        } else {
+            let before = differences.into_iter();
+            before.zip(found).map(|(old, new)| old.and(new)).collect()
         };
         if differences.iter().all(Option::is_none) {
             break;
@@ -372,12 +371,13 @@ fn read_expected(directory: &Path, name: &str) -> Result<Expected, Failure> {
             text.map_err(|error| Failure::Usage(format!("{}: {error}", file.display())))
         })
         .collect::<Result<Vec<String>, Failure>>()?;
-    match outputs.is_empty() {
-        true => Err(Failure::Usage(format!(
+    if outputs.is_empty() {
+        Err(Failure::Usage(format!(
             "expected output `{name}.out` not found in {}",
             directory.display()
-        ))),
-        false => Ok(Expected { outputs }),
+        )))
+    } else {
+        Ok(Expected { outputs })
     }
 }
 

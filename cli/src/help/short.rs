@@ -63,9 +63,12 @@ const SHARED: &[Entry] = &[
 
 /// Hides all but the common options of `rowlock`, and of its commands `scan`, `run` and `check`.
 pub(super) fn shorten(root: Command) -> Command {
-    root.mut_args(|arg| match arg.get_id() == "verbose" {
-        true => (arg.help("Show all details").help_heading(None)).display_order(100),
-        false => arg.hide_short_help(true),
+    root.mut_args(|arg| {
+        if arg.get_id() == "verbose" {
+            (arg.help("Show all details").help_heading(None)).display_order(100)
+        } else {
+            arg.hide_short_help(true)
+        }
     })
     .after_help("`rowlock COMMAND -h` describes a command. `rowlock --help` lists all commands.")
     .mut_subcommands(|command| match command.get_name() {

@@ -134,9 +134,10 @@ fn pauses_for_foreign_keys() -> TestResult {
     let output = rowlock(&["replay", file, "--on", "postgres", "--rounds", "1"]);
     expect_exit(&output, 0)?;
     let text = String::from_utf8_lossy(&output.stdout);
-    match text.contains("3 schedules, 3 confirmed") && !text.contains("reproduced") {
-        true => Ok(()),
-        false => Err(text.into()),
+    if text.contains("3 schedules, 3 confirmed") && !text.contains("reproduced") {
+        Ok(())
+    } else {
+        Err(text.into())
     }
 }
 

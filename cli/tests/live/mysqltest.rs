@@ -73,11 +73,12 @@ pub(crate) fn trials(arguments: &Arguments) -> Vec<Trial> {
             let root = root.ok_or("the test tree cannot be fetched: see ./provision")?;
             check(&file, &root)
         });
-        trials.push(match is_missing && !required {
-            true => trial
+        trials.push(if is_missing && !required {
+            trial
                 .with_kind("the test tree cannot be fetched: see ./provision")
-                .with_ignored_flag(true),
-            false => trial,
+                .with_ignored_flag(true)
+        } else {
+            trial
         });
     }
     trials

@@ -105,9 +105,10 @@ fn run(input: &[u8], dialects: &[Dialect], schema: &str) {
             }
             _ if db.is_busy(session) => {}
             _ => {
-                let request = match is_script {
-                    true => Request::Batch(sql.into()),
-                    false => Request::Exec(db.prepare(sql), [].into()),
+                let request = if is_script {
+                    Request::Batch(sql.into())
+                } else {
+                    Request::Exec(db.prepare(sql), [].into())
                 };
                 db.submit(session, &request);
             }

@@ -111,9 +111,10 @@ impl FakeHost {
             let mut state = lock(&self.state);
             state.calls += 1;
             let args: Vec<String> = args.iter().map(ToString::to_string).collect();
-            let args = match args.is_empty() {
-                true => String::new(),
-                false => format!(" [{}]", args.join(", ")),
+            let args = if args.is_empty() {
+                String::new()
+            } else {
+                format!(" [{}]", args.join(", "))
             };
             state.log.push(format!("{session} {sql}{args}"));
             state.calls - 1
@@ -369,9 +370,10 @@ impl Host for FakeHost {
 
     fn random(&self) -> u64 {
         let mut state = lock(&self.state);
-        match state.random.is_empty() {
-            true => 0,
-            false => state.random.remove(0),
+        if state.random.is_empty() {
+            0
+        } else {
+            state.random.remove(0)
         }
     }
 

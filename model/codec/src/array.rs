@@ -52,9 +52,10 @@ pub fn split(mut bytes: &[u8]) -> Result<Elements<'_>, ArrayError> {
             size => Some((bytes.split_off(..size as usize)).ok_or(ArrayError::Invalid)?),
         });
     }
-    match bytes.is_empty() {
-        true => Ok((element, items)),
-        false => Err(ArrayError::Invalid),
+    if bytes.is_empty() {
+        Ok((element, items))
+    } else {
+        Err(ArrayError::Invalid)
     }
 }
 

@@ -97,9 +97,10 @@ impl<S: Session> TransactionBody<S> for CreateBucket {
             return bucket_from_result(&made, true);
         }
         let bucket = bucket_from_result(&found, false)?;
-        match self.if_not_exists {
-            true => Ok(bucket),
-            false => Err(BodyError::Application(BucketError::Exists)),
+        if self.if_not_exists {
+            Ok(bucket)
+        } else {
+            Err(BodyError::Application(BucketError::Exists))
         }
     }
 }

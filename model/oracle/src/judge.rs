@@ -76,9 +76,10 @@ fn answers(processes: &[Participant]) -> impl Iterator<Item = (Class<'_>, &Parti
 
 fn time_tolerance((start, end): (i64, i64)) -> f64 {
     let duration = end - start;
-    let tolerance = match start.rem_euclid(1_000_000) + duration < QUIET_FRACTION_MICROS {
-        true => TIME_TOLERANCE_MICROS,
-        false => ROUNDED_TIME_TOLERANCE_MICROS,
+    let tolerance = if start.rem_euclid(1_000_000) + duration < QUIET_FRACTION_MICROS {
+        TIME_TOLERANCE_MICROS
+    } else {
+        ROUNDED_TIME_TOLERANCE_MICROS
     };
     tolerance + duration as f64
 }
@@ -209,9 +210,10 @@ impl Oracle {
                 return 0;
             }
             let others = atoms.filter(|((_, atom), _)| !atom.is_flag());
-            match count(others.map(|(placed, sign)| (forms.erased_atom(placed), sign))).is_empty() {
-                true => FLAG_REPETITIONS,
-                false => VALUE_REPETITIONS,
+            if count(others.map(|(placed, sign)| (forms.erased_atom(placed), sign))).is_empty() {
+                FLAG_REPETITIONS
+            } else {
+                VALUE_REPETITIONS
             }
         };
         self.complete().map(needed).max().unwrap_or(0)
@@ -371,9 +373,10 @@ impl Oracle {
             let warning = (self.compare_answers(run, &complete)).or_else(|| claim?.warning());
             return warning.map_or(Judgment::Serial, Judgment::AcceptedTwice);
         }
-        match partial.iter().any(|at| self.others_drop_out(run, *at)) {
-            true => Judgment::Serial,
-            false => Judgment::Race(describe::race(&forms, &lines, self.complete())),
+        if partial.iter().any(|at| self.others_drop_out(run, *at)) {
+            Judgment::Serial
+        } else {
+            Judgment::Race(describe::race(&forms, &lines, self.complete()))
         }
     }
 

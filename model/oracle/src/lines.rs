@@ -237,9 +237,10 @@ impl Splitter<'_> {
 
     fn word(&self, word: &str) -> Atom {
         let is_numeric = word.chars().all(|c| c.is_ascii_digit() || "-.".contains(c));
-        match is_numeric && word.parse::<f64>().is_ok() {
-            true => self.number(word, false),
-            false => Atom::Word(word.into()),
+        if is_numeric && word.parse::<f64>().is_ok() {
+            self.number(word, false)
+        } else {
+            Atom::Word(word.into())
         }
     }
 
@@ -251,9 +252,10 @@ impl Splitter<'_> {
         if let Some(time) = times.find(is_near) {
             return Atom::Time(time as i64);
         }
-        let plain = match text.contains('.') && !text.contains('e') {
-            true => text.trim_end_matches('0').trim_end_matches('.'),
-            false => text,
+        let plain = if text.contains('.') && !text.contains('e') {
+            text.trim_end_matches('0').trim_end_matches('.')
+        } else {
+            text
         };
         Atom::Number(plain.into(), is_float)
     }

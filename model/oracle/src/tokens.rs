@@ -81,9 +81,10 @@ fn format_token(token: Token, original: &Captures<'_>) -> String {
                     text.insert(at, '-');
                 }
             }
-            match original[0].contains(|c: char| c.is_ascii_uppercase()) {
-                true => text.to_ascii_uppercase(),
-                false => text,
+            if original[0].contains(|c: char| c.is_ascii_uppercase()) {
+                text.to_ascii_uppercase()
+            } else {
+                text
             }
         }
         Token::Timestamp(utc) => {
@@ -123,9 +124,10 @@ pub fn replace_in_text(text: &Arc<str>, replace: Replace<'_>) -> Arc<str> {
             parse_token(found).and_then(|old| Some(replace(old)).filter(|new| *new != old));
         changed.map_or_else(|| found[0].to_owned(), |new| format_token(new, found))
     });
-    match *replaced == **text {
-        true => Arc::clone(text),
-        false => replaced.into(),
+    if *replaced == **text {
+        Arc::clone(text)
+    } else {
+        replaced.into()
     }
 }
 

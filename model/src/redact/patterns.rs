@@ -304,9 +304,10 @@ fn is_parameter(value: &str) -> bool {
         _ => {
             let word = &value[..value.len() - name(value).len()];
             let constants = ["", "null", "default", "true", "false"];
-            match constants.iter().any(|c| c.eq_ignore_ascii_case(word)) {
-                true => name(value),
-                false => value,
+            if constants.iter().any(|c| c.eq_ignore_ascii_case(word)) {
+                name(value)
+            } else {
+                value
             }
         }
     };

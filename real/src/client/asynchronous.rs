@@ -44,9 +44,10 @@ impl AsyncBackend {
             if self.is_closed {
                 return None;
             }
-            let interest = match self.unsent.is_empty() {
-                true => Interest::READABLE,
-                false => Interest::READABLE | Interest::WRITABLE,
+            let interest = if self.unsent.is_empty() {
+                Interest::READABLE
+            } else {
+                Interest::READABLE | Interest::WRITABLE
             };
             self.readiness.ready(interest).await.ok()?;
             // Clear the readiness. No event is lost, because `receive` then reads and writes until

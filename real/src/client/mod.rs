@@ -326,9 +326,12 @@ impl Backend {
 pub(crate) fn wait<'a>(backends: impl IntoIterator<Item = &'a Backend>, timeout: Duration) {
     let open = backends.into_iter().filter(|backend| !backend.is_closed);
     let mut interests: Vec<PollFd<'_>> = open
-        .map(|backend| match backend.unsent.is_empty() {
-            true => PollFd::new(&backend.socket, PollFlags::IN),
-            false => PollFd::new(&backend.socket, PollFlags::IN | PollFlags::OUT),
+        .map(|backend| {
+            if backend.unsent.is_empty() {
+                PollFd::new(&backend.socket, PollFlags::IN)
+            } else {
+                PollFd::new(&backend.socket, PollFlags::IN | PollFlags::OUT)
+            }
         })
         .collect();
     if !interests.is_empty() {
@@ -341,9 +344,10 @@ pub(crate) fn wait<'a>(backends: impl IntoIterator<Item = &'a Backend>, timeout:
 /// the server would read the rest as other fields, such as the user.
 fn check_login_field(text: &str) -> Result<(), DbError> {
     let message = "a connection parameter cannot contain a NUL character";
-    match text.contains('\0') {
-        true => Err(DbError::new(ErrorClass::Invalid, "08001", message)),
-        false => Ok(()),
+    if text.contains('\0') {
+        Err(DbError::new(ErrorClass::Invalid, "08001", message))
+    } else {
+        Ok(())
     }
 }
 

@@ -40,9 +40,10 @@ pub(crate) fn cacheable_parts(statement: &Statement, plans: &[PlanChoice]) -> Ve
     if !plans.contains(&PlanChoice::Cached(statement.sql.clone())) {
         return Vec::new();
     }
-    let mut parts = match statement.batch {
-        true => sql_text::statements_verbatim(&statement.sql, Dialect::Postgres),
-        false => vec![&*statement.sql],
+    let mut parts = if statement.batch {
+        sql_text::statements_verbatim(&statement.sql, Dialect::Postgres)
+    } else {
+        vec![&*statement.sql]
     };
     parts.retain(|sql| {
         let command = sql_text::words(sql, Dialect::Postgres).next();

@@ -34,9 +34,10 @@ impl DeleteTriggers {
     /// [`may_replace`] holds for a statement of the run.
     pub(crate) fn new(programs: &QueryResult, clients_replace: bool) -> DeleteTriggers {
         let column = |at: usize| programs.rows.iter().filter_map(move |row| row[at].as_str());
-        match clients_replace || column(0).any(may_replace) {
-            true => DeleteTriggers::OnlyOn(column(1).map(str::to_owned).collect()),
-            false => DeleteTriggers::Anywhere,
+        if clients_replace || column(0).any(may_replace) {
+            DeleteTriggers::OnlyOn(column(1).map(str::to_owned).collect())
+        } else {
+            DeleteTriggers::Anywhere
         }
     }
 

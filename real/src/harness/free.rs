@@ -140,9 +140,10 @@ impl FreeHarness for LiveHarness {
         if let Server::Sqlite(server) = &mut self.server {
             server.use_native_busy_handler();
         }
-        match delay_writes {
-            true => self.add_delays(),
-            false => Ok(()),
+        if delay_writes {
+            self.add_delays()
+        } else {
+            Ok(())
         }
     }
 

@@ -291,9 +291,10 @@ impl PostgresHarness {
     /// Suspends exactly these backends, which must be waiting for a lock. Does nothing if backends
     /// cannot be suspended.
     pub(super) fn suspend(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
-        match self.can_suspend() {
-            true => self.suspended.set(backends),
-            false => Ok(()),
+        if self.can_suspend() {
+            self.suspended.set(backends)
+        } else {
+            Ok(())
         }
     }
 
@@ -302,9 +303,10 @@ impl PostgresHarness {
     pub(super) fn defer(&mut self, backends: &[i64]) -> Result<(), HarnessError> {
         let mut backends = backends.to_vec();
         backends.retain(|backend| !self.suspended.contains(*backend));
-        match self.can_suspend() {
-            true => self.deferred.set(&backends),
-            false => Ok(()),
+        if self.can_suspend() {
+            self.deferred.set(&backends)
+        } else {
+            Ok(())
         }
     }
 
@@ -410,9 +412,10 @@ impl PostgresHarness {
 
     /// Returns the session's `deadlock_timeout` in the server's syntax.
     fn deadlock_timeout(&self, session: SessionId) -> String {
-        let timeout = match self.victims.contains(&session) {
-            true => self.timeouts.victim,
-            false => self.timeouts.other,
+        let timeout = if self.victims.contains(&session) {
+            self.timeouts.victim
+        } else {
+            self.timeouts.other
         };
         format!("{}ms", timeout.as_millis())
     }
@@ -428,20 +431,22 @@ impl PostgresHarness {
         open: Vec<(SessionId, &mut LiveSession)>,
     ) -> Result<(), HarnessError> {
         if self.pooled.is_some() {
-            return match victims.is_empty() {
-                true => Ok(()),
-                false => Err(HarnessError::cannot_force(
+            return if victims.is_empty() {
+                Ok(())
+            } else {
+                Err(HarnessError::cannot_force(
                     "deadlock victims cannot be planned behind a pooler",
-                )),
+                ))
             };
         }
         let before = std::mem::replace(&mut self.victims, victims.to_vec());
         if !self.may_set_timeout {
-            return match victims.is_empty() {
-                true => Ok(()),
-                false => Err(HarnessError::cannot_force(
+            return if victims.is_empty() {
+                Ok(())
+            } else {
+                Err(HarnessError::cannot_force(
                     "planning deadlock victims requires a superuser (to set deadlock_timeout)",
-                )),
+                ))
             };
         }
         for (id, session) in open {

@@ -149,9 +149,10 @@ impl SplitStatement {
         match (self.current, &error) {
             (Some(Part::Statement), _) => self.result = Some(result),
             (_, Some(error)) if !has_failed => {
-                self.result = Some(match self.statement.batch {
-                    true => result,
-                    false => StatementResult::Exec(Err(error.clone())),
+                self.result = Some(if self.statement.batch {
+                    result
+                } else {
+                    StatementResult::Exec(Err(error.clone()))
                 });
             }
             _ => {}

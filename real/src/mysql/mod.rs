@@ -166,9 +166,10 @@ impl MySqlTarget {
         });
         let backend = backend.await?;
         Ok(MySqlConn {
-            dialect: match backend.version.contains("MariaDB") {
-                true => Dialect::MariaDb,
-                false => Dialect::MySql,
+            dialect: if backend.version.contains("MariaDB") {
+                Dialect::MariaDb
+            } else {
+                Dialect::MySql
             },
             backend,
             status: TransactionStatus::Idle,
@@ -239,9 +240,10 @@ impl MySqlConn {
         if let Some(packet) = self.backend.receive_packet() {
             self.termination = Some(packet::error(&packet.body));
         }
-        match self.termination.is_some() || self.backend.is_closed {
-            true => Err(self.connection_lost_error()),
-            false => Ok(()),
+        if self.termination.is_some() || self.backend.is_closed {
+            Err(self.connection_lost_error())
+        } else {
+            Ok(())
         }
     }
 

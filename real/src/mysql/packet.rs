@@ -80,9 +80,10 @@ impl ColumnDefinition {
             254 => return by_charset("char", "binary"),
             _ => return by_charset("varchar", "varbinary"),
         };
-        match self.flags.contains(ColumnFlags::UNSIGNED_FLAG) {
-            true => format!("{name} unsigned"),
-            false => name.to_owned(),
+        if self.flags.contains(ColumnFlags::UNSIGNED_FLAG) {
+            format!("{name} unsigned")
+        } else {
+            name.to_owned()
         }
     }
 }
@@ -145,9 +146,10 @@ pub(crate) fn batch(
             },
         };
         batch.replies.push(result);
-        batch.status = match status.contains(StatusFlags::SERVER_STATUS_IN_TRANS) {
-            true => TransactionStatus::InTransaction,
-            false => TransactionStatus::Idle,
+        batch.status = if status.contains(StatusFlags::SERVER_STATUS_IN_TRANS) {
+            TransactionStatus::InTransaction
+        } else {
+            TransactionStatus::Idle
         };
         if !status.contains(StatusFlags::SERVER_MORE_RESULTS_EXISTS) {
             break;

@@ -20,9 +20,10 @@ pub(crate) fn c_string(text: &str) -> Vec<u8> {
 
 /// Encodes a statement as a client would. Its results are in text format.
 pub(crate) fn encode(statement: &Statement) -> Result<Vec<u8>, DbError> {
-    match statement.batch {
-        true => Ok(query(&statement.sql)),
-        false => encode_extended("", &statement.sql, &statement.args),
+    if statement.batch {
+        Ok(query(&statement.sql))
+    } else {
+        encode_extended("", &statement.sql, &statement.args)
     }
 }
 

@@ -305,9 +305,10 @@ impl PostgresConn {
         {
             self.keep(received);
         }
-        match self.is_abandoned || self.backend.is_closed {
-            true => Err(self.connection_lost_error(sql)),
-            false => Ok(()),
+        if self.is_abandoned || self.backend.is_closed {
+            Err(self.connection_lost_error(sql))
+        } else {
+            Ok(())
         }
     }
 

@@ -451,9 +451,12 @@ fn attempt<'a>(
     if let Some(history) = history {
         let order = serializable::find_order(database, case, &history, interrupt)?;
         is_violated = order.is_none();
-        reason = order.map(|order| match order.is_empty() {
-            true => "a serial order gives the same results".to_owned(),
-            false => format!("the serial order {order} gives the same results"),
+        reason = order.map(|order| {
+            if order.is_empty() {
+                "a serial order gives the same results".to_owned()
+            } else {
+                format!("the serial order {order} gives the same results")
+            }
         });
     }
     if let Some(label) = checks.excused.filter(|_| violation.property == FAILURE) {
@@ -905,9 +908,10 @@ impl Follower<'_, '_> {
         let is_blocked = run.connections.iter().any(|c| c.is_busy());
         let has_timer = run.members.iter().any(Member::has_real_timers)
             || (run.connections.iter()).any(|c| c.is_busy() && c.may_time_out);
-        run.await_activity(match is_blocked && has_timer {
-            true => TIMER_TIMEOUT,
-            false => DRAIN_TIMEOUT,
+        run.await_activity(if is_blocked && has_timer {
+            TIMER_TIMEOUT
+        } else {
+            DRAIN_TIMEOUT
         })
     }
 }

@@ -212,9 +212,10 @@ impl Database {
     pub(super) fn keep_spare_backend(&self, login: &str, mut backend: Backend) {
         let mut spare = self.spare_backends.borrow_mut();
         let mut reset = ["ROLLBACK", "DISCARD ALL"].into_iter();
-        match spare.len() < SPARE_BACKENDS_MAX && reset.all(|sql| backend.query(sql, &[]).is_ok()) {
-            true => spare.push((login.to_owned(), backend)),
-            false => backend.close(Duration::from_secs(60)),
+        if spare.len() < SPARE_BACKENDS_MAX && reset.all(|sql| backend.query(sql, &[]).is_ok()) {
+            spare.push((login.to_owned(), backend));
+        } else {
+            backend.close(Duration::from_secs(60));
         }
     }
 

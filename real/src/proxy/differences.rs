@@ -97,9 +97,10 @@ impl<'a> Differences<'a> {
         let text = format!("at event {}, {description}", number + 1);
         let mut differs =
             |at: &usize| !(self.comparison).rows_match(&expected[*at..=*at], &actual[*at..=*at]);
-        let positions: Vec<usize> = match expected.len() == actual.len() {
-            true => (0..actual.len()).filter(&mut differs).collect(),
-            false => Vec::new(),
+        let positions: Vec<usize> = if expected.len() == actual.len() {
+            (0..actual.len()).filter(&mut differs).collect()
+        } else {
+            Vec::new()
         };
         if positions.is_empty() {
             return self.differ(number, description);
@@ -148,9 +149,10 @@ impl<'a> Differences<'a> {
             };
             let (actor, actual, expected) = (&event.actor, text(actual), text(expected));
             let text = format!("{actor} sent `{actual}`, but `{expected}` on the simulator");
-            match has_same_shape {
-                true => self.differ_in_values((number, false), [&wanted, &sent], text),
-                false => self.differ(number, text),
+            if has_same_shape {
+                self.differ_in_values((number, false), [&wanted, &sent], text);
+            } else {
+                self.differ(number, text);
             }
         }
     }

@@ -227,11 +227,12 @@ impl<'a> Execution<'a> {
         }
         let Connection { process, peer, .. } = self.connections[at];
         let member = &self.members[process];
-        let earlier = match member.is_program() {
-            true => (self.connections_of(process))
+        let earlier = if member.is_program() {
+            (self.connections_of(process))
                 .filter(|other| self.connections[*other].label.is_some())
-                .count(),
-            false => peer.0 as usize,
+                .count()
+        } else {
+            peer.0 as usize
         };
         let label: Arc<str> = match earlier {
             0 => Arc::clone(&member.label),
@@ -626,9 +627,10 @@ impl<'a> Execution<'a> {
             Some(event) => Some(event),
             None if !running.has_waited => None,
             None => {
-                let choice = match is_victim {
-                    true => Choice::Deadlock(session),
-                    false => Choice::Resume(session),
+                let choice = if is_victim {
+                    Choice::Deadlock(session)
+                } else {
+                    Choice::Resume(session)
                 };
                 let actor = self.label(at);
                 Some(self.record(choice, actor, None))

@@ -85,9 +85,10 @@ impl Live<'_> {
     pub fn wait(&self, timeout: Duration) {
         let busy = self.run.connections.iter().filter(|c| c.is_busy());
         let backends = Vec::from_iter(busy.filter_map(|c| c.backend.as_ref()));
-        match backends.is_empty() {
-            true => std::thread::sleep(timeout),
-            false => client::wait(backends, timeout),
+        if backends.is_empty() {
+            std::thread::sleep(timeout);
+        } else {
+            client::wait(backends, timeout);
         }
     }
 

@@ -185,9 +185,10 @@ impl Execution<'_> {
             if skips && !member.is_program() && member.requests > MAX_SCRIPT_STEPS {
                 return Ok(false);
             }
-            let patience = match skips && !member.has_real_timers() {
-                true => BRIEF_IDLE_TIMEOUT,
-                false => idle_timeout,
+            let patience = if skips && !member.has_real_timers() {
+                BRIEF_IDLE_TIMEOUT
+            } else {
+                idle_timeout
             };
             if let Some((_, work)) = self.work().into_iter().find(is_own) {
                 match work {

@@ -250,9 +250,10 @@ fn copy_postgres(session: &mut Backend, tables: &mut [PostgresTable]) -> Option<
             table.columns.as_ref()?,
             format!("pg_temp.rowlock_saved_{oid}"),
         );
-        let command = match std::mem::replace(&mut table.has_copy, true) {
-            true => format!("TRUNCATE {copy}; INSERT INTO {copy}"),
-            false => format!("CREATE TABLE {copy} AS"),
+        let command = if std::mem::replace(&mut table.has_copy, true) {
+            format!("TRUNCATE {copy}; INSERT INTO {copy}")
+        } else {
+            format!("CREATE TABLE {copy} AS")
         };
         query(
             session,

@@ -400,10 +400,11 @@ impl Runner {
         let reaction = reaction?;
         self.node = match (self.node, known) {
             (Some(parent), Some(at)) if histories.reuse == Reuse::Always => {
-                match histories.nodes[at].reaction == reaction {
-                    true => Some(at),
-                    false => (histories.extend(parent, edge, &reaction))
-                        .inspect(|new| histories.nodes[*new].agreement = Agreement::Varies),
+                if histories.nodes[at].reaction == reaction {
+                    Some(at)
+                } else {
+                    (histories.extend(parent, edge, &reaction))
+                        .inspect(|new| histories.nodes[*new].agreement = Agreement::Varies)
                 }
             }
             (_, Some(at)) => histories.compare(at, &reaction)?.then_some(at),

@@ -840,9 +840,10 @@ impl<'a> Explorer<'a> {
             };
             trace.steps.push(Step {
                 choice,
-                footprint: match self.reduces {
-                    true => footprint,
-                    false => Footprint::global(),
+                footprint: if self.reduces {
+                    footprint
+                } else {
+                    Footprint::global()
                 },
                 signature: signature(&run.events[first_event..]),
                 may_vary: has_had_rivals || !waiters.is_empty(),
@@ -873,9 +874,10 @@ impl Progress {
             let reason = "the same order of statements had different results in two runs";
             self.gap.get_or_insert(reason.to_owned());
         }
-        self.fruitless_runs = match size(&self.unfolding) == before {
-            true => self.fruitless_runs + 1,
-            false => 0,
+        self.fruitless_runs = if size(&self.unfolding) == before {
+            self.fruitless_runs + 1
+        } else {
+            0
         };
         self.counts.states = self.unfolding.event_count();
         self.counts.terminal_states += 1;

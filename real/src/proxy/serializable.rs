@@ -227,9 +227,10 @@ impl Search<'_> {
             while let Some(at) = (next(&remaining).into_iter())
                 .find(|at| !self.has_effect[*at] && !failed.contains(at))
             {
-                match self.send(run, at)? {
-                    true => drop(remaining.remove(&at)),
-                    false => drop(failed.insert(at)),
+                if self.send(run, at)? {
+                    remaining.remove(&at);
+                } else {
+                    failed.insert(at);
                 }
                 if state(run)? != before {
                     self.has_effect[at] = true;
@@ -259,9 +260,10 @@ impl Search<'_> {
         let is_same = expected.len() == actual.len()
             && (expected.iter().zip(&actual))
                 .all(|(a, b)| self.rows_match(Source::Table(a.name.clone()), &a.rows, &b.rows));
-        Ok(match is_same {
-            true => Ending::Equivalent(order),
-            false => Ending::Different,
+        Ok(if is_same {
+            Ending::Equivalent(order)
+        } else {
+            Ending::Different
         })
     }
 

@@ -57,9 +57,12 @@ impl Execution<'_> {
 
     /// Returns the call stack of each event that has one. The time limit of the search does not apply.
     pub(super) fn stacks(&self, is_interrupted: fn() -> bool) -> BTreeMap<usize, CallStack> {
-        let interrupt = || match is_interrupted() {
-            true => ControlFlow::Break("interrupted".to_owned()),
-            false => ControlFlow::Continue(()),
+        let interrupt = || {
+            if is_interrupted() {
+                ControlFlow::Break("interrupted".to_owned())
+            } else {
+                ControlFlow::Continue(())
+            }
         };
         let mut all = BTreeMap::new();
         for (process, member) in self.members.iter().enumerate() {
@@ -118,9 +121,10 @@ impl Execution<'_> {
                 .map(|part| without_digits(part.as_bytes()));
             let is_sent =
                 (sent.get(&origin.peer)).is_some_and(|sent| parts.all(|part| sent.contains(&part)));
-            stacks.push(match is_sent {
-                true => runner.stack(origin.peer, sql),
-                false => CallStack::new(),
+            stacks.push(if is_sent {
+                runner.stack(origin.peer, sql)
+            } else {
+                CallStack::new()
             });
         }
         Some(stacks)

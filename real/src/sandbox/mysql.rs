@@ -132,9 +132,10 @@ pub(crate) fn delegate(sql: &str, dialect: Dialect) -> Cow<'_, str> {
         if !cursor.eat("SET GLOBAL") && !cursor.eat("SET @ @ GLOBAL .") {
             return None;
         }
-        let (name, value) = match cursor.eat("TRANSACTION") {
-            true => transaction_characteristic(cursor)?,
-            false => assignment(cursor)?,
+        let (name, value) = if cursor.eat("TRANSACTION") {
+            transaction_characteristic(cursor)?
+        } else {
+            assignment(cursor)?
         };
         Some(format!("CALL mysql.rowlock_set_global('{name}', {value})"))
     })

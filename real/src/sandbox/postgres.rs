@@ -101,9 +101,10 @@ fn create_extension(cursor: &mut Cursor<'_>) -> Option<String> {
     let may_exist = cursor.eat("IF NOT EXISTS");
     let name = identifier(cursor.next()?);
     cursor.eat("WITH");
-    let schema = match cursor.eat("SCHEMA") {
-        true => format!("'{}'", identifier(cursor.next()?).replace('\'', "''")),
-        false => "coalesce(current_schema, '')".to_owned(),
+    let schema = if cursor.eat("SCHEMA") {
+        format!("'{}'", identifier(cursor.next()?).replace('\'', "''"))
+    } else {
+        "coalesce(current_schema, '')".to_owned()
     };
     cursor.eat("CASCADE");
     (EXTENSIONS.contains(&&*name) && cursor.next().is_none()).then(|| {

@@ -137,9 +137,10 @@ fn is_new_enough(program: &Path) -> bool {
 }
 
 fn configuration(directory: &Path, server: &Path, size: u8, connect_query: &str) -> String {
-    let connect = match connect_query.is_empty() {
-        true => String::new(),
-        false => format!(" connect_query='{}'", connect_query.replace('\'', "''")),
+    let connect = if connect_query.is_empty() {
+        String::new()
+    } else {
+        format!(" connect_query='{}'", connect_query.replace('\'', "''"))
     };
     format!(
         "[databases]\n\

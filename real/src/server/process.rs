@@ -155,8 +155,9 @@ pub(super) fn run_tool(tool: &Command, user: &User, directory: &Path) -> Result<
     let log = std::fs::read_to_string(directory.join(LOG)).unwrap_or_default();
     // The server's log must not start with these lines.
     let _ = std::fs::remove_file(directory.join(LOG));
-    match status.success() {
-        true => Ok(()),
-        false => Err(ServerError::Failed { program, log }),
+    if status.success() {
+        Ok(())
+    } else {
+        Err(ServerError::Failed { program, log })
     }
 }

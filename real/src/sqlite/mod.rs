@@ -130,9 +130,10 @@ impl SqliteConn {
         let Some(mut handler) = self.busy_handler.take() else {
             return self.attempt(sql, args).await;
         };
-        let result = match is_pragma(sql, "busy_timeout") {
-            true => self.run_timeout_pragma(sql, &mut handler).await,
-            false => self.run_with_handler(sql, args, &mut handler).await,
+        let result = if is_pragma(sql, "busy_timeout") {
+            self.run_timeout_pragma(sql, &mut handler).await
+        } else {
+            self.run_with_handler(sql, args, &mut handler).await
         };
         handler.file.record_release();
         self.busy_handler = Some(handler);
@@ -224,9 +225,10 @@ impl SqliteConn {
             (result, connection.is_autocommit())
         });
         let (result, is_idle) = call.await?;
-        self.status = match is_idle {
-            true => TransactionStatus::Idle,
-            false => TransactionStatus::InTransaction,
+        self.status = if is_idle {
+            TransactionStatus::Idle
+        } else {
+            TransactionStatus::InTransaction
         };
         result
     }

@@ -86,9 +86,10 @@ fn target(engine: &str, version: &str, level: &str) -> (Target, String) {
             (Target::MySql(Flavor::MariaDb, Some(release)), name)
         }
         _ => {
-            let journal = match level.starts_with("WAL") {
-                true => Journal::Wal,
-                false => Journal::Rollback,
+            let journal = if level.starts_with("WAL") {
+                Journal::Wal
+            } else {
+                Journal::Rollback
             };
             (Target::Sqlite(journal), format!("{engine} {journal:?}"))
         }
@@ -127,8 +128,9 @@ fn observe(
     }
     let mut harnesses = harnesses.lock().expect("the mutex is not poisoned");
     harnesses.push((name.to_owned(), harness));
-    match differences.is_empty() {
-        true => Ok(()),
-        false => Err(differences.join("\n").into()),
+    if differences.is_empty() {
+        Ok(())
+    } else {
+        Err(differences.join("\n").into())
     }
 }

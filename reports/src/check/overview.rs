@@ -39,9 +39,10 @@ pub fn file_line(file: &FileReport, path_width: usize, options: &RenderOptions) 
     parts.extend(hidden_remarks(&file.cases));
     let (status, result) = (file.status(), parts.join(", "));
     let room = options.width.saturating_sub(INDENT + 2 + width(&result));
-    let path = match status.is_success() {
-        true => shorten_path(&file.path, room),
-        false => file.path.clone(),
+    let path = if status.is_success() {
+        shorten_path(&file.path, room)
+    } else {
+        file.path.clone()
     };
     StatusLine {
         status,

@@ -190,9 +190,10 @@ fn describe_wait(trace: &Trace, state: &ServerState, id: SessionId) -> Option<Ph
     let reason = |&blocker: &SessionId| {
         let held = locks_of(state, blocker).filter(|l| can_block(l) && is_same_object(l, wanted));
         let modes: Vec<Piece> = held.map(|lock| code(&lock.mode)).collect();
-        match modes.is_empty() {
-            true => phrase![who(trace, blocker), " is ahead in the queue"],
-            false => phrase![who(trace, blocker), " holds ", list(modes)],
+        if modes.is_empty() {
+            phrase![who(trace, blocker), " is ahead in the queue"]
+        } else {
+            phrase![who(trace, blocker), " holds ", list(modes)]
         }
     };
     let reasons = list(blockers.iter().map(reason));

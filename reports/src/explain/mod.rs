@@ -210,9 +210,10 @@ impl Narrator<'_> {
                 earlier_reads,
                 change,
             } => {
-                let relation = match *read < change.step {
-                    true => ", before ",
-                    false => " and did not see that ",
+                let relation = if *read < change.step {
+                    ", before "
+                } else {
+                    " and did not see that "
                 };
                 let reads = [&earlier_reads[..], &[*read]].concat();
                 phrase![self.reading(&reads, change)?, relation, by_author(change)]
@@ -308,9 +309,10 @@ impl Narrator<'_> {
                     [] => phrase!["the same row of ", code(&change.table)],
                     _ => object,
                 };
-                let how = match self.has_no_row_lock(other) && self.has_no_row_lock(read) {
-                    true => " without keeping it locked, ",
-                    false => ", ",
+                let how = if self.has_no_row_lock(other) && self.has_no_row_lock(read) {
+                    " without keeping it locked, "
+                } else {
+                    ", "
                 };
                 let both = phrase![writer.clone(), " and ", reader.clone(), " both read "];
                 let steps = list([other, read].into_iter().map(step));
@@ -355,9 +357,10 @@ impl Narrator<'_> {
                 ", but the query used an older snapshot"
             ],
             Fact::Unmatched { step: at, change } => {
-                let cause = match self.actor(*at) == self.actor(change.step) {
-                    true => phrase!["its own change ", step(change.step)],
-                    false => by_author(change),
+                let cause = if self.actor(*at) == self.actor(change.step) {
+                    phrase!["its own change ", step(change.step)]
+                } else {
+                    by_author(change)
                 };
                 let what = " affected no row: its condition no longer matched after ";
                 phrase![statement(*at), what, cause]
@@ -465,9 +468,10 @@ impl Narrator<'_> {
         let waited = phrase![self.actor(at), " waited ", step(at)];
         let is_insert = locks::is_inserting(state, waiter);
         let Some((taken, lock)) = held else {
-            let relation = match locks::is_behind(state, waiter, id) {
-                true => ", whose request for a lock was ahead in the queue",
-                false => "",
+            let relation = if locks::is_behind(state, waiter, id) {
+                ", whose request for a lock was ahead in the queue"
+            } else {
+                ""
             };
             return Some(phrase![waited, " for ", blocker, relation]);
         };
@@ -488,9 +492,10 @@ impl Narrator<'_> {
             " for "
         };
         let outcome = self.frames[taken].outcome.as_ref();
-        let remark = match outcome.is_some_and(|o| is_insert && o.detail == OutcomeDetail::NoRows) {
-            true => " with a query that matched no row",
-            false => "",
+        let remark = if outcome.is_some_and(|o| is_insert && o.detail == OutcomeDetail::NoRows) {
+            " with a query that matched no row"
+        } else {
+            ""
         };
         let holder = phrase![", which ", blocker, " had locked ", step(taken), remark];
         Some(phrase![waited, purpose, object, holder])

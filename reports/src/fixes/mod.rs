@@ -221,9 +221,10 @@ impl Fix {
         let caveat = (self.left_out.as_ref()).map_or_else(String::new, |text| format!("; {text}"));
         Advice {
             is_fix: duties.is_empty(),
-            sentence: match duties.is_empty() {
-                true => format!("{condition}, {result}{caveat}"),
-                false => format!("{condition}, {result}, but the code must {duties}{caveat}"),
+            sentence: if duties.is_empty() {
+                format!("{condition}, {result}{caveat}")
+            } else {
+                format!("{condition}, {result}, but the code must {duties}{caveat}")
             },
             details,
         }
@@ -240,18 +241,20 @@ impl Fixes {
     pub fn shortfall(&self) -> Option<String> {
         let has_fix = self.found.iter().any(|fix| fix.new_errors.is_empty());
         let tried = pluralize(self.tried.into(), "change");
-        match self.is_cut_short {
-            _ if has_fix => None,
-            true if self.is_out_of_time => Some(format!(
+        if has_fix {
+            None
+        } else if self.is_cut_short && self.is_out_of_time {
+            Some(format!(
                 "the time limit ended the search for a fix after trying {tried}"
-            )),
-            true => Some(format!(
+            ))
+        } else if self.is_cut_short {
+            Some(format!(
                 "the search for a fix reached its limit after trying {tried}"
-            )),
-            false if self.found.is_empty() && self.tried > 0 => {
-                Some(format!("no fix found after trying {tried}"))
-            }
-            false => None,
+            ))
+        } else if self.found.is_empty() && self.tried > 0 {
+            Some(format!("no fix found after trying {tried}"))
+        } else {
+            None
         }
     }
 

@@ -127,9 +127,10 @@ fn isolation(orm: Orm, level: Isolation) -> String {
 /// Returns one line with the edit in the ORM of a fix. If there may be several ORMs, the line has
 /// only the essential part for each. Raw SQL needs no line.
 pub(super) fn line(fix: &Fix, orms: &[Orm]) -> Option<String> {
-    let orms = match fix.statements.iter().any(|s| !s.locations.is_empty()) {
-        true => BTreeSet::from_iter(fix.statements.iter().filter_map(|s| s.orm)),
-        false => BTreeSet::from_iter(orms.iter().copied()),
+    let orms = if fix.statements.iter().any(|s| !s.locations.is_empty()) {
+        BTreeSet::from_iter(fix.statements.iter().filter_map(|s| s.orm))
+    } else {
+        BTreeSet::from_iter(orms.iter().copied())
     };
     let each = orms.iter().filter_map(|orm| {
         let text = edit(fix, *orm, orms.len() == 1)?;

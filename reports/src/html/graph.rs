@@ -39,9 +39,10 @@ pub(super) fn waits(view: &View<'_>, step: usize) -> Option<Markup> {
         })
         .collect();
     let clauses = (edges.iter()).map(|edge| format!("{} waits for {}", edge.from, edge.to));
-    let description = match edges.is_empty() {
-        true => "No session waits".to_owned(),
-        false => clauses.collect::<Vec<_>>().join("; "),
+    let description = if edges.is_empty() {
+        "No session waits".to_owned()
+    } else {
+        clauses.collect::<Vec<_>>().join("; ")
     };
     Some(html! {
         (draw(view, &nodes, &edges, &description))

@@ -56,9 +56,10 @@ impl Sighting {
             },
             _ => race.name(),
         };
-        let tables = match self.tables.is_empty() {
-            true => "-".to_owned(),
-            false => self.tables.join(","),
+        let tables = if self.tables.is_empty() {
+            "-".to_owned()
+        } else {
+            self.tables.join(",")
         };
         let words = [self.class.name(), &tables, &place];
         let words = Vec::from_iter(words.into_iter().flat_map(str::split_whitespace));

@@ -77,9 +77,10 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
     out += &format!("  test: {}\n", race.test);
     out += &line(&answers(finding), Style::new());
     if let Some(violation) = finding.violation() {
-        let limit = match options.verbose {
-            true => VERBOSE_STEP_LINES,
-            false => STEP_LINES,
+        let limit = if options.verbose {
+            VERBOSE_STEP_LINES
+        } else {
+            STEP_LINES
         };
         out += &brief::decisive_steps(violation, limit, options);
     }

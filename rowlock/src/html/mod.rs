@@ -192,9 +192,10 @@ impl HtmlReport {
     /// Adds a replay of a schedule on the simulator or, if `is_real`, on a real server.
     pub(crate) fn add_replay(&self, item: &ReplayItem<'_>, result: &ReplayReport, is_real: bool) {
         self.update(|draft| {
-            let run = match is_real {
-                true => runs::real_replay(item, result),
-                false => runs::simulated_replay(item, result),
+            let run = if is_real {
+                runs::real_replay(item, result)
+            } else {
+                runs::simulated_replay(item, result)
             };
             let entry = draft.entry(&item.case);
             if let Some((expected, actual)) = result.difference() {
@@ -203,9 +204,10 @@ impl HtmlReport {
                     "{name}: {summary}: expected {expected}, got {actual}"
                 ));
             }
-            let status = match is_real {
-                true => result.status(),
-                false => result.simulator_status(),
+            let status = if is_real {
+                result.status()
+            } else {
+                result.simulator_status()
             };
             add_schedule(entry, run, status, result.summary().name());
         });

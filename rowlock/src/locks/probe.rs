@@ -188,9 +188,10 @@ fn interval(range: &IndexRange, state: &ServerState) -> Option<String> {
     let index = table.indexes.iter().find(|i| i.name == range.index)?;
     let key = |at: usize| {
         let (key, _) = index.records.get(at)?;
-        Some(match key.contains(", ") {
-            true => format!("({key})"),
-            false => key.clone(),
+        Some(if key.contains(", ") {
+            format!("({key})")
+        } else {
+            key.clone()
         })
     };
     let low = range.record.checked_sub(1).and_then(key);

@@ -268,9 +268,10 @@ impl<'a> Checker<'a> {
             return None;
         }
         if !selected.has_schedules() {
-            let hint = match selected.case.has_programs() {
-                true => "add --confirm to run the programs on a real server",
-                false => "add --confirm to run the steps on a real server",
+            let hint = if selected.case.has_programs() {
+                "add --confirm to run the programs on a real server"
+            } else {
+                "add --confirm to run the steps on a real server"
             };
             return (!self.config.confirm).then(|| hint.to_owned());
         }

@@ -67,9 +67,10 @@ pub(crate) fn target_for(
     let is_open = matches!(target, LiveTarget::Postgres | LiveTarget::MySql(_, None));
     let is_available =
         || !server::is_selected_by_variable(case.database) && server::is_installed(case.version);
-    Ok(match is_open && (case.names_version || is_available()) {
-        true => case.version.into(),
-        false => target,
+    Ok(if is_open && (case.names_version || is_available()) {
+        case.version.into()
+    } else {
+        target
     })
 }
 
@@ -372,20 +373,20 @@ impl Servers {
         let case = selected.case;
         let target = target_for(case, None)?;
         let wait = clock_advance(violation);
-        let (server, run) = match selected.has_schedules() {
-            _ if wait > time.left() => {
-                let reason = format!(
-                    "the schedule waits for {:.1} s, which the time limit of {:?} does not allow",
-                    wait.as_secs_f64(),
-                    time.total
-                );
-                (
-                    case.version.to_string(),
-                    Confirmation::Inconclusive(reason).into(),
-                )
-            }
-            true => self.replay(selected, violation, &target, sandbox, time)?,
-            false => self.run_processes(case, violation, program_seed, &target, sandbox, time)?,
+        let (server, run) = if wait > time.left() {
+            let reason = format!(
+                "the schedule waits for {:.1} s, which the time limit of {:?} does not allow",
+                wait.as_secs_f64(),
+                time.total
+            );
+            (
+                case.version.to_string(),
+                Confirmation::Inconclusive(reason).into(),
+            )
+        } else if selected.has_schedules() {
+            self.replay(selected, violation, &target, sandbox, time)?
+        } else {
+            self.run_processes(case, violation, program_seed, &target, sandbox, time)?
         };
         let report = ConfirmationReport {
             case: selected.named.clone(),

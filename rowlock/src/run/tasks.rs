@@ -159,9 +159,10 @@ impl<'a> Runner<'a> {
             &options,
             &mut |progress| {
                 self.bar.update(&selected.named, progress, start.elapsed());
-                match self.is_needed(task) {
-                    true => ControlFlow::Continue(()),
-                    false => ControlFlow::Break("an earlier search ended the swarm".to_owned()),
+                if self.is_needed(task) {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break("an earlier search ended the swarm".to_owned())
                 }
             },
         );

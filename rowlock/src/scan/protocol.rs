@@ -171,9 +171,10 @@ impl Client {
     fn receive<T: DeserializeOwned>(&mut self) -> io::Result<Option<T>> {
         let mut line = String::new();
         self.0.read_line(&mut line)?;
-        match line.ends_with('\n') {
-            true => Ok(Some(serde_json::from_str(&line)?)),
-            false => Ok(None),
+        if line.ends_with('\n') {
+            Ok(Some(serde_json::from_str(&line)?))
+        } else {
+            Ok(None)
         }
     }
 

@@ -187,9 +187,10 @@ impl Scan<'_> {
                 queue.planned += jobs.len();
                 for (at, job) in (first..).zip(jobs) {
                     let may_wait = job.requests.len() > 1 && pace != Pace::Now;
-                    match may_wait && self.budget.is_some() && queue.deferred.len() < MAX_DEFERRED {
-                        true => queue.deferred.push_back((at, job)),
-                        false => queue.waiting.push_back((at, job)),
+                    if may_wait && self.budget.is_some() && queue.deferred.len() < MAX_DEFERRED {
+                        queue.deferred.push_back((at, job));
+                    } else {
+                        queue.waiting.push_back((at, job));
                     }
                 }
             }
@@ -307,9 +308,10 @@ fn record(queue: &mut Queue, (at, job): (usize, Job), effort: Effort, mut report
     }
     if is_open && queue.failure.is_none() && queue.deferred.len() < MAX_DEFERRED {
         // The fixes for a finding are worth more than the other orders of a race that has none.
-        match has_sightings {
-            true => queue.deferred.push_front((at, job)),
-            false => queue.deferred.push_back((at, job)),
+        if has_sightings {
+            queue.deferred.push_front((at, job));
+        } else {
+            queue.deferred.push_back((at, job));
         }
     }
 }

@@ -299,9 +299,12 @@ fn script_for_simulator(state: &State) -> String {
 /// Returns a function that stops a run after Ctrl-C, after `limit` from now, or at `deadline`.
 fn interruption(limit: Duration, deadline: Option<Instant>) -> impl Fn() -> ControlFlow<String> {
     let stop = real::interruption(limit);
-    move || match deadline.is_some_and(|at| Instant::now() > at) {
-        true => ControlFlow::Break(OUT_OF_TIME.to_owned()),
-        false => stop(),
+    move || {
+        if deadline.is_some_and(|at| Instant::now() > at) {
+            ControlFlow::Break(OUT_OF_TIME.to_owned())
+        } else {
+            stop()
+        }
     }
 }
 
@@ -322,9 +325,10 @@ impl Racing<'_> {
     /// Records why the search has not been completed.
     fn stop(&mut self, reason: String) {
         let is_stopped = interruption(Duration::MAX, self.effort.deadline)().is_break();
-        self.report.coverage = match self.report.runs > 0 || is_stopped {
-            true => Coverage::CutShort(reason),
-            false => Coverage::Skipped(reason),
+        self.report.coverage = if self.report.runs > 0 || is_stopped {
+            Coverage::CutShort(reason)
+        } else {
+            Coverage::Skipped(reason)
         };
     }
 
@@ -495,11 +499,10 @@ impl Racing<'_> {
             }
         })?;
         let (route, status) = (self.job.requests[turn.process].endpoint(), turn.status);
-        Some(match compares_writes {
-            true => {
-                format!("{route} sent a write in the test, but changed no row on the simulator")
-            }
-            false => format!("{route} got status {status} in the test, but not on the simulator"),
+        Some(if compares_writes {
+            format!("{route} sent a write in the test, but changed no row on the simulator")
+        } else {
+            format!("{route} got status {status} in the test, but not on the simulator")
         })
     }
 
@@ -556,9 +559,10 @@ impl Racing<'_> {
         tables.sort();
         tables.dedup();
         let mut sighting = Sighting {
-            class: match violation.property == Guarantee::NoRace.name() {
-                true => Class::WrongRows,
-                false => Class::Error,
+            class: if violation.property == Guarantee::NoRace.name() {
+                Class::WrongRows
+            } else {
+                Class::Error
             },
             tables,
             place: (facts.iter().flat_map(Fact::steps).max())

@@ -65,9 +65,10 @@ pub fn record(
             let first = last + 1;
             last += requests.len();
             let origin = Origin {
-                name: match first == last {
-                    true => format!("request {first}"),
-                    false => format!("requests {first} to {last}"),
+                name: if first == last {
+                    format!("request {first}")
+                } else {
+                    format!("requests {first} to {last}")
                 },
                 command: before.clone(),
                 selector: None,

@@ -122,10 +122,12 @@ impl Usage {
             let (mut shape, mut written) = (Shape::new(), Vec::new());
             for at in 0..words.len() {
                 let word = &words[at].0;
-                let target = match known.routines.contains(word) {
-                    true => None,
-                    false if is_writing_verb(&words, at) => names().skip(at + 1).find(is_table),
-                    false => continue,
+                let target = if known.routines.contains(word) {
+                    None
+                } else if is_writing_verb(&words, at) {
+                    names().skip(at + 1).find(is_table)
+                } else {
+                    continue;
                 };
                 shape.insert(word.clone());
                 match target {

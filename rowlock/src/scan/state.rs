@@ -184,9 +184,10 @@ fn read_schema(
         Dialect::Postgres => {
             let all = BTreeSet::from_iter(catalog.tables().iter().map(|table| table.name()));
             let dump = source.dump_schema().and_then(|dump| {
-                match tables_in(&dump, target, catalog).len() == all.len() {
-                    true => Ok(dump),
-                    false => Err("the test has not committed its tables".to_owned()),
+                if tables_in(&dump, target, catalog).len() == all.len() {
+                    Ok(dump)
+                } else {
+                    Err("the test has not committed its tables".to_owned())
                 }
             });
             dump.or_else(|error| source.model_schema(target).map_err(|_| error))

@@ -94,9 +94,10 @@ fn check_newer_postgres(version: PostgresVersion) -> Result<()> {
         }
     }
     suite.print_totals();
-    match failures.is_empty() {
-        true => Ok(()),
-        false => Err(failures.join("\n").into()),
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(failures.join("\n").into())
     }
 }
 

@@ -135,9 +135,10 @@ pub(crate) fn check(dialect: Dialect, scripts: &[Script]) -> Result<()> {
         let transcript = simulated::transcript(script)?;
         let runnable = runnable(&transcript);
         for (index, (step, expected)) in transcript.iter().enumerate() {
-            let reasons = match index < runnable {
-                true => masked(dialect, step, expected),
-                false => vec![NOT_RUN],
+            let reasons = if index < runnable {
+                masked(dialect, step, expected)
+            } else {
+                vec![NOT_RUN]
             };
             for reason in reasons {
                 let by_script = counts.entry(reason).or_default();

@@ -168,13 +168,14 @@ pub(crate) fn check(script: &Script, found: &[Difference]) -> Result<()> {
     for (_, pin) in file.entries.iter().filter(|(_, pin)| !found.contains(pin)) {
         write!(report, "\npinned, but no longer found:\n{pin}")?;
     }
-    match report.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
+    if report.is_empty() {
+        Ok(())
+    } else {
+        Err(format!(
             "the server disagrees with {}\n{report}",
             file.path.display()
         )
-        .into()),
+        .into())
     }
 }
 

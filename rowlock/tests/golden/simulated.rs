@@ -179,9 +179,10 @@ impl Simulator {
             Action::Send(name, statement) => {
                 let session = self.session(name);
                 let engine = self.database.engine_mut();
-                let request = match statement.batch {
-                    true => Request::Batch(statement.sql.clone()),
-                    false => Request::Exec(engine.prepare(&statement.sql), [].into()),
+                let request = if statement.batch {
+                    Request::Batch(statement.sql.clone())
+                } else {
+                    Request::Exec(engine.prepare(&statement.sql), [].into())
                 };
                 let progress = self.step(|engine| engine.submit(session, &request));
                 output.status = Some(self.record(session, progress));

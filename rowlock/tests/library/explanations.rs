@@ -363,17 +363,17 @@ fn faults_and_deadlines_are_named() {
                {{ when = 'claim.rows > 0', sql = 'UPDATE payout SET done = true' }},
              ]"
         );
-        let text = match bounds.contains("crashes") {
-            true => text
-                .replace(
-                    "step = [",
-                    "step = [{ sql = 'SELECT pg_advisory_lock(1)' },",
-                )
-                .replace(
-                    "true' },",
-                    "true' }, { sql = 'SELECT pg_advisory_unlock(1)' },",
-                ),
-            false => text,
+        let text = if bounds.contains("crashes") {
+            text.replace(
+                "step = [",
+                "step = [{ sql = 'SELECT pg_advisory_lock(1)' },",
+            )
+            .replace(
+                "true' },",
+                "true' }, { sql = 'SELECT pg_advisory_unlock(1)' },",
+            )
+        } else {
+            text
         };
         let scenario = Scenario::parse(Source::new("test.toml", text)).unwrap();
         explore(&scenario, &scenario.cases[0]).unwrap()

@@ -79,9 +79,10 @@ impl<'a> Renderer<'a> {
                 // An explicit cast takes the place of the known type.
                 let type_name = type_name.filter(|_| !rest.starts_with("::"));
                 let text = self.value((site.name.clone(), None), value, type_name);
-                match rest.starts_with('[') && text.contains(['\'', ':']) {
-                    true => self.sql.push_str(&format!("({text})")),
-                    false => self.sql.push_str(&text),
+                if rest.starts_with('[') && text.contains(['\'', ':']) {
+                    self.sql.push_str(&format!("({text})"));
+                } else {
+                    self.sql.push_str(&text);
                 }
             }
         }

@@ -126,9 +126,10 @@ impl Attribute {
     /// Returns the attribute that the second part of `path` names, if it has one.
     pub(crate) fn from_path(path: &Path<'_>, event: bool) -> Option<Attribute> {
         let (name, quoted) = path.second.as_ref()?;
-        Some(match path.is_list {
-            true => Attribute::List(name.as_str().into()),
-            false => Attribute::from_name(name, *quoted, event),
+        Some(if path.is_list {
+            Attribute::List(name.as_str().into())
+        } else {
+            Attribute::from_name(name, *quoted, event)
         })
     }
 

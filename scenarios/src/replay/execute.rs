@@ -270,15 +270,16 @@ pub(super) fn ok() -> Outcome {
 }
 
 fn check_idle(sessions: &SessionTable<'_>, slot: usize, number: usize) -> Result<(), ReplayError> {
-    match sessions.is_busy(slot) {
-        false => Ok(()),
-        true => Err(ReplayError::Schedule {
+    if sessions.is_busy(slot) {
+        Err(ReplayError::Schedule {
             number: number + 1,
             message: format!(
                 "{} is still waiting for the result of its previous statement",
                 sessions.entries[slot].label
             ),
-        }),
+        })
+    } else {
+        Ok(())
     }
 }
 

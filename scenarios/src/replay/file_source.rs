@@ -47,9 +47,10 @@ pub(super) fn setup(file: &ScheduleFile) -> Setup<'_> {
 
 fn session_config(file: &ScheduleFile, process: usize, label: String) -> SessionConfig {
     let p = file.processes.get(process);
-    let default = match file.processes.is_empty() {
-        true => default_isolation(file.database),
-        false => file.isolation,
+    let default = if file.processes.is_empty() {
+        default_isolation(file.database)
+    } else {
+        file.isolation
     };
     SessionConfig {
         label,
@@ -246,9 +247,10 @@ impl FileSource<'_> {
         // A client that did not crash closed the session because it had finished.
         let is_closed = matches!(event.choice, Choice::DetectDisconnect(_))
             && !sessions.has_orphans(sessions.entries[slot].process);
-        Ok(match is_closed {
-            true => Operation::Close(slot),
-            false => Operation::Session(slot, sent),
+        Ok(if is_closed {
+            Operation::Close(slot)
+        } else {
+            Operation::Session(slot, sent)
         })
     }
 

@@ -106,9 +106,10 @@ pub(super) fn first_difference(left: &Replay, right: &Replay) -> Option<Differen
                     })
                     .collect();
                 parts.extend_from_slice(waiting);
-                match parts.is_empty() {
-                    true => "nothing".to_owned(),
-                    false => parts.join("; "),
+                if parts.is_empty() {
+                    "nothing".to_owned()
+                } else {
+                    parts.join("; ")
                 }
             };
             return Some(Difference {

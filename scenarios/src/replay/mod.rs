@@ -92,9 +92,10 @@ impl From<HarnessError> for ReplayError {
                 error: *error,
             };
         }
-        match error.cannot_force {
-            true => ReplayError::CannotForce(error.message),
-            false => ReplayError::Harness(error),
+        if error.cannot_force {
+            ReplayError::CannotForce(error.message)
+        } else {
+            ReplayError::Harness(error)
         }
     }
 }
@@ -286,9 +287,10 @@ impl Replay {
         | StepVerdict::OtherBranch { expected, actual } = verdict
         {
             let (expected, actual) = (std::mem::take(expected), std::mem::take(actual));
-            *verdict = match is_allowed {
-                true => StepVerdict::OtherBranch { expected, actual },
-                false => StepVerdict::Differs { expected, actual },
+            *verdict = if is_allowed {
+                StepVerdict::OtherBranch { expected, actual }
+            } else {
+                StepVerdict::Differs { expected, actual }
             };
         }
     }

@@ -37,9 +37,10 @@ fn step_end<'a>(
         _ => false,
     };
     let mut resumed = event.expected.resumed.iter();
-    let outcome = match runs {
-        true => &event.expected.own_outcome,
-        false => &resumed.find(|(of, ..)| *of == session)?.2,
+    let outcome = if runs {
+        &event.expected.own_outcome
+    } else {
+        &resumed.find(|(of, ..)| *of == session)?.2
     };
     Some(match outcome {
         Expected::Pauses(point) => StepEnd::Pauses(point.as_ref()),
@@ -355,9 +356,10 @@ impl<'a> PinnedSource<'a> {
         let due: Vec<usize> = due.map(|session| self.slot(session)).collect();
         let mut surplus = false;
         for response in others.into_iter().flatten() {
-            match due.contains(&response.slot) {
-                true => sessions.early_responses.push_back(response.clone()),
-                false => surplus = true,
+            if due.contains(&response.slot) {
+                sessions.early_responses.push_back(response.clone());
+            } else {
+                surplus = true;
             }
         }
         if all_same && !surplus {
@@ -365,15 +367,16 @@ impl<'a> PinnedSource<'a> {
         }
         let expected_text = self.expected_text(number);
         let actual = self.actual_text(own_outcome, &received);
-        match other_branch && missing && surplus {
-            true => StepVerdict::OtherBranch {
+        if other_branch && missing && surplus {
+            StepVerdict::OtherBranch {
                 expected: expected_text,
                 actual,
-            },
-            false => StepVerdict::Differs {
+            }
+        } else {
+            StepVerdict::Differs {
                 expected: expected_text,
                 actual,
-            },
+            }
         }
     }
 

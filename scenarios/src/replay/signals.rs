@@ -44,12 +44,13 @@ impl Signals {
         action: &ClientAction,
         number: usize,
     ) -> Result<(), ReplayError> {
-        match self.try_perform(process, action) {
-            true => Ok(()),
-            false => Err(ReplayError::Schedule {
+        if self.try_perform(process, action) {
+            Ok(())
+        } else {
+            Err(ReplayError::Schedule {
                 number: number + 1,
                 message: format!("{action} comes before the step that sends the signal"),
-            }),
+            })
         }
     }
 }

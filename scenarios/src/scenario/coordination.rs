@@ -31,9 +31,10 @@ pub(super) fn action(
             let message = format!("{database} has no notifications; only postgres does");
             reader.problem(name.span.clone(), message);
         }
-        return Some(StepAction::Client(match poll {
-            true => ClientAction::PollNotification,
-            false => ClientAction::WaitForNotification,
+        return Some(StepAction::Client(if poll {
+            ClientAction::PollNotification
+        } else {
+            ClientAction::WaitForNotification
         }));
     }
     if poll {

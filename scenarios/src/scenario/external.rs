@@ -154,9 +154,10 @@ pub(super) fn setup_command(
     database: Dialect,
     reader: &mut Reader,
 ) -> Option<Launch> {
-    match table.holds_table("setup_command") {
-        true => fork(table, "setup_command", database, reader),
-        false => command_line(table, "setup_command", database, reader).map(Launch::Command),
+    if table.holds_table("setup_command") {
+        fork(table, "setup_command", database, reader)
+    } else {
+        command_line(table, "setup_command", database, reader).map(Launch::Command)
     }
 }
 

@@ -38,9 +38,10 @@ pub(super) fn is_unprintable(c: char) -> bool {
 
 /// Formats a name, quoting it unless it is a plain word.
 pub(super) fn word(name: &str) -> String {
-    match is_plain(name) {
-        true => name.to_owned(),
-        false => quote(name),
+    if is_plain(name) {
+        name.to_owned()
+    } else {
+        quote(name)
     }
 }
 
@@ -94,9 +95,10 @@ fn has_four_digit_year(day: i64) -> bool {
 }
 
 fn format_timestamp(micros: i64) -> String {
-    match has_four_digit_year(micros.div_euclid(civil::DAY_MICROS)) {
-        true => civil::timestamp(micros),
-        false => format!("us {micros}"),
+    if has_four_digit_year(micros.div_euclid(civil::DAY_MICROS)) {
+        civil::timestamp(micros)
+    } else {
+        format!("us {micros}")
     }
 }
 
@@ -312,9 +314,10 @@ impl<'a> Cursor<'a> {
         text: &str,
         read: impl FnOnce(&mut Self) -> Result<T, ParseMessage>,
     ) -> Result<T, ParseMessage> {
-        match self.take(text) {
-            true => read(self),
-            false => Err(format!("expected `{}`", text.trim())),
+        if self.take(text) {
+            read(self)
+        } else {
+            Err(format!("expected `{}`", text.trim()))
         }
     }
 

@@ -560,9 +560,10 @@ fn event<'a>(
         let is_quoted = cursor.rest().starts_with(":=");
         let sql = text(line, &mut cursor, lines)?;
         statement = Some(Statement {
-            kind: match is_quoted && !needs_quotes(&sql) {
-                true => StatementKind::Sql,
-                false => implied_kind(&sql),
+            kind: if is_quoted && !needs_quotes(&sql) {
+                StatementKind::Sql
+            } else {
+                implied_kind(&sql)
             },
             sql,
             args: Vec::new(),
@@ -653,12 +654,13 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
     };
     if let Some(choice) = session {
         let step = optional_step(cursor)?;
-        let number = match cursor.take(" @") {
-            true => cursor.number()?,
-            false => file.default_session(&actor).ok_or_else(|| {
+        let number = if cursor.take(" @") {
+            cursor.number()?
+        } else {
+            file.default_session(&actor).ok_or_else(|| {
                 cursor.at = 0;
                 unknown_actor(&actor, "session", "@")
-            })?,
+            })?
         };
         return Ok(Head {
             choice: choice(SessionId(number)),
@@ -676,15 +678,14 @@ fn head(cursor: &mut Cursor<'_>, file: &ScheduleFile) -> Result<Head, ParseMessa
         });
     }
     cursor.at = verb_at;
-    let step = match cursor.rest().starts_with('#') {
-        true => None,
-        false => {
-            let step = cursor.word()?;
-            if !cursor.take(" ") {
-                return Err("expected ` #` and the request number".into());
-            }
-            Some(step)
+    let step = if cursor.rest().starts_with('#') {
+        None
+    } else {
+        let step = cursor.word()?;
+        if !cursor.take(" ") {
+            return Err("expected ` #` and the request number".into());
         }
+        Some(step)
     };
     if !cursor.take("#") {
         return Err("expected `#` and the request number".into());

@@ -177,9 +177,10 @@ impl ScheduleFile {
 
     /// Formats an explicit process number, or nothing if the label implies it.
     fn process(&self, event: &Event, process: ProcessId) -> String {
-        match self.process_index(&event.actor) == Some(usize::from(process.0)) {
-            true => String::new(),
-            false => format!(" %{}", process.0),
+        if self.process_index(&event.actor) == Some(usize::from(process.0)) {
+            String::new()
+        } else {
+            format!(" %{}", process.0)
         }
     }
 }
@@ -249,9 +250,10 @@ pub(super) fn text(text: &str) -> String {
 
 /// Formats a text value that must stay on the same line.
 fn inline(text: &str) -> String {
-    match !text.is_empty() && text.trim() == text && !text.contains(is_unprintable) {
-        true => format!(": {text}"),
-        false => quoted(text),
+    if !text.is_empty() && text.trim() == text && !text.contains(is_unprintable) {
+        format!(": {text}")
+    } else {
+        quoted(text)
     }
 }
 
@@ -293,9 +295,10 @@ fn values(values: &[Value]) -> String {
 }
 
 fn args(f: &mut fmt::Formatter<'_>, statement: &Statement) -> fmt::Result {
-    match statement.args.is_empty() {
-        true => Ok(()),
-        false => writeln!(f, "  args {}", values(&statement.args)),
+    if statement.args.is_empty() {
+        Ok(())
+    } else {
+        writeln!(f, "  args {}", values(&statement.args))
     }
 }
 

@@ -313,9 +313,10 @@ impl Script {
             Mode::RollingBack => {
                 let result = StepResult::new(action_result);
                 if let Some(session) = self.open_transaction(state) {
-                    state.sessions[usize::from(session)] = match result.is_connection_lost() {
-                        true => SessionStatus::Disconnected,
-                        false => SessionStatus::Open,
+                    state.sessions[usize::from(session)] = if result.is_connection_lost() {
+                        SessionStatus::Disconnected
+                    } else {
+                        SessionStatus::Open
                     };
                 }
                 self.emit_events("rollback", &result, state, &context)
@@ -357,9 +358,10 @@ impl Script {
                 state.failures = step.attempts.map_or(1, |_| state.failures + 1);
             }
             Some(error) if step.retry.contains(&error.class) => {
-                state.mode = match self.may_begin_round(state) {
-                    true => Mode::RollingBack,
-                    false => Mode::Stopped,
+                state.mode = if self.may_begin_round(state) {
+                    Mode::RollingBack
+                } else {
+                    Mode::Stopped
                 };
                 self.clear_dead_state(state);
             }
@@ -487,9 +489,10 @@ impl Script {
         let mut next = usize::from(state.next) + 1;
         if let Some(for_each) = loop_at(next - 1).filter(|l| l.body.end == next) {
             state.row += 1;
-            match state.row < state.row_count(for_each) {
-                true => next = for_each.body.start,
-                false => state.row = 0,
+            if state.row < state.row_count(for_each) {
+                next = for_each.body.start;
+            } else {
+                state.row = 0;
             }
         }
         (state.next, state.failures) = (next as u16, 0);

@@ -26,9 +26,10 @@ pub(super) fn in_order(project: &Project, directory: &Path) -> Result<Vec<PathBu
         .filter_map(|path| Some((Flyway::from_name(stem(path))?, path)))
         .filter(|(_, path)| is_sql(path) || is_program(path))
         .collect();
-    let files = match flyway.iter().any(|(kind, _)| kind.is_migration()) {
-        true => flyway_order(flyway)?,
-        false => numbered_order(directory)?,
+    let files = if flyway.iter().any(|(kind, _)| kind.is_migration()) {
+        flyway_order(flyway)?
+    } else {
+        numbered_order(directory)?
     };
     if let Some(program) = files.iter().find(|path| !is_sql(path)) {
         let message = format!("this migration is not an SQL file; {WITHOUT_SQL}");
@@ -188,9 +189,10 @@ fn descendants(
         return Ok(files);
     }
     for path in children(directory)? {
-        match path.is_dir() {
-            true => files.extend(descendants(project, &path, visited)?),
-            false => files.push(path),
+        if path.is_dir() {
+            files.extend(descendants(project, &path, visited)?);
+        } else {
+            files.push(path);
         }
     }
     Ok(files)

@@ -56,17 +56,19 @@ impl LoadError {
 /// Fails if a file cannot be read or is not UTF-8, or if a directory has no migrations, has one
 /// that is not written in SQL, or does not determine their order.
 pub fn read(path: &Path) -> Result<Vec<Source>, LoadError> {
-    match path.is_dir() {
-        true => read_in(&Project::of(path), path),
-        false => Ok(vec![script(path, files::read_named(path))?]),
+    if path.is_dir() {
+        read_in(&Project::of(path), path)
+    } else {
+        Ok(vec![script(path, files::read_named(path))?])
     }
 }
 
 /// Like [`read`], for a path that an input of `project` names.
 pub(crate) fn read_in(project: &Project, path: &Path) -> Result<Vec<Source>, LoadError> {
-    let files = match path.is_dir() {
-        true => migrations::in_order(project, path)?,
-        false => vec![path.to_owned()],
+    let files = if path.is_dir() {
+        migrations::in_order(project, path)?
+    } else {
+        vec![path.to_owned()]
     };
     (files.iter().map(|file| script(file, project.read(file)))).collect()
 }

@@ -221,9 +221,10 @@ impl Parser<'_> {
 
     fn session(&mut self) -> Result<SpecSession, Problem> {
         let (name, span) = self.name("a session name")?;
-        let setup = match self.eat_keyword("setup")? {
-            true => Some(self.sql()?),
-            false => None,
+        let setup = if self.eat_keyword("setup")? {
+            Some(self.sql()?)
+        } else {
+            None
         };
         let mut steps = Vec::new();
         while self.eat_keyword("step")? {
@@ -234,9 +235,10 @@ impl Parser<'_> {
         if steps.is_empty() {
             return Err(Problem::new(span, "a session must have at least one step"));
         }
-        let teardown = match self.eat_keyword("teardown")? {
-            true => Some(self.sql()?),
-            false => None,
+        let teardown = if self.eat_keyword("teardown")? {
+            Some(self.sql()?)
+        } else {
+            None
         };
         Ok(SpecSession {
             name,
@@ -272,9 +274,10 @@ impl Parser<'_> {
             }
             entries.push(UnresolvedEntry { name, markers });
         }
-        match entries.is_empty() {
-            true => self.expected("a step name"),
-            false => Ok(entries),
+        if entries.is_empty() {
+            self.expected("a step name")
+        } else {
+            Ok(entries)
         }
     }
 
@@ -324,9 +327,10 @@ fn read(text: &str) -> Result<Spec, Problem> {
     while parser.eat_keyword("setup")? {
         setups.push(parser.sql()?);
     }
-    let teardown = match parser.eat_keyword("teardown")? {
-        true => Some(parser.sql()?),
-        false => None,
+    let teardown = if parser.eat_keyword("teardown")? {
+        Some(parser.sql()?)
+    } else {
+        None
     };
     let mut sessions = Vec::new();
     while parser.eat_keyword("session")? {

@@ -204,11 +204,12 @@ impl<'a> Tester<'a> {
             }
         }
         self.poll_all(true)?;
-        match self.waiting.is_empty() {
-            true => Ok(()),
-            false => Err(Stop::Stuck(
+        if self.waiting.is_empty() {
+            Ok(())
+        } else {
+            Err(Stop::Stuck(
                 "failed to complete permutation due to mutually-blocking steps".to_owned(),
-            )),
+            ))
         }
     }
 
@@ -286,9 +287,10 @@ impl<'a> Tester<'a> {
             report_waiting(&mut self.out);
             return Ok(true);
         }
-        self.out.push_str(&match is_retry {
-            false => format!("step {}: {}\n", step.name, step.sql.text),
-            true => format!("step {}: <... completed>\n", step.name),
+        self.out.push_str(&if is_retry {
+            format!("step {}: <... completed>\n", step.name)
+        } else {
+            format!("step {}: {}\n", step.name, step.sql.text)
         });
         let results = self.harness.results(session + 1)?;
         self.print(&results)?;

@@ -182,9 +182,10 @@ impl Runner<'_> {
         let completions = self.harness.settle(None)?;
         let mut own_result = None;
         for completion in completions {
-            match completion.session == id {
-                true => own_result = exec(completion),
-                false => self.record_completion(completion)?,
+            if completion.session == id {
+                own_result = exec(completion);
+            } else {
+                self.record_completion(completion)?;
             }
         }
         own_result.ok_or_else(|| HarnessError::new(format!("`{sql}` returned no result")))
@@ -219,9 +220,10 @@ impl Runner<'_> {
             .actors
             .iter()
             .filter_map(|a| Some((a.in_flight?, a.id)));
-        let first = match self.level.latest_first {
-            true => waiting.max().map(|(_, id)| id),
-            false => None,
+        let first = if self.level.latest_first {
+            waiting.max().map(|(_, id)| id)
+        } else {
+            None
         };
         self.actors[actor].in_flight = Some(line);
         self.harness.send(self.actors[actor].id, &statement(&sql))?;
@@ -273,9 +275,12 @@ impl Runner<'_> {
                 },
             });
         }
-        let join = |list: &[String]| match list.is_empty() {
-            true => "-".to_owned(),
-            false => list.join(","),
+        let join = |list: &[String]| {
+            if list.is_empty() {
+                "-".to_owned()
+            } else {
+                list.join(",")
+            }
         };
         Ok(Observed {
             errors: join(&self.errors),

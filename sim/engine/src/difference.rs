@@ -103,9 +103,10 @@ impl Differences {
 
     /// Like [`record`](Self::record), for a difference that stays in effect if the setup meets it.
     pub fn record_including_setup(&mut self, difference: &'static KnownDifference) {
-        match self.is_loading {
-            true => self.insert(difference, None, None),
-            false => self.record(difference),
+        if self.is_loading {
+            self.insert(difference, None, None);
+        } else {
+            self.record(difference);
         }
     }
 

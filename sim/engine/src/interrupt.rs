@@ -244,10 +244,7 @@ pub fn may_continue(bytes: usize) -> bool {
 /// Fails like [`check`].
 #[inline]
 pub fn pending() -> Result<(), DbError> {
-    match is_pending() {
-        true => poll(0),
-        false => Ok(()),
-    }
+    if is_pending() { poll(0) } else { Ok(()) }
 }
 
 /// Returns the approximate size of a copy of `value` that shares nothing with it, in bytes.

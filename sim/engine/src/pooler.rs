@@ -543,9 +543,10 @@ impl<D: Poolable> Database for Pooler<D> {
             Client::Direct(inner) => usize::from(inner.0) == at,
             Client::Pooled(_) => false,
         };
-        match self.size == 0 && self.pool.clients.iter().enumerate().all(is_same) {
-            true => self.db.protocol(),
-            false => None,
+        if self.size == 0 && self.pool.clients.iter().enumerate().all(is_same) {
+            self.db.protocol()
+        } else {
+            None
         }
     }
 }

@@ -14,9 +14,10 @@ use crate::{interrupt, panics};
 /// the script has others, its message lists all of them with their line numbers.
 pub fn run(db: &mut BoxedEngine, script: &str, setup: &[String]) -> Result<(), DbError> {
     let is_postgres = db.dialect() == Dialect::Postgres;
-    let translation = match is_postgres {
-        true => psql_script::translate(script, setup),
-        false => Translation::verbatim(script),
+    let translation = if is_postgres {
+        psql_script::translate(script, setup)
+    } else {
+        Translation::verbatim(script)
     };
     let untouched = is_postgres.then(|| db.clone());
     let error = match translation.problems.first() {

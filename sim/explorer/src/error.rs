@@ -81,9 +81,10 @@ impl ExploreError {
     /// Fails if a limit has been reached, which invalidates whatever was computed since.
     #[inline]
     pub(crate) fn check_interrupt() -> Result<(), ExploreError> {
-        match interrupt::is_pending() {
-            true => Err(ExploreError::interrupted()),
-            false => Ok(()),
+        if interrupt::is_pending() {
+            Err(ExploreError::interrupted())
+        } else {
+            Ok(())
         }
     }
 

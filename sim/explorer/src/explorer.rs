@@ -336,11 +336,12 @@ impl Explorer {
     pub fn or_default_guarantees(self) -> Explorer {
         let mut kinds = self.properties.iter().map(|property| property.kind);
         let is_checked = kinds.any(|kind| kind != PropertyKind::Sometimes);
-        match is_checked || !self.monitors.is_empty() || !self.guarantees.is_empty() {
-            true => self,
-            false => Guarantee::DEFAULT
+        if is_checked || !self.monitors.is_empty() || !self.guarantees.is_empty() {
+            self
+        } else {
+            Guarantee::DEFAULT
                 .into_iter()
-                .fold(self, Explorer::guarantee),
+                .fold(self, Explorer::guarantee)
         }
     }
 
@@ -767,9 +768,10 @@ impl ActiveExploration {
         let reduced = reducer.is_some();
         // Skip the state graph, which is needed only for detailed statistics and counterexamples.
         let quick = reduced || !detailed;
-        let until = match quick {
-            true => StopCondition::AnyViolation,
-            false => StopCondition::SmallViolation,
+        let until = if quick {
+            StopCondition::AnyViolation
+        } else {
+            StopCondition::SmallViolation
         };
         let found = self.search_with_threads(limits, until, reducer, progress)?;
         self.global.db.set_clock_abstraction(Abstraction::Exact);
@@ -779,9 +781,10 @@ impl ActiveExploration {
         }
         let complete =
             found.violations.is_empty() && found.unsupported.is_none() && found.stopped.is_none();
-        let liveness = match complete && self.refusals() == refusals {
-            true => self.check_liveness(limits, progress)?,
-            false => None,
+        let liveness = if complete && self.refusals() == refusals {
+            self.check_liveness(limits, progress)?
+        } else {
+            None
         };
         let mut detailed = self.conclude_search(found, !quick)?;
         if let Some(verdict) = liveness {

@@ -64,9 +64,10 @@ impl MySql {
         let quoted = |stored_name: &str| {
             let (database, name) = self.store.split_name(stored_name);
             let name = name.replace('`', "``");
-            match database == &*self.store.default_database {
-                true => format!("`{name}`"),
-                false => format!("`{database}`.`{name}`"),
+            if database == &*self.store.default_database {
+                format!("`{name}`")
+            } else {
+                format!("`{database}`.`{name}`")
             }
         };
         tables

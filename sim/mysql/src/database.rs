@@ -232,9 +232,10 @@ impl MySql {
             Err(waiting) => {
                 let pauses = matches!(waiting, WaitReason::Pause(_));
                 self.suspend(session, active, waiting);
-                match pauses {
-                    true => Progress::Paused,
-                    false => Progress::Blocked,
+                if pauses {
+                    Progress::Paused
+                } else {
+                    Progress::Blocked
                 }
             }
         };
@@ -300,9 +301,10 @@ impl MySql {
             }
             None => {}
         }
-        let script = match self.has_ansi_quotes(session) {
-            true => self.parse_for_session(session, &Arc::clone(&self.texts[id.0 as usize])),
-            false => Rc::clone(&self.prepared[id.0 as usize]),
+        let script = if self.has_ansi_quotes(session) {
+            self.parse_for_session(session, &Arc::clone(&self.texts[id.0 as usize]))
+        } else {
+            Rc::clone(&self.prepared[id.0 as usize])
         };
         let result = match &script[..] {
             [] => Err(errors::mysql(1065, "42000", "Query was empty")),

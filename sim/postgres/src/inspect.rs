@@ -166,9 +166,10 @@ impl<'a> Inspector<'a> {
 
     /// Returns the transactions in progress that hold a row lock on a version.
     fn holders(&self, id: VersionId) -> &'a [Holder] {
-        match self.truncated.contains(&id) {
-            true => &[],
-            false => &self.store.version(id).holders,
+        if self.truncated.contains(&id) {
+            &[]
+        } else {
+            &self.store.version(id).holders
         }
     }
 

@@ -164,9 +164,10 @@ impl Exec<'_> {
                 && entry.name.eq_ignore_ascii_case(&table.name)
         };
         self.edit_definitions(|entry, text| {
-            Some(match is_target(entry) {
-                true => change(text),
-                false => text.to_owned(),
+            Some(if is_target(entry) {
+                change(text)
+            } else {
+                text.to_owned()
             })
         })
     }

@@ -22,12 +22,12 @@ impl Sqlite {
     /// Describes the resources that a session holds: an open transaction, or a lock that outlives
     /// one.
     pub(super) fn resources_held_by(&self, session: SessionId) -> Vec<String> {
-        match self.is_in_transaction(session) {
-            true => vec!["an open transaction".to_owned()],
-            false if self.session(session).retained_lock != Lock::None => {
-                vec!["the lock of locking_mode = exclusive".to_owned()]
-            }
-            false => Vec::new(),
+        if self.is_in_transaction(session) {
+            vec!["an open transaction".to_owned()]
+        } else if self.session(session).retained_lock != Lock::None {
+            vec!["the lock of locking_mode = exclusive".to_owned()]
+        } else {
+            Vec::new()
         }
     }
 

@@ -92,9 +92,12 @@ fn create_table_sql(table: &Table) -> String {
         let first = |c: char| c.is_ascii_alphabetic() || c == '_';
         letters.next().is_some_and(first) && letters.all(|c| c.is_ascii_alphanumeric() || c == '_')
     };
-    let name = |name: &str| match plain(name) {
-        true => name.to_owned(),
-        false => format!("\"{}\"", name.replace('"', "\"\"")),
+    let name = |name: &str| {
+        if plain(name) {
+            name.to_owned()
+        } else {
+            format!("\"{}\"", name.replace('"', "\"\""))
+        }
     };
     let columns: Vec<String> = table
         .columns
@@ -152,9 +155,10 @@ impl Exec<'_> {
             Ddl::DropView { name, if_exists } => {
                 let lower = name.to_ascii_lowercase();
                 if !self.image.schema.views.contains_key(&lower) {
-                    return match if_exists {
-                        true => Ok(()),
-                        false => Err(sql_error(format!("no such view: {name}"))),
+                    return if *if_exists {
+                        Ok(())
+                    } else {
+                        Err(sql_error(format!("no such view: {name}")))
                     };
                 }
                 let schema = self.schema_mut();
@@ -172,9 +176,10 @@ impl Exec<'_> {
             Ddl::DropTrigger { name, if_exists } => {
                 let same = |other: &str| other.eq_ignore_ascii_case(name);
                 if !self.image.schema.triggers.iter().any(|t| same(&t.name)) {
-                    return match if_exists {
-                        true => Ok(()),
-                        false => Err(sql_error(format!("no such trigger: {name}"))),
+                    return if *if_exists {
+                        Ok(())
+                    } else {
+                        Err(sql_error(format!("no such trigger: {name}")))
                     };
                 }
                 let schema = self.schema_mut();
@@ -216,9 +221,10 @@ impl Exec<'_> {
         text: &Arc<str>,
     ) -> Result<(), Stop> {
         if let Some(message) = self.name_conflict(&table.name, table.temporary) {
-            return match if_not_exists {
-                true => Ok(()),
-                false => Err(sql_error(message)),
+            return if if_not_exists {
+                Ok(())
+            } else {
+                Err(sql_error(message))
             };
         }
         if table.name.to_ascii_lowercase().starts_with("sqlite_") {
@@ -238,9 +244,10 @@ impl Exec<'_> {
             None => Vec::new(),
         };
         let mut table = table.clone();
-        table.id = match table.temporary {
-            true => self.image.schema.next_temporary_id(),
-            false => self.schema_mut().next_id(),
+        table.id = if table.temporary {
+            self.image.schema.next_temporary_id()
+        } else {
+            self.schema_mut().next_id()
         };
         let table = Arc::new(table);
         let schema = self.schema_mut();
@@ -294,9 +301,10 @@ impl Exec<'_> {
     fn drop_table(&mut self, name: &str, if_exists: bool) -> Result<(), Stop> {
         let lower = name.to_ascii_lowercase();
         let Some(table) = self.image.schema.tables.get(&lower).cloned() else {
-            return match if_exists {
-                true => Ok(()),
-                false => Err(sql_error(format!("no such table: {name}"))),
+            return if if_exists {
+                Ok(())
+            } else {
+                Err(sql_error(format!("no such table: {name}")))
             };
         };
         if lower.starts_with("sqlite_") {
@@ -339,9 +347,10 @@ impl Exec<'_> {
         text: &Arc<str>,
     ) -> Result<(), Stop> {
         if self.image.schema.table_of_index(&index.name).is_some() {
-            return match if_not_exists {
-                true => Ok(()),
-                false => Err(sql_error(format!("index {} already exists", index.name))),
+            return if if_not_exists {
+                Ok(())
+            } else {
+                Err(sql_error(format!("index {} already exists", index.name)))
             };
         }
         if self.name_conflict(&index.name, false).is_some() {
@@ -400,9 +409,10 @@ impl Exec<'_> {
 
     fn drop_index(&mut self, name: &str, if_exists: bool) -> Result<(), Stop> {
         let Some(table) = self.image.schema.table_of_index(name).cloned() else {
-            return match if_exists {
-                true => Ok(()),
-                false => Err(sql_error(format!("no such index: {name}"))),
+            return if if_exists {
+                Ok(())
+            } else {
+                Err(sql_error(format!("no such index: {name}")))
             };
         };
         let mut table = (*table).clone();
@@ -427,12 +437,13 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         let same = |other: &Arc<Trigger>| other.name.eq_ignore_ascii_case(&trigger.name);
         if self.image.schema.triggers.iter().any(same) {
-            return match if_not_exists {
-                true => Ok(()),
-                false => Err(sql_error(format!(
+            return if if_not_exists {
+                Ok(())
+            } else {
+                Err(sql_error(format!(
                     "trigger {} already exists",
                     trigger.name
-                ))),
+                )))
             };
         }
         let schema = self.schema_mut();
@@ -454,9 +465,10 @@ impl Exec<'_> {
         text: &Arc<str>,
     ) -> Result<(), Stop> {
         if let Some(message) = self.name_conflict(&view.name, false) {
-            return match if_not_exists {
-                true => Ok(()),
-                false => Err(sql_error(message)),
+            return if if_not_exists {
+                Ok(())
+            } else {
+                Err(sql_error(message))
             };
         }
         let lower = view.name.to_ascii_lowercase();

@@ -263,9 +263,10 @@ impl<'a> Exec<'a> {
     fn next_rowid(&self, table: &Table) -> Result<i64, Stop> {
         let data = self.image.data(table.id);
         let largest = data.rows.last_key_value().map_or(0, |(rowid, _)| *rowid);
-        let largest = match table.autoincrement {
-            true => largest.max(self.max_used_rowid(table)),
-            false => largest,
+        let largest = if table.autoincrement {
+            largest.max(self.max_used_rowid(table))
+        } else {
+            largest
         };
         let largest = largest.saturating_add(i64::from(self.has_key_gaps) * key_gap(table.id.0));
         match largest.max(0).checked_add(1) {
@@ -562,12 +563,11 @@ impl Storage for Exec<'_> {
             if let Some(clause) = handler(None) {
                 return Ok(InsertOutcome::Conflict(clause, existing));
             }
-            match self.on_duplicate(table, None, or)? {
-                false => return Ok(InsertOutcome::Skipped),
-                true => {
-                    self.delete_row(table, rowid)?;
-                    replaced += 1;
-                }
+            if self.on_duplicate(table, None, or)? {
+                self.delete_row(table, rowid)?;
+                replaced += 1;
+            } else {
+                return Ok(InsertOutcome::Skipped);
             }
         }
         for (number, index) in check_order(table, or) {
@@ -580,16 +580,13 @@ impl Storage for Exec<'_> {
             {
                 return Ok(InsertOutcome::Conflict(clause, existing));
             }
-            match self.on_duplicate(table, Some(index), or)? {
-                false => {
-                    // The rowid is consumed although the row is not inserted.
-                    self.record_rowid(table, rowid);
-                    return Ok(InsertOutcome::Skipped);
-                }
-                true => {
-                    self.delete_row(table, other)?;
-                    replaced += 1;
-                }
+            if self.on_duplicate(table, Some(index), or)? {
+                self.delete_row(table, other)?;
+                replaced += 1;
+            } else {
+                // The rowid is consumed although the row is not inserted.
+                self.record_rowid(table, rowid);
+                return Ok(InsertOutcome::Skipped);
             }
         }
         self.put_row(table, rowid, Arc::clone(&values));
@@ -627,15 +624,17 @@ impl Storage for Exec<'_> {
         let Some(new) = self.before_update(table, row, new, changed, or)? else {
             return Ok(None);
         };
-        let rowid = match table.without_rowid {
-            true => row.id,
-            false => new.rowid.unwrap_or(row.id),
+        let rowid = if table.without_rowid {
+            row.id
+        } else {
+            new.rowid.unwrap_or(row.id)
         };
         let values: Row = new.values.into();
         if rowid != row.id && self.image.row(table.id, rowid).is_some() {
-            match self.on_duplicate(table, None, or)? {
-                false => return Ok(None),
-                true => self.delete_row(table, rowid)?,
+            if self.on_duplicate(table, None, or)? {
+                self.delete_row(table, rowid)?;
+            } else {
+                return Ok(None);
             }
         }
         for (_, index) in check_order(table, or) {
@@ -643,9 +642,10 @@ impl Storage for Exec<'_> {
             else {
                 continue;
             };
-            match self.on_duplicate(table, Some(index), or)? {
-                false => return Ok(None),
-                true => self.delete_row(table, other)?,
+            if self.on_duplicate(table, Some(index), or)? {
+                self.delete_row(table, other)?;
+            } else {
+                return Ok(None);
             }
         }
         let Some(old) = self.image.row(table.id, row.id).cloned() else {

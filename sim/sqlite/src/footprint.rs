@@ -102,17 +102,19 @@ impl Sqlite {
     }
 
     pub(super) fn record_clock(&mut self, advanced: bool) {
-        match advanced {
-            true => self.world.footprint.write(CLOCK),
-            false => self.world.footprint.read(CLOCK),
+        if advanced {
+            self.world.footprint.write(CLOCK);
+        } else {
+            self.world.footprint.read(CLOCK);
         }
     }
 
     pub(super) fn record_table(&mut self, table: TableId, written: bool) {
         let name = TABLE + u64::from(table.0);
-        match written {
-            true => self.world.footprint.write(name),
-            false => self.world.footprint.read(name),
+        if written {
+            self.world.footprint.write(name);
+        } else {
+            self.world.footprint.read(name);
         }
     }
 }

@@ -177,9 +177,10 @@ pub(super) fn foreign_key_check(image: &Image, table_name: Option<&str>) -> Resu
         // The most recently declared key has number 0.
         for (number, key) in child.foreign_keys.iter().rev().enumerate() {
             for rowid in orphan_rowids(image, child, key) {
-                let rowid = match child.without_rowid {
-                    true => Value::Null,
-                    false => Value::Int(rowid),
+                let rowid = if child.without_rowid {
+                    Value::Null
+                } else {
+                    Value::Int(rowid)
                 };
                 rows.push(Row::from([
                     Value::Text(child.name.clone()),

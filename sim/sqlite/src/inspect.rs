@@ -67,9 +67,10 @@ impl Sqlite {
             }
         }
         for (rowid, row) in committed {
-            found.push(match latest.get(rowid) == Some(row) {
-                true => (*rowid, row, VersionStatus::Live),
-                false => (*rowid, row, VersionStatus::Deleting),
+            found.push(if latest.get(rowid) == Some(row) {
+                (*rowid, row, VersionStatus::Live)
+            } else {
+                (*rowid, row, VersionStatus::Deleting)
             });
         }
         for (rowid, row) in latest {

@@ -127,13 +127,11 @@ impl Sqlite {
     pub(super) fn lock_exclusive(&mut self, session: SessionId) -> Result<(), LockError> {
         self.record_exclusive(session);
         let alone = self.blockers(session, LockRequest::Exclusive).is_empty();
-        self.session_mut(session).lock = match alone {
-            true => Lock::Exclusive,
-            false => Lock::Pending,
+        self.session_mut(session).lock = if alone {
+            Lock::Exclusive
+        } else {
+            Lock::Pending
         };
-        match alone {
-            true => Ok(()),
-            false => Err(LockError::Busy),
-        }
+        if alone { Ok(()) } else { Err(LockError::Busy) }
     }
 }

@@ -158,9 +158,10 @@ fn best_path(
     let RangeKind::Table(table) = &entry.kind else {
         return Ok(None);
     };
-    let order = match first && plan.source.range.len() == 1 {
-        true => plan.order,
-        false => &[],
+    let order = if first && plan.source.range.len() == 1 {
+        plan.order
+    } else {
+        &[]
     };
     let builder = PathBuilder {
         source: plan.source,

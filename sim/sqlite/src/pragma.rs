@@ -389,9 +389,10 @@ impl Sqlite {
         image.header_fields[index] = number;
         state.private_image = Some(image);
         state.dirty = true;
-        match state.in_transaction {
-            true => Ok(()),
-            false => self.autocommit(session, pragma_result("", None)),
+        if state.in_transaction {
+            Ok(())
+        } else {
+            self.autocommit(session, pragma_result("", None))
         }
     }
 

@@ -171,17 +171,19 @@ impl SessionState {
     }
 
     pub(super) fn status(&self) -> TransactionStatus {
-        match self.in_transaction {
-            true => TransactionStatus::InTransaction,
-            false => TransactionStatus::Idle,
+        if self.in_transaction {
+            TransactionStatus::InTransaction
+        } else {
+            TransactionStatus::Idle
         }
     }
 
     /// Ends the transaction, discarding its private state and releasing its locks.
     pub(super) fn release(&mut self) {
-        self.retained_lock = match self.settings.exclusive_mode {
-            true => self.lock.max(self.retained_lock),
-            false => Lock::None,
+        self.retained_lock = if self.settings.exclusive_mode {
+            self.lock.max(self.retained_lock)
+        } else {
+            Lock::None
         };
         if let Some(before) = self.temporary_before.take() {
             self.temporary = before;

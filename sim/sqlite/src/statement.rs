@@ -267,9 +267,10 @@ impl Sqlite {
                     CheckTiming::Immediate,
                     settings,
                 )?;
-            match rejected {
-                true => Err(foreign_key::violation_error()),
-                false => Ok(query_result),
+            if rejected {
+                Err(foreign_key::violation_error())
+            } else {
+                Ok(query_result)
             }
         });
         let (mut reads, mut writes) = (exec.reads, exec.writes);

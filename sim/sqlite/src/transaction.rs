@@ -266,9 +266,10 @@ impl Sqlite {
             return Ok(());
         }
         if self.session(session).in_transaction {
-            let message = match wal {
-                true => "cannot change into wal mode from within a transaction",
-                false => "cannot change out of wal mode from within a transaction",
+            let message = if wal {
+                "cannot change into wal mode from within a transaction"
+            } else {
+                "cannot change out of wal mode from within a transaction"
             };
             return Err(error(message));
         }

@@ -117,9 +117,10 @@ impl Sqlite {
     /// file.
     pub(super) fn current_read_mark(&self) -> u32 {
         let log = self.file().log;
-        match log.checkpointed == log.frames {
-            true => 0,
-            false => log.frames,
+        if log.checkpointed == log.frames {
+            0
+        } else {
+            log.frames
         }
     }
 
@@ -133,9 +134,10 @@ impl Sqlite {
             // Whether the WAL restarts depends on its readers.
             self.record_exclusive(session);
         }
-        let written = match self.session(session).writes_all {
-            true => pages_written(&Image::default(), after),
-            false => pages_written(&self.file().image, after),
+        let written = if self.session(session).writes_all {
+            pages_written(&Image::default(), after)
+        } else {
+            pages_written(&self.file().image, after)
         };
         let is_read = self.has_other_wal_reader(session);
         let log = &mut self.file_mut().log;

@@ -178,12 +178,13 @@ impl<'a> Params<'a> {
         let text = self.text(name)?.unwrap_or_default();
         let all = [&claim::ALL[..], &guarded::ALL, &written::ALL].concat();
         let is_valid = |word: &str| word.is_empty() || all.contains(&word);
-        match text.split(", ").all(is_valid) {
-            true => Ok(()),
-            false => Err(invalid_param(
+        if text.split(", ").all(is_valid) {
+            Ok(())
+        } else {
+            Err(invalid_param(
                 name,
                 &format!("a comma-separated subset of: {}", all.join(", ")),
-            )),
+            ))
         }
     }
 

@@ -118,12 +118,13 @@ impl Server {
 
     pub(crate) fn send(&mut self, session: SessionId, sql: &str) -> Outcome {
         // A `CALL` may return several results, which requires a batch request.
-        let request = match sql
+        let request = if sql
             .get(..5)
             .is_some_and(|s| s.eq_ignore_ascii_case("call "))
         {
-            true => Request::Batch(sql.into()),
-            false => Request::Exec(self.db.prepare(sql), [].into()),
+            Request::Batch(sql.into())
+        } else {
+            Request::Exec(self.db.prepare(sql), [].into())
         };
         let progress = self.db.submit(session, &request);
         self.handle_progress(session, progress)

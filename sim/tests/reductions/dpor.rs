@@ -163,9 +163,10 @@ impl Monitor for DoneInTime {
         _: &mut CommittedState<'_>,
     ) -> MonitorResult {
         *running |= DoneInTime::is_started(observation);
-        match *running && DoneInTime::is_late(observation) {
-            true => MonitorResult::Violated("its lease had ended".to_owned()),
-            false => MonitorResult::Ok,
+        if *running && DoneInTime::is_late(observation) {
+            MonitorResult::Violated("its lease had ended".to_owned())
+        } else {
+            MonitorResult::Ok
         }
     }
 

@@ -207,11 +207,12 @@ fn compare(all: &OutcomeSet, some: &OutcomeSet, label: &str) -> Result<(), Strin
 /// Like `compare`, but distinguishes identical processes in the final states.
 fn compare_exactly(all: &OutcomeSet, some: &OutcomeSet, label: &str) -> Result<(), String> {
     compare(all, some, label)?;
-    match all.exact == some.exact {
-        true => Ok(()),
-        false => Err(format!(
+    if all.exact == some.exact {
+        Ok(())
+    } else {
+        Err(format!(
             "{label}: a final state is lost for one of several identical processes"
-        )),
+        ))
     }
 }
 
@@ -291,11 +292,12 @@ fn check<S: Strategy>(
     let mut runner = TestRunner::new_with_rng(config, rng);
     let result = runner.run(strategy, |program| {
         check(&program).map_err(|reason| {
-            match reason.starts_with("unsupported: ") || reason.starts_with(LIMIT_PREFIX) {
+            if reason.starts_with("unsupported: ") || reason.starts_with(LIMIT_PREFIX) {
                 // Skip a program that needs an unsupported feature in some order, or has too many
                 // states to explore.
-                true => TestCaseError::reject(reason),
-                false => TestCaseError::fail(reason),
+                TestCaseError::reject(reason)
+            } else {
+                TestCaseError::fail(reason)
             }
         })
     });

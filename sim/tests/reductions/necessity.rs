@@ -314,9 +314,10 @@ impl Monitor for FailsLate {
         _: &mut CommittedState<'_>,
     ) -> MonitorResult {
         *found_nothing |= FailsLate::finds_nothing(observation);
-        match *found_nothing && FailsLate::fails(observation) {
-            true => MonitorResult::Violated("it failed".to_owned()),
-            false => MonitorResult::Ok,
+        if *found_nothing && FailsLate::fails(observation) {
+            MonitorResult::Violated("it failed".to_owned())
+        } else {
+            MonitorResult::Ok
         }
     }
 

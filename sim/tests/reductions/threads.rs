@@ -123,9 +123,10 @@ impl Case {
             Ok::<_, String>((found.verdict, found.scope, found.notes.len(), plans))
         };
         let (one, two) = (run(self.0()), run(on_threads(2, &self.0).0));
-        match one == two {
-            true => Ok(()),
-            false => Err(format!("one thread: {one:#?}\ntwo threads: {two:#?}")),
+        if one == two {
+            Ok(())
+        } else {
+            Err(format!("one thread: {one:#?}\ntwo threads: {two:#?}"))
         }
     }
 
@@ -139,9 +140,10 @@ impl Case {
             let found = found.map_err(|error| error.to_string())?;
             found.ok_or_else(|| format!("{LIMIT_PREFIX}too many states"))
         };
-        match fingerprints(1)? == fingerprints(2)? {
-            true => Ok(()),
-            false => Err("the fingerprints depend on the order of the search".to_owned()),
+        if fingerprints(1)? == fingerprints(2)? {
+            Ok(())
+        } else {
+            Err("the fingerprints depend on the order of the search".to_owned())
         }
     }
 }

@@ -207,12 +207,13 @@ fn every_modeled_setting_changes_a_result() {
                 .collect();
             let mut changed = Vec::new();
             for (line, results) in lines.iter().zip(server.run(lines)) {
-                match line.starts_with('+') {
-                    true => failures.extend(
+                if line.starts_with('+') {
+                    failures.extend(
                         error_of(&results[0])
                             .map(|error| format!("{} {line}: {error}", server.name)),
-                    ),
-                    false => changed.push(results),
+                    );
+                } else {
+                    changed.push(results);
                 }
             }
             if changed == server.run(&common) {

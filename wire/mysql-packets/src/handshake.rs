@@ -95,12 +95,12 @@ impl Login {
 impl Outbox {
     /// Adds the initial handshake of a server whose `VERSION()` is `version`.
     pub fn greet(&mut self, version: &str, connection_id: u32) {
-        let (prefix, collation, plugin) = match version.contains("MariaDB") {
-            true if version.starts_with("10.") => {
-                ("5.5.5-", MARIADB_COLLATION, "mysql_native_password")
-            }
-            true => ("", MARIADB_COLLATION, "mysql_native_password"),
-            false => ("", MYSQL_COLLATION, "caching_sha2_password"),
+        let (prefix, collation, plugin) = if !version.contains("MariaDB") {
+            ("", MYSQL_COLLATION, "caching_sha2_password")
+        } else if version.starts_with("10.") {
+            ("5.5.5-", MARIADB_COLLATION, "mysql_native_password")
+        } else {
+            ("", MARIADB_COLLATION, "mysql_native_password")
         };
         let mut capabilities = CAPABILITIES;
         // MariaDB's drivers recognize their server by the absence of this flag.
@@ -118,9 +118,10 @@ impl Outbox {
             StatusFlags::SERVER_STATUS_AUTOCOMMIT,
             Some(plugin.as_bytes()),
         )
-        .with_mariadb_ext_capabilities(match is_mysql {
-            true => MariadbCapabilities::empty(),
-            false => EXTENDED_METADATA,
+        .with_mariadb_ext_capabilities(if is_mysql {
+            MariadbCapabilities::empty()
+        } else {
+            EXTENDED_METADATA
         })
         .serialize(&mut body);
         self.packet(&body);

@@ -370,9 +370,10 @@ impl Instance {
         if self.has_exited {
             return Ok(true);
         }
-        let is_asleep = match procfs::is_available() {
-            true => was_settled || self.is_asleep(),
-            false => self.is_quiet(),
+        let is_asleep = if procfs::is_available() {
+            was_settled || self.is_asleep()
+        } else {
+            self.is_quiet()
         };
         // The program may have written something just before it fell asleep.
         if is_asleep && !was_settled && self.advance()? {

@@ -76,17 +76,14 @@ impl Denial {
         if let Some(scanning) = Scanning::current() {
             return scanning.advice(address, self.is_function);
         }
-        match self.is_function {
-            true => {
-                "use the DATABASE_URL that is set while the function runs, and replace a URL that \
-                 was read earlier in `after_fork`; for another service, add its address to \
-                 `allow_services`"
-            }
-            false => {
-                "use the DATABASE_URL that Rowlock sets; for another service, pass \
-                 `--allow-service ADDRESS` to `rowlock run` or set `allow_services` in a scenario; \
-                 `--allow-network` opens all addresses"
-            }
+        if self.is_function {
+            "use the DATABASE_URL that is set while the function runs, and replace a URL that \
+             was read earlier in `after_fork`; for another service, add its address to \
+             `allow_services`"
+        } else {
+            "use the DATABASE_URL that Rowlock sets; for another service, pass \
+             `--allow-service ADDRESS` to `rowlock run` or set `allow_services` in a scenario; \
+             `--allow-network` opens all addresses"
         }
     }
 

@@ -340,9 +340,10 @@ impl Process {
             self.has_ended = true;
             self.is_interrupted = !watchdog::unregister(self.tree.leader());
         }
-        match self.is_interrupted {
-            true => Err(ProgramError::Interrupted),
-            false => Ok(exit),
+        if self.is_interrupted {
+            Err(ProgramError::Interrupted)
+        } else {
+            Ok(exit)
         }
     }
 

@@ -259,9 +259,10 @@ impl Sockets {
                     _ => return Err(error),
                 },
             };
-            let transport = match self.offers_tls {
-                true => self.endpoint.protocol.transport(),
-                false => Box::<Plain>::default(),
+            let transport = if self.offers_tls {
+                self.endpoint.protocol.transport()
+            } else {
+                Box::<Plain>::default()
             };
             let ports = (address.port(), self.endpoint.port);
             let connection = Connection::new(stream, ports, transport)?;

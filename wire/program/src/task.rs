@@ -164,9 +164,10 @@ impl Task {
         self.others.retain(exists);
         threads.retain(|thread| {
             if !self.members.contains(&thread.tid) && !self.others.contains(&thread.tid) {
-                match thread.name().is_some_and(|name| name == self.name) {
-                    true => self.members.insert(thread.tid),
-                    false => self.others.insert(thread.tid),
+                if thread.name().is_some_and(|name| name == self.name) {
+                    self.members.insert(thread.tid)
+                } else {
+                    self.others.insert(thread.tid)
                 };
             }
             self.members.contains(&thread.tid)

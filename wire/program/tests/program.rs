@@ -330,9 +330,10 @@ fn inherited_variables_cannot_redirect_a_program() {
 
 /// Starts a shell with a child, an orphan and, on Linux, an orphan in a new session.
 fn start_family() -> (Instance, Vec<String>) {
-    let escape = match cfg!(target_os = "linux") {
-        true => "setsid",
-        false => "",
+    let escape = if cfg!(target_os = "linux") {
+        "setsid"
+    } else {
+        ""
     };
     let member = "sh -c 'echo $$; exec sleep 600'";
     let script = format!("echo $$; {member} & ({member} &); ({escape} {member} &); wait");

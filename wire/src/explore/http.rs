@@ -66,9 +66,10 @@ pub(super) fn merge(responses: [&[Response]; 2], bindings: [&Bindings; 2]) -> Ve
         let [a, b] = [&first, &second].map(|body| body.split_inclusive([' ', '"']));
         let common = a.zip(b).take_while(|(a, b)| a == b).map(|(word, _)| word);
         Response {
-            body: match first == second {
-                true => first.to_string(),
-                false => common.chain(["... (varies between runs)"]).collect(),
+            body: if first == second {
+                first.to_string()
+            } else {
+                common.chain(["... (varies between runs)"]).collect()
             },
             ..responses[0][at].clone()
         }
@@ -120,13 +121,16 @@ pub(super) fn unexercised(name: &str, recording: &Recording, may_fail: bool) -> 
     let is_serving = |step: &&Step| step.behavior.has_received_request;
     let mut serving = recording.steps().filter(is_serving);
     let is_silent = serving.all(|step| step.behavior.requests.is_empty());
-    is_silent.then(|| match outcomes.is_empty() {
-        true => Cutoff::new(&format!(
-            "`{name}` exited before its first request in every run"
-        )),
-        false => Cutoff::new(&format!(
-            "`{name}` handled its requests without sending a statement"
-        ))
-        .hint("a server must connect to DATABASE_URL, or use the PG* or MYSQL_* variables"),
+    is_silent.then(|| {
+        if outcomes.is_empty() {
+            Cutoff::new(&format!(
+                "`{name}` exited before its first request in every run"
+            ))
+        } else {
+            Cutoff::new(&format!(
+                "`{name}` handled its requests without sending a statement"
+            ))
+            .hint("a server must connect to DATABASE_URL, or use the PG* or MYSQL_* variables")
+        }
     })
 }

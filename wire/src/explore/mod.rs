@@ -387,9 +387,10 @@ impl ExternalProgram for SharedRecording {
 /// Explains the verdict on a program that never sent a statement.
 fn describe_silence(name: &str, recording: &Recording) -> Cutoff {
     let behaviors = || recording.steps().map(|step| &step.behavior);
-    let ending = match behaviors().any(|behavior| behavior.exit.is_some()) {
-        true => "exited",
-        false => "became idle",
+    let ending = if behaviors().any(|behavior| behavior.exit.is_some()) {
+        "exited"
+    } else {
+        "became idle"
     };
     let output = behaviors().flat_map(|behavior| behavior.output.lines());
     let last = output.filter(|line| !line.trim().is_empty()).last();

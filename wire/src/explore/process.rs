@@ -81,10 +81,12 @@ pub(super) async fn act(
         let is_new = is_server || step.repetition.is_new;
         let sessions = step.behavior.requests.iter().map(|(at, _)| *at);
         new.extend(sessions.filter(|_| is_new));
-        host.set_novelty(match is_new || !new.is_empty() {
-            true => Novelty::New,
-            false if step.repetition.is_polling() => Novelty::Repeating,
-            false => Novelty::Familiar,
+        host.set_novelty(if is_new || !new.is_empty() {
+            Novelty::New
+        } else if step.repetition.is_polling() {
+            Novelty::Repeating
+        } else {
+            Novelty::Familiar
         });
         bind_symbols(&step, &mut bindings, host).await;
         // Giving up after a timeout is like a crash, which is explored only on request.
@@ -238,9 +240,10 @@ async fn read_seconds(host: &SimHost) -> i64 {
 async fn bind_symbols(step: &Step, bindings: &mut Bindings, host: &SimHost) {
     let mut new_readings = BTreeMap::new();
     for reading in &step.readings {
-        let micros = match reading.is_in_seconds {
-            true => read_seconds(host).await,
-            false => host.tick(1),
+        let micros = if reading.is_in_seconds {
+            read_seconds(host).await
+        } else {
+            host.tick(1)
         };
         new_readings.insert(reading.number, micros);
     }

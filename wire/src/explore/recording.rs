@@ -329,9 +329,10 @@ impl Recording {
             signature: step.as_ref().map_or(0, |step| signature(id, &input, step)),
             parent: Some((node, input)),
             step,
-            time: match depends_on_time || node == ROOT {
-                true => time,
-                false => time_before,
+            time: if depends_on_time || node == ROOT {
+                time
+            } else {
+                time_before
             },
             depends_on_time,
             sharing,
@@ -659,13 +660,14 @@ fn describe(behavior: &Behavior) -> String {
     let called = (behavior.calls.iter()).map(|call| format!("called `{}`", call.description()));
     let parts = slept.into_iter().chain(reported).chain(called).chain(sent);
     let parts: Vec<String> = parts.chain(responses).chain(closed).chain(exit).collect();
-    match parts.is_empty() {
-        true => "kept waiting".to_owned(),
-        false => parts
+    if parts.is_empty() {
+        "kept waiting".to_owned()
+    } else {
+        parts
             .join("; ")
             .split_whitespace()
             .collect::<Vec<_>>()
-            .join(" "),
+            .join(" ")
     }
 }
 

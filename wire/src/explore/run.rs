@@ -146,9 +146,10 @@ pub(super) struct Run {
 
 impl From<ProgramError> for Stop {
     fn from(error: ProgramError) -> Stop {
-        match error.is_invalid_command() {
-            true => Stop::InvalidCommand(error.to_string()),
-            false => Stop::Failed(error.to_string()),
+        if error.is_invalid_command() {
+            Stop::InvalidCommand(error.to_string())
+        } else {
+            Stop::Failed(error.to_string())
         }
     }
 }
@@ -264,9 +265,10 @@ impl Run {
     fn follow_until_idle(&mut self, limits: &ProgramLimits) -> Result<Duration, Stop> {
         let start = Instant::now();
         let mut slept = Duration::ZERO;
-        let first_interval = match std::mem::take(&mut self.is_announced) {
-            true => ANNOUNCEMENT_PATIENCE,
-            false => POLL_INTERVALS.0,
+        let first_interval = if std::mem::take(&mut self.is_announced) {
+            ANNOUNCEMENT_PATIENCE
+        } else {
+            POLL_INTERVALS.0
         };
         let mut interval = first_interval;
         loop {
@@ -304,9 +306,10 @@ impl Run {
             let before = Instant::now();
             let is_announced = self.instance.wait(interval)?;
             self.is_announced |= is_announced;
-            interval = match is_announced {
-                true => POLL_INTERVALS.0,
-                false => (interval * 2).min(POLL_INTERVALS.1),
+            interval = if is_announced {
+                POLL_INTERVALS.0
+            } else {
+                (interval * 2).min(POLL_INTERVALS.1)
             };
             if is_idle {
                 slept += before.elapsed();
@@ -521,9 +524,10 @@ fn rename_local_object(
             if found[2].starts_with(|c: char| c.is_ascii_digit()) {
                 return found[0].to_owned();
             }
-            let name = match found[2].starts_with(['"', '`']) {
-                true => found[2].trim_matches(['"', '`']).to_owned(),
-                false => found[2].to_ascii_lowercase(),
+            let name = if found[2].starts_with(['"', '`']) {
+                found[2].trim_matches(['"', '`']).to_owned()
+            } else {
+                found[2].to_ascii_lowercase()
             };
             let known = names.iter().position(|known| *known == name);
             let index = known.unwrap_or(names.len());

@@ -209,9 +209,10 @@ fn has_coincidence(surveys: &[Survey], counts: &[usize], at: usize) -> bool {
     let ranked = ranked(surveys, counts, at);
     let wanted = counts.iter().sum::<usize>().min(2);
     let mut are_shared = ranked.iter().map(|(instances, _)| *instances >= wanted);
-    match ranked.len() <= OPTIONS_MAX {
-        true => are_shared.all(|is_shared| is_shared),
-        false => are_shared.any(|is_shared| is_shared),
+    if ranked.len() <= OPTIONS_MAX {
+        are_shared.all(|is_shared| is_shared)
+    } else {
+        are_shared.any(|is_shared| is_shared)
     }
 }
 

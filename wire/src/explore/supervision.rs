@@ -80,16 +80,17 @@ pub(super) fn describe_denial(name: &str, denial: &Denial) -> Cutoff {
 }
 
 fn advise(start: &str, denial: &Denial) -> Note {
-    match denial.has_own_settings() {
-        true => Note::assumption(format!("{start}{}", denial.advice())),
-        false => Note::assumption(format!(
+    if denial.has_own_settings() {
+        Note::assumption(format!("{start}{}", denial.advice()))
+    } else {
+        Note::assumption(format!(
             "{start}use the DATABASE_URL that Rowlock sets; for another service, "
         ))
         .setting(
             Setting::AllowService,
             ", or if it cannot affect the result, ",
         )
-        .setting(Setting::IgnoreService, ""),
+        .setting(Setting::IgnoreService, "")
     }
 }
 

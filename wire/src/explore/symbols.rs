@@ -167,9 +167,10 @@ pub(super) fn unify(sides: &mut [Side<'_>; 2], tokens: [Token; 2]) -> Option<Tok
     };
     let index = symbols.iter().position(is_same).unwrap_or(symbols.len());
     for (side, token) in sides.iter_mut().zip(tokens) {
-        match index == side.bindings.len() {
-            true => side.bindings.push(symbol, token),
-            false => drop(side.bindings.numbers.insert(token, index)),
+        if index == side.bindings.len() {
+            side.bindings.push(symbol, token);
+        } else {
+            side.bindings.numbers.insert(token, index);
         }
     }
     Some(symbol.placeholder(index))

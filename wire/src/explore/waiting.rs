@@ -119,8 +119,9 @@ pub(super) async fn notification<'a>(
         Box::pin(session.notified().map(move |reply| (at, reply)))
     };
     let waits: Vec<_> = sessions.map(wait).collect();
-    match waits.is_empty() {
-        true => pending().await,
-        false => select_all(waits).await.0,
+    if waits.is_empty() {
+        pending().await
+    } else {
+        select_all(waits).await.0
     }
 }

@@ -212,9 +212,10 @@ impl MySqlConnection {
         // The server decides whether a semicolon separates statements or is inside a stored program.
         let must_be_single =
             !self.allows_multiple_statements && sql_text::statements(&sql, self.dialect).len() > 1;
-        let request = match must_be_single {
-            true => step(ExtendedAction::Execute, sql, Vec::new()),
-            false => ClientRequest::Query(sql),
+        let request = if must_be_single {
+            step(ExtendedAction::Execute, sql, Vec::new())
+        } else {
+            ClientRequest::Query(sql)
         };
         self.submit(request, Purpose::Results(Format::Text));
         Ok(())

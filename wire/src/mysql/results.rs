@@ -171,9 +171,10 @@ impl ResultWriter<'_> {
             }
             // The length of the remaining fields.
             body.put_u8(12);
-            body.put_u16_le(match column.is_text {
-                true => TEXT_COLLATION,
-                false => BINARY_COLLATION,
+            body.put_u16_le(if column.is_text {
+                TEXT_COLLATION
+            } else {
+                BINARY_COLLATION
             });
             body.put_u32_le(column.length);
             body.put_u8(column.type_code);

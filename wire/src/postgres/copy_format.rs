@@ -74,9 +74,10 @@ impl CopyOptions {
         if !tokens.get(at + 1).is_some_and(is_client) {
             return Ok(None);
         }
-        let direction = match tokens[at].is_word("from") {
-            true => Direction::In,
-            false => Direction::Out,
+        let direction = if tokens[at].is_word("from") {
+            Direction::In
+        } else {
+            Direction::Out
         };
         let rest = &tokens[at + 2..];
         let is_end = |token: &Token| token.is_word("where") || *token == Token::Symbol(';');
@@ -169,9 +170,10 @@ impl CopyOptions {
                 _ => self.text_field(data),
             };
             let (raw, rest) = data.split_at(length);
-            row.push(match raw == self.null.as_bytes() {
-                true => Value::Null,
-                false => Value::text(codec::utf8(&bytes)?),
+            row.push(if raw == self.null.as_bytes() {
+                Value::Null
+            } else {
+                Value::text(codec::utf8(&bytes)?)
             });
             let separator = if rest.starts_with(b"\r\n") { 2 } else { 1 };
             *data = rest.get(separator..).unwrap_or_default();
@@ -212,9 +214,10 @@ impl CopyOptions {
                 _ => value.push(byte),
             }
         }
-        match is_quoted {
-            true => Err(bad_data("unterminated CSV quoted field")),
-            false => Ok((at, value)),
+        if is_quoted {
+            Err(bad_data("unterminated CSV quoted field"))
+        } else {
+            Ok((at, value))
         }
     }
 

@@ -472,11 +472,10 @@ impl Connection {
         if !have_same_types(portal.statement.columns(), answer.columns(0)?) {
             // PostgreSQL detects this before it executes the statement.
             let can_undo = self.needs_sync || self.status != TransactionStatus::Idle;
-            return Err(match can_undo || &*result.tag == "SELECT" {
-                true => DbError::postgres("0A000", RESULT_TYPE_CHANGED),
-                false => {
-                    DbError::unsupported("a prepared write whose result type has changed", None)
-                }
+            return Err(if can_undo || &*result.tag == "SELECT" {
+                DbError::postgres("0A000", RESULT_TYPE_CHANGED)
+            } else {
+                DbError::unsupported("a prepared write whose result type has changed", None)
             });
         }
         // PostgreSQL takes the snapshot of a query when it is bound.
@@ -525,9 +524,10 @@ impl Connection {
                 self.outbox.rows(&rest[..count], columns, &portal.formats)?;
                 portal.rows_sent += count;
                 // PostgreSQL notices the end of a result only when it tries to read past it.
-                match limit == Some(count) {
-                    true => self.outbox.send(PortalSuspended::new()),
-                    false => self.outbox.complete(&result.tag, count as u64),
+                if limit == Some(count) {
+                    self.outbox.send(PortalSuspended::new());
+                } else {
+                    self.outbox.complete(&result.tag, count as u64);
                 }
             }
             (Some(result), None) => self.outbox.complete(&result.tag, result.affected),

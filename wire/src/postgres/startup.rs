@@ -77,12 +77,13 @@ fn set_statement(name: &str, value: &str) -> String {
         }
         _ => lexer::quote_literal(value),
     };
-    match name
+    if name
         .chars()
         .all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '.')
     {
-        true => format!("SET {name} = {value}"),
-        false => format!("SET {} = {value}", lexer::quote_identifier(name)),
+        format!("SET {name} = {value}")
+    } else {
+        format!("SET {} = {value}", lexer::quote_identifier(name))
     }
 }
 

@@ -100,9 +100,10 @@ impl Client {
                 let mut plain = Vec::new();
                 self.has_hung_up = self.transport.receive(&buffer[..count], &mut plain);
                 self.connection.receive(&plain);
-                self.read_ahead_bytes = match self.is_waiting() {
-                    true => self.read_ahead_bytes + count,
-                    false => 0,
+                self.read_ahead_bytes = if self.is_waiting() {
+                    self.read_ahead_bytes + count
+                } else {
+                    0
                 };
             }
         }

@@ -127,13 +127,14 @@ impl<'a> Server<'a> {
                 is_forced,
             } => self.drop_database(&name, if_exists, is_forced),
         };
-        Some(match is_simple {
-            true => Response::Batch(Ok(BatchResult {
+        Some(if is_simple {
+            Response::Batch(Ok(BatchResult {
                 error: result.as_ref().err().cloned(),
                 replies: result.into_iter().collect(),
                 status,
-            })),
-            false => Response::Exec(result),
+            }))
+        } else {
+            Response::Exec(result)
         })
     }
 

@@ -416,9 +416,10 @@ impl<'a> Server<'a> {
             Some(Demand::Unsupported(sql, error)) => self.report_unsupported(&sql, &error),
             Some(Demand::Cancel { pid, secret }) => {
                 self.end_session(index);
-                match self.databases.is_empty() {
-                    true => self.cancel((pid, secret)),
-                    false => self.cancellations.push((pid, secret)),
+                if self.databases.is_empty() {
+                    self.cancel((pid, secret));
+                } else {
+                    self.cancellations.push((pid, secret));
                 }
             }
             Some(Demand::Close) => self.end_session(index),

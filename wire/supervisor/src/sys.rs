@@ -234,9 +234,10 @@ mod linux {
 
     /// Resumes a tracee with a signal, which may be a real-time signal or 0.
     pub(crate) fn resume(tid: Pid, stops_at_exit: bool, signal: i32) {
-        let request = match stops_at_exit {
-            true => libc::PTRACE_SYSCALL,
-            false => libc::PTRACE_CONT,
+        let request = if stops_at_exit {
+            libc::PTRACE_SYSCALL
+        } else {
+            libc::PTRACE_CONT
         };
         // SAFETY: These requests take integers. They fail only if the tracee has been killed.
         unsafe { libc::ptrace(request, tid.as_raw(), 0_usize, signal as usize) };

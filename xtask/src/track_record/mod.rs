@@ -72,9 +72,10 @@ fn program() -> Result<PathBuf, Box<dyn Error>> {
         .parent()
         .ok_or("cannot find the build directory")?;
     let program = directory.join(format!("rowlock{}", std::env::consts::EXE_SUFFIX));
-    match program.exists() {
-        true => Ok(program),
-        false => Err(format!("build {} first", program.display()).into()),
+    if program.exists() {
+        Ok(program)
+    } else {
+        Err(format!("build {} first", program.display()).into())
     }
 }
 
@@ -231,12 +232,13 @@ fn check_catalog(cases: &[Value], reasons: &str) -> Result<(), Box<dyn Error>> {
         .iter()
         .flat_map(|(letter, last)| (1..=*last).map(move |n| format!("{letter}{n}")));
     let missing: Vec<String> = all.filter(|number| !covered.contains(number)).collect();
-    match missing.is_empty() {
-        true => Ok(()),
-        false => Err(format!(
+    if missing.is_empty() {
+        Ok(())
+    } else {
+        Err(format!(
             "catalog entries without a scenario or an explanation: {}",
             missing.join(", ")
         )
-        .into()),
+        .into())
     }
 }

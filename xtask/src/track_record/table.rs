@@ -90,10 +90,7 @@ pub(super) fn scenarios(cases: &[Value], confirmed: &Confirmed) -> String {
     let scenarios = group_by_file(cases);
     for scenario in &scenarios {
         let (numbers, title) = scenario.title();
-        let name = match numbers.is_empty() {
-            true => "also",
-            false => &numbers,
-        };
+        let name = if numbers.is_empty() { "also" } else { &numbers };
         let _ = write!(
             table,
             "| [{name}]({}) | {} | {} |",
@@ -130,9 +127,10 @@ fn servers(cases: &[Value], confirmed: &Confirmed, database: &str) -> String {
     let mut servers: Vec<&str> = here.filter_map(|case| confirmed.server(case)).collect();
     servers.sort_unstable();
     servers.dedup();
-    match servers.is_empty() {
-        true => database.to_owned(),
-        false => servers.join(", "),
+    if servers.is_empty() {
+        database.to_owned()
+    } else {
+        servers.join(", ")
     }
 }
 

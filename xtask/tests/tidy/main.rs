@@ -152,9 +152,10 @@ fn paths_in_documents_exist() {
                 && !span.contains(|c: char| c.is_whitespace() || "*<>{}$:".contains(c));
             // The README of a crate names its source files without the leading directories.
             let is_source = span.ends_with(".rs") && !span.contains([' ', '*']);
-            let is_missing = match is_source {
-                true => !sources.iter().any(|source| source.ends_with(&span)),
-                false => is_path && !root().join(&span).exists(),
+            let is_missing = if is_source {
+                !sources.iter().any(|source| source.ends_with(&span))
+            } else {
+                is_path && !root().join(&span).exists()
             };
             if is_missing {
                 problems.push(format!("{}: `{span}` does not exist", file.display()));

@@ -73,9 +73,10 @@ fn draw_group(svg: &mut String, result: &BenchResult, y: &mut f64) {
 
 /// Returns the bar color: one for claim strategies, another for the reference workloads.
 fn color(workload: Workload) -> &'static str {
-    match workload.is_strategy() {
-        true => "#7fb2e5",
-        false => "#d0d0d0",
+    if workload.is_strategy() {
+        "#7fb2e5"
+    } else {
+        "#d0d0d0"
     }
 }
 

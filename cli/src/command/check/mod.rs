@@ -61,9 +61,10 @@ pub(super) fn report(
     config: &config::Check,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    match config.report.format.is_for_ci() {
-        true => suite.validate()?,
-        false => suite.require_cases()?,
+    if config.report.format.is_for_ci() {
+        suite.validate()?;
+    } else {
+        suite.require_cases()?;
     }
     interrupt::install_handler();
     let all = suite.case_count();

@@ -95,13 +95,15 @@ fn rows(locks: &[&Lock], is_verbose: bool) -> Vec<Vec<String>> {
             let entry = &lock.entry;
             let covers = lock.covers.clone().unwrap_or_default();
             // An interval replaces the key in the name of the object.
-            let object = match entry.range.is_some() && lock.covers.is_some() {
-                true => container(lock),
-                false => entry.object.clone(),
+            let object = if entry.range.is_some() && lock.covers.is_some() {
+                container(lock)
+            } else {
+                entry.object.clone()
             };
-            let covers = match is_verbose {
-                true => covers,
-                false => truncate(&covers, MAX_COVERS_WIDTH),
+            let covers = if is_verbose {
+                covers
+            } else {
+                truncate(&covers, MAX_COVERS_WIDTH)
             };
             rows.push(vec![entry.kind.clone(), object, entry.mode.clone(), covers]);
         }

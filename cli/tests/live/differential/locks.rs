@@ -190,8 +190,9 @@ pub(super) fn compare(server: Server) -> Result<(), Failed> {
             differences.extend(extra.map(|line| format!("  simulator: {line}")));
         }
     }
-    match differences.is_empty() {
-        true => Ok(()),
-        false => Err(differences.join("\n").into()),
+    if differences.is_empty() {
+        Ok(())
+    } else {
+        Err(differences.join("\n").into())
     }
 }

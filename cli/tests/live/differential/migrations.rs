@@ -418,8 +418,9 @@ fn check_list(listed: &[Listed], report: &Report) -> Result<(), Failed> {
     for difference in report.differences.iter().filter(|d| !d.is_explained) {
         problems += &difference.entry("not listed");
     }
-    match problems.is_empty() {
-        true => Ok(()),
-        false => Err(format!("{report}\nsee migrations-differs.txt\n{problems}").into()),
+    if problems.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("{report}\nsee migrations-differs.txt\n{problems}").into())
     }
 }

@@ -255,9 +255,10 @@ pub(crate) fn trials(installed: &[Installed]) -> Vec<Trial> {
                 let is_pinned = !is_deep && seed == DEFAULT_SEED && count == pinned_count;
                 let trial = Trial::test(format!("differential::{name}"), move || {
                     let report = (test.compare)(server, seed, count)?;
-                    match is_pinned {
-                        true => report.check_pins(&name),
-                        false => report.check_bounds(&name, bounds),
+                    if is_pinned {
+                        report.check_pins(&name)
+                    } else {
+                        report.check_bounds(&name, bounds)
                     }
                 });
                 trials.push(trial.with_ignored_flag(is_deep || server.is_ignored(installed)));

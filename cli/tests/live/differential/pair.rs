@@ -87,9 +87,10 @@ impl Pair {
             return Ok(Outcome::Unsupported);
         };
         let real = self.real.execute_to_line(sql)?.unwrap_or_default();
-        Ok(match real == simulated {
-            true => Outcome::Equal,
-            false => Outcome::Different(Difference::new(sql, &real, &simulated)),
+        Ok(if real == simulated {
+            Outcome::Equal
+        } else {
+            Outcome::Different(Difference::new(sql, &real, &simulated))
         })
     }
 }

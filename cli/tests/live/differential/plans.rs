@@ -119,17 +119,19 @@ fn statement(rng: &mut Rng, table: &str) -> String {
             conditions.push(condition);
         }
     }
-    let filter = match conditions.is_empty() {
-        true => String::new(),
-        false => format!(" WHERE {}", conditions.join(" AND ")),
+    let filter = if conditions.is_empty() {
+        String::new()
+    } else {
+        format!(" WHERE {}", conditions.join(" AND "))
     };
     match rng.below(10) {
         0 => format!("UPDATE {table} SET attempts = attempts + 1{filter}"),
         1 => format!("DELETE FROM {table}{filter}"),
         _ => {
-            let order = match rng.chance(80) {
-                true => format!(" ORDER BY {}", rng.pick(&ORDERS)),
-                false => String::new(),
+            let order = if rng.chance(80) {
+                format!(" ORDER BY {}", rng.pick(&ORDERS))
+            } else {
+                String::new()
             };
             let limit = rng.pick(&[
                 "",
@@ -139,9 +141,10 @@ fn statement(rng: &mut Rng, table: &str) -> String {
                 " LIMIT 10",
                 " LIMIT 100",
             ]);
-            let offset = match !limit.is_empty() && rng.chance(10) {
-                true => " OFFSET 2",
-                false => "",
+            let offset = if !limit.is_empty() && rng.chance(10) {
+                " OFFSET 2"
+            } else {
+                ""
             };
             let lock = rng.pick(&["", " FOR UPDATE SKIP LOCKED", " FOR UPDATE"]);
             format!("SELECT * FROM {table}{filter}{order}{limit}{offset}{lock}")

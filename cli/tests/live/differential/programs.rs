@@ -198,9 +198,12 @@ fn step(
     };
     let busy = |error: &DbError| matches!(&*error.code, "5" | "517");
     let waited = waited && result.as_ref().is_err_and(busy);
-    Ok(format_result(result).map(|line| match waited {
-        true => format!("{line}{POLLED}"),
-        false => line,
+    Ok(format_result(result).map(|line| {
+        if waited {
+            format!("{line}{POLLED}")
+        } else {
+            line
+        }
     }))
 }
 

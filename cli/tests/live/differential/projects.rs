@@ -199,9 +199,12 @@ pub(super) fn compare(server: Server, only: &str) -> Result<Report, Failed> {
                     };
                     [real.send(session, &step.sql)?.unwrap_or_default(), actual]
                 }
-                _ => is_blocked.map(|blocked| match blocked {
-                    true => "the session is still blocked".to_owned(),
-                    false => "the session is idle".to_owned(),
+                _ => is_blocked.map(|blocked| {
+                    if blocked {
+                        "the session is still blocked".to_owned()
+                    } else {
+                        "the session is idle".to_owned()
+                    }
                 }),
             };
             if expected == actual {

@@ -153,9 +153,10 @@ impl Report {
             bounds.different, bounds.unsupported
         );
         self.print(name, &rates);
-        match different <= bounds.different && unsupported <= bounds.unsupported {
-            true => Ok(()),
-            false => Err(rates.into()),
+        if different <= bounds.different && unsupported <= bounds.unsupported {
+            Ok(())
+        } else {
+            Err(rates.into())
         }
     }
 }

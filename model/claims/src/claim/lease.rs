@@ -188,9 +188,10 @@ impl<H: Host> Lease<H> {
         let mut session = shared.pool.acquire().await.map_err(ClaimError::Connect)?;
         // Read the clock after acquiring the connection, so that waiting for one does not shorten
         // the lease.
-        let now = match mutated!(shared.options.mutation, Mutation::ClockBeforeConnection) {
-            true => early,
-            false => host.now_micros(),
+        let now = if mutated!(shared.options.mutation, Mutation::ClockBeforeConnection) {
+            early
+        } else {
+            host.now_micros()
         };
         let mut params = shared.params(now);
         params.limit = i64::from(limit);
@@ -264,9 +265,10 @@ impl<H: Host> Lease<H> {
         let jobs = match &shared.statements.claim {
             LeaseClaim::Single(_) => jobs,
             LeaseClaim::Stamped { stamp, .. } => {
-                let stamped = match jobs.is_empty() {
-                    true => 0,
-                    false => self.write_lease(session, stamp, params, &jobs).await?,
+                let stamped = if jobs.is_empty() {
+                    0
+                } else {
+                    self.write_lease(session, stamp, params, &jobs).await?
                 };
                 match stamped {
                     0 => Vec::new(),

@@ -102,14 +102,15 @@ pub async fn check_server<H: Host>(
         ClaimError::InvalidData(format!("`{text}` is not a valid server version").into())
     })?;
     let floor = Version::minimum(dialect, strategy);
-    match found >= floor {
-        true => Ok(found),
-        false => Err(ClaimError::ServerTooOld {
+    if found >= floor {
+        Ok(found)
+    } else {
+        Err(ClaimError::ServerTooOld {
             product: dialect,
             found,
             floor,
             strategy: strategy.name(),
-        }),
+        })
     }
 }
 

@@ -34,9 +34,10 @@ impl Deadline {
         let rounded = exact.round();
         // A whole number of milliseconds in decimal can be slightly larger in binary floating
         // point.
-        let millis = match (exact - rounded).abs() < 1e-9 * rounded.max(1.0) {
-            true => rounded,
-            false => exact.ceil(),
+        let millis = if (exact - rounded).abs() < 1e-9 * rounded.max(1.0) {
+            rounded
+        } else {
+            exact.ceil()
         };
         Ok(Deadline(millis as u32))
     }

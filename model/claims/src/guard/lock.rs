@@ -98,9 +98,10 @@ impl<S: Session> Guard<S> {
         id: &str,
         options: GuardOptions,
     ) -> Result<Guard<S>, GuardError> {
-        let key = match mutated!(options.mutation, Mutation::SwappedKey) {
-            true => Key::from_id(id).swapped(),
-            false => Key::from_id(id),
+        let key = if mutated!(options.mutation, Mutation::SwappedKey) {
+            Key::from_id(id).swapped()
+        } else {
+            Key::from_id(id)
         };
         let result = traced(
             key,
@@ -294,9 +295,10 @@ async fn acquire_lock<H: Host, S: Session>(
     let secrets = &options.secrets;
     let unavailable =
         |error: DbError| GuardError::Unavailable(Cause::from_db_error(&error, secrets));
-    let millis = match mutated!(options.mutation, Mutation::FloorDeadline) {
-        true => Deadline::floored(f64::from(options.deadline.millis()) / 1000.0 - 0.0005).millis(),
-        false => options.deadline.millis(),
+    let millis = if mutated!(options.mutation, Mutation::FloorDeadline) {
+        Deadline::floored(f64::from(options.deadline.millis()) / 1000.0 - 0.0005).millis()
+    } else {
+        options.deadline.millis()
     };
     host.name_step("deadline");
     let millis = Value::from(millis.to_string().as_str());

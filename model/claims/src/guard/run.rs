@@ -356,9 +356,10 @@ impl<'a, H: Host> GuardedRun<'a, H> {
 
 /// Checks that the run is registered for this configuration.
 fn check_binding(confirmation: &Confirmation, configuration: &str) -> Result<(), RunFailure> {
-    match confirmation.binding.as_deref() == Some(configuration) {
-        true => Ok(()),
-        false => Err((RunPhase::Checks, RunError::Binding)),
+    if confirmation.binding.as_deref() == Some(configuration) {
+        Ok(())
+    } else {
+        Err((RunPhase::Checks, RunError::Binding))
     }
 }
 
@@ -382,9 +383,10 @@ pub async fn apply<H: Host>(
             return Err((RunPhase::Checks, RunError::Checksum));
         }
         run.reserve(journal).await?;
-        let early = match mutated!(run.options.mutation, Mutation::SchemaBeforeGuard) {
-            true => Some(run.schema(destination).await?),
-            false => None,
+        let early = if mutated!(run.options.mutation, Mutation::SchemaBeforeGuard) {
+            Some(run.schema(destination).await?)
+        } else {
+            None
         };
         let mut guard = run.acquire(&plan.configuration).await?;
         let result = async {

@@ -83,9 +83,10 @@ fn network_address(bytes: &[u8]) -> Option<String> {
         Err(_) => Ipv4Addr::from(<[u8; 4]>::try_from(address).ok()?).to_string(),
     };
     Some(
-        match *is_cidr == 0 && usize::from(*mask) == 8 * address.len() {
-            true => host,
-            false => format!("{host}/{mask}"),
+        if *is_cidr == 0 && usize::from(*mask) == 8 * address.len() {
+            host
+        } else {
+            format!("{host}/{mask}")
         },
     )
 }

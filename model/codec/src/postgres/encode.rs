@@ -110,9 +110,10 @@ fn array(items: &[Value], out: &mut Vec<u8>) -> Result<(), BoxDynError> {
     out.extend(array::header(item, items, (!items.is_empty()).then_some(1)));
     for value in items {
         let mut bytes = Vec::new();
-        let length = match write(value, &mut bytes)? {
-            true => i32::try_from(bytes.len())?,
-            false => -1,
+        let length = if write(value, &mut bytes)? {
+            i32::try_from(bytes.len())?
+        } else {
+            -1
         };
         out.extend(length.to_be_bytes());
         out.extend(bytes);

@@ -185,9 +185,10 @@ impl WaitTracker {
                 continue;
             };
             let blocker_is_waiting = row[3] == Value::Int(1);
-            let blockers = match blocker_is_waiting && !self.is_ahead(blocker, waiter) {
-                true => Vec::new(),
-                false => vec![blocker],
+            let blockers = if blocker_is_waiting && !self.is_ahead(blocker, waiter) {
+                Vec::new()
+            } else {
+                vec![blocker]
             };
             add_blockers(&mut waits, waiter, blockers, || describe_row(&row[4..]));
         }
@@ -236,9 +237,10 @@ impl WaitTracker {
                     && other.owner != lock.owner
                     && are_in_conflict(&lock.mode, &other.mode)
                     && (other.is_granted
-                        || match lock.object.starts_with("table ") {
-                            true => has_priority(&other.mode, &lock.mode),
-                            false => self.is_ahead(other.owner, lock.owner),
+                        || if lock.object.starts_with("table ") {
+                            has_priority(&other.mode, &lock.mode)
+                        } else {
+                            self.is_ahead(other.owner, lock.owner)
                         })
             };
             let blockers = locks.iter().filter(conflicts).map(|other| other.owner);

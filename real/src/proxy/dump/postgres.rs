@@ -73,10 +73,11 @@ pub(in crate::proxy) fn dump(
         "--username=postgres",
         harness.target().database(),
     ];
-    let sections: &[&str] = match with_rows {
-        true => &[],
+    let sections: &[&str] = if with_rows {
+        &[]
+    } else {
         // The holder of a lock may be waiting for the proxy.
-        false => &["--schema-only", "--lock-wait-timeout=5000"],
+        &["--schema-only", "--lock-wait-timeout=5000"]
     };
     run("pg_dump", &[sections, &arguments].concat())?;
     let list = in_creation_order(&run("pg_restore", &["--list", "archive"])?);

@@ -104,9 +104,10 @@ fn literal(text: &str) -> String {
 /// Runs a query, and checks the width of its rows, which another program has passed on.
 fn rows_of(query: Query<'_>, sql: &str, width: usize) -> Result<Vec<Vec<String>>, String> {
     let rows = query(sql)?;
-    match rows.iter().all(|row| row.len() == width) {
-        true => Ok(rows),
-        false => Err("a query has returned the wrong number of columns".to_owned()),
+    if rows.iter().all(|row| row.len() == width) {
+        Ok(rows)
+    } else {
+        Err("a query has returned the wrong number of columns".to_owned())
     }
 }
 
@@ -281,12 +282,13 @@ impl Catalog {
             return None;
         };
         let names = BTreeSet::from_iter(self.tables.iter().map(CatalogTable::name));
-        let last = match names.contains(SQLITE_SEQUENCES) {
-            true => format!(
+        let last = if names.contains(SQLITE_SEQUENCES) {
+            format!(
                 "(SELECT seq FROM {SQLITE_SEQUENCES} WHERE name = {})",
                 literal(table.name())
-            ),
-            false => "NULL".to_owned(),
+            )
+        } else {
+            "NULL".to_owned()
         };
         let (name, column) = (self.item(table), quote(&key[1], self.dialect));
         let sequence = format!(

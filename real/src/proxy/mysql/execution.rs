@@ -114,9 +114,10 @@ impl Execution<'_> {
         };
         let needs_blockers =
             !harness.full_version().contains("MariaDB") || awaited.iter().any(is_new);
-        let blocked = match active.is_empty() && needs_blockers {
-            true => Some(runtime.block_on(harness.blocked(&busy, &all, &[]))?),
-            false => None,
+        let blocked = if active.is_empty() && needs_blockers {
+            Some(runtime.block_on(harness.blocked(&busy, &all, &[]))?)
+        } else {
+            None
         };
         let mut waits = Vec::new();
         for (session, id) in busy {

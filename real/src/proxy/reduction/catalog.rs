@@ -395,9 +395,10 @@ impl Catalog {
                 continue;
             };
             let is_call = tokens.get(at + 1) == Some(&Symbol('('));
-            let is_lock = match self.is_postgres() {
-                true => name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_"),
-                false => is_among(&name, MYSQL_LOCK_FUNCTIONS),
+            let is_lock = if self.is_postgres() {
+                name.starts_with("pg_advisory_") || name.starts_with("pg_try_advisory_")
+            } else {
+                is_among(&name, MYSQL_LOCK_FUNCTIONS)
             };
             if is_lock {
                 effects.footprint.write(Object::NamedLocks);
@@ -476,9 +477,10 @@ impl Catalog {
         if level == Level::Change && entry.tables > 0 {
             effects.footprint.write(Object::Keys(Arc::clone(name)));
             for (child, cascades) in &entry.children {
-                match cascades {
-                    true => self.add_object(child, Level::Change, effects),
-                    false => check(child, effects),
+                if *cascades {
+                    self.add_object(child, Level::Change, effects);
+                } else {
+                    check(child, effects);
                 }
             }
         }

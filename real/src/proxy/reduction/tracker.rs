@@ -297,9 +297,10 @@ impl Execution<'_> {
         let extent = |tracker: &Tracker| tracker.saved.as_ref().map(|_| tracker.tables.len());
         let (catalog, before) = (&tracker.analysis.catalog, extent(tracker));
         let is_postgres = catalog.is_postgres();
-        let kinds = match is_postgres {
-            true => message_kinds(request),
-            false => Vec::new(),
+        let kinds = if is_postgres {
+            message_kinds(request)
+        } else {
+            Vec::new()
         };
         let (sql, args) = match (&request.statement, &request.analyzes) {
             (Some(statement), _) => (&*statement.sql, &statement.args[..]),

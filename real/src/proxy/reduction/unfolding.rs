@@ -339,9 +339,12 @@ impl Unfolding {
         let faults = Vec::from_iter(state.path.iter().filter(|(_, m)| m.is_fault()));
         let is_crash = |fault: &Move| matches!(fault, Move::Crash(_));
         let crashes = faults.iter().filter(|(_, fault)| is_crash(fault)).count() as u32;
-        let is_allowed = |fault: &&Move| match is_crash(fault) {
-            true => crashes < self.max_crashes,
-            false => faults.len() as u32 - crashes < self.max_drops,
+        let is_allowed = |fault: &&Move| {
+            if is_crash(fault) {
+                crashes < self.max_crashes
+            } else {
+                faults.len() as u32 - crashes < self.max_drops
+            }
         };
         for process in processes {
             let allowed = self

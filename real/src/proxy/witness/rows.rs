@@ -335,14 +335,13 @@ impl Witness {
         accesses.extend(written.filter_map(|w| Some((w.by?.end?, Access::Write(w.change)))));
         let endings = self.sent.iter().filter_map(|sent| sent.ending);
         let endings = BTreeMap::from_iter(endings.map(|ending| (ending.step, ending)));
-        accesses.extend(
-            endings
-                .into_iter()
-                .map(|(step, ending)| match ending.is_commit {
-                    true => (step, Access::Commit(ending.snapshot.map(|at| at as u64))),
-                    false => (step, Access::Rollback),
-                }),
-        );
+        accesses.extend(endings.into_iter().map(|(step, ending)| {
+            if ending.is_commit {
+                (step, Access::Commit(ending.snapshot.map(|at| at as u64)))
+            } else {
+                (step, Access::Rollback)
+            }
+        }));
         accesses
     }
 }

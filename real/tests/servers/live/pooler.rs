@@ -62,9 +62,12 @@ fn advisory() -> TestResult {
     block_on(async {
         let pooler = pooler(1);
         for both in [false, true] {
-            let host = |name: &str| match both {
-                false => LiveHost::new(name, shared_server().target("postgres")),
-                true => host(&pooler, name),
+            let host = |name: &str| {
+                if both {
+                    host(&pooler, name)
+                } else {
+                    LiveHost::new(name, shared_server().target("postgres"))
+                }
             };
             let table = table("pooled_job").await.advisory_lock("pooled-{id}");
             let open = |name| {

@@ -188,9 +188,12 @@ fn compare(proxy: &mut Proxy, text: &str) -> Result<[usize; 2], String> {
 /// Returns the verdict of a search that is stopped after `max_runs` runs, unless it has passed.
 fn verdict(text: &str, max_runs: u64) -> Result<Option<Verdict>, String> {
     let runs = Cell::new(0);
-    let interrupt = || match runs.get() < max_runs {
-        true => ControlFlow::Continue(()),
-        false => ControlFlow::Break("stopped".to_owned()),
+    let interrupt = || {
+        if runs.get() < max_runs {
+            ControlFlow::Continue(())
+        } else {
+            ControlFlow::Break("stopped".to_owned())
+        }
     };
     let mut on_run = |counts: &Counts| runs.set(counts.executions);
     let search = open(Dialect::Postgres).explore(&parse(text)?, &LIMITS, &interrupt, &mut on_run);

@@ -88,15 +88,16 @@ impl Soak {
     pub(crate) fn run(&self) -> TestResult {
         let mut fixture = Fixture::new(self.dialect, self.form, &self.name, self.wal);
         fixture.config.batch_ack = self.batch_ack;
-        let plan = match self.deep {
-            true => Plan {
+        let plan = if self.deep {
+            Plan {
                 kills: 20,
                 min_duration: Duration::from_secs(60),
-            },
-            false => Plan {
+            }
+        } else {
+            Plan {
                 kills: 3,
                 min_duration: Duration::ZERO,
-            },
+            }
         };
         let tally = fixture.soak(plan)?;
         println!("{}::{}: {tally}", self.dialect.name(), self.name);
@@ -475,9 +476,10 @@ impl Fixture {
     fn next_victim(&self, tally: &mut SoakStats) -> (Victim, Phase) {
         let (of_process, processes) = tally.least_killed_phase(Victim::Process);
         let (of_session, sessions) = tally.least_killed_phase(Victim::Session);
-        match self.has_sessions() && sessions < processes {
-            true => (Victim::Session, of_session),
-            false => (Victim::Process, of_process),
+        if self.has_sessions() && sessions < processes {
+            (Victim::Session, of_session)
+        } else {
+            (Victim::Process, of_process)
         }
     }
 
@@ -536,9 +538,10 @@ impl Fixture {
         }
         let (status, settled) = worker.finish();
         lock(tally).settled.extend(settled);
-        match status.success() {
-            true => Ok(()),
-            false => Err(format!("a worker failed: {status}")),
+        if status.success() {
+            Ok(())
+        } else {
+            Err(format!("a worker failed: {status}"))
         }
     }
 
@@ -583,12 +586,13 @@ impl Fixture {
             ClaimStrategy::RowLock => counted == 0,
             ClaimStrategy::Lease | ClaimStrategy::Advisory => counted >= tally.rows,
         };
-        match is_right {
-            true => Ok(()),
-            false => Err(format!(
+        if is_right {
+            Ok(())
+        } else {
+            Err(format!(
                 "{counted} claims were counted for {} rows",
                 tally.rows
-            )),
+            ))
         }
     }
 }

@@ -46,11 +46,12 @@ pub(crate) fn trials(arguments: &Arguments, found: &[Installed]) -> Vec<Trial> {
             let root = root.ok_or("the test tree cannot be fetched: see ./provision")?;
             run_test_file(&harnesses, flavor, &root, &name)
         });
-        trials.push(match is_missing && !is_live_required() {
-            true => trial
+        trials.push(if is_missing && !is_live_required() {
+            trial
                 .with_kind("the test tree cannot be fetched: see ./provision")
-                .with_ignored_flag(true),
-            false => needs(trial, flavor.dialect(), found),
+                .with_ignored_flag(true)
+        } else {
+            needs(trial, flavor.dialect(), found)
         });
     }
     trials

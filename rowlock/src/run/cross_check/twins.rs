@@ -102,9 +102,10 @@ impl Stop {
         };
         let has_same_counts = counts(later).is_some_and(|[real, own]| real != own)
             && counts(later) == counts(earlier);
-        match recurs || has_same_counts || (earlier.is_branch && later.is_branch) {
-            true => self,
-            false => doubt(&later.sql, "has another result in each run on the server"),
+        if recurs || has_same_counts || (earlier.is_branch && later.is_branch) {
+            self
+        } else {
+            doubt(&later.sql, "has another result in each run on the server")
         }
     }
 }

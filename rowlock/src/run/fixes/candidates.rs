@@ -400,13 +400,10 @@ impl<'a> Finder<'a> {
 
     fn begin_immediate(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {
         let words = Vec::from_iter(statement.pattern().iter().map(|w| w.to_ascii_uppercase()));
-        let applies = match statement.starts_with(&["BEGIN"]) {
-            true => !words.iter().any(|w| w == "IMMEDIATE" || w == "EXCLUSIVE"),
-            false => {
-                statement.starts_with(&["SELECT"])
-                    && self.is_involved(site)
-                    && !site.is_in_transaction
-            }
+        let applies = if statement.starts_with(&["BEGIN"]) {
+            !words.iter().any(|w| w == "IMMEDIATE" || w == "EXCLUSIVE")
+        } else {
+            statement.starts_with(&["SELECT"]) && self.is_involved(site) && !site.is_in_transaction
         };
         // Without a timeout, the second transaction fails at once. A script may have set its own.
         let connect = (!self.has_connect_script).then(|| "PRAGMA busy_timeout = 5000".to_owned());

@@ -100,9 +100,12 @@ impl<'a> Server<'a> {
         trial: &Trial<'_>,
     ) -> Option<(Exploration, Errors)> {
         let (runs, runs_max) = (Cell::new(0), self.runs_max.min(self.runs_left));
-        let interrupt = || match runs.get() > runs_max {
-            true => ControlFlow::Break(format!("limit of {runs_max} runs")),
-            false => (self.interrupt)(),
+        let interrupt = || {
+            if runs.get() > runs_max {
+                ControlFlow::Break(format!("limit of {runs_max} runs"))
+            } else {
+                (self.interrupt)()
+            }
         };
         let mut on_run = |_: &Counts| runs.set(runs.get() + 1);
         let result = (self.proxy).try_change(case, trial, &self.limits, &interrupt, &mut on_run);

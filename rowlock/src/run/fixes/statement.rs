@@ -141,10 +141,12 @@ impl<'a> Statement<'a> {
     pub(super) fn pattern(&self) -> Vec<&'a str> {
         let mut pattern = Vec::new();
         for at in 0..self.tokens.len() {
-            match self.is_value(at) {
-                true if pattern.ends_with(&["?", ","]) => pattern.truncate(pattern.len() - 1),
-                true => pattern.push("?"),
-                false => pattern.push(self.text(at)),
+            if !self.is_value(at) {
+                pattern.push(self.text(at));
+            } else if pattern.ends_with(&["?", ","]) {
+                pattern.truncate(pattern.len() - 1);
+            } else {
+                pattern.push("?");
             }
         }
         pattern

@@ -105,9 +105,10 @@ impl Monitor for NewErrors {
             return MonitorResult::Ok;
         };
         (self.found.borrow_mut()).insert(Arc::clone(&error.code), error.class);
-        match self.rules.accepts(error.class) {
-            true => MonitorResult::Ok,
-            false => MonitorResult::Violated(error.to_string()),
+        if self.rules.accepts(error.class) {
+            MonitorResult::Ok
+        } else {
+            MonitorResult::Violated(error.to_string())
         }
     }
 

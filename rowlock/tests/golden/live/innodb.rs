@@ -146,9 +146,10 @@ fn parse_status(status: &str) -> Option<Vec<(i64, ListedLock)>> {
                 let fields: Vec<&str> = fields.collect();
                 let mut lock = parse_lock(header)?;
                 lock.deleted = line.ends_with("info bits 32");
-                lock.data = Some(match line.contains("heap no 1 ") {
-                    true => "supremum pseudo-record".to_owned(),
-                    false => parse_key(&fields)?,
+                lock.data = Some(if line.contains("heap no 1 ") {
+                    "supremum pseudo-record".to_owned()
+                } else {
+                    parse_key(&fields)?
                 });
                 locks.push((owner, lock));
             }

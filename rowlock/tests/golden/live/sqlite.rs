@@ -123,9 +123,10 @@ impl Run {
             _ => return Err(format!("`{}` is not supported on SQLite", step.text).into()),
         }
         for name in self.busy.keys().cloned().collect::<Vec<_>>() {
-            let timeout = match expected.resumed.iter().any(|(other, _)| *other == name) {
-                true => COMPLETION_TIMEOUT,
-                false => Duration::ZERO,
+            let timeout = if expected.resumed.iter().any(|(other, _)| *other == name) {
+                COMPLETION_TIMEOUT
+            } else {
+                Duration::ZERO
             };
             if let Some(status) = self.receive(&name, timeout).await? {
                 output.resumed.push((name, status));
@@ -137,9 +138,10 @@ impl Run {
     fn send(&mut self, name: &str, statement: Statement) -> Result<()> {
         let mut session = self.idle.remove(name).ok_or("the session is closed")?;
         let task = tokio::spawn(async move {
-            let result = match statement.batch {
-                true => StatementResult::Batch(session.batch_execute(&statement.sql).await),
-                false => StatementResult::Exec(session.execute(&statement.sql, &[]).await),
+            let result = if statement.batch {
+                StatementResult::Batch(session.batch_execute(&statement.sql).await)
+            } else {
+                StatementResult::Exec(session.execute(&statement.sql, &[]).await)
             };
             (session, result)
         });

@@ -275,9 +275,10 @@ impl Recorded {
             let is_open = |request: &Request| {
                 request.completed_at.is_none() && matches!(request.expected, Expectation::Any)
             };
-            return Ok(match self.in_flight.iter().all(is_open) {
-                true => Next::Finished,
-                false => Next::Wait,
+            return Ok(if self.in_flight.iter().all(is_open) {
+                Next::Finished
+            } else {
+                Next::Wait
             });
         };
         // The tasks of a process can use several sessions at once. A request may depend on any

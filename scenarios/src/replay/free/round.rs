@@ -262,9 +262,10 @@ impl<'a> Round<'a> {
             if timer.is_none() && self.is_stalled()? {
                 if self.cues.pop_front().is_none() {
                     let is_done = |p: &Participant| p.is_finished || p.client.program.is_idle();
-                    return Ok(Some(match self.participants.iter().all(is_done) {
-                        true => RoundEnd::Finished,
-                        false => RoundEnd::Stalled,
+                    return Ok(Some(if self.participants.iter().all(is_done) {
+                        RoundEnd::Finished
+                    } else {
+                        RoundEnd::Stalled
                     }));
                 }
             } else if self.last_activity.elapsed() > IDLE_TIMEOUT {

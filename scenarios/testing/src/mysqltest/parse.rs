@@ -191,9 +191,10 @@ impl Parser<'_> {
         loop {
             self.skip_whitespace();
             if self.rest().is_empty() {
-                return match in_block {
-                    true => Err(self.error("unterminated block")),
-                    false => Ok(nodes),
+                return if in_block {
+                    Err(self.error("unterminated block"))
+                } else {
+                    Ok(nodes)
                 };
             }
             if self.rest().starts_with('#') {

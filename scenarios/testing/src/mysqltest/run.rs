@@ -152,9 +152,10 @@ impl<'a> Tester<'a> {
             let value = names.next().and_then(|name| self.variables.get(name));
             value.map_or(0, String::len)
         });
-        match sizes.sum::<usize>() > EXPANDED_MAX {
-            true => Err(TestError::script(line, "the variables are too large")),
-            false => Ok(()),
+        if sizes.sum::<usize>() > EXPANDED_MAX {
+            Err(TestError::script(line, "the variables are too large"))
+        } else {
+            Ok(())
         }
     }
 
@@ -634,9 +635,10 @@ impl<'a> Tester<'a> {
         if self.current.is_none() {
             return self.report_closed_connection(command.line);
         }
-        let previous_warnings = match self.shows_warnings && preserves_warnings(sql) {
-            true => self.warnings(command.line)?,
-            false => String::new(),
+        let previous_warnings = if self.shows_warnings && preserves_warnings(sql) {
+            self.warnings(command.line)?
+        } else {
+            String::new()
         };
         self.send(sql, command.line)?;
         if std::mem::take(&mut self.send_only) {
@@ -738,13 +740,13 @@ impl<'a> Tester<'a> {
             let feature = format!("line {line}: the server's info string (`enable_info`)");
             return Err(TestError::Unsupported(feature));
         };
-        let rows = results
-            .replies
-            .last()
-            .map_or(0, |result| match result.columns.is_empty() {
-                true => result.affected,
-                false => result.rows.len() as u64,
-            });
+        let rows = results.replies.last().map_or(0, |result| {
+            if result.columns.is_empty() {
+                result.affected
+            } else {
+                result.rows.len() as u64
+            }
+        });
         let mut text = format!("affected rows: {rows}\n");
         if !info_string.is_empty() {
             text += &format!("info: {info_string}\n");

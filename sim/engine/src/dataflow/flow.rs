@@ -67,9 +67,10 @@ impl Origin {
 
     /// Returns the origin of a column's value.
     pub fn of_column(column: ColumnId, is_timestamp: bool) -> Origin {
-        match is_timestamp {
-            true => Origin::Timestamp { column, offset: 0 },
-            false => Origin::Column(column),
+        if is_timestamp {
+            Origin::Timestamp { column, offset: 0 }
+        } else {
+            Origin::Column(column)
         }
     }
 
@@ -190,9 +191,10 @@ impl FlowBuilder {
     /// Returns `value`, or observes it if it has many origins. Their number could otherwise double
     /// with each level of subqueries.
     pub fn limit(&mut self, value: Origins) -> Origins {
-        match value.len() > 16 {
-            true => self.observe(value),
-            false => value,
+        if value.len() > 16 {
+            self.observe(value)
+        } else {
+            value
         }
     }
 

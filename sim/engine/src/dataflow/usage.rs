@@ -87,9 +87,10 @@ struct ColumnFacts {
 
 impl ColumnFacts {
     fn is_exact(&self) -> bool {
-        let is_compared = match self.is_timestamp {
-            true => self.is_sorted || self.is_relative,
-            false => self.is_read,
+        let is_compared = if self.is_timestamp {
+            self.is_sorted || self.is_relative
+        } else {
+            self.is_read
         };
         self.is_observed
             || (self.is_sorted && !self.is_timestamp)

@@ -85,9 +85,10 @@ impl Renaming {
 
     /// Returns the number that `session` has under the active renaming, if there is one.
     pub fn active_number(session: SessionId) -> u8 {
-        match IS_RENAMING.get() {
-            true => RENAMING.with_borrow(|renaming| renaming.session(session.0)),
-            false => session.0,
+        if IS_RENAMING.get() {
+            RENAMING.with_borrow(|renaming| renaming.session(session.0))
+        } else {
+            session.0
         }
     }
 

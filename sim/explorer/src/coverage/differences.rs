@@ -32,9 +32,10 @@ impl ActiveExploration {
                 "others".clone_into(more);
             }
             let last = names.pop().unwrap_or_default();
-            let subject = match names.is_empty() {
-                true => last,
-                false => format!("{} and {last}", names.join(", ")),
+            let subject = if names.is_empty() {
+                last
+            } else {
+                format!("{} and {last}", names.join(", "))
             };
             Note::assumption(format!("{subject} {}", applied.difference.note))
         };

@@ -173,9 +173,10 @@ impl Coverage<'_> {
         let never_fires =
             |entry: &&SleepCoverage| entry.sleep.micros > 0 && !entry.ended && entry.canceled;
         let note = |entry: &SleepCoverage| {
-            let (bound, value) = match entry.sleep.is_timeout {
-                true => (Setting::ClockBound, bounds.clock),
-                false => (Setting::SleepBound, bounds.sleeps),
+            let (bound, value) = if entry.sleep.is_timeout {
+                (Setting::ClockBound, bounds.clock)
+            } else {
+                (Setting::SleepBound, bounds.sleeps)
             };
             let (process, timer) = (&self.spec.name, entry.name());
             Note::coverage(format!(
@@ -198,12 +199,11 @@ impl Coverage<'_> {
                 let (step, process) = (statement.name(), &self.spec.name);
                 return Some(format!("`{process}` never wakes up from `{step}`"));
             }
-            let (verb, error) = match statement.succeeded {
-                true => ("can fail", statement.invalid.as_ref()?),
-                false => {
-                    let error = statement.invalid.as_ref().or(statement.error.as_ref());
-                    ("never succeeds", error.filter(is_notable)?)
-                }
+            let (verb, error) = if statement.succeeded {
+                ("can fail", statement.invalid.as_ref()?)
+            } else {
+                let error = statement.invalid.as_ref().or(statement.error.as_ref());
+                ("never succeeds", error.filter(is_notable)?)
             };
             let (step, process) = (statement.name(), &self.spec.name);
             Some(format!("`{step}` of `{process}` {verb}: {error}"))
@@ -313,9 +313,10 @@ impl Coverage<'_> {
             "`{}` of `{}` reads the clock, but the clock {}; ",
             self.statements.iter().find(reads_clock)?.name(),
             self.spec.name,
-            match has_slept {
-                true => "advances only to end a sleep",
-                false => "never advances",
+            if has_slept {
+                "advances only to end a sleep"
+            } else {
+                "never advances"
             }
         ));
         Some(note.setting(Setting::OneClockAdvance, " to allow one advance"))

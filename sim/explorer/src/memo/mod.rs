@@ -109,33 +109,37 @@ impl Database for Memoized {
 
     fn pending(&self, out: &mut Vec<ServerEvent>) {
         let server = &mut *self.0.borrow_mut();
-        match server.is_memoizing() {
-            true => out.extend_from_slice(&server.current_state().pending),
-            false => server.db.pending(out),
+        if server.is_memoizing() {
+            out.extend_from_slice(&server.current_state().pending);
+        } else {
+            server.db.pending(out);
         }
     }
 
     fn terminate(&mut self, session: SessionId) {
         let server = self.0.get_mut();
-        match server.is_on() {
-            true => _ = server.apply(Operation::Terminate(session)),
-            false => server.db.terminate(session),
+        if server.is_on() {
+            _ = server.apply(Operation::Terminate(session));
+        } else {
+            server.db.terminate(session);
         }
     }
 
     fn is_busy(&self, session: SessionId) -> bool {
         let server = &mut *self.0.borrow_mut();
-        match server.is_memoizing() {
-            true => server.current_state().sessions[usize::from(session.0)][0],
-            false => server.db.is_busy(session),
+        if server.is_memoizing() {
+            server.current_state().sessions[usize::from(session.0)][0]
+        } else {
+            server.db.is_busy(session)
         }
     }
 
     fn is_terminated(&self, session: SessionId) -> bool {
         let server = &mut *self.0.borrow_mut();
-        match server.is_memoizing() {
-            true => server.current_state().sessions[usize::from(session.0)][1],
-            false => server.db.is_terminated(session),
+        if server.is_memoizing() {
+            server.current_state().sessions[usize::from(session.0)][1]
+        } else {
+            server.db.is_terminated(session)
         }
     }
 
@@ -145,9 +149,10 @@ impl Database for Memoized {
 
     fn waiter_without_blocker(&self) -> Option<SessionId> {
         let server = &mut *self.0.borrow_mut();
-        match server.is_memoizing() {
-            true => server.current_state().waiter_without_blocker,
-            false => server.db.waiter_without_blocker(),
+        if server.is_memoizing() {
+            server.current_state().waiter_without_blocker
+        } else {
+            server.db.waiter_without_blocker()
         }
     }
 
@@ -161,17 +166,19 @@ impl Database for Memoized {
 
     fn now_micros(&self) -> i64 {
         let server = &mut *self.0.borrow_mut();
-        match server.is_memoizing() {
-            true => server.current_state().now_micros,
-            false => server.db.now_micros(),
+        if server.is_memoizing() {
+            server.current_state().now_micros
+        } else {
+            server.db.now_micros()
         }
     }
 
     fn set_now_micros(&mut self, now_micros: i64) {
         let server = self.0.get_mut();
-        match server.is_on() {
-            true => _ = server.apply(Operation::SetNow(now_micros)),
-            false => server.db.set_now_micros(now_micros),
+        if server.is_on() {
+            _ = server.apply(Operation::SetNow(now_micros));
+        } else {
+            server.db.set_now_micros(now_micros);
         }
     }
 
@@ -190,9 +197,10 @@ impl Database for Memoized {
 
     fn has_timeouts(&self, session: SessionId) -> bool {
         let server = &mut *self.0.borrow_mut();
-        match server.is_memoizing() {
-            true => server.current_state().sessions[usize::from(session.0)][2],
-            false => server.db.has_timeouts(session),
+        if server.is_memoizing() {
+            server.current_state().sessions[usize::from(session.0)][2]
+        } else {
+            server.db.has_timeouts(session)
         }
     }
 
@@ -255,9 +263,10 @@ impl Configure for Memoized {
 
     fn set_pause(&mut self, at: Option<PauseAt>) {
         let server = self.0.get_mut();
-        match server.is_on() {
-            true => server.pause = at,
-            false => server.db.set_pause(at),
+        if server.is_on() {
+            server.pause = at;
+        } else {
+            server.db.set_pause(at);
         }
     }
 }
@@ -314,9 +323,10 @@ impl Audit for Memoized {
 
     fn committed_version(&self) -> u64 {
         let server = self.0.borrow();
-        match server.is_memoizing() {
-            true => server.committed,
-            false => server.db.committed_version(),
+        if server.is_memoizing() {
+            server.committed
+        } else {
+            server.db.committed_version()
         }
     }
 
@@ -344,9 +354,10 @@ impl Backtrack for Memoized {
 
     fn fingerprint(&mut self) -> u128 {
         let server = self.0.get_mut();
-        match server.is_memoizing() {
-            true => server.current_state().fingerprint,
-            false => server.db.fingerprint(),
+        if server.is_memoizing() {
+            server.current_state().fingerprint
+        } else {
+            server.db.fingerprint()
         }
     }
 

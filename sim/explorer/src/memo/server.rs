@@ -474,9 +474,12 @@ impl LazyServer {
         args: &[Value],
         first_only: bool,
     ) -> Result<Vec<Row>, DbError> {
-        let run_query = |db: &mut BoxedEngine| match first_only {
-            true => db.query_unordered(query, args),
-            false => db.query(query, args),
+        let run_query = |db: &mut BoxedEngine| {
+            if first_only {
+                db.query_unordered(query, args)
+            } else {
+                db.query(query, args)
+            }
         };
         if !self.is_memoizing() {
             return run_query(&mut self.db);
@@ -509,9 +512,10 @@ impl LazyServer {
     }
 
     pub(super) fn mark(&self) -> Mark {
-        match self.is_on() {
-            true => Mark(self.path.len()),
-            false => self.db.mark(),
+        if self.is_on() {
+            Mark(self.path.len())
+        } else {
+            self.db.mark()
         }
     }
 

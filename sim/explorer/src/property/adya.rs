@@ -111,9 +111,10 @@ impl HistoryState {
             let later = versions[version + 1..]
                 .iter()
                 .find(|v| v.writer == Some(by));
-            let status = match observed.undone {
-                true => TransactionStatus::RolledBack,
-                false => self.transactions[by].status,
+            let status = if observed.undone {
+                TransactionStatus::RolledBack
+            } else {
+                self.transactions[by].status
             };
             match (status, later) {
                 (TransactionStatus::RolledBack, _) => dirty.push(Anomaly {
@@ -192,25 +193,27 @@ impl HistoryState {
                 let TransactionStatus::Committed(Some(order)) = self.transactions[by].status else {
                     continue;
                 };
-                let observed = match scan.sees_uncommitted {
-                    true => version.event < scan.event,
-                    false => order < commits,
+                let observed = if scan.sees_uncommitted {
+                    version.event < scan.event
+                } else {
+                    order < commits
                 };
-                edges.push(match observed {
-                    true => Edge {
+                edges.push(if observed {
+                    Edge {
                         from: by,
                         to: at,
                         kind: DependencyKind::Wr,
                         chain: number,
                         events: (version.event, scan.event),
-                    },
-                    false => Edge {
+                    }
+                } else {
+                    Edge {
                         from: at,
                         to: by,
                         kind: DependencyKind::RwPredicate,
                         chain: number,
                         events: (scan.event, version.event),
-                    },
+                    }
                 });
             }
         }

@@ -75,9 +75,10 @@ impl PropertyChecker {
         global: &mut GlobalState,
         before: Option<u64>,
     ) -> Result<(), PathAbort> {
-        match before == Some(global.db.committed_version()) {
-            true => self.check_uncommitted(global),
-            false => self.check_state(global),
+        if before == Some(global.db.committed_version()) {
+            self.check_uncommitted(global)
+        } else {
+            self.check_state(global)
         }
     }
 

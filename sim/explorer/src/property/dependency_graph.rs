@@ -348,14 +348,13 @@ impl HistoryState {
                 deleted: ended,
             } => {
                 let (chain, at) = self.find(table, &row, context);
-                let at = match ended {
-                    true => {
-                        let mut versions = self.chains[chain].versions.iter();
-                        versions
-                            .rposition(|v| v.row.is_none() && !v.undone)
-                            .unwrap_or(usize::MAX)
-                    }
-                    false => at,
+                let at = if ended {
+                    let mut versions = self.chains[chain].versions.iter();
+                    versions
+                        .rposition(|v| v.row.is_none() && !v.undone)
+                        .unwrap_or(usize::MAX)
+                } else {
+                    at
                 };
                 let mut transactions = self.transactions.iter();
                 let is_read = transactions.any(|t| t.reads.contains_key(&(chain, at)));

@@ -305,9 +305,10 @@ impl<'a> LivenessChecker<'a> {
             if !self.states[at].is_out_of_time || prospects[at] == Prospect::Finishes {
                 continue;
             }
-            let prospect = match undecided < UNDECIDED_MAX {
-                true => self.search_overtime(&mut overtime, at)?,
-                false => Prospect::Unknown,
+            let prospect = if undecided < UNDECIDED_MAX {
+                self.search_overtime(&mut overtime, at)?
+            } else {
+                Prospect::Unknown
             };
             undecided += u32::from(prospect == Prospect::Unknown);
             propagate(prospects, &backward, at, prospect);
@@ -347,9 +348,10 @@ impl<'a> LivenessChecker<'a> {
             return None;
         }
         let path = self.smallest_path(&bad);
-        let detail = match path.is_empty() {
-            true => "no schedule lets all processes finish",
-            false => "from this state, no schedule lets all processes finish",
+        let detail = if path.is_empty() {
+            "no schedule lets all processes finish"
+        } else {
+            "from this state, no schedule lets all processes finish"
         };
         Some(LivenessResult::Violated(
             Guarantee::CanFinish,

@@ -288,12 +288,13 @@ impl Monitor for NoDeadlock {
         observation: &Observation<'_>,
         _: &mut CommittedState<'_>,
     ) -> MonitorResult {
-        match is_deadlock(observation) {
-            true => MonitorResult::Violated(format!(
+        if is_deadlock(observation) {
+            MonitorResult::Violated(format!(
                 "a statement of {} is aborted to break a deadlock",
                 observation.name
-            )),
-            false => MonitorResult::Ok,
+            ))
+        } else {
+            MonitorResult::Ok
         }
     }
 

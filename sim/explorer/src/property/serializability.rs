@@ -421,9 +421,10 @@ impl GlobalState {
             self.log_commit(serial, at, open, false);
         }
         *open = SessionLog {
-            keeps_locks: match is_connected {
-                true => !self.db.held_resources(server).is_empty(),
-                false => open.keeps_locks,
+            keeps_locks: if is_connected {
+                !self.db.held_resources(server).is_empty()
+            } else {
+                open.keeps_locks
             },
             ..SessionLog::default()
         };

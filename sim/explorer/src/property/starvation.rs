@@ -193,9 +193,10 @@ impl Starvation {
                     } else {
                         0
                     };
-                    satisfied |= match self.kind.occurs_on(edge) && process == self.victim {
-                        true => rejected,
-                        false => 0,
+                    satisfied |= if self.kind.occurs_on(edge) && process == self.victim {
+                        rejected
+                    } else {
+                        0
                     };
                 }
                 let next = (edge.to, satisfied & all);

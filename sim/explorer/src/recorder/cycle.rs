@@ -40,9 +40,10 @@ pub(super) fn describe(
     }
     let name = |at: usize| {
         let is_ambiguous = |edge: &Edge| edge.from != at && session(edge.from) == session(at);
-        match is_between_transactions && edges.iter().any(is_ambiguous) {
-            true => format!("{} #{}", session(at), history.transactions[at].number),
-            false => session(at),
+        if is_between_transactions && edges.iter().any(is_ambiguous) {
+            format!("{} #{}", session(at), history.transactions[at].number)
+        } else {
+            session(at)
         }
     };
     let dependency = |edge: &Edge| {

@@ -123,9 +123,10 @@ impl Recorder {
         };
         tables.remove_untouched(&mut trace.states, &self.accessed_tables);
         let empty = History::default();
-        let history = match self.is_history_incomplete {
-            true => empty.state(),
-            false => self.history.state(),
+        let history = if self.is_history_incomplete {
+            empty.state()
+        } else {
+            self.history.state()
         };
         let found = violation
             .zip(self.initial.as_ref())

@@ -126,13 +126,14 @@ impl Rerun<'_> {
                 let process = self.global.process_of(**choice);
                 *choice != held && process.is_some_and(|process| others.contains(&process))
             };
-            let next = match is_held {
-                true => enabled
+            let next = if is_held {
+                enabled
                     .iter()
                     .find(is_other)
                     .or(enabled.iter().find(|c| *c == held))
-                    .copied(),
-                false => enabled.first().copied().or_else(|| self.pass_time()),
+                    .copied()
+            } else {
+                enabled.first().copied().or_else(|| self.pass_time())
             };
             let Some(choice) = next else {
                 let is_finished =

@@ -84,9 +84,10 @@ impl Tables {
         };
         let key = row.into_iter().flat_map(|row| self.key(table, row));
         let key = Vec::from_iter(key.map(|(column, value)| format!("{column} = {value}")));
-        match key.is_empty() {
-            true => name.to_owned(),
-            false => format!("{name} ({})", key.join(", ")),
+        if key.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{name} ({})", key.join(", "))
         }
     }
 

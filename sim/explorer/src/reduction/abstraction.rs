@@ -261,11 +261,12 @@ impl StateAbstraction {
     /// Returns a hash of the role of a process that does not depend on any numbering.
     pub(super) fn color(&self, global: &GlobalState, view: &AbstractView, process: usize) -> u128 {
         let name = &global.config.actors[process].name;
-        let mut digest = match view.has_ended[process] {
-            true => Digest::new(402),
-            false => self.process_digest(global, process, |identifier, digest| {
+        let mut digest = if view.has_ended[process] {
+            Digest::new(402)
+        } else {
+            self.process_digest(global, process, |identifier, digest| {
                 (identifier == name, view.places(identifier)).hash(digest);
-            }),
+            })
         };
         digest.word(
             view.places(name)
@@ -324,15 +325,14 @@ impl StateAbstraction {
         order.sort_unstable_by_key(|process| permutation.process[*process]);
         let labels = self.number_uuids(global, view, &order);
         let labeled;
-        let renaming = match labels.is_empty() {
-            true => renaming,
-            false => {
-                labeled = Renaming {
-                    labels,
-                    ..renaming.clone()
-                };
-                &labeled
-            }
+        let renaming = if labels.is_empty() {
+            renaming
+        } else {
+            labeled = Renaming {
+                labels,
+                ..renaming.clone()
+            };
+            &labeled
         };
         let server = global.abstract_server();
         let mut digest = Digest::new(403);
@@ -420,20 +420,21 @@ impl GlobalState {
 
     /// Returns the budgets that can still be spent.
     fn remaining_budget(&self) -> Budget {
-        match self
+        if self
             .state
             .processes
             .iter()
             .any(|p| p.phase == Phase::Running)
         {
-            true => Budget {
+            Budget {
                 earlier_deadlines: 0,
                 ..self.state.budget
-            },
-            false => Budget {
+            }
+        } else {
+            Budget {
                 preemptions: self.state.budget.preemptions,
                 ..Budget::default()
-            },
+            }
         }
     }
 

@@ -255,9 +255,12 @@ impl Symmetry {
     ) -> u128 {
         self.cached(global, |this, global, _| {
             let view = abstraction.view(global);
-            this.sort_processes(global, |global, process, is_tied, _| match is_tied {
-                true => abstraction.server_color(global, &view, process),
-                false => abstraction.color(global, &view, process),
+            this.sort_processes(global, |global, process, is_tied, _| {
+                if is_tied {
+                    abstraction.server_color(global, &view, process)
+                } else {
+                    abstraction.color(global, &view, process)
+                }
             });
             let (permutation, renaming) = &this.permutations[this.current as usize];
             abstraction.fingerprint(global, &view, (permutation, renaming))
@@ -316,9 +319,12 @@ impl Symmetry {
     }
 
     fn canonicalize(&mut self, global: &mut GlobalState, fingerprint: u128) -> u128 {
-        self.sort_processes(global, |global, process, is_tied, single| match is_tied {
-            true => global.server_color(process, single),
-            false => global.color(process),
+        self.sort_processes(global, |global, process, is_tied, single| {
+            if is_tied {
+                global.server_color(process, single)
+            } else {
+                global.color(process)
+            }
         });
         if self.permutation.is_identity() {
             return fingerprint;
@@ -352,9 +358,10 @@ impl Symmetry {
     /// identical workers.
     pub(crate) fn canonical_outcome(global: &mut GlobalState) -> u128 {
         let mut symmetry = Symmetry::declared(global);
-        match symmetry.permutes() {
-            true => symmetry.least_outcome(global),
-            false => global.outcome_hash(),
+        if symmetry.permutes() {
+            symmetry.least_outcome(global)
+        } else {
+            global.outcome_hash()
         }
     }
 
@@ -438,15 +445,16 @@ impl GlobalState {
         if self.has_one_session_each() {
             let conn = &self.state.connections[process];
             // All open sessions are equivalent.
-            return match *conn == Connection::open(process, 0) {
-                true => sum,
-                false => sum.wrapping_add(
+            return if *conn == Connection::open(process, 0) {
+                sum
+            } else {
+                sum.wrapping_add(
                     Connection {
                         process: 0,
                         ..*conn
                     }
                     .hash(0),
-                ),
+                )
             };
         }
         let mine = |conn: &&Connection| usize::from(conn.process) == process;

@@ -281,9 +281,10 @@ impl RunningProcess {
         match task {
             Some(0) => {
                 self.main = None;
-                self.finish_round(match self.program.repeats {
-                    true => Completion::Again(self.local),
-                    false => Completion::Done,
+                self.finish_round(if self.program.repeats {
+                    Completion::Again(self.local)
+                } else {
+                    Completion::Done
                 });
             }
             Some(task) => self.others[task - 1] = None,
@@ -409,13 +410,14 @@ impl RunningProcess {
             })
             .collect();
         if self.finish.is_none() && pending.is_empty() {
-            self.finish = Some(match self.others.iter().any(Option::is_some) {
-                true => Completion::TaskDeadlock,
-                false => Completion::Stuck(
+            self.finish = Some(if self.others.iter().any(Option::is_some) {
+                Completion::TaskDeadlock
+            } else {
+                Completion::Stuck(
                     "it waits for something that is neither a request to its session or host nor \
                      another task of the process"
                         .to_owned(),
-                ),
+                )
             });
         }
         PollResult {

@@ -157,9 +157,10 @@ impl HostRequest {
                     match step.action {
                         ExtendedAction::Execute => executed,
                         ExtendedAction::Initialize { resets, .. } => Statement {
-                            kind: StatementKind::Protocol(match resets {
-                                true => ProtocolStep::Reset,
-                                false => ProtocolStep::Connect,
+                            kind: StatementKind::Protocol(if resets {
+                                ProtocolStep::Reset
+                            } else {
+                                ProtocolStep::Connect
                             }),
                             ..executed
                         },

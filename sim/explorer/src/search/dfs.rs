@@ -594,9 +594,10 @@ impl<'a> Search<'a> {
     fn check_limits(&mut self) {
         let states = self.visited.len();
         if states >= self.states_max {
-            self.result.stopped = Some(match self.result.violations.is_empty() {
-                true => format!("{states} states"),
-                false => format!("{states} states, enough after a violation"),
+            self.result.stopped = Some(if self.result.violations.is_empty() {
+                format!("{states} states")
+            } else {
+                format!("{states} states, enough after a violation")
             });
         } else if self.stack.len() as u64 > u64::from(self.limits.depth) {
             self.result.stopped = Some(format!("depth {}", self.limits.depth));

@@ -174,9 +174,10 @@ impl ActiveExploration {
         let mut limited = |report: &Progress| {
             progress(report)?;
             is_too_large |= report.states > states;
-            match report.states > states {
-                true => ControlFlow::Break(format!("{states} states")),
-                false => ControlFlow::Continue(()),
+            if report.states > states {
+                ControlFlow::Break(format!("{states} states"))
+            } else {
+                ControlFlow::Continue(())
             }
         };
         let (result, is_cut_short) = self.with_more_runs(runs, |run| body(run, &mut limited));
@@ -300,12 +301,13 @@ impl ActiveExploration {
                     Ok(found)
                 })
             };
-            let (next, is_cut_short) = match level < required {
-                true => (
+            let (next, is_cut_short) = if level < required {
+                (
                     self.with_time_limits(level + 1, progress, &mut passes),
                     false,
-                ),
-                false => self.within(spare, progress, passes),
+                )
+            } else {
+                self.within(spare, progress, passes)
             };
             let mut next = next?;
             if is_cut_short && !is_finding(next.as_mut()) {
@@ -466,15 +468,12 @@ impl ActiveExploration {
 }
 
 fn speculative_pauses_note(measures_time: bool) -> Note {
-    let text = match measures_time {
-        true => {
-            "a program acts differently when it is slow, but it was paused only for deadlines that \
-             are plain in its SQL; to pause it anywhere, set "
-        }
-        false => {
-            "the programs store the time but send no deadline, so they were paused only for deadlines \
-             that are plain in their SQL; if one limits the age of a row in another way, set "
-        }
+    let text = if measures_time {
+        "a program acts differently when it is slow, but it was paused only for deadlines that \
+         are plain in its SQL; to pause it anywhere, set "
+    } else {
+        "the programs store the time but send no deadline, so they were paused only for deadlines \
+         that are plain in their SQL; if one limits the age of a row in another way, set "
     };
     Note::assumption(text).setting(Setting::DelayBound, " to 1")
 }
@@ -487,9 +486,10 @@ fn unreached_note(deadline: UnreachedDeadline) -> Note {
         "some runs end about {wait} before a deadline in the database, so what the programs do then \
          is not checked; "
     ));
-    match deadline.is_distant {
-        true => note.setting(Setting::MaxDelay, format!(" of {wait} reaches it")),
-        false => note.setting(Setting::IdleAfter, " with a longer time to go further"),
+    if deadline.is_distant {
+        note.setting(Setting::MaxDelay, format!(" of {wait} reaches it"))
+    } else {
+        note.setting(Setting::IdleAfter, " with a longer time to go further")
     }
 }
 
@@ -509,9 +509,10 @@ impl LongestPause {
             let advice = " with a longer time to find it without delays";
             return Note::hint(text).setting(Setting::IdleAfter, advice);
         }
-        let (process, what) = match self.is_late_start {
-            true => (&self.process, format!("starts {length} after the others")),
-            false => (&self.process, format!("pauses for {length}")),
+        let (process, what) = if self.is_late_start {
+            (&self.process, format!("starts {length} after the others"))
+        } else {
+            (&self.process, format!("pauses for {length}"))
         };
         Note::hint(format!(
             "in this run `{process}` {what}, as it can on a busy machine or a slow network; "

@@ -36,9 +36,10 @@ impl ActiveExploration {
             Err(error) => return Err(error),
         }
         Ok(Verdict::Violated(Box::new(
-            match best == path && interrupt::is_pending() {
-                true => found,
-                false => self.counterexample(&best)?,
+            if best == path && interrupt::is_pending() {
+                found
+            } else {
+                self.counterexample(&best)?
             },
         )))
     }

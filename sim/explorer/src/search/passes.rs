@@ -39,9 +39,10 @@ impl ActiveExploration {
                 if let Err(PathAbort::Error(error)) = self.global.run_probe() {
                     return Err(error);
                 }
-                match self.global.config.has_programs {
-                    true => self.in_levels(progress, &mut search)?,
-                    false => self.in_passes(&mut |run| search(run, progress))?,
+                if self.global.config.has_programs {
+                    self.in_levels(progress, &mut search)?
+                } else {
+                    self.in_passes(&mut |run| search(run, progress))?
                 }
             }
         };

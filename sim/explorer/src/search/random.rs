@@ -244,12 +244,13 @@ impl<'a> Sampler<'a> {
         loop {
             choices.clear();
             let work = self.global.choices(choices);
-            let faults = match self.global.state.budget == Budget::default()
+            let faults = if self.global.state.budget == Budget::default()
                 && self.global.state.timers.is_empty()
                 && !self.global.config.has_programs
             {
-                true => 0,
-                false => choices.iter().filter(|c| !is_work(**c)).count(),
+                0
+            } else {
+                choices.iter().filter(|c| !is_work(**c)).count()
             };
             if !work && !GlobalState::may_advance(choices) {
                 if self.checks.check_terminal(self.global)?
@@ -264,9 +265,10 @@ impl<'a> Sampler<'a> {
             if fault && due {
                 points.pop();
             }
-            let wake_up = match fault || self.global.state.timers.is_empty() {
-                true => None,
-                false => self.draw_wake_up(choices),
+            let wake_up = if fault || self.global.state.timers.is_empty() {
+                None
+            } else {
+                self.draw_wake_up(choices)
             };
             let choice = match (fault, wake_up) {
                 (_, Some(advance)) => advance,
@@ -288,9 +290,10 @@ impl<'a> Sampler<'a> {
             path.push(choice);
             self.result.transitions += 1;
             let tracks = self.scheduler.needs_footprints();
-            let site = match tracks {
-                true => self.global.request_site(choice),
-                false => None,
+            let site = if tracks {
+                self.global.request_site(choice)
+            } else {
+                None
             };
             self.global.apply(choice)?;
             if tracks {

@@ -494,11 +494,14 @@ impl<'a> DporSearch<'a> {
     /// here with a violation, which disables every choice.
     fn backtrack_disabled(&mut self, depth: usize, process: Actor, continues: bool) {
         let mut now = Vec::new();
-        match continues {
-            true if self.test_options.injected_bug == InjectedBug::DisabledSteps => return,
-            false if self.test_options.injected_bug == InjectedBug::EarlyEnd => return,
-            true => _ = self.global.choices(&mut now),
-            false => {}
+        if continues {
+            if self.test_options.injected_bug == InjectedBug::DisabledSteps {
+                return;
+            } else {
+                _ = self.global.choices(&mut now);
+            }
+        } else if self.test_options.injected_bug == InjectedBug::EarlyEnd {
+            return;
         }
         let (global, frame) = (&*self.global, &mut self.frames[depth]);
         for choice in &frame.enabled {

@@ -217,12 +217,13 @@ impl IndependenceChecker<'_> {
         self.apply(first)?;
         let mut enabled = Vec::new();
         self.global.choices(&mut enabled);
-        let outcome = match enabled.contains(&second) {
-            false => Err("is not enabled"),
-            true => match self.apply(second)? {
+        let outcome = if enabled.contains(&second) {
+            match self.apply(second)? {
                 None => Err("violates a property"),
                 Some(footprint) => Ok(inspect(self, footprint)),
-            },
+            }
+        } else {
+            Err("is not enabled")
         };
         self.global.undo_to(mark);
         Ok(outcome.map_err(|difference| {

@@ -58,16 +58,18 @@ impl GlobalState {
             || !self.findings.has_contention
             || self.is_tracing()
             || !self.monitors.is_empty();
-        match is_tracked {
-            true => self.apply_tracked(choice)?,
-            false => self.dispatch(choice)?,
+        if is_tracked {
+            self.apply_tracked(choice)?;
+        } else {
+            self.dispatch(choice)?;
         }
         if self.config.has_programs {
             self.note_progress();
         }
-        match self.effects.waits {
-            true => self.check_blockers(),
-            false => Ok(()),
+        if self.effects.waits {
+            self.check_blockers()
+        } else {
+            Ok(())
         }
     }
 
@@ -279,15 +281,14 @@ impl GlobalState {
                     let error = self.error_response(process, request, connection_lost_error());
                     return self.respond(process, request, conn, error);
                 }
-                let submitted = match self.is_tracing() {
-                    true => SubmitResult::Other(self.submit(conn, &sent.clone())),
-                    false => {
-                        self.counters.statements += 1;
-                        let session = self.server_id(conn);
-                        match self.db.response_interning() {
-                            Some(server) => server.submit_interned(session, sent),
-                            None => SubmitResult::Other(self.db.submit(session, sent)),
-                        }
+                let submitted = if self.is_tracing() {
+                    SubmitResult::Other(self.submit(conn, &sent.clone()))
+                } else {
+                    self.counters.statements += 1;
+                    let session = self.server_id(conn);
+                    match self.db.response_interning() {
+                        Some(server) => server.submit_interned(session, sent),
+                        None => SubmitResult::Other(self.db.submit(session, sent)),
                     }
                 };
                 match submitted {
@@ -413,9 +414,10 @@ impl GlobalState {
             .is_some_and(|(_, pending)| {
                 matches!(pending.action, Action::Run(_, Request::Batch(_)))
             });
-        match batch {
-            true => Response::Batch(Err(error)),
-            false => Response::Exec(Err(error)),
+        if batch {
+            Response::Batch(Err(error))
+        } else {
+            Response::Exec(Err(error))
         }
     }
 

@@ -51,9 +51,10 @@ impl GlobalState {
     pub(crate) fn choices(&mut self, out: &mut Vec<Choice>) -> bool {
         let start = out.len();
         self.work_choices(out);
-        let Allowed { advance, has_turns } = match self.config.has_programs {
-            true => self.bound_delays(out, start),
-            false => Allowed::default(),
+        let Allowed { advance, has_turns } = if self.config.has_programs {
+            self.bound_delays(out, start)
+        } else {
+            Allowed::default()
         };
         let work = out[start..].iter().any(|choice| is_work(*choice));
         if self.state.budget.clock > 0 {
@@ -68,9 +69,10 @@ impl GlobalState {
         if let Some(advance) = advance.filter(|advance| !out[start..].contains(advance)) {
             out.push(advance);
         }
-        let uneventful = match self.state.budget.is_routine {
-            true => Novelty::Familiar,
-            false => Novelty::Repeating,
+        let uneventful = if self.state.budget.is_routine {
+            Novelty::Familiar
+        } else {
+            Novelty::Repeating
         };
         if self.state.budget.preemptions > 0 && !self.stays_within(uneventful, &out[start..]) {
             self.preemption_choices(out, start, has_turns);

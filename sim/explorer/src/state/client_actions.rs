@@ -197,9 +197,10 @@ impl GlobalState {
             }
             Action::Receive { local, .. } => {
                 let session = self.server_id(self.find_connection(process, *local));
-                Some(match self.db.has_transaction(session) {
-                    true => "a notification inside a transaction, where none is delivered".into(),
-                    false => "a notification that never arrives".into(),
+                Some(if self.db.has_transaction(session) {
+                    "a notification inside a transaction, where none is delivered".into()
+                } else {
+                    "a notification that never arrives".into()
                 })
             }
             _ => None,

@@ -151,9 +151,10 @@ impl GlobalState {
 
     /// A script always does something new, and so does an end.
     fn novelty(&self, process: usize) -> Novelty {
-        match self.is_running_program(process) {
-            true => self.node(process).novelty(),
-            false => Novelty::New,
+        if self.is_running_program(process) {
+            self.node(process).novelty()
+        } else {
+            Novelty::New
         }
     }
 
@@ -469,9 +470,10 @@ impl GlobalState {
         deadlines.retain(|at| !has_upkeep || earlier.is_some_and(|set| set.contains(at)));
         let waits = deadlines.into_iter().map(|at| at - now);
         let wait = waits.filter(|wait| *wait >= 0).min()?;
-        let (by, steps) = match has_upkeep {
-            true => (TIME_GRID, grid_steps(wait.unsigned_abs())),
-            false => (past_on_grid(wait), 0),
+        let (by, steps) = if has_upkeep {
+            (TIME_GRID, grid_steps(wait.unsigned_abs()))
+        } else {
+            (past_on_grid(wait), 0)
         };
         let is_distant = !has_upkeep && wait > WAIT_HORIZON.max(self.max_delay_micros());
         if is_distant || self.waits_after(steps) > WAITS_MAX {
@@ -581,9 +583,10 @@ impl GlobalState {
         let is_own = (next.is_some_and(|(next, _)| next == by) && cost <= budget.delays)
             || (budget.clock == 0 && !self.ends_sleep(Choice::Advance(by)));
         let target = next.filter(|_| is_own).map(|(_, target)| target);
-        match is_own {
-            true => budget.delays = budget.delays.saturating_sub(cost),
-            false => pausing.clear(),
+        if is_own {
+            budget.delays = budget.delays.saturating_sub(cost);
+        } else {
+            pausing.clear();
         }
         let steps = grid_steps(by.unsigned_abs());
         // A deadline that stands still for the rest of the period is not that of a heartbeat.

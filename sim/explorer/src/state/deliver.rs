@@ -68,9 +68,10 @@ impl GlobalState {
     /// needed.
     #[inline(always)]
     pub(crate) fn enter(&mut self, process: usize, node: NodeId) -> Result<(), PathAbort> {
-        match self.try_enter_fast(process, node) {
-            true => Ok(()),
-            false => self.enter_rounds(process, node),
+        if self.try_enter_fast(process, node) {
+            Ok(())
+        } else {
+            self.enter_rounds(process, node)
         }
     }
 

@@ -462,9 +462,10 @@ impl GlobalState {
     /// too.
     #[inline]
     pub(crate) fn connection_range(&self, process: usize) -> std::ops::Range<usize> {
-        match self.has_one_session_each() {
-            true => process..process + 1,
-            false => 0..self.state.connections.len(),
+        if self.has_one_session_each() {
+            process..process + 1
+        } else {
+            0..self.state.connections.len()
         }
     }
 
@@ -650,9 +651,10 @@ impl GlobalState {
     /// away.
     #[inline]
     fn hashed_time(&mut self, now_micros: i64) -> i64 {
-        match self.db.uses_relative_time() {
-            true => 0,
-            false => now_micros,
+        if self.db.uses_relative_time() {
+            0
+        } else {
+            now_micros
         }
     }
 
@@ -671,9 +673,10 @@ impl GlobalState {
         let mut sum = self
             .state
             .hash
-            .wrapping_add(match self.now_hash.0 == hashed_time {
-                true => self.now_hash.1,
-                false => mix(NOW, hashed_time as u64, 0),
+            .wrapping_add(if self.now_hash.0 == hashed_time {
+                self.now_hash.1
+            } else {
+                mix(NOW, hashed_time as u64, 0)
             });
         for (at, hash) in self.state.process_hashes.iter().enumerate() {
             let new = usize::from(process[at]);

@@ -302,9 +302,10 @@ fn respond(
 /// Completes a request, which may be in progress already, and records its outcome. Returns `None`
 /// if it has to wait for another session or is not supported.
 fn execute(db: &mut BoxedEngine, session: SessionId, request: &Request) -> Option<Response> {
-    let mut progress = match db.is_busy(session) {
-        true => Progress::Blocked,
-        false => db.submit(session, request),
+    let mut progress = if db.is_busy(session) {
+        Progress::Blocked
+    } else {
+        db.submit(session, request)
     };
     for _ in 0..REQUESTS_MAX {
         if let Progress::Done(response) = progress {

@@ -94,9 +94,12 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
     // The times start close together again after each change, which may be the first of a series.
     let (mut origin, mut low, mut next) = (0, 0, SECOND_MS);
     while low < HORIZON_MS && !interrupt::is_pending() {
-        let is_new = |outcomes: u64| match changes.list.len() < REPEATS_AFTER {
-            true => outcomes != current,
-            false => !seen.contains(&outcomes),
+        let is_new = |outcomes: u64| {
+            if changes.list.len() < REPEATS_AFTER {
+                outcomes != current
+            } else {
+                !seen.contains(&outcomes)
+            }
         };
         let outcomes = run(next).outcomes;
         if is_new(outcomes) {
@@ -107,9 +110,10 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
             let mut high = next;
             while high - low > 1 {
                 let middle = split(low, high);
-                match is_new(run(middle).outcomes) {
-                    true => high = middle,
-                    false => low = middle,
+                if is_new(run(middle).outcomes) {
+                    high = middle;
+                } else {
+                    low = middle;
                 }
             }
             // The first execution of a statement also plans it, which may compare values.

@@ -98,9 +98,12 @@ impl GlobalState {
         let before = self.db.now_micros();
         let now = before + by;
         let mut charged: Vec<usize> = (self.state.timers.iter())
-            .filter(|timer| match self.is_timeout(timer) {
-                true => charges_timeouts && timer.due == now,
-                false => before < timer.due && timer.due <= now,
+            .filter(|timer| {
+                if self.is_timeout(timer) {
+                    charges_timeouts && timer.due == now
+                } else {
+                    before < timer.due && timer.due <= now
+                }
             })
             .filter(|timer| self.has_sleeps_left(timer))
             .map(|timer| usize::from(timer.process))

@@ -512,9 +512,12 @@ impl Trie {
     ) -> Result<(), ExploreError> {
         let plain = observed == Observed::default();
         let entry = (observed, observed_context(observed, &origin.context), id);
-        let fresh = || match plain {
-            true => Edge::To(id),
-            false => Edge::ByContext(vec![entry]),
+        let fresh = || {
+            if plain {
+                Edge::To(id)
+            } else {
+                Edge::ByContext(vec![entry])
+            }
         };
         let slot = match &origin.parent {
             Parent::Start(local) => self.roots.slot(local),
@@ -563,9 +566,10 @@ impl Trie {
             let node = self.node(*id);
             // If the context was observed, it is the same for every process that gets here.
             // Otherwise any context will do.
-            let by = match node.poll_result.observed == Observed::default() {
-                true => context,
-                false => &node.origin.context,
+            let by = if node.poll_result.observed == Observed::default() {
+                context
+            } else {
+                &node.origin.context
             };
             let poll_result = match &node.origin.parent {
                 Parent::Start(_) => running.start(by.process, &by.name, by.now_micros),
@@ -726,9 +730,10 @@ pub(crate) fn describe_request(request: &HostRequest) -> String {
         | HostRequest::Local(_) => {
             let statement = request.statement().expect("a schedule records the request");
             let args: Vec<String> = statement.args.iter().map(ToString::to_string).collect();
-            match args.is_empty() {
-                true => statement.sql.to_string(),
-                false => format!("{} [{}]", statement.sql, args.join(", ")),
+            if args.is_empty() {
+                statement.sql.to_string()
+            } else {
+                format!("{} [{}]", statement.sql, args.join(", "))
             }
         }
 

@@ -575,9 +575,10 @@ impl Storage for Handler<'_> {
             other => panic!("expected a row with generated values in the journal, found {other:?}"),
         };
         let fires = or == Some(ConflictAction::Replace) && self.store.has_delete_triggers(table);
-        let entry = match fires {
-            true => self.replace_with_triggers(table, &layout, &full),
-            false => self.insert_journaled(&layout, &full, or, upserts),
+        let entry = if fires {
+            self.replace_with_triggers(table, &layout, &full)
+        } else {
+            self.insert_journaled(&layout, &full, or, upserts)
         };
         if number == 0 {
             self.follow_explicit_value(&layout, &full, &entry)?;

@@ -22,9 +22,10 @@ impl Store {
         key: &Key,
     ) -> VisitOutcome {
         let record = self.records(plan.index_layout().id).get(key);
-        let version = match self.session_flavor(session).checks_snapshot() {
-            true => record.map(|record| &record.newest),
-            false => record.and_then(Record::committed),
+        let version = if self.session_flavor(session).checks_snapshot() {
+            record.map(|record| &record.newest)
+        } else {
+            record.and_then(Record::committed)
         };
         let Some(version) = version.filter(|v| !v.deleted) else {
             return VisitOutcome::Next;

@@ -173,9 +173,10 @@ impl Store {
             return;
         };
         let ended = record.newest.deleted;
-        let version = match ended {
-            true => record.older.first().unwrap_or(&record.newest),
-            false => &record.newest,
+        let version = if ended {
+            record.older.first().unwrap_or(&record.newest)
+        } else {
+            &record.newest
         };
         let row = version.row.clone();
         self.world.trace.push(

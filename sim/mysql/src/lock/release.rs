@@ -173,9 +173,10 @@ impl Store {
             // At READ COMMITTED, only locks that may belong to a duplicate check are inherited.
             self.world.footprint.read(name::held_locks(lock.owner));
             let trx = self.trx(lock.owner);
-            let guards_duplicates = match self.flavor.inherits_locks_by_mode() {
-                true => trx.handles_duplicates == (lock.mode == Mode::X),
-                false => trx.has_checked_duplicate,
+            let guards_duplicates = if self.flavor.inherits_locks_by_mode() {
+                trx.handles_duplicates == (lock.mode == Mode::X)
+            } else {
+                trx.has_checked_duplicate
             };
             let inherited = trx.level > Isolation::ReadCommitted || guards_duplicates;
             if lock.kind != LockKind::InsertIntention && inherited {

@@ -585,9 +585,11 @@ impl<'a> PathChooser<'a> {
             let tie_breaker = (width(c), c.index);
             let order = (c.rows, c.index != 0, c.equalities == 0, tie_breaker);
             // If several unique keys are fixed, a query uses the first one.
-            match c.unique && (self.reads || c.cost.is_none()) {
-                true if c.cost.is_some() => (false, None, (0, false, false, (0, c.index))),
-                unique => (!unique, c.cost, order),
+            let unique = c.unique && (self.reads || c.cost.is_none());
+            if unique && c.cost.is_some() {
+                (false, None, (0, false, false, (0, c.index)))
+            } else {
+                (!unique, c.cost, order)
             }
         })
     }
@@ -654,9 +656,10 @@ impl<'a> PathChooser<'a> {
             // With `FORCE INDEX`, MySQL does not count the rows in a range other than an equality.
             let guesses =
                 self.forced && self.server == Server::MySql97 && self.plan.order.is_empty();
-            let cost = match guesses && is_range(&self.bounds, &path.conditions) {
-                true => path.cost.map(|cost| cost.min(360)),
-                false => path.cost,
+            let cost = if guesses && is_range(&self.bounds, &path.conditions) {
+                path.cost.map(|cost| cost.min(360))
+            } else {
+                path.cost
             };
             if cost.is_some_and(|cost| scan < cost) && whole.is_some() == order.is_some() {
                 let access = AccessPath {

@@ -145,12 +145,13 @@ fn record_alternatives(
     variations: &[Variation],
     chosen: &AccessPlan,
 ) {
-    let is_alike = |a: &AccessPlan, b: &AccessPlan| match execution.locks {
-        true => {
+    let is_alike = |a: &AccessPlan, b: &AccessPlan| {
+        if execution.locks {
             (&a.order, &a.access, a.method) == (&b.order, &b.access, b.method)
                 && (a.sorted == b.sorted || plan.limit.is_none())
+        } else {
+            row_order(store, plan, &a.access[0]) == row_order(store, plan, &b.access[0])
         }
-        false => row_order(store, plan, &a.access[0]) == row_order(store, plan, &b.access[0]),
     };
     let is_new = |v: &Variation| {
         !store
@@ -368,9 +369,10 @@ impl PathChooser<'_> {
             _ => paths.iter().all(|path| self.may_lose_to_scan(path)),
         };
         if scans && !self.forced {
-            hints.push(match sorts_by_clustered_index {
-                true => Hint::Index(0),
-                false => Hint::NoIndex,
+            hints.push(if sorts_by_clustered_index {
+                Hint::Index(0)
+            } else {
+                Hint::NoIndex
             });
         }
         hints.dedup();

@@ -284,9 +284,10 @@ pub(super) fn choose_pair(
         let wins_tie = server == Server::MySql97 && best.scans_inner && !new.scans_inner;
         new.cost + if wins_tie { -1.0 } else { 1.0 } < best.cost
     };
-    let first = match !is_pruned && is_cheaper(estimate(1 - tried), estimate(tried)) {
-        true => 1 - tried,
-        false => tried,
+    let first = if !is_pruned && is_cheaper(estimate(1 - tried), estimate(tried)) {
+        1 - tried
+    } else {
+        tried
     };
     Some(Pair {
         first,

@@ -468,9 +468,10 @@ fn column_range<'b>(
         let inclusive = inclusive || (field.is_prefix && !end.is_null());
         (end.with_direction(field.descending), inclusive)
     };
-    let (low, high) = match field.descending {
-        true => (high.map(whole), low.map(whole)),
-        false => (low.map(whole), high.map(whole)),
+    let (low, high) = if field.descending {
+        (high.map(whole), low.map(whole))
+    } else {
+        (low.map(whole), high.map(whole))
     };
     let open = (!prefix.is_empty()).then(|| (prefix.to_vec(), true));
     let low = low.map(|(part, inclusive)| (with(part), inclusive));

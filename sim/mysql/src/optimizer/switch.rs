@@ -50,11 +50,12 @@ impl OptimizerSwitch {
             switch.ok_or_else(|| DbError::unsupported("this value of optimizer_switch", None))?;
         // Naming every flag lets the stored value be assigned again to restore it.
         let show = |flag| format!("{flag}={}", if switch.is_on(flag) { "on" } else { "off" });
-        match switch == OptimizerSwitch::default() {
-            true => settings.others.remove(VARIABLE),
-            false => settings
+        if switch == OptimizerSwitch::default() {
+            settings.others.remove(VARIABLE)
+        } else {
+            settings
                 .others
-                .insert(VARIABLE.into(), Value::text(FLAGS.map(show).join(","))),
+                .insert(VARIABLE.into(), Value::text(FLAGS.map(show).join(",")))
         };
         Ok(())
     }

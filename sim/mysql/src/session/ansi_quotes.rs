@@ -60,9 +60,10 @@ impl MySql {
         session: SessionId,
         text: &'t str,
     ) -> Result<Cow<'t, str>, DbError> {
-        match self.has_ansi_quotes(session) && text.contains('"') {
-            true => requote(text, self.store.flavor.dialect(), '"', '`').map(Cow::Owned),
-            false => Ok(Cow::Borrowed(text)),
+        if self.has_ansi_quotes(session) && text.contains('"') {
+            requote(text, self.store.flavor.dialect(), '"', '`').map(Cow::Owned)
+        } else {
+            Ok(Cow::Borrowed(text))
         }
     }
 

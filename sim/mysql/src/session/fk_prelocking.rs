@@ -154,13 +154,12 @@ impl Store {
                             .any(|(child, _)| children.contains(&child.table.name))
                 })
             });
-        match locked {
-            true => {
-                let feature =
-                    "altering a table on MariaDB while other transactions use its foreign keys";
-                Err(DbError::unsupported(feature, None))
-            }
-            false => Ok(()),
+        if locked {
+            let feature =
+                "altering a table on MariaDB while other transactions use its foreign keys";
+            Err(DbError::unsupported(feature, None))
+        } else {
+            Ok(())
         }
     }
 }

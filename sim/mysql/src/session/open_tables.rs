@@ -190,9 +190,10 @@ impl MySql {
         let is_noop_or_error = self.is_noop_or_error(session, ddl);
         match (ddl, &tables[..]) {
             (Ddl::CreateTable { .. }, [name]) if is_noop_or_error => {
-                let mode = match self.store.flavor.is_mariadb() {
-                    true => MdlMode::SharedRead,
-                    false => MdlMode::Shared,
+                let mode = if self.store.flavor.is_mariadb() {
+                    MdlMode::SharedRead
+                } else {
+                    MdlMode::Shared
                 };
                 self.lock_each(session, &[(Arc::clone(name), mode)], true)?;
             }
@@ -440,9 +441,10 @@ impl MySql {
             self.store.release_dropped_table_locks(session);
             return Ok(());
         }
-        match locked.is_empty() {
-            true => self.store.release_metadata(session, true),
-            false => self.store.release_dropped_table_locks(session),
+        if locked.is_empty() {
+            self.store.release_metadata(session, true);
+        } else {
+            self.store.release_dropped_table_locks(session);
         }
         self.store.session_mut(session).locked_tables = locked;
         Ok(())

@@ -18,9 +18,10 @@ use crate::database::MySql;
 use crate::storage::object::name;
 
 fn reject_if(applies: bool, feature: &str, parsed: &ParsedStatement) -> Result<(), DbError> {
-    match applies {
-        true => Err(DbError::unsupported(feature, Some(parsed.tree.offset))),
-        false => Ok(()),
+    if applies {
+        Err(DbError::unsupported(feature, Some(parsed.tree.offset)))
+    } else {
+        Ok(())
     }
 }
 

@@ -109,9 +109,10 @@ impl SqlMode {
     /// Returns the server's default.
     pub(crate) fn default_for(flavor: Flavor) -> SqlMode {
         let common = SqlMode::of(&["STRICT_TRANS_TABLES", "NO_ENGINE_SUBSTITUTION"]);
-        let own = match flavor.is_mariadb() {
-            true => SqlMode::of(&["NO_AUTO_CREATE_USER"]).0,
-            false => SqlMode::ONLY_FULL_GROUP_BY.0 | SqlMode::NO_ZERO_DATES.0,
+        let own = if flavor.is_mariadb() {
+            SqlMode::of(&["NO_AUTO_CREATE_USER"]).0
+        } else {
+            SqlMode::ONLY_FULL_GROUP_BY.0 | SqlMode::NO_ZERO_DATES.0
         };
         SqlMode(common.0 | SqlMode::DIVISION_ERROR.0 | own)
     }
@@ -155,9 +156,10 @@ impl SqlMode {
     /// Returns whether strict mode and the modes that accompany it are only partly set, which MySQL
     /// deprecates.
     pub(crate) fn is_partly_strict(self) -> bool {
-        match self.is_strict() {
-            true => !self.contains(SqlMode::WITH_STRICT),
-            false => self.0 & SqlMode::WITH_STRICT.0 != 0,
+        if self.is_strict() {
+            !self.contains(SqlMode::WITH_STRICT)
+        } else {
+            self.0 & SqlMode::WITH_STRICT.0 != 0
         }
     }
 }

@@ -471,9 +471,10 @@ impl MySql {
         } else {
             return None;
         };
-        Some(match reserves {
-            true => errors::auto_increment_failed(),
-            false => error,
+        Some(if reserves {
+            errors::auto_increment_failed()
+        } else {
+            error
         })
     }
 

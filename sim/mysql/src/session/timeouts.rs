@@ -121,9 +121,10 @@ impl MySql {
             return;
         }
         let program = pending.journal.program.as_ref();
-        let error = match program.is_some_and(|program| program.may_catch_timeout()) {
-            true => DbError::unsupported("a statement timeout in a procedure with handlers", None),
-            false => errors::statement_timeout(self.store.flavor),
+        let error = if program.is_some_and(|program| program.may_catch_timeout()) {
+            DbError::unsupported("a statement timeout in a procedure with handlers", None)
+        } else {
+            errors::statement_timeout(self.store.flavor)
         };
         self.abort_statement(session, &mut pending.journal, &error);
         self.update_diagnostics(session, &pending.journal, Some(&error));
@@ -154,9 +155,10 @@ impl MySql {
         let trx = self.store.trx(session);
         // With autocommit off, a transaction starts only when a statement uses a table.
         let in_transaction = state.in_transaction && (state.settings.autocommit || trx.joined);
-        let specific_s = match trx.undo.is_empty() {
-            true => timeouts.read_only_s,
-            false => timeouts.write_s,
+        let specific_s = if trx.undo.is_empty() {
+            timeouts.read_only_s
+        } else {
+            timeouts.write_s
         };
         let mut of_transaction = [specific_s, timeouts.transaction_s].into_iter();
         let of_transaction = of_transaction.find(|seconds| in_transaction && *seconds > 0);

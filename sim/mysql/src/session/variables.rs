@@ -217,9 +217,10 @@ fn unmodeled_variable_error(flavor: Flavor, name: &str) -> DbError {
         Some((variable, of)) => variable == name && of.contains(mark),
         None => line == name,
     });
-    match exists {
-        true => DbError::unsupported(format!("the variable {name}"), None),
-        false => errors::unknown_variable(name),
+    if exists {
+        DbError::unsupported(format!("the variable {name}"), None)
+    } else {
+        errors::unknown_variable(name)
     }
 }
 
@@ -333,9 +334,10 @@ fn value(store: &Store, session: SessionId, variable: &VariableDef, global: bool
         }
         _ => {}
     }
-    let settings = match global || variable.scope == VariableScope::Global {
-        true => store.globals(),
-        false => &state.settings,
+    let settings = if global || variable.scope == VariableScope::Global {
+        store.globals()
+    } else {
+        &state.settings
     };
     value_from_settings(settings, variable, store.flavor)
 }
@@ -491,9 +493,10 @@ pub(crate) fn set(
         let message = format!("'@@{name}' is deprecated and will be removed in a future release.");
         warnings.push((1287, message));
     }
-    let settings = match global {
-        true => store.globals_mut(),
-        false => &mut store.session_mut(session).settings,
+    let settings = if global {
+        store.globals_mut()
+    } else {
+        &mut store.session_mut(session).settings
     };
     apply_setting(settings, flavor, variable, &value, &mut warnings)?;
     Ok(warnings)
@@ -649,9 +652,10 @@ const YEAR_S: i64 = 31_536_000;
 /// Stores the value of a variable that has no field of its own. The default is not stored, so that
 /// equal settings have equal fingerprints.
 fn store_value(settings: &mut Settings, flavor: Flavor, variable: &VariableDef, value: Value) {
-    match value == variable.value(variable.usual(flavor).unwrap_or_default()) {
-        true => settings.others.remove(variable.name),
-        false => settings.others.insert(variable.name.into(), value),
+    if value == variable.value(variable.usual(flavor).unwrap_or_default()) {
+        settings.others.remove(variable.name)
+    } else {
+        settings.others.insert(variable.name.into(), value)
     };
 }
 

@@ -315,9 +315,10 @@ impl Catalog for NameResolver<'_> {
 
     fn stored_name(&self, schema: Option<&str>, name: &Arc<str>) -> Arc<str> {
         let database = schema.unwrap_or(self.database);
-        match database == self.primary_database && !name.contains('.') {
-            true => Arc::clone(name),
-            false => format!("{database}.{name}").into(),
+        if database == self.primary_database && !name.contains('.') {
+            Arc::clone(name)
+        } else {
+            format!("{database}.{name}").into()
         }
     }
 

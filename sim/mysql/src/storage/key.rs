@@ -75,9 +75,10 @@ impl KeyField {
     /// Wraps the field in `Descending` if `descending` is set.
     #[must_use]
     pub fn with_direction(self, descending: bool) -> KeyField {
-        match descending {
-            true => KeyField::Descending(Rc::new(self)),
-            false => self,
+        if descending {
+            KeyField::Descending(Rc::new(self))
+        } else {
+            self
         }
     }
 

@@ -415,9 +415,10 @@ impl Store {
         // Each index takes two steps, one for the old record and one for the new. Child rows are
         // handled first, or between the two steps of the index that they reference.
         let steps = 2 * layout.indexes.len() + 1;
-        let child_check_step = match self.flavor.checks_foreign_keys_first() {
-            true => 0,
-            false => 2 * self.referenced_index(layout) + 1,
+        let child_check_step = if self.flavor.checks_foreign_keys_first() {
+            0
+        } else {
+            2 * self.referenced_index(layout) + 1
         };
         while progress.steps_done < steps && result.is_ok() {
             let step = progress.steps_done - usize::from(progress.steps_done > child_check_step);

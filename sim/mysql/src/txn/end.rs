@@ -288,9 +288,10 @@ impl Store {
         let Some(index) = layout.indexes.iter().find(|i| i.id == *index) else {
             return true;
         };
-        match layout.is_clustered(index) {
-            true => self.purge_row(&layout, index, key, oldest),
-            false => self.purge_entry(&layout, index, key),
+        if layout.is_clustered(index) {
+            self.purge_row(&layout, index, key, oldest)
+        } else {
+            self.purge_entry(&layout, index, key)
         }
     }
 

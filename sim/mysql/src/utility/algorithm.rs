@@ -56,9 +56,10 @@ impl MySql {
             changed.apply(action);
         }
         let has_key = |table: &Table| table.indexes.iter().any(|index| index.primary);
-        match has_key(table) && !has_key(&changed) {
-            true => Algorithm::Copy,
-            false => all,
+        if has_key(table) && !has_key(&changed) {
+            Algorithm::Copy
+        } else {
+            all
         }
     }
 
@@ -115,9 +116,10 @@ impl MySql {
             | Alter::RenameIndex(..)
             | Alter::SetDefault(..) => false,
         };
-        match rebuilds {
-            true => Algorithm::Rebuild,
-            false => Algorithm::Keep,
+        if rebuilds {
+            Algorithm::Rebuild
+        } else {
+            Algorithm::Keep
         }
     }
 

@@ -248,9 +248,10 @@ impl MySql {
         name: &Arc<str>,
     ) -> Result<(), DbError> {
         let schema = self.store.schema();
-        let is_taken = match table.temporary {
-            true => schema.temporary(session, name).is_some(),
-            false => schema.relation_names().contains(name),
+        let is_taken = if table.temporary {
+            schema.temporary(session, name).is_some()
+        } else {
+            schema.relation_names().contains(name)
         };
         if is_taken {
             return Err(table_exists_error(name));

@@ -241,9 +241,10 @@ impl MySql {
 
     fn end(&mut self, session: SessionId, commits: bool, chain: bool) {
         if self.store.session(session).in_transaction || self.store.trx(session).joined {
-            match commits {
-                true => self.store.commit(session),
-                false => self.store.rollback(session),
+            if commits {
+                self.store.commit(session);
+            } else {
+                self.store.rollback(session);
             }
         }
         self.store.release_metadata(session, false);
@@ -671,9 +672,10 @@ impl MySql {
             .map(|(name, mode)| (Arc::clone(name), *mode))
             .collect();
         let is_requested = |name: &Arc<str>, write: bool| {
-            let mode = match write {
-                true => MdlMode::SharedNoReadWrite,
-                false => MdlMode::SharedReadOnly,
+            let mode = if write {
+                MdlMode::SharedNoReadWrite
+            } else {
+                MdlMode::SharedReadOnly
             };
             (Arc::clone(name), mode)
         };
@@ -695,9 +697,10 @@ impl MySql {
         }
         for (name, mode) in others {
             let write = mode > MdlMode::SharedRead;
-            locks.push(match is_mariadb {
-                true => (Arc::clone(&name), mode),
-                false => is_requested(&name, write),
+            locks.push(if is_mariadb {
+                (Arc::clone(&name), mode)
+            } else {
+                is_requested(&name, write)
             });
             requested.insert(name, write);
         }
@@ -724,9 +727,10 @@ impl MySql {
             let Some(layout) = self.store.schema().table(name) else {
                 continue;
             };
-            let mode = match write {
-                true => TableMode::Exclusive,
-                false => TableMode::Shared,
+            let mode = if *write {
+                TableMode::Exclusive
+            } else {
+                TableMode::Shared
             };
             let table = layout.table.id;
             self.store.lock_table(session, table, mode);

@@ -94,13 +94,13 @@ impl MySql {
     }
 
     pub(crate) fn table_exists(&self, session: SessionId, table: &Table) -> bool {
-        match table.temporary {
-            true => self
-                .store
+        if table.temporary {
+            self.store
                 .schema()
                 .temporary(session, &table.name)
-                .is_some(),
-            false => self.store.schema().table(&table.name).is_some(),
+                .is_some()
+        } else {
+            self.store.schema().table(&table.name).is_some()
         }
     }
 

@@ -75,9 +75,10 @@ impl Store {
         }
         let system = names.map(|name| {
             let is_utf8mb3 = name == "information_schema" || (is_mariadb && name != "mysql");
-            match is_utf8mb3 {
-                true => (name.into(), Collation::Utf8mb3GeneralCi),
-                false => (name.into(), Collation::default_for(self.flavor.dialect())),
+            if is_utf8mb3 {
+                (name.into(), Collation::Utf8mb3GeneralCi)
+            } else {
+                (name.into(), Collation::default_for(self.flavor.dialect()))
             }
         });
         system.into_iter().chain(self.databases()).collect()
@@ -105,9 +106,10 @@ impl Store {
     /// Returns the parent table as the server writes it after `REFERENCES`.
     pub(crate) fn quoted_parent(&self, child: &Table, key: &ForeignKey) -> String {
         let (database, name) = self.split_name(&key.parent);
-        match database == self.split_name(&child.name).0 {
-            true => format!("`{name}`"),
-            false => format!("`{database}`.`{name}`"),
+        if database == self.split_name(&child.name).0 {
+            format!("`{name}`")
+        } else {
+            format!("`{database}`.`{name}`")
         }
     }
 }
@@ -152,10 +154,12 @@ impl MySql {
                 None,
             ));
         }
-        match self.store.has_database(name) {
-            true => Ok(Arc::clone(name)),
-            false if name.is_empty() => Err(errors::mysql(1046, "3D000", "No database selected")),
-            false => Err(unknown_database(name)),
+        if self.store.has_database(name) {
+            Ok(Arc::clone(name))
+        } else if name.is_empty() {
+            Err(errors::mysql(1046, "3D000", "No database selected"))
+        } else {
+            Err(unknown_database(name))
         }
     }
 
@@ -240,12 +244,13 @@ impl MySql {
             .collect();
         let is_inside =
             |lock: &Arc<str>| self.store.split_name(kind_and_name(lock).1).0 == database;
-        match locked.iter().any(is_inside) {
-            true => Err(DbError::unsupported(
+        if locked.iter().any(is_inside) {
+            Err(DbError::unsupported(
                 "changing a database that is in use",
                 None,
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -351,12 +356,13 @@ impl MySql {
 fn check_name(name: &Ident) -> Result<(), DbError> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '$');
     let is_valid = (1..=64).contains(&name.name.len()) && name.name.chars().all(is_plain);
-    match is_valid && !is_system_database(&name.name) {
-        true => Ok(()),
-        false => Err(DbError::unsupported(
+    if is_valid && !is_system_database(&name.name) {
+        Ok(())
+    } else {
+        Err(DbError::unsupported(
             "this name of a database",
             Some(name.at),
-        )),
+        ))
     }
 }
 

@@ -94,13 +94,15 @@ impl MySql {
     /// is its own transaction.
     pub(crate) fn check_writable(&self, session: SessionId) -> Result<(), DbError> {
         let state = self.store.session(session);
-        let read_only = match state.in_transaction {
-            true => state.read_only,
-            false => state.settings.read_only,
+        let read_only = if state.in_transaction {
+            state.read_only
+        } else {
+            state.settings.read_only
         };
-        match read_only {
-            true => Err(errors::read_only(self.store.flavor)),
-            false => Ok(()),
+        if read_only {
+            Err(errors::read_only(self.store.flavor))
+        } else {
+            Ok(())
         }
     }
 
@@ -166,13 +168,15 @@ impl MySql {
             } => Some((table, &table.name)),
             _ => None,
         };
-        let layout = table.and_then(|(table, name)| match table.temporary {
-            true => self.store.schema().temporary(session, name),
-            false => self
-                .store
-                .schema()
-                .table(name)
-                .filter(|_| self.uses_copy_algorithm(session, ddl)),
+        let layout = table.and_then(|(table, name)| {
+            if table.temporary {
+                self.store.schema().temporary(session, name)
+            } else {
+                self.store
+                    .schema()
+                    .table(name)
+                    .filter(|_| self.uses_copy_algorithm(session, ddl))
+            }
         });
         layout.map_or(0, |layout| self.committed_rows(layout).len() as u64)
     }
@@ -295,9 +299,10 @@ impl MySql {
         self.remove_table(&layout);
         let mut table = Table::clone(table);
         table.id = self.next_table_id();
-        match table.temporary {
-            true => self.put_temporary(session, &Arc::new(table)),
-            false => self.put_table(&Arc::new(table), None, Vec::new()),
+        if table.temporary {
+            self.put_temporary(session, &Arc::new(table))
+        } else {
+            self.put_table(&Arc::new(table), None, Vec::new())
         }
     }
 
@@ -443,9 +448,10 @@ impl MySql {
                 continue;
             };
             let checks = self.store.session(session).settings.foreign_key_checks;
-            let children = match checks {
-                true => self.store.schema().child_tables(name),
-                false => Vec::new(),
+            let children = if checks {
+                self.store.schema().child_tables(name)
+            } else {
+                Vec::new()
             };
             if let Some((child, at)) = children
                 .iter()
@@ -473,10 +479,11 @@ impl MySql {
         }
         if if_exists {
             let note = |names: String| (1051, format!("Unknown table '{names}'"));
-            match self.store.flavor.combines_missing_table_notes() {
-                true if missing.is_empty() => {}
-                true => warnings.push(note(missing.join(","))),
-                false => warnings.extend(missing.into_iter().map(note)),
+            if !self.store.flavor.combines_missing_table_notes() {
+                warnings.extend(missing.into_iter().map(note));
+            } else if missing.is_empty() {
+            } else {
+                warnings.push(note(missing.join(",")));
             }
             return Ok(());
         }

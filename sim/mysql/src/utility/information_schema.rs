@@ -435,12 +435,13 @@ pub(crate) fn show_index(store: &Store, layout: &Rc<TableLayout>) -> Result<Quer
         "Comment",
         "Index_comment",
     ];
-    let (last_columns, last_values) = match store.flavor.is_mariadb() {
-        true => (vec!["Ignored"], vec![text("NO")]),
-        false => (
+    let (last_columns, last_values) = if store.flavor.is_mariadb() {
+        (vec!["Ignored"], vec![text("NO")])
+    } else {
+        (
             vec!["Visible", "Expression"],
             vec![text("YES"), Value::Null],
-        ),
+        )
     };
     columns.extend(last_columns);
     let rows = statistics(store, layout).into_iter().map(|key| {

@@ -289,9 +289,10 @@ pub(crate) fn describe_rows(
     }
     let mut rows = Vec::new();
     for ((name, _), (mysql, mariadb, nullable)) in INNODB_TRX.iter().zip(INNODB_TRX_TYPES) {
-        let (ty, default) = match flavor.is_mariadb() {
-            true => (mariadb, Value::Null),
-            false => (mysql, text("")),
+        let (ty, default) = if flavor.is_mariadb() {
+            (mariadb, Value::Null)
+        } else {
+            (mysql, text(""))
         };
         if ty.is_empty() {
             continue;
@@ -514,9 +515,10 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
         row.push(Value::Int(i64::from(is_autocommit)));
         if !store.flavor.is_mariadb() {
             // The schedule weight of a waiting transaction: its waiters plus itself.
-            row.push(match waits {
-                true => Value::Int(store.transitive_waiter_count(session) as i64 + 1),
-                false => Value::Null,
+            row.push(if waits {
+                Value::Int(store.transitive_waiter_count(session) as i64 + 1)
+            } else {
+                Value::Null
             });
         }
     }
@@ -526,9 +528,10 @@ fn transactions(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
 /// Returns the rows of MariaDB's `innodb_locks`: waiting requests and the locks that block them.
 fn contended_locks(store: &Store, reader: Reader<'_>) -> Vec<Vec<Value>> {
     let sql_mode = store.session(reader.session).settings.sql_mode;
-    let quote = match sql_mode.contains(SqlMode::ANSI_QUOTES) {
-        true => "\"",
-        false => "`",
+    let quote = if sql_mode.contains(SqlMode::ANSI_QUOTES) {
+        "\""
+    } else {
+        "`"
     };
     let quoted = |name: &str| format!("{quote}{}{quote}", name.replace(quote, &quote.repeat(2)));
     let mut rows = Vec::new();

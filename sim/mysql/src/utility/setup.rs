@@ -63,9 +63,10 @@ impl<'s> Words<'s> {
 
     /// Returns the name after the keyword at `at`, skipping `IF [NOT] EXISTS`.
     fn name_after(&self, at: usize) -> Option<&'s str> {
-        let skipped = match self.is(at + 1, "IF") {
-            true => 2 + usize::from(self.is(at + 2, "NOT")),
-            false => 0,
+        let skipped = if self.is(at + 1, "IF") {
+            2 + usize::from(self.is(at + 2, "NOT"))
+        } else {
+            0
         };
         self.0.get(at + 1 + skipped).copied()
     }
@@ -265,9 +266,10 @@ impl MySql {
             return false;
         };
 
-        let feature = match error.is_parser_failure() {
-            true => "syntax that the parser does not know",
-            false => error.feature().lines().next().unwrap_or_default(),
+        let feature = if error.is_parser_failure() {
+            "syntax that the parser does not know"
+        } else {
+            error.feature().lines().next().unwrap_or_default()
         };
         let references = (0..words.0.len()).filter(|at| words.is(*at, "REFERENCES"));
         let parents = references.filter_map(|at| words.name_after(at));

@@ -284,9 +284,10 @@ impl MySql {
             })
             .collect();
         if count {
-            let name = match errors_only {
-                true => "@@session.error_count",
-                false => "@@session.warning_count",
+            let name = if errors_only {
+                "@@session.error_count"
+            } else {
+                "@@session.warning_count"
             };
             return text_result(&[name], vec![vec![Value::Int(rows.len() as i64)]]);
         }
@@ -345,9 +346,10 @@ impl MySql {
                 Value::text(describe_extra(flavor, column)?),
             ];
             if full {
-                let collation = match has_collation(flavor, &column.ty) {
-                    true => Value::text(column.collation.name()),
-                    false => Value::Null,
+                let collation = if has_collation(flavor, &column.ty) {
+                    Value::text(column.collation.name())
+                } else {
+                    Value::Null
                 };
                 row.insert(2, collation);
                 row.push(Value::text("select,insert,update,references"));
@@ -551,9 +553,10 @@ pub(crate) fn type_text(flavor: Flavor, column: &catalog::Column) -> Result<Stri
                 format!(" {end}")
             };
             // MySQL shows the display width only for booleans.
-            match flavor.is_mariadb() || width == 1 && !unsigned {
-                true => Ok(format!("{name}({width}){end}")),
-                false => Ok(format!("{name}{end}")),
+            if flavor.is_mariadb() || width == 1 && !unsigned {
+                Ok(format!("{name}({width}){end}"))
+            } else {
+                Ok(format!("{name}{end}"))
             }
         }
         DeclaredType::Year if flavor.is_mariadb() => Ok("year(4)".to_owned()),
@@ -748,9 +751,10 @@ fn current_timestamp_text(flavor: Flavor, expr: &Expr) -> Result<String, DbError
         _ if flavor.is_mariadb() => "CURRENT_TIMESTAMP()".to_owned(),
         _ => "CURRENT_TIMESTAMP".to_owned(),
     };
-    Ok(match flavor.is_mariadb() {
-        true => text.to_lowercase(),
-        false => text,
+    Ok(if flavor.is_mariadb() {
+        text.to_lowercase()
+    } else {
+        text
     })
 }
 

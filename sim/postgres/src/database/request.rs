@@ -78,9 +78,10 @@ impl Postgres {
             uncommitted: attempt.uncommitted.take(),
         };
         self.store.set_pending(session, Some(Rc::new(pending)));
-        match pauses {
-            true => Progress::Paused,
-            false => Progress::Blocked,
+        if pauses {
+            Progress::Paused
+        } else {
+            Progress::Blocked
         }
     }
 

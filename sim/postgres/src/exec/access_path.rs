@@ -166,17 +166,20 @@ impl Exec<'_> {
         if !can_keep_rows || self.uses_plan(&Alternative::SubqueryPerRow) {
             return SemiJoinStrategy::RerunPerRow(outer.path);
         }
-        let looked_up = match rerun.unique {
-            true => 2.0 * found.total - found.startup,
-            false => found.total,
-        } + DEDUP_COST;
+        let lookups = if rerun.unique {
+            2.0 * found.total - found.startup
+        } else {
+            found.total
+        };
+        let looked_up = lookups + DEDUP_COST;
         let is_looked_up = found.path.scan != ScanKind::Sequential;
         if outer.rows <= 1.0 && (!is_looked_up || outer.total <= looked_up) {
             return SemiJoinStrategy::RerunPerRow(outer.path);
         }
-        match is_looked_up && looked_up < outer.total {
-            true => SemiJoinStrategy::IndexLookup,
-            false => SemiJoinStrategy::Join,
+        if is_looked_up && looked_up < outer.total {
+            SemiJoinStrategy::IndexLookup
+        } else {
+            SemiJoinStrategy::Join
         }
     }
 
@@ -470,9 +473,10 @@ type IndexSortKey = (Option<usize>, Value, bool, bool);
 
 fn compare_index_sort_keys(a: &[IndexSortKey], b: &[IndexSortKey]) -> Ordering {
     for (a, b) in a.iter().zip(b) {
-        let nulls = match a.3 {
-            true => b.1.is_null().cmp(&a.1.is_null()),
-            false => a.1.is_null().cmp(&b.1.is_null()),
+        let nulls = if a.3 {
+            b.1.is_null().cmp(&a.1.is_null())
+        } else {
+            a.1.is_null().cmp(&b.1.is_null())
         };
         let values = match (a.0, b.0) {
             (Some(a), Some(b)) => a.cmp(&b),

@@ -190,13 +190,11 @@ impl Exec<'_> {
                         continue;
                     };
                     self.pause_before_entry(table, row, write, constraint, Some(&key))?;
-                    match is_arbiter {
-                        true => (self.store)
-                            .index_insert_unchecked(self.run, index.id, &key, version)?,
-                        false => {
-                            self.insert_entry(table, index, key, row, version)?;
-                            false
-                        }
+                    if is_arbiter {
+                        (self.store).index_insert_unchecked(self.run, index.id, &key, version)?
+                    } else {
+                        self.insert_entry(table, index, key, row, version)?;
+                        false
                     }
                 }
                 Constraint::Exclusion(at) => {

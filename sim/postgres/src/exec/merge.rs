@@ -124,9 +124,10 @@ impl Exec<'_> {
         affected: &mut u64,
         sink: RowSink<'_>,
     ) -> Result<MatchOutcome, Stop> {
-        let mut kind = match has_source(bound) {
-            true => MatchKind::Matched,
-            false => MatchKind::TargetOnly,
+        let mut kind = if has_source(bound) {
+            MatchKind::Matched
+        } else {
+            MatchKind::TargetOnly
         };
         // What remains to be done for the source row once the target row has been handled.
         let mut rest = MatchOutcome::Done;

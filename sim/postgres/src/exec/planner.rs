@@ -135,9 +135,10 @@ impl Exec<'_> {
         sink: Sink<'_>,
     ) -> Result<Flow, Stop> {
         let may_differ = !self.store.is_order_independent || self.is_serializable();
-        match self.store.plans.is_enabled && may_differ {
-            true => self.watched_source(source, outer, best_path, usage, sink),
-            false => self.ordered_source(source, outer, best_path, usage, sink),
+        if self.store.plans.is_enabled && may_differ {
+            self.watched_source(source, outer, best_path, usage, sink)
+        } else {
+            self.ordered_source(source, outer, best_path, usage, sink)
         }
     }
 

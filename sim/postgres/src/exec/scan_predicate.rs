@@ -142,9 +142,10 @@ impl CapturedPredicate {
             params: &self.params,
             outer,
         };
-        match is_own {
-            true => Some(expr::eval(e, &scope, &mut &*self).ok()?.into_owned()),
-            false => self.value(e, row, depth + 1, Some(&scope)),
+        if is_own {
+            Some(expr::eval(e, &scope, &mut &*self).ok()?.into_owned())
+        } else {
+            self.value(e, row, depth + 1, Some(&scope))
         }
     }
 }

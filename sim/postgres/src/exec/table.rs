@@ -425,9 +425,10 @@ impl Exec<'_> {
             }
             found = retained;
         }
-        let ranks = match !narrowed && !prefix.is_empty() {
-            true => self.store.span(index.id, &prefix),
-            false => self.store.span_of(index.id, &found),
+        let ranks = if !narrowed && !prefix.is_empty() {
+            self.store.span(index.id, &prefix)
+        } else {
+            self.store.span_of(index.id, &found)
         };
         let searched = IndexSearch::Ranks(ranks);
         self.store.ssi_search(self.run, index.id, &searched)?;

@@ -164,9 +164,10 @@ impl Exec<'_> {
             Prepared(key) | InFunction(key) => self.has_cached(key, planned, has_waited),
             Unprepared | Unknown | New(_) => false,
         };
-        let locked = self.lock_tables(match is_cached {
-            true => cached_locks,
-            false => &planned.plan.locks,
+        let locked = self.lock_tables(if is_cached {
+            cached_locks
+        } else {
+            &planned.plan.locks
         });
         // The order can matter only if one of the locks is not granted at once.
         if locked.is_err() && is_open && !is_cached {

@@ -124,9 +124,12 @@ impl<'a> Partition<'a> {
                 return self.range_boundary(row, offset, *precedes, is_end);
             }
         };
-        let step = |from: usize| match precedes {
-            true => (from + usize::from(is_end)).saturating_sub(distance),
-            false => from + usize::from(is_end) + distance,
+        let step = |from: usize| {
+            if precedes {
+                (from + usize::from(is_end)).saturating_sub(distance)
+            } else {
+                from + usize::from(is_end) + distance
+            }
         };
         Ok(match frame.unit {
             FrameUnit::Rows => step(row).min(count),

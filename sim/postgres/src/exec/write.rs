@@ -160,12 +160,13 @@ impl Exec<'_> {
                 true
             });
         }
-        match reads_ids {
-            true => Err(DbError::postgres(
+        if reads_ids {
+            Err(DbError::postgres(
                 "0A000",
                 "cannot retrieve a system column in this context",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -212,9 +213,10 @@ impl Exec<'_> {
     ) -> Result<u64, Stop> {
         self.open_ctes(&update.with, outer);
         // Only triggers need the list of assigned columns.
-        let columns = match update.table.triggers.is_empty() {
-            true => SmallVec::new(),
-            false => assigned_columns(&update.set),
+        let columns = if update.table.triggers.is_empty() {
+            SmallVec::new()
+        } else {
+            assigned_columns(&update.set)
         };
         self.before_statement(&update.table, TriggerOp::Update, &columns)?;
         let target = &update.source.range[0];

@@ -309,9 +309,10 @@ impl Store {
                     return Transition::Continue;
                 }
                 let xid = xids.remove(0);
-                match self.wait_for_xid(req.session, xid, [Some(state.at), None]) {
-                    true => Transition::Continue,
-                    false => Transition::Wait,
+                if self.wait_for_xid(req.session, xid, [Some(state.at), None]) {
+                    Transition::Continue
+                } else {
+                    Transition::Wait
                 }
             }
             LockStage::LockNewer(version) => {
@@ -476,9 +477,10 @@ impl Store {
                     return Transition::Done(LockOutcome::WouldBlock);
                 }
                 let xid = modifier.xid;
-                return match self.wait_for_xid(req.session, xid, [Some(id), None]) {
-                    true => Transition::Continue,
-                    false => Transition::Wait,
+                return if self.wait_for_xid(req.session, xid, [Some(id), None]) {
+                    Transition::Continue
+                } else {
+                    Transition::Wait
                 };
             }
             return match (modifier.hold, version.next) {
@@ -539,9 +541,10 @@ impl Store {
         let next = version.next;
         let death = version.deletion;
         if let Some(xid) = waits_for {
-            return match self.wait_for_xid(session, xid, [Some(state.at), Some(id)]) {
-                true => Transition::Continue,
-                false => Transition::Wait,
+            return if self.wait_for_xid(session, xid, [Some(state.at), Some(id)]) {
+                Transition::Continue
+            } else {
+                Transition::Wait
             };
         }
         if !is_mine {

@@ -145,9 +145,10 @@ impl Postgres {
             }
             _ => {}
         }
-        let preparation = match step.is_prepared {
-            true => Preparation::Prepared(&step.sql),
-            false => Preparation::New(&step.sql),
+        let preparation = if step.is_prepared {
+            Preparation::Prepared(&step.sql)
+        } else {
+            Preparation::New(&step.sql)
         };
         let mut result = match &statement.kind {
             StatementKind::Data(_) => {

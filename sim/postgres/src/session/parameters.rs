@@ -401,9 +401,10 @@ pub(crate) fn check_stored<'v>(name: &str, value: &'v str) -> Result<&'v str, Db
     let unsupported = || DbError::unsupported(format!("setting {name} to {value}"), None);
     let Some((default, accepts)) = stored(name) else {
         // A custom parameter means nothing to the server, unless a loaded module defines it.
-        return match name.starts_with("plpgsql.") {
-            true => Err(unsupported()),
-            false => Ok(value),
+        return if name.starts_with("plpgsql.") {
+            Err(unsupported())
+        } else {
+            Ok(value)
         };
     };
     let is_numeric = |text: &str| {

@@ -551,9 +551,10 @@ impl CachedSettings {
 
     fn digest(&self) -> u128 {
         // The values include the client name, which symmetry renaming changes, so bypass the cache.
-        match Renaming::is_active() {
-            true => self.compute_digest(),
-            false => *self.digest.get_or_init(|| self.compute_digest()),
+        if Renaming::is_active() {
+            self.compute_digest()
+        } else {
+            *self.digest.get_or_init(|| self.compute_digest())
         }
     }
 

@@ -306,12 +306,11 @@ impl SessionState {
         let omits_start = self.awaits_only_commit() && View::omits_unread_times();
         if let Some(transaction) = &self.transaction {
             transaction.modes.hash(digest);
-            match omits_start {
+            if omits_start {
                 // Another transaction still avoids starting at the same time.
-                true => {
-                    (transaction.start_micros == Store::server_in(world).now_micros).hash(digest)
-                }
-                false => digest.timestamp(transaction.start_micros),
+                (transaction.start_micros == Store::server_in(world).now_micros).hash(digest);
+            } else {
+                digest.timestamp(transaction.start_micros);
             }
             transaction.queried.hash(digest);
             if let Some(due_micros) = transaction.timer.due_micros {

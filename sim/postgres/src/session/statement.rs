@@ -501,9 +501,10 @@ impl Postgres {
     ) -> Result<QueryResult, Interrupt> {
         let (schema, stamp) = self.begin_data_statement(session, attempt);
         let planned = parsed.planned(args, &schema, stamp);
-        let preparation = match self.store.plans.may_be_prepared {
-            true => Preparation::Unknown,
-            false => Preparation::Unprepared,
+        let preparation = if self.store.plans.may_be_prepared {
+            Preparation::Unknown
+        } else {
+            Preparation::Unprepared
         };
         self.run_planned(
             session,
@@ -594,9 +595,10 @@ impl Postgres {
             Rc::clone(&planned.info),
         );
         exec.slept = attempt.slept;
-        exec.store.is_order_independent = match self.existence_only {
-            true => planned.info.yields_same_bag,
-            false => planned.info.is_order_independent,
+        exec.store.is_order_independent = if self.existence_only {
+            planned.info.yields_same_bag
+        } else {
+            planned.info.is_order_independent
         };
         let result = with_room(planned.plan.is_deep, || {
             exec.run_plan(&planned, args, preparation, !attempt.fresh)
@@ -649,10 +651,11 @@ impl Postgres {
         match result {
             Ok(done) => Ok(QueryResult {
                 columns: Arc::clone(&planned.columns),
-                rows: match done.rows.is_empty() {
+                rows: if done.rows.is_empty() {
                     // Avoid an allocation.
-                    true => Arc::default(),
-                    false => done.rows.into(),
+                    Arc::default()
+                } else {
+                    done.rows.into()
                 },
                 affected: done.affected,
                 tag: Arc::clone(&planned.tag),
@@ -886,9 +889,10 @@ pub(crate) fn reject_permanent_writes(planned: &Planned) -> Result<(), DbError> 
     let is_allowed = !matches!(planned.plan.kind, PlanKind::Ddl(_))
         && written.peek().is_some()
         && written.all(|lock| lock.table.schema.starts_with(TEMPORARY));
-    match is_allowed {
-        true => Ok(()),
-        false => reject_writes(planned),
+    if is_allowed {
+        Ok(())
+    } else {
+        reject_writes(planned)
     }
 }
 

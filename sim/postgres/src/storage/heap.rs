@@ -83,13 +83,12 @@ impl Heap {
         let is_long = self.items.len() > 16;
         let mut sum = 0u128;
         for (at, version) in versions().enumerate() {
-            let ordinal = match is_long {
-                true => {
-                    let count = equals.entry(version.row_digest()).or_default();
-                    *count += 1;
-                    *count - 1
-                }
-                false => count_equal_rows(versions().take(at), version.row_digest()),
+            let ordinal = if is_long {
+                let count = equals.entry(version.row_digest()).or_default();
+                *count += 1;
+                *count - 1
+            } else {
+                count_equal_rows(versions().take(at), version.row_digest())
             };
             let mut digest = Digest::new(202);
             digest.word(ordinal);
@@ -551,9 +550,10 @@ impl Version {
         }
         for holder in &mut self.holders {
             if let Hold::Update(held, command) = holder.hold {
-                holder.hold = match end.moved {
-                    true => Hold::Move(command),
-                    false => Hold::Update(held.max(strength), command),
+                holder.hold = if end.moved {
+                    Hold::Move(command)
+                } else {
+                    Hold::Update(held.max(strength), command)
                 };
             }
         }

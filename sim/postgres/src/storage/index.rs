@@ -145,9 +145,10 @@ impl Store {
         let found = self.index_search(rel, prefix);
         let entries = self.index(rel).entries[found].iter();
         let versions = entries.map(|entry| entry.version);
-        match backward {
-            true => versions.rev().collect(),
-            false => versions.collect(),
+        if backward {
+            versions.rev().collect()
+        } else {
+            versions.collect()
         }
     }
 

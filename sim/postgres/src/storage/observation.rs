@@ -38,9 +38,10 @@ impl Store {
     /// # Errors
     /// See [`observe_activity`](Self::observe_activity).
     pub(crate) fn observe_oids(&mut self) -> Result<(), DbError> {
-        match self.catalog_unrecorded().assigned_oids() == self.setup_oids {
-            true => Ok(()),
-            false => self.observe_identifiers(),
+        if self.catalog_unrecorded().assigned_oids() == self.setup_oids {
+            Ok(())
+        } else {
+            self.observe_identifiers()
         }
     }
 
@@ -62,12 +63,13 @@ impl Store {
         }
         let detail = self.fingerprint_detail();
         track(self);
-        match self.tracks_only_observed && self.fingerprint_detail() != detail {
-            true => Err(DbError::unsupported(
+        if self.tracks_only_observed && self.fingerprint_detail() != detail {
+            Err(DbError::unsupported(
                 "reading system views or system columns that the search has not tracked",
                 None,
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }

@@ -386,9 +386,10 @@ impl Store {
         let (state, xact) = (self.session_slot(session), self.xact_slot(session));
         let state = self.world.digest_renamed(state, renaming);
         let own = state.wrapping_add(self.world.digest_renamed(xact, renaming));
-        match self.ssi_in_use() {
-            true => own.wrapping_add(self.world.digest_renamed(crate::txn::ssi::SLOT, renaming)),
-            false => own,
+        if self.ssi_in_use() {
+            own.wrapping_add(self.world.digest_renamed(crate::txn::ssi::SLOT, renaming))
+        } else {
+            own
         }
     }
 
@@ -416,9 +417,10 @@ impl Store {
     pub(crate) fn schema_of(&mut self, session: SessionId) -> (Rc<Schema>, u64) {
         self.world.footprint.read(name::CATALOG);
         let (schema, stamp) = self.catalog_unrecorded().view(Some(session));
-        match schema.schemas.is_empty() && self.session(session).settings.is_plain() {
-            true => (Rc::clone(schema), stamp),
-            false => self.schema_with_path(session, None),
+        if schema.schemas.is_empty() && self.session(session).settings.is_plain() {
+            (Rc::clone(schema), stamp)
+        } else {
+            self.schema_with_path(session, None)
         }
     }
 
@@ -507,9 +509,10 @@ impl Store {
     /// states.
     pub(crate) fn remaining_auto_micros(&self) -> i64 {
         const SPARE: i64 = 12;
-        match self.is_clock_unbounded {
-            true => i64::MAX,
-            false => SPARE - self.server().elapsed_micros,
+        if self.is_clock_unbounded {
+            i64::MAX
+        } else {
+            SPARE - self.server().elapsed_micros
         }
     }
 

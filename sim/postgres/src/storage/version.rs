@@ -257,9 +257,10 @@ impl Version {
             return projected;
         }
         let (whole, times) = self.cached_digest();
-        match world.uses_relative_time() {
-            true => whole.wrapping_sub(times.sum),
-            false => whole,
+        if world.uses_relative_time() {
+            whole.wrapping_sub(times.sum)
+        } else {
+            whole
         }
     }
 

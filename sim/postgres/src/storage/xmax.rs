@@ -137,17 +137,16 @@ impl Store {
             Some(old) => {
                 let mut members = old.members();
                 members.retain(is_retained);
-                match members.is_empty() {
-                    true => Xmax::Single(xid, status),
-                    false => {
-                        members.push((xid, status));
-                        members.sort_unstable();
-                        let counters = self.world.counters_mut();
-                        counters.multi += 1;
-                        let number = counters.multi;
-                        self.record_id_change();
-                        Xmax::Multi(number, members)
-                    }
+                if members.is_empty() {
+                    Xmax::Single(xid, status)
+                } else {
+                    members.push((xid, status));
+                    members.sort_unstable();
+                    let counters = self.world.counters_mut();
+                    counters.multi += 1;
+                    let number = counters.multi;
+                    self.record_id_change();
+                    Xmax::Multi(number, members)
                 }
             }
             None => Xmax::Single(xid, status),

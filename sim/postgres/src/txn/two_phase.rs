@@ -134,9 +134,10 @@ impl Store {
             let mut locks = xact.levels.iter().flat_map(|level| &level.locks);
             locks.any(|(other, _)| other == tag)
         };
-        match retained.any(|(tag, _)| both(tag)) {
-            true => Err(errors::prepare_with_both_locks()),
-            false => Ok(()),
+        if retained.any(|(tag, _)| both(tag)) {
+            Err(errors::prepare_with_both_locks())
+        } else {
+            Ok(())
         }
     }
 

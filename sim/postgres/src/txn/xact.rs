@@ -222,12 +222,13 @@ impl Store {
     pub(crate) fn check_subtransaction_depth(&self, session: SessionId) -> Result<(), DbError> {
         const MAX_SUBTRANSACTIONS: usize = 250;
 
-        match self.xact(session).levels.len() > MAX_SUBTRANSACTIONS {
-            true => Err(DbError::unsupported(
+        if self.xact(session).levels.len() > MAX_SUBTRANSACTIONS {
+            Err(DbError::unsupported(
                 "subtransactions nested this deeply",
                 None,
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -494,9 +495,10 @@ impl Store {
             held.sort_by_key(|version| std::cmp::Reverse(self.version(*version).position));
         }
         for version in held {
-            match is_undone(self, version) {
-                true => self.remove_version(version),
-                false => self.drop_holds(version, session, depth),
+            if is_undone(self, version) {
+                self.remove_version(version);
+            } else {
+                self.drop_holds(version, session, depth);
             }
         }
         let emptied = relation_changes(&levels).flat_map(|r| &r.truncated);

@@ -259,9 +259,10 @@ impl Postgres {
         start: bool,
         attempt: &mut Attempt,
     ) -> Result<QueryResult, Interrupt> {
-        let result = match start {
-            true => QueryResult::tag("START TRANSACTION"),
-            false => tagged(&BEGIN),
+        let result = if start {
+            QueryResult::tag("START TRANSACTION")
+        } else {
+            tagged(&BEGIN)
         };
         let running = block == BlockState::Open;
         self.open_transaction(session, attempt);
@@ -349,9 +350,10 @@ impl Postgres {
                 ));
             }
         }
-        let mode = match full {
-            true => TableLockMode::AccessExclusive,
-            false => TableLockMode::ShareUpdateExclusive,
+        let mode = if full {
+            TableLockMode::AccessExclusive
+        } else {
+            TableLockMode::ShareUpdateExclusive
         };
         self.open_transaction(session, attempt);
         match tables {
@@ -456,9 +458,10 @@ impl Postgres {
         identifier: &str,
         commits: bool,
     ) -> Result<QueryResult, Interrupt> {
-        let tag = match commits {
-            true => "COMMIT PREPARED",
-            false => "ROLLBACK PREPARED",
+        let tag = if commits {
+            "COMMIT PREPARED"
+        } else {
+            "ROLLBACK PREPARED"
         };
         if block != BlockState::Idle {
             return Err(errors::not_in_transaction_block(tag).into());

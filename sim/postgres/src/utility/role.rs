@@ -66,14 +66,15 @@ impl crate::Store {
             return Ok(());
         };
         let (schema, _) = self.catalog_unrecorded().view(Some(session));
-        let needed: &[Privilege] = match planned.info.writes || planned.info.locks_rows.is_some() {
-            true => &[
+        let needed: &[Privilege] = if planned.info.writes || planned.info.locks_rows.is_some() {
+            &[
                 Privilege::Select,
                 Privilege::Insert,
                 Privilege::Update,
                 Privilege::Delete,
-            ],
-            false => &[Privilege::Select],
+            ]
+        } else {
+            &[Privilege::Select]
         };
         let is_granted = |lock: &TableLock| {
             needed
@@ -195,11 +196,12 @@ impl Postgres {
         if matches!(&**name, PUBLIC_ROLE | "none") || name.starts_with("pg_") {
             let message = format!("role name \"{name}\" is reserved");
             let error = DbError::postgres("42939", message);
-            return Err(match name.starts_with("pg_") {
-                true => error.with_detail("Role names starting with \"pg_\" are reserved."),
-                false => error,
-            }
-            .into());
+            let error = if name.starts_with("pg_") {
+                error.with_detail("Role names starting with \"pg_\" are reserved.")
+            } else {
+                error
+            };
+            return Err(error.into());
         }
         if schema.has_role(name) {
             let message = format!("role \"{name}\" already exists");

@@ -144,9 +144,10 @@ fn insert_waits_for_an_uncommitted_duplicate() {
         }
         waiting.rewind();
         let check = fixture.insert(&mut waiting, 1, 11);
-        match commits {
-            true => assert!(matches!(check, Ok(UniqueCheck::Conflict(_)))),
-            false => assert_eq!(check, Ok(UniqueCheck::Unique)),
+        if commits {
+            assert!(matches!(check, Ok(UniqueCheck::Conflict(_))));
+        } else {
+            assert_eq!(check, Ok(UniqueCheck::Unique));
         }
     }
 }

@@ -34,9 +34,10 @@ pub(super) fn compare(collation: Collation, a: &str, b: &str) -> Ordering {
         }
         CollationOrder::Unicode { old, padded } => {
             let (a, b) = (unicode_weights(a, old), unicode_weights(b, old));
-            match padded {
-                true => compare_padded(a, b, SPACE),
-                false => a.cmp(b),
+            if padded {
+                compare_padded(a, b, SPACE)
+            } else {
+                a.cmp(b)
             }
         }
     }

@@ -45,9 +45,10 @@ pub(crate) fn require_stack(depth: u32) -> bool {
 /// Checks that a tree may have `depth` levels. The caller must run inside [`with_stack`].
 pub(crate) fn check_depth(depth: u32, dialect: Dialect, at: usize) -> Result<(), DbError> {
     // The callers' frames may lack the additional stack. They unwind, and `with_stack` starts over.
-    match depth > max_depth(dialect) || require_stack(depth) {
-        true => Err(too_deep(Some(at))),
-        false => Ok(()),
+    if depth > max_depth(dialect) || require_stack(depth) {
+        Err(too_deep(Some(at)))
+    } else {
+        Ok(())
     }
 }
 

@@ -211,9 +211,10 @@ pub fn sqlite_float_text(x: f64) -> String {
     }
     let scale = usize::try_from(14 - exponent).unwrap_or(0);
     let fixed = format!("{x:.scale$}");
-    let mut fixed = match fixed.contains('.') {
-        true => fixed.trim_end_matches('0').to_owned(),
-        false => format!("{fixed}."),
+    let mut fixed = if fixed.contains('.') {
+        fixed.trim_end_matches('0').to_owned()
+    } else {
+        format!("{fixed}.")
     };
     if fixed.ends_with('.') {
         fixed.push('0');

@@ -45,9 +45,10 @@ pub(crate) fn too_deep(at: usize) -> DbError {
 /// Runs `body` with enough stack space for a shallow tree, or for any tree if `is_deep`.
 #[inline]
 pub fn with_room<T>(is_deep: bool, body: impl FnOnce() -> T) -> T {
-    match is_deep {
-        true => stack::with_headroom(DEEP_HEADROOM, body),
-        false => stack::grow(body),
+    if is_deep {
+        stack::with_headroom(DEEP_HEADROOM, body)
+    } else {
+        stack::grow(body)
     }
 }
 
@@ -91,9 +92,10 @@ impl Gauge {
         let depth = self.path.last().unwrap_or(&0).saturating_add(levels);
         self.path.push(depth);
         self.deepest = self.deepest.max(depth);
-        match depth > self.limit {
-            true => ControlFlow::Break(()),
-            false => ControlFlow::Continue(()),
+        if depth > self.limit {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
         }
     }
 

@@ -233,9 +233,10 @@ async fn toy_work(mut worker: Worker, client: Rc<ToyClient>) -> Control<()> {
             claimed = result.scalar().cloned();
         }
     }
-    match client.repeats && claimed.is_some() {
-        true => Control::Again(()),
-        false => Control::Done,
+    if client.repeats && claimed.is_some() {
+        Control::Again(())
+    } else {
+        Control::Done
     }
 }
 

@@ -29,9 +29,10 @@ impl RandomStatement for Template {
     const RETRIED: &'static [ErrorClass] = &[ErrorClass::Serialization, ErrorClass::Deadlock];
 
     fn text(&self, register: i64) -> (String, Vec<Value>) {
-        let args = match self.0.contains('?') {
-            true => vec![Value::Int(register + 1)],
-            false => Vec::new(),
+        let args = if self.0.contains('?') {
+            vec![Value::Int(register + 1)]
+        } else {
+            Vec::new()
         };
         (self.0.clone(), args)
     }
@@ -65,9 +66,10 @@ impl<S: RandomStatement + Clone + 'static> Script<S> {
         if self.begin.is_some() && error.class != ErrorClass::ConnectionLost {
             let _ = session.execute("ROLLBACK", &[]).await;
         }
-        match self.retries && S::RETRIED.contains(&error.class) {
-            true => Control::Again(()),
-            false => Control::Done,
+        if self.retries && S::RETRIED.contains(&error.class) {
+            Control::Again(())
+        } else {
+            Control::Done
         }
     }
 

@@ -34,11 +34,12 @@ impl ServerState {
     /// Returns the titles of the requests that can arrive next at the idle server. `is_held` is
     /// whether it waits for something that the caller schedules, such as a reply of the database.
     pub fn arrivals(&self, is_held: bool) -> &[Arc<str>] {
-        let is_ready = match is_held {
+        let is_ready = if is_held {
             // The queries that a server makes while it starts precede the first request.
-            true => self.sent > 0,
+            self.sent > 0
+        } else {
             // Otherwise a handler is asleep, and would wake up at an arbitrary moment.
-            false => self.is_unoccupied(),
+            self.is_unoccupied()
         };
         if is_ready { &self.unsent } else { &[] }
     }

@@ -274,9 +274,10 @@ fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) 
     let _ = report.send(ending);
     let _ = permits.recv();
     (&client).write_all(&rest)?;
-    match is_complete {
-        true => Ok(()),
-        false => join(client, upstream),
+    if is_complete {
+        Ok(())
+    } else {
+        join(client, upstream)
     }
 }
 

@@ -243,13 +243,12 @@ impl Recording {
             if is_concrete {
                 (self.measurements).adopt(&step.behavior, &mut behavior, false);
             }
-            let follows = match have_same_form(&behavior, &step.behavior) {
-                true => check_repetition(&mut run, &behavior, step).is_ok(),
+            let follows = if have_same_form(&behavior, &step.behavior) {
+                check_repetition(&mut run, &behavior, step).is_ok()
+            } else {
                 // OpenSSL mixes addresses into its random bytes, and a probe changes those.
-                false => {
-                    differ_in_values(&behavior, &step.behavior)
-                        && bind_symbols(&mut run, &behavior, step)
-                }
+                differ_in_values(&behavior, &step.behavior)
+                    && bind_symbols(&mut run, &behavior, step)
             };
             follows.then_some(behavior)
         };
@@ -387,9 +386,10 @@ impl Recording {
                 return Some(PendingWork {
                     within,
                     action: first_action(&step.behavior),
-                    evidence: match answers.trends.is_empty() {
-                        true => Evidence::SameReplies,
-                        false => Evidence::MovingReplies,
+                    evidence: if answers.trends.is_empty() {
+                        Evidence::SameReplies
+                    } else {
+                        Evidence::MovingReplies
                     },
                 });
             }

@@ -134,13 +134,15 @@ fn reactions(behavior: &Behavior, measurements: &Measurements) -> impl Iterator<
     let sent = requests.filter(|request| !has_action(request, ExtendedAction::Sync));
     let sent = sent.map(|request| Action {
         values: values(request),
-        content: match measurements.occur_in(sql_of(request)) {
-            true => 0,
-            false => content(request),
+        content: if measurements.occur_in(sql_of(request)) {
+            0
+        } else {
+            content(request)
         },
-        role: match has_action(request, ExtendedAction::Describe) {
-            true => Role::Preparation,
-            false => Role::Request,
+        role: if has_action(request, ExtendedAction::Describe) {
+            Role::Preparation
+        } else {
+            Role::Request
         },
         ..Action::of(("request", names(request)))
     });

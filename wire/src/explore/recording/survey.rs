@@ -180,9 +180,10 @@ impl Recording {
     /// Returns the number of the seed for the second run of a new shared pair. Two seeds can agree
     /// by chance, so later pairs try others, which costs no run.
     pub(super) fn next_companion(&self) -> u64 {
-        match self.seeds.may_repeat && self.nodes.len() > 1 {
-            true => COMPANIONS.start + self.runs / 2 % (COMPANIONS.end - COMPANIONS.start),
-            false => 2,
+        if self.seeds.may_repeat && self.nodes.len() > 1 {
+            COMPANIONS.start + self.runs / 2 % (COMPANIONS.end - COMPANIONS.start)
+        } else {
+            2
         }
     }
 

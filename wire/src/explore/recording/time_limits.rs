@@ -175,9 +175,10 @@ impl Recording {
         let mut paused = Vec::new();
         for id in (1..self.nodes.len()).filter(|id| self.nodes[*id].step.is_some()) {
             let mut children = self.nodes[id].children.values();
-            let is_last = match self.has_idled {
-                true => self.omits_if_late(id),
-                false => children.all(|child| self.nodes[*child].step.is_none()),
+            let is_last = if self.has_idled {
+                self.omits_if_late(id)
+            } else {
+                children.all(|child| self.nodes[*child].step.is_none())
             };
             if !is_last {
                 continue;

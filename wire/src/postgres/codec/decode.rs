@@ -169,9 +169,10 @@ fn range(mut bytes: &[u8], element: &TypeInfo) -> Result<Value, DbError> {
             .map(|_| "empty".into())
             .ok_or_else(invalid);
     }
-    let mut bound = |infinite: u8| match has(infinite) {
-        true => Ok(String::new()),
-        false => {
+    let mut bound = |infinite: u8| {
+        if has(infinite) {
+            Ok(String::new())
+        } else {
             take_value(&mut bytes, element).map(|value| format!("\"{}\"", text(&value, element)))
         }
     };

@@ -174,9 +174,10 @@ fn array(
             None,
         ));
     }
-    let lower_bound = match is_vector(ty) {
-        true => Some(0),
-        false => (!items.is_empty()).then_some(1),
+    let lower_bound = if is_vector(ty) {
+        Some(0)
+    } else {
+        (!items.is_empty()).then_some(1)
     };
     out.put_slice(&array::header(element.oid, &items, lower_bound));
     items

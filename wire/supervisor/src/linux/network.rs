@@ -80,9 +80,10 @@ fn redirect(call: &Call, to: SocketAddr) -> nix::Result<Answer> {
     memory.read_into(pointer, &mut original[..length])?;
     let mut changed = original;
     changed[2..4].copy_from_slice(&to.port().to_be_bytes());
-    match is_ipv6 {
-        true => changed[8..].copy_from_slice(&ip.to_ipv6_mapped().octets()),
-        false => changed[4..8].copy_from_slice(&ip.octets()),
+    if is_ipv6 {
+        changed[8..].copy_from_slice(&ip.to_ipv6_mapped().octets());
+    } else {
+        changed[4..8].copy_from_slice(&ip.octets());
     }
     memory.write(pointer, &changed[..length])?;
     Ok(Answer::Change(
@@ -202,9 +203,10 @@ impl State {
             && to.port() == server.port()
         {
             // `localhost` also stands for ::1, where another server may have the same port.
-            return match to.ip() == server.ip() || to.ip() == Ipv4Addr::UNSPECIFIED {
-                true => Ok((Access::Internal, Answer::Proceed)),
-                false => Err(Errno::ECONNREFUSED),
+            return if to.ip() == server.ip() || to.ip() == Ipv4Addr::UNSPECIFIED {
+                Ok((Access::Internal, Answer::Proceed))
+            } else {
+                Err(Errno::ECONNREFUSED)
             };
         }
         let is_udp = sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32));

@@ -142,9 +142,10 @@ impl Clock {
         let is_wall_time = time > EARLIEST_WALL_TIME;
         // The length of the wait depends on the wall clock, just as a reading does.
         self.is_wall_read |= is_wall_time;
-        time.saturating_sub(match is_wall_time {
-            true => self.wall(),
-            false => BOOT + self.elapsed,
+        time.saturating_sub(if is_wall_time {
+            self.wall()
+        } else {
+            BOOT + self.elapsed
         })
     }
 
@@ -227,14 +228,16 @@ impl State {
             Timeout::Timespec(at) => memory.read_time(take(at, 0), TIMESPEC)?,
             Timeout::Timeval(at) => memory.read_time(take(at, 0), TIMEVAL)?,
         };
-        let duration = match is_absolute {
-            true => self.clock.until(time),
-            false => time,
+        let duration = if is_absolute {
+            self.clock.until(time)
+        } else {
+            time
         };
         if duration.is_zero() {
-            return Ok(match is_absolute {
-                true => Answer::Return((-errno).into()),
-                false => Answer::Proceed,
+            return Ok(if is_absolute {
+                Answer::Return((-errno).into())
+            } else {
+                Answer::Proceed
             });
         }
         if matches!(call.number, libc::SYS_nanosleep | libc::SYS_clock_nanosleep) {

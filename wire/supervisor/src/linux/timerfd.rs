@@ -108,9 +108,10 @@ impl State {
         let mut pipe = options.open(path).map_err(errno)?;
         // This discards an expiration that the program has not read.
         let _ = pipe.read(&mut [0; 8]);
-        match expires {
-            true => pipe.write_all(&1_u64.to_ne_bytes()).map_err(errno),
-            false => Ok(()),
+        if expires {
+            pipe.write_all(&1_u64.to_ne_bytes()).map_err(errno)
+        } else {
+            Ok(())
         }
     }
 }

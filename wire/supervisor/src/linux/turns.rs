@@ -73,9 +73,10 @@ impl State {
         let yields =
             || ptrace::getregs(tid).is_ok_and(|r| r.orig_rax as i64 == libc::SYS_sched_yield);
         self.turn.is_vacant |= is_own_turn && yields();
-        match is_own_turn && !self.turn.is_vacant {
-            true => sys::resume(tid, true, signal),
-            false => self.thread(tid).scheduling = Scheduling::Held(signal),
+        if is_own_turn && !self.turn.is_vacant {
+            sys::resume(tid, true, signal);
+        } else {
+            self.thread(tid).scheduling = Scheduling::Held(signal);
         }
     }
 

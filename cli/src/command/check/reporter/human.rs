@@ -48,9 +48,10 @@ impl<'a> Human<'a> {
     }
 
     fn start_paragraph(&mut self) -> Result<(), Failure> {
-        match self.ends_with_empty_line {
-            true => Ok(()),
-            false => self.write("\n"),
+        if self.ends_with_empty_line {
+            Ok(())
+        } else {
+            self.write("\n")
         }
     }
 
@@ -160,9 +161,10 @@ impl Reporter for Human<'_> {
             self.start_paragraph()?;
             self.write_case(&report.cases[..at], case, 0)?;
         }
-        match report.status().is_success() {
-            true => Ok(()),
-            false => self.start_paragraph(),
+        if report.status().is_success() {
+            Ok(())
+        } else {
+            self.start_paragraph()
         }
     }
 

@@ -149,9 +149,10 @@ impl Divergence {
             || (has_verb(tag, "COMMIT ROLLBACK") && real.status != Status::Idle);
         let was_aborted = real.status == Status::Aborted;
         let existed: BTreeSet<String> = self.objects.keys().cloned().collect();
-        let mut changed = match is_constant || is_control || was_aborted {
-            true => BTreeSet::new(),
-            false => self.refresh(server)?,
+        let mut changed = if is_constant || is_control || was_aborted {
+            BTreeSet::new()
+        } else {
+            self.refresh(server)?
         };
         if real.completions.is_empty() || tag == "ROLLBACK" {
             changed.clear();

@@ -212,9 +212,10 @@ impl Comparison {
             .is_some_and(|(_, w)| w == "set");
         let is_withheld =
             is_setting && is_unsupported(&simulated) && self.real.status == Status::Idle;
-        let real = match is_withheld {
-            true => Reply::default(),
-            false => self.real.query(&query.sql, &query.input),
+        let real = if is_withheld {
+            Reply::default()
+        } else {
+            self.real.query(&query.sql, &query.input)
         };
         let (outcome, origin) = self.classify(query, &real, &simulated);
         let after = origin.filter(|(_, line)| *line != query.line && outcome != Outcome::Equal);
@@ -324,13 +325,14 @@ fn run(suite: &Path) -> Result<(), Failed> {
     }
     let [.., wrong_errors, wrong_results, panics] = total;
     let allowed = total.iter().sum::<usize>() * MAX_WRONG_ERRORS / 100;
-    match panics + wrong_results == 0 && wrong_errors <= allowed {
-        true => Ok(()),
-        false => Err(format!(
+    if panics + wrong_results == 0 && wrong_errors <= allowed {
+        Ok(())
+    } else {
+        Err(format!(
             "{panics} panics, {wrong_results} wrong results, and {wrong_errors} wrong errors of \
              which {allowed} are allowed"
         )
-        .into()),
+        .into())
     }
 }
 

@@ -22,9 +22,10 @@ pub(super) fn end_of_order(sql: &str) -> Option<usize> {
     let mut rest = words[words.windows(2).rposition(is_start)?..].iter();
     let next = rest.find(|(_, word)| ["limit", "offset", "fetch", "for"].contains(&&**word));
     let end = sql.trim_end_matches([';', ' ', '\n']).len();
-    match words.iter().any(|(_, word)| word == "returning") {
-        true => None,
-        false => Some(next.map_or(end, |(at, _)| *at)),
+    if words.iter().any(|(_, word)| word == "returning") {
+        None
+    } else {
+        Some(next.map_or(end, |(at, _)| *at))
     }
 }
 

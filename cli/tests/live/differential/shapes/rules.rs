@@ -65,9 +65,10 @@ impl Rules {
     /// Generates a random derivation of `rule`.
     pub(super) fn generate(&self, rule: &'static str, depth: usize, rng: &mut Rng) -> Shape {
         let productions = &self.0[rule];
-        let production = match depth < MAX_DEPTH {
-            true => rng.pick(productions),
-            false => productions[0],
+        let production = if depth < MAX_DEPTH {
+            rng.pick(productions)
+        } else {
+            productions[0]
         };
         let seed = rng.seed();
         let parts = production.split('{').skip(1).map(|placeholder| {

@@ -151,12 +151,15 @@ async fn send<H: Host>(
         session.put_back();
     }
     let returned = result?.rows;
-    let affected = |id| match mutated!(shared.options.mutation, Mutation::BatchIgnoresResult) {
-        true => 1,
-        false => returned
-            .iter()
-            .filter(|row| row.first() == Some(id))
-            .count() as u64,
+    let affected = |id| {
+        if mutated!(shared.options.mutation, Mutation::BatchIgnoresResult) {
+            1
+        } else {
+            returned
+                .iter()
+                .filter(|row| row.first() == Some(id))
+                .count() as u64
+        }
     };
     let affected = params.batch_ids.iter().map(affected).collect();
     Ok(BatchOutcome::Affected(affected))

@@ -64,9 +64,10 @@ impl<'t> SqlBuilder<'t> {
 
     /// Returns the text that follows the placeholder of an id. A UUID is sent as text.
     pub(super) fn id_cast(&self) -> &'static str {
-        match self.table.has_uuid_id && self.dialect == Dialect::Postgres {
-            true => "::uuid",
-            false => "",
+        if self.table.has_uuid_id && self.dialect == Dialect::Postgres {
+            "::uuid"
+        } else {
+            ""
         }
     }
 
@@ -82,9 +83,10 @@ impl<'t> SqlBuilder<'t> {
     /// databases freeze the time per statement).
     fn server_clock(&self, w: &mut SqlWriter, live: bool) {
         // `now()` would be the start of the transaction, and a handler may run for a long time.
-        let postgres = match live {
-            true => "clock_timestamp()",
-            false => "statement_timestamp()",
+        let postgres = if live {
+            "clock_timestamp()"
+        } else {
+            "statement_timestamp()"
         };
         match (self.dialect, self.timestamp_type) {
             (Dialect::Postgres, TimestampType::WithTimeZone) => w.raw(postgres),

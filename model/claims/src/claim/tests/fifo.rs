@@ -190,9 +190,10 @@ fn rows_are_delivered_in_claim_order_on_sqlite() {
             row(1, Value::Null),
         ];
         let found: Vec<&[Value]> = found.iter().map(Vec::as_slice).collect();
-        Ok::<QueryResult, DbError>(match call.sql.starts_with("UPDATE") {
-            true => rows(&["id", "urgency", "attempt"], &found),
-            false => QueryResult::default(),
+        Ok::<QueryResult, DbError>(if call.sql.starts_with("UPDATE") {
+            rows(&["id", "urgency", "attempt"], &found)
+        } else {
+            QueryResult::default()
         })
     });
     host.run(async {

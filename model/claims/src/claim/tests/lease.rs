@@ -193,9 +193,12 @@ fn every_failure_at_every_call() {
             Recovery::MaybeRedelivered,
         ),
     ] {
-        let host = server(move |call| match call.number == number {
-            true => error(failure.clone()),
-            false => None,
+        let host = server(move |call| {
+            if call.number == number {
+                error(failure.clone())
+            } else {
+                None
+            }
         });
         let lost_connection = matches!(&expected, ClaimError::Ambiguous { .. });
         host.run(async {
@@ -230,9 +233,12 @@ fn a_fenced_settlement_is_sent_again_on_a_new_connection() {
         (Err(connection_lost()), Err(Recovery::MaybeRedelivered)),
     ] {
         let mut responses = vec![second, Err(connection_lost())];
-        let host = server(move |call| match call.sql.starts_with("DELETE") {
-            true => responses.pop().map(FakeResponse::from),
-            false => None,
+        let host = server(move |call| {
+            if call.sql.starts_with("DELETE") {
+                responses.pop().map(FakeResponse::from)
+            } else {
+                None
+            }
         });
         let result = host.run(async {
             let queue = open(&host, LeaseOptions::default());

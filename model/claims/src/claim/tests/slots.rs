@@ -23,10 +23,11 @@ fn settlement_uses_token_left_by_renewal() {
         let mut settle = pin!(slots.begin_settle(key));
         let mut context = Context::from_waker(Waker::noop());
         assert!(settle.as_mut().poll(&mut context).is_pending());
-        match succeeded {
-            true => extension.succeeded(),
+        if succeeded {
+            extension.succeeded();
+        } else {
             // The statement failed, so its outcome is unknown.
-            false => drop(extension),
+            drop(extension);
         }
         let Poll::Ready(Ok(settling)) = settle.as_mut().poll(&mut context) else {
             panic!("the settlement should be ready once the renewal has ended");

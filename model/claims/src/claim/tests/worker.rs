@@ -28,9 +28,12 @@ fn work(claims: Vec<Result<QueryResult, DbError>>) -> (Result<WorkerStats, Claim
         future
     }
     let mut claims = claims.into_iter();
-    let host = FakeHost::new(NOW, move |call: &Call| match call.sql.starts_with("WITH") {
-        true => claims.next().unwrap_or_else(|| Ok(rows(&["id"], &[]))),
-        false => Ok(affected("OK", 1)),
+    let host = FakeHost::new(NOW, move |call: &Call| {
+        if call.sql.starts_with("WITH") {
+            claims.next().unwrap_or_else(|| Ok(rows(&["id"], &[])))
+        } else {
+            Ok(affected("OK", 1))
+        }
     });
     let shutdown = Shutdown::new();
     let (timer, signal) = (host.clone(), shutdown.clone());

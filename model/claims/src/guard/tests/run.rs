@@ -25,9 +25,10 @@ impl FakeEnvironment {
     fn step(&self, name: &str) -> Result<(), InjectedError> {
         let mut done = self.done.lock().unwrap();
         done.push(name.to_owned());
-        match self.fails_at == Some(done.len() - 1) {
-            true => Err(InjectedError(name.to_owned())),
-            false => Ok(()),
+        if self.fails_at == Some(done.len() - 1) {
+            Err(InjectedError(name.to_owned()))
+        } else {
+            Ok(())
         }
     }
 
@@ -80,9 +81,10 @@ impl Workspace for FakeEnvironment {
 
     async fn verify(&mut self, plan: &Plan) -> Result<String, InjectedError> {
         self.step("verify")?;
-        Ok(match self.other_checksum {
-            true => "another".to_owned(),
-            false => plan.checksum(),
+        Ok(if self.other_checksum {
+            "another".to_owned()
+        } else {
+            plan.checksum()
         })
     }
 }
@@ -210,9 +212,10 @@ fn failures_are_ambiguous_only_after_the_first_write() {
                 ..FakeEnvironment::default()
             };
             let report = run(&env, &confirmed());
-            let expected = match index < first_write {
-                true => (Outcome::Failed, Execution::Failed),
-                false => (Outcome::Ambiguous, Execution::Interrupted),
+            let expected = if index < first_write {
+                (Outcome::Failed, Execution::Failed)
+            } else {
+                (Outcome::Ambiguous, Execution::Interrupted)
             };
             assert_eq!(
                 (report.outcome, report.execution),

@@ -206,9 +206,10 @@ impl GlobalState {
                 race.unprobed = Some((runs, steps));
             }
         }
-        match defers_probe {
-            true => Ok(()),
-            false => self.run_probe(),
+        if defers_probe {
+            Ok(())
+        } else {
+            self.run_probe()
         }
     }
 
@@ -287,17 +288,19 @@ impl GlobalState {
         let Some(oracle) = &race.oracle else {
             return Ok(());
         };
-        let detail = match is_disturbed {
-            true => oracle.repeated_call(&run),
-            false if race.unprobed.is_some() && oracle.has_serial_counts(&run) => None,
-            false => match oracle.judge(&run) {
+        let detail = if is_disturbed {
+            oracle.repeated_call(&run)
+        } else if race.unprobed.is_some() && oracle.has_serial_counts(&run) {
+            None
+        } else {
+            match oracle.judge(&run) {
                 Judgment::Serial => None,
                 Judgment::AcceptedTwice(warning) => {
                     race.warning.get_or_insert(warning);
                     None
                 }
                 Judgment::Race(detail) => Some(detail),
-            },
+            }
         };
         let is_compared = !is_disturbed && race.unprobed.is_none();
         let detail = detail.or_else(|| match is_compared.then(|| self.overwrite(&run))?? {

@@ -393,9 +393,10 @@ pub(super) fn repeat_with_other_draws(
 ) -> Result<Vec<Run>, PathAbort> {
     let usage = global.db.random_usage();
     // A program runs again for each new reply, and a whole UUID is recognized without that.
-    let has_draws = match global.config.has_programs {
-        true => usage.has_drawn_number(),
-        false => usage.exposes_session_ids(),
+    let has_draws = if global.config.has_programs {
+        usage.has_drawn_number()
+    } else {
+        usage.exposes_session_ids()
     };
     let mut runs = Vec::new();
     for nth in (1..=REDRAWS).filter(|_| has_draws) {

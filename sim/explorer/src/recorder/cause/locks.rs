@@ -197,9 +197,10 @@ impl Run<'_> {
                 let is_used = next.is_some_and(|next| self.has_effect_from(next));
                 // The writes under a lock on a row are rolled back with it, so only a counted step lasts.
                 let was_counted = self.effects.steps.range(..step).any(is_holder);
-                let matters = match is_advisory(lock) {
-                    true => is_used || self.has_effect_from(step),
-                    false => is_on_row(lock) && is_used && was_counted,
+                let matters = if is_advisory(lock) {
+                    is_used || self.has_effect_from(step)
+                } else {
+                    is_on_row(lock) && is_used && was_counted
                 };
                 self.held(step, index, LockFate::Lost { step, next })
                     .filter(|_| matters)

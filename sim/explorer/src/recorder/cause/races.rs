@@ -139,9 +139,10 @@ pub(super) fn explain<'a>(
     let described = candidates
         .iter()
         .map(|links| (links[0], describe(links, log)));
-    let best = match has_direct {
-        true => best(described.map(|(_, found)| found)),
-        false => choose(described.collect(), &reorder(), effects, log),
+    let best = if has_direct {
+        best(described.map(|(_, found)| found))
+    } else {
+        choose(described.collect(), &reorder(), effects, log)
     };
     let mut found = best.unwrap_or_default();
     // A stale read that is itself the last effect was not acted on.

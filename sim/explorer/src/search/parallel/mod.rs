@@ -246,9 +246,10 @@ impl Job<'_> {
         self.run_threads(&round, progress, &|| {
             let mut is_first = false;
             scout.call_once(|| is_first = true);
-            match is_first {
-                true => self.scout(&round).and(Err(Ending::Restart)),
-                false => Ok(()),
+            if is_first {
+                self.scout(&round).and(Err(Ending::Restart))
+            } else {
+                Ok(())
             }
         });
         let (mut reports, mut previous) = (Vec::new(), None);

@@ -151,9 +151,10 @@ impl Round {
 
     /// Checks that a thread starts with the same knowledge as the others.
     pub(crate) fn agree_on(&self, knowledge: Knowledge) -> Result<(), Ending> {
-        match *self.knowledge.get_or_init(|| knowledge) == knowledge {
-            true => Ok(()),
-            false => Err(Ending::Failed("the threads start differently".to_owned())),
+        if *self.knowledge.get_or_init(|| knowledge) == knowledge {
+            Ok(())
+        } else {
+            Err(Ending::Failed("the threads start differently".to_owned()))
         }
     }
 

@@ -189,9 +189,10 @@ impl MySql {
         let program = &stored.program;
         let program_key = (program.kind(), Arc::clone(&program.name));
         if !journal.callers.contains(&program_key) {
-            return match journal.callers.len() < MAX_CALL_DEPTH {
-                true => Ok(()),
-                false => Err(limits::too_deep(None)),
+            return if journal.callers.len() < MAX_CALL_DEPTH {
+                Ok(())
+            } else {
+                Err(limits::too_deep(None))
             };
         }
         if program.kind() == ProgramKind::Procedure {

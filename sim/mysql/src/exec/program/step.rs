@@ -190,9 +190,10 @@ impl MySql {
         for (variable, value) in std::mem::take(&mut program.journal.assigned) {
             self.assign_variable(session, program, variable, value)?;
         }
-        program.affected = match self.store.flavor.is_mariadb() {
-            true => program.affected + query_result.affected + program.journal.affected_by_programs,
-            false => query_result.affected,
+        program.affected = if self.store.flavor.is_mariadb() {
+            program.affected + query_result.affected + program.journal.affected_by_programs
+        } else {
+            query_result.affected
         };
         if query_result.columns.is_empty() {
             return Ok(());
@@ -307,9 +308,10 @@ impl Activation {
     /// Enters a handler. A `CONTINUE` handler resumes at `resume_at` afterward.
     fn begin_handler(&mut self, handler: usize, error: DbError, resume_at: usize) {
         let handler = &self.stored.program.code.handlers[handler];
-        let resume_at = match handler.exits {
-            true => handler.covers.end,
-            false => resume_at,
+        let resume_at = if handler.exits {
+            handler.covers.end
+        } else {
+            resume_at
         };
         self.pc = handler.body;
         self.active_handlers

@@ -332,10 +332,11 @@ impl Exec<'_> {
         for &version in items.iter() {
             let row = Row::clone(self.store.row(version));
             let mut new = row.to_vec();
-            new[column] = match !rewrites || self.store.live(Some(self.session), version) {
-                true => self.eval_on_row(value, &row, EMPTY_SCOPE)?,
+            new[column] = if !rewrites || self.store.live(Some(self.session), version) {
+                self.eval_on_row(value, &row, EMPTY_SCOPE)?
+            } else {
                 // The rewrite discards this version, so it is never read again.
-                false => Value::Null,
+                Value::Null
             };
             if self.store.live(Some(self.session), version) && new[column] != row[column] {
                 let is_required = table.columns[column].not_null && new[column].is_null();

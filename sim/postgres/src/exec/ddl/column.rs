@@ -156,12 +156,13 @@ pub(super) fn check_nullable(table: &Table, column: usize) -> Result<(), DbError
         .iter()
         .filter(|index| index.primary)
         .flat_map(|index| &index.keys);
-    match keys.any(|key| key.column == Some(column)) {
-        true => Err(DbError::postgres(
+    if keys.any(|key| key.column == Some(column)) {
+        Err(DbError::postgres(
             "42P16",
             format!("column \"{name}\" is in a primary key"),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

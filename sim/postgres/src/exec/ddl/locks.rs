@@ -128,10 +128,13 @@ impl Locks<'_> {
                 table,
                 concurrently,
                 ..
-            } => match concurrently {
-                true => self.lock(table.id, ShareUpdateExclusive),
-                false => self.lock(table.id, Share),
-            },
+            } => {
+                if *concurrently {
+                    self.lock(table.id, ShareUpdateExclusive);
+                } else {
+                    self.lock(table.id, Share);
+                }
+            }
             Ddl::AlterTable { table, actions } => self.alter_table(table, actions),
             Ddl::DropTables { tables, .. } => self.drop_tables(tables),
             Ddl::DropIndexes { indexes, .. } => self.drop_indexes(indexes),

@@ -401,9 +401,10 @@ impl Exec<'_> {
         let taken = self
             .run
             .once_value(|| Ok(Value::Bool(self.schema.has_type(schema, name))))?;
-        match taken == Value::Bool(true) {
-            true => Err(errors::duplicate_type(name).into()),
-            false => Ok(()),
+        if taken == Value::Bool(true) {
+            Err(errors::duplicate_type(name).into())
+        } else {
+            Ok(())
         }
     }
 

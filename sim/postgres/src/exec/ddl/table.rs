@@ -142,13 +142,10 @@ impl Exec<'_> {
         description: &str,
     ) -> Result<(), Stop> {
         let mut views = self.schema.tables.values().filter_map(|t| t.definition());
-        match views.any(|view| view.uses.contains(&table.id)) {
-            true => Err(DbError::unsupported(
-                format!("{description} that a view references"),
-                None,
-            )
-            .into()),
-            false => Ok(()),
+        if views.any(|view| view.uses.contains(&table.id)) {
+            Err(DbError::unsupported(format!("{description} that a view references"), None).into())
+        } else {
+            Ok(())
         }
     }
 

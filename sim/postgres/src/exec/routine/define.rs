@@ -224,9 +224,10 @@ impl Exec<'_> {
                 let feature = "DROP FUNCTION .. CASCADE of a function that a table or domain uses";
                 let message =
                     format!("cannot drop function {signature} because other objects depend on it");
-                return Err(match cascade {
-                    true => DbError::unsupported(feature, None).into(),
-                    false => DbError::postgres("2BP01", message).into(),
+                return Err(if cascade {
+                    DbError::unsupported(feature, None).into()
+                } else {
+                    DbError::postgres("2BP01", message).into()
                 });
             }
             self.store

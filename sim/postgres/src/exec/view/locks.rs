@@ -103,8 +103,9 @@ fn predicate_lock_row(lock: &ReadLock) -> Value {
 
 /// Returns the `pid` column of a lock, which is NULL for a prepared transaction.
 fn pid_value(session: SessionId, is_prepared: bool) -> Value {
-    match is_prepared {
-        true => Value::Null,
-        false => Value::Int(pid(session)),
+    if is_prepared {
+        Value::Null
+    } else {
+        Value::Int(pid(session))
     }
 }

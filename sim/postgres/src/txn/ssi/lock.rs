@@ -108,9 +108,12 @@ impl Store {
         for at in 0..self.ssi().xacts.len() {
             let before = &self.ssi().xacts[at].locks;
             let is_of = |rel| rel == table.id || table.indexes.iter().any(|index| index.id == rel);
-            let whole = |lock: &Target| match is_of(lock.relation()) {
-                true => Target::Relation(table.id),
-                false => *lock,
+            let whole = |lock: &Target| {
+                if is_of(lock.relation()) {
+                    Target::Relation(table.id)
+                } else {
+                    *lock
+                }
             };
             let mut locks: Vec<Target> = before.iter().map(whole).collect();
             locks.sort_unstable();

@@ -241,9 +241,10 @@ impl Ssi {
         let own_digest = |xact: &Sxact| {
             let mut own = Digest::new(205);
             xact.digest(world, time_rank, &mut own);
-            let (position, xid) = match xact.is_committed() {
-                true => (None, xact.finished_before),
-                false => (Some(Renaming::active_number(xact.session)), xact.xmin),
+            let (position, xid) = if xact.is_committed() {
+                (None, xact.finished_before)
+            } else {
+                (Some(Renaming::active_number(xact.session)), xact.xmin)
             };
             xid_index(xid).hash(&mut own);
             (position, own.finish128(), xact.id)

@@ -46,17 +46,18 @@ impl PageFill {
     /// Returns the fill level after adding a row of `size` bytes.
     pub(crate) fn with_row(self, size: usize) -> PageFill {
         let used = self.used.max(PAGE_HEADER) + size;
-        match used > PAGE && self.items > 0 {
-            true => PageFill {
+        if used > PAGE && self.items > 0 {
+            PageFill {
                 page: self.page + 1,
                 items: 1,
                 used: PAGE_HEADER + size,
-            },
-            false => PageFill {
+            }
+        } else {
+            PageFill {
                 items: self.items + 1,
                 used,
                 ..self
-            },
+            }
         }
     }
 }

@@ -141,9 +141,10 @@ impl Binder<'_> {
             }
             ("IS_FREE_LOCK", false) => (H::IsFreeLock, int(1), 1),
             ("IS_USED_LOCK", false) => {
-                let ty = match maria {
-                    true => int(10),
-                    false => plain(Kind::Unsigned),
+                let ty = if maria {
+                    int(10)
+                } else {
+                    plain(Kind::Unsigned)
                 };
                 (H::IsUsedLock, ty, 1)
             }

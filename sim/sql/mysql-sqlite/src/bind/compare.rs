@@ -160,17 +160,16 @@ impl Binder<'_> {
             if left.ty.kind == Kind::Int || left.ty.kind == Kind::Unsigned {
                 item = self.in_numeric_context(item);
             }
-            let by = match self.is_sqlite() {
+            let by = if self.is_sqlite() {
                 // The left operand's affinity applies to both sides ("Expressions", section 10).
-                true => {
-                    let affinity = left.ty.affinity.filter(|a| *a != Affinity::Blob);
-                    Comparison::StorageClass {
-                        left: affinity,
-                        right: affinity,
-                        collation: left.ty.collation,
-                    }
+                let affinity = left.ty.affinity.filter(|a| *a != Affinity::Blob);
+                Comparison::StorageClass {
+                    left: affinity,
+                    right: affinity,
+                    collation: left.ty.collation,
                 }
-                false => self.comparison(&left, &item),
+            } else {
+                self.comparison(&left, &item)
             };
             list.push((operand(item, by), by));
         }

@@ -307,9 +307,10 @@ fn collect_from_conjunct(
             }
         }
         Expr::IsNull { expr, negated } => {
-            let op = match negated {
-                true => KeyOp::IsNotNull,
-                false => KeyOp::IsNull,
+            let op = if *negated {
+                KeyOp::IsNotNull
+            } else {
+                KeyOp::IsNull
             };
             out.extend(builder.condition(expr, op, Vec::new(), Comparison::Exact));
         }

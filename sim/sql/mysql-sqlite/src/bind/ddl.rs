@@ -219,9 +219,10 @@ impl Binder<'_> {
             Statement::AlterTable { actions, .. } => actions.len(),
             _ => 0,
         };
-        match parts > MAX_PARTS {
-            true => errors::unsupported("this many columns or constraints", self.offset),
-            false => Ok(()),
+        if parts > MAX_PARTS {
+            errors::unsupported("this many columns or constraints", self.offset)
+        } else {
+            Ok(())
         }
     }
 
@@ -404,17 +405,18 @@ impl Binder<'_> {
     fn add_check(&self, table: &Table, mut check: Check) -> Result<Alter, DbError> {
         let is_mariadb = self.dialect == Dialect::MariaDb;
         if let Some(name) = &check.name {
-            let (number, state, message) = match is_mariadb {
-                true => (
+            let (number, state, message) = if is_mariadb {
+                (
                     1826,
                     "HY000",
                     format!("Duplicate CHECK constraint name '{name}'"),
-                ),
-                false => (
+                )
+            } else {
+                (
                     3822,
                     "HY000",
                     format!("Duplicate check constraint name '{name}'."),
-                ),
+                )
             };
             return match table.check(name) {
                 Some(_) => Err(errors::mysql(number, state, message)),
@@ -422,9 +424,10 @@ impl Binder<'_> {
             };
         }
         // MariaDB takes the first free number, and MySQL the one after the highest.
-        let prefix = match is_mariadb {
-            true => "CONSTRAINT_".to_owned(),
-            false => format!("{}_chk_", unqualified(&table.name)),
+        let prefix = if is_mariadb {
+            "CONSTRAINT_".to_owned()
+        } else {
+            format!("{}_chk_", unqualified(&table.name))
         };
         let number = |check: &Check| check.name.as_ref()?.strip_prefix(&prefix)?.parse().ok();
         let used: Vec<usize> = table.checks.iter().filter_map(number).collect();

@@ -155,9 +155,10 @@ impl Binder<'_> {
 
     /// Binds the parameter at position `i`.
     fn parameter(&self, i: usize, at: usize) -> TypedExpr {
-        let kind = match self.is_sqlite() {
-            true => Kind::Any,
-            false => self.params.get(i).copied().unwrap_or(Kind::Any),
+        let kind = if self.is_sqlite() {
+            Kind::Any
+        } else {
+            self.params.get(i).copied().unwrap_or(Kind::Any)
         };
         self.with_kind(Expr::Param(i), kind, at)
     }
@@ -225,9 +226,10 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<TypedExpr, DbError> {
         let found = self.quantified(Compare::Eq, false, expr, query, at)?;
-        Ok(match negated {
-            true => self.predicate(Expr::Not(Box::new(found.expr)), at),
-            false => found,
+        Ok(if negated {
+            self.predicate(Expr::Not(Box::new(found.expr)), at)
+        } else {
+            found
         })
     }
 
@@ -486,16 +488,19 @@ impl Binder<'_> {
                 ty.declared = None;
                 (Arithmetic::Dynamic, ty)
             }
-            Unary::BitNot => match self.is_sqlite() {
-                true => (
-                    Arithmetic::Dynamic,
-                    rules::default_type(Kind::Any, self.dialect),
-                ),
-                false => (
-                    Arithmetic::Unsigned,
-                    rules::default_type(Kind::Unsigned, self.dialect),
-                ),
-            },
+            Unary::BitNot => {
+                if self.is_sqlite() {
+                    (
+                        Arithmetic::Dynamic,
+                        rules::default_type(Kind::Any, self.dialect),
+                    )
+                } else {
+                    (
+                        Arithmetic::Unsigned,
+                        rules::default_type(Kind::Unsigned, self.dialect),
+                    )
+                }
+            }
             Unary::Negate => rules::negation(&inner.ty, self.dialect),
         };
         let expr = Expr::Unary {

@@ -294,9 +294,12 @@ impl Binder<'_> {
                 Ok(entry)
             }
             Relation::Virtual(table) => {
-                let collation = |name: &str| match table.binary_columns.contains(&name) {
-                    true => Collation::Utf8mb3Bin,
-                    false => Collation::default_for(self.dialect),
+                let collation = |name: &str| {
+                    if table.binary_columns.contains(&name) {
+                        Collation::Utf8mb3Bin
+                    } else {
+                        Collation::default_for(self.dialect)
+                    }
                 };
                 let columns = table.columns.iter().map(|(name, ty)| OutputColumn {
                     name: name.clone(),
@@ -378,9 +381,10 @@ impl Binder<'_> {
         lateral: bool,
         at: usize,
     ) -> Result<RangeEntry, DbError> {
-        let hidden = match lateral {
-            true => Level::default(),
-            false => std::mem::take(self.level()),
+        let hidden = if lateral {
+            Level::default()
+        } else {
+            std::mem::take(self.level())
         };
         let bound = self.query(query);
         if !lateral {

@@ -211,9 +211,10 @@ impl Binder<'_> {
             ("SUBDATE" | "ADDDATE", false) => return Err(self.wrong_arg_count(call)),
             _ => {}
         }
-        let found = match self.is_sqlite() {
-            true => self.sqlite_function(name),
-            false => self.mysql_function(name, &args),
+        let found = if self.is_sqlite() {
+            self.sqlite_function(name)
+        } else {
+            self.mysql_function(name, &args)
         };
         let Some((function, min_args, max_args, ty)) = found else {
             if let Some(value) = self.stored_function(args, call)? {

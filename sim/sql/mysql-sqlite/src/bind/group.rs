@@ -133,8 +133,8 @@ impl Binder<'_> {
             _ => self.catalog.database(),
         };
         let full = format!("{database}.{}.{name}", range.alias);
-        let error = match regroup.has_group_by {
-            true => errors::mysql(
+        let error = if regroup.has_group_by {
+            errors::mysql(
                 1055,
                 "42000",
                 format!(
@@ -142,8 +142,9 @@ impl Binder<'_> {
                      nonaggregated column '{full}' which is not functionally dependent on columns \
                      in GROUP BY clause; this is incompatible with sql_mode=only_full_group_by"
                 ),
-            ),
-            false => errors::mysql(
+            )
+        } else {
+            errors::mysql(
                 1140,
                 "42000",
                 format!(
@@ -151,7 +152,7 @@ impl Binder<'_> {
                      contains nonaggregated column '{full}'; this is incompatible with \
                      sql_mode=only_full_group_by"
                 ),
-            ),
+            )
         };
         Err(error.at(at))
     }

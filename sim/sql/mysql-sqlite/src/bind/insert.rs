@@ -26,9 +26,10 @@ impl Binder<'_> {
         let with = self.cte_scopes.pop().unwrap_or_default();
         let (mut bound, columns) = bound?;
         bound.with = with;
-        let tag = match insert.is_replace {
-            true => "REPLACE",
-            false => "INSERT",
+        let tag = if insert.is_replace {
+            "REPLACE"
+        } else {
+            "INSERT"
         };
         Ok((PlanKind::Insert(Box::new(bound)), columns, tag))
     }
@@ -228,12 +229,13 @@ impl Binder<'_> {
         if got == expected {
             return Ok(());
         }
-        let sqlite = match insert.columns.is_empty() {
-            true => format!(
+        let sqlite = if insert.columns.is_empty() {
+            format!(
                 "table {} has {expected} columns but {got} values were supplied",
                 table.name
-            ),
-            false => format!("{got} values for {expected} columns"),
+            )
+        } else {
+            format!("{got} values for {expected} columns")
         };
         Err(errors::for_dialect(
             self.dialect,

@@ -17,9 +17,10 @@ impl Binder<'_> {
     pub(super) fn integer(&self, text: &str, at: usize) -> Result<TypedExpr, DbError> {
         if let Ok(i) = text.parse() {
             let value = Value::Int(i);
-            let ty = match self.is_sqlite() {
-                true => rules::default_type(Kind::Int, self.dialect),
-                false => rules::literal(&value, self.dialect),
+            let ty = if self.is_sqlite() {
+                rules::default_type(Kind::Int, self.dialect)
+            } else {
+                rules::literal(&value, self.dialect)
             };
             return Ok(self.typed(Expr::Const(value), ty, at));
         }
@@ -28,9 +29,10 @@ impl Binder<'_> {
             let ty = rules::default_type(Kind::Unsigned, self.dialect);
             return Ok(TypedExpr { ty, ..decimal });
         }
-        match self.is_sqlite() {
-            true => self.float(text, at),
-            false => self.decimal(text, at),
+        if self.is_sqlite() {
+            self.float(text, at)
+        } else {
+            self.decimal(text, at)
         }
     }
 

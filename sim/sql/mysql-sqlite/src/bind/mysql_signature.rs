@@ -280,14 +280,14 @@ pub(super) fn mysql_json_function(name: &str, args: &[Ty], dialect: Dialect) -> 
     use Function as F;
     let maria = dialect == Dialect::MariaDb;
     let document = args.get(..1).unwrap_or_default();
-    let json = || match maria {
-        false => rules::default_type(Kind::Json, dialect),
-        true if args.first().is_some_and(|ty| ty.kind == Kind::Null) => {
+    let json = || {
+        if !maria {
+            rules::default_type(Kind::Json, dialect)
+        } else if args.first().is_some_and(|ty| ty.kind == Kind::Null) {
             let mut ty = rules::default_type(Kind::Bytes, dialect);
             ty.width.chars = 0;
             ty
-        }
-        true => {
+        } else {
             // The document may grow by the inserted values and by added spaces.
             let longer = |sum: u32, ty: &Ty| sum.saturating_add(ty.width.chars).saturating_add(8);
             let first = args
@@ -298,13 +298,14 @@ pub(super) fn mysql_json_function(name: &str, args: &[Ty], dialect: Dialect) -> 
             rules::inherit_collation(text, document)
         }
     };
-    let built = || match maria {
-        false => rules::default_type(Kind::Json, dialect),
-        true => {
+    let built = || {
+        if maria {
             let chars = args.iter().fold(2_u32, |sum, ty| {
                 sum.saturating_add(ty.width.chars).saturating_add(8)
             });
             rules::inherit_collation(rules::text(chars, dialect), args)
+        } else {
+            rules::default_type(Kind::Json, dialect)
         }
     };
     let long = || rules::text(u32::MAX / 4 + 1, dialect);

@@ -100,9 +100,10 @@ impl Binder<'_> {
 
     /// Returns the name that qualifies the columns of a table.
     pub(super) fn default_alias(&self, table: &Table) -> Arc<str> {
-        match self.is_sqlite() {
-            true => Arc::clone(&table.name),
-            false => unqualified(&table.name).into(),
+        if self.is_sqlite() {
+            Arc::clone(&table.name)
+        } else {
+            unqualified(&table.name).into()
         }
     }
 
@@ -249,9 +250,10 @@ impl Binder<'_> {
                 }
                 return errors::unsupported("an alias of an enclosing select list", at);
             }
-            let reference = match level.key_is_name {
-                true => Reference::Key,
-                false => Reference::Operand,
+            let reference = if level.key_is_name {
+                Reference::Key
+            } else {
+                Reference::Operand
             };
             return (self.select_item(&name, TypedExpr { at, ..item }, reference)).map(Some);
         }
@@ -372,9 +374,10 @@ impl Binder<'_> {
     }
 
     pub(super) fn same_table_name(&self, a: &str, b: &str) -> bool {
-        match self.is_sqlite() {
-            true => a.eq_ignore_ascii_case(b),
-            false => a == b,
+        if self.is_sqlite() {
+            a.eq_ignore_ascii_case(b)
+        } else {
+            a == b
         }
     }
 }

@@ -46,15 +46,21 @@ impl Binder<'_> {
         let range = &mut self.level().range;
         for (at, hint) in own.iter().enumerate() {
             let is_join_hint = |hint: &OptimizerHint| hint.name.starts_with("JOIN_");
-            let conflicts = own[..at].iter().any(|earlier| match is_join_hint(hint) {
-                true => is_join_hint(earlier),
-                false => !is_join_hint(earlier) && earlier.args.first() == hint.args.first(),
+            let conflicts = own[..at].iter().any(|earlier| {
+                if is_join_hint(hint) {
+                    is_join_hint(earlier)
+                } else {
+                    !is_join_hint(earlier) && earlier.args.first() == hint.args.first()
+                }
             });
-            let applied = match is_join_hint(hint) {
-                _ if conflicts => None,
-                true if from.is_some_and(has_only_inner_joins) => order_joins(range, hint),
-                true => None,
-                false => restrict_indexes(range, hint),
+            let applied = if conflicts {
+                None
+            } else if is_join_hint(hint) && from.is_some_and(has_only_inner_joins) {
+                order_joins(range, hint)
+            } else if is_join_hint(hint) {
+                None
+            } else {
+                restrict_indexes(range, hint)
             };
             applied.ok_or_else(|| unsupported(hint))?;
         }

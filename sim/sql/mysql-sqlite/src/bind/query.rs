@@ -217,9 +217,10 @@ impl Binder<'_> {
             .zip(&right.columns)
             .map(|(l, r)| OutputColumn {
                 name: l.name.clone(),
-                ty: match self.is_sqlite() {
-                    true => l.ty.clone(),
-                    false => rules::common_type(&l.ty, &r.ty, self.dialect),
+                ty: if self.is_sqlite() {
+                    l.ty.clone()
+                } else {
+                    rules::common_type(&l.ty, &r.ty, self.dialect)
                 },
             })
             .collect();
@@ -343,9 +344,10 @@ impl Binder<'_> {
             for (k, node) in row.iter().enumerate() {
                 let typed = self.expr(node)?;
                 if i == 0 {
-                    let name: Arc<str> = match self.is_sqlite() {
-                        true => format!("column{}", k + 1).into(),
-                        false => format!("column_{k}").into(),
+                    let name: Arc<str> = if self.is_sqlite() {
+                        format!("column{}", k + 1).into()
+                    } else {
+                        format!("column_{k}").into()
                     };
                     columns.push(OutputColumn { name, ty: typed.ty });
                 }

@@ -22,9 +22,10 @@ pub(super) fn string_result_type(args: &[Ty], chars: u32, dialect: Dialect) -> T
     let bytes = args.iter().any(|ty| ty.kind == Kind::Bytes);
     let mut ty = rules::default_type(if bytes { Kind::Bytes } else { Kind::Text }, dialect);
     ty.width.chars = limit_to_packet_size(chars, dialect);
-    match bytes {
-        true => ty,
-        false => rules::inherit_collation(ty, args),
+    if bytes {
+        ty
+    } else {
+        rules::inherit_collation(ty, args)
     }
 }
 
@@ -59,9 +60,10 @@ pub(super) fn extremum_type(args: &[Ty], dialect: Dialect) -> Ty {
         return rules::default_type(Kind::Double, dialect);
     }
     let times: Vec<Ty> = args.iter().filter(temporal).cloned().collect();
-    match times.is_empty() {
-        true => ty,
-        false => common_type(&times, dialect),
+    if times.is_empty() {
+        ty
+    } else {
+        common_type(&times, dialect)
     }
 }
 

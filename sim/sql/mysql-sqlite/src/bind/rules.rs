@@ -77,10 +77,7 @@ fn fraction_chars(fsp: u8) -> u32 {
 /// Returns the type of a computed integer with `digits` digits. MySQL uses `BIGINT`; MariaDB uses
 /// `INT` if every value is guaranteed to fit.
 pub(crate) fn integer(unsigned: bool, digits: u32, chars: u32, dialect: Dialect) -> Ty {
-    let kind = match unsigned {
-        true => Kind::Unsigned,
-        false => Kind::Int,
-    };
+    let kind = if unsigned { Kind::Unsigned } else { Kind::Int };
     let mut ty = default_type(kind, dialect);
     ty.width = Width {
         bytes: match dialect {
@@ -399,9 +396,10 @@ fn dominant<'t>(left: &'t Ty, right: &'t Ty) -> &'t Ty {
     };
     let wins_tie = || rank(left).zip(rank(right)).is_some_and(|(l, r)| r > l);
     let is_tied = right.coercibility == left.coercibility;
-    match right.coercibility < left.coercibility || (is_tied && wins_tie()) {
-        true => right,
-        false => left,
+    if right.coercibility < left.coercibility || (is_tied && wins_tie()) {
+        right
+    } else {
+        left
     }
 }
 
@@ -461,10 +459,13 @@ pub(crate) fn comparison(left: &Ty, right: &Ty, dialect: Dialect) -> Comparison 
 /// 4.2).
 fn sqlite_affinity(left: Option<Affinity>, right: Option<Affinity>) -> Option<Affinity> {
     match (left, right) {
-        (Some(left), Some(right)) => match left.is_numeric() || right.is_numeric() {
-            true => Some(Affinity::Numeric),
-            false => None,
-        },
+        (Some(left), Some(right)) => {
+            if left.is_numeric() || right.is_numeric() {
+                Some(Affinity::Numeric)
+            } else {
+                None
+            }
+        }
         (Some(only), None) | (None, Some(only)) => match only {
             Affinity::Blob => None,
             other => Some(other),
@@ -508,9 +509,10 @@ pub(crate) fn arithmetic(
         Binary::Modulo => l == Kind::Unsigned,
         _ => l == Kind::Unsigned || r == Kind::Unsigned,
     };
-    let numbers = match unsigned {
-        true => Arithmetic::Unsigned,
-        false => Arithmetic::Int,
+    let numbers = if unsigned {
+        Arithmetic::Unsigned
+    } else {
+        Arithmetic::Int
     };
     let sign = u32::from(!unsigned);
     if op == Binary::IntDivide {

@@ -499,12 +499,11 @@ impl Binder<'_> {
             };
             let position = if let Some(text) = &number {
                 let position = self.position(text, visible, key, sort.len())?;
-                match targets[position].ty.sorts_as_text() {
-                    true => position,
-                    false => {
-                        targets.push(self.in_numeric_context(targets[position].clone()));
-                        targets.len() - 1
-                    }
+                if targets[position].ty.sorts_as_text() {
+                    position
+                } else {
+                    targets.push(self.in_numeric_context(targets[position].clone()));
+                    targets.len() - 1
                 }
             } else {
                 let mut typed = self.sort_expr(&key.expr, sort.len() + 1)?;

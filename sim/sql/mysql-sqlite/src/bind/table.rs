@@ -351,9 +351,10 @@ impl Binder<'_> {
             };
             true
         });
-        match reads_rowid {
-            true => errors::unsupported("a generated column that reads the rowid", def.name.at),
-            false => Ok(expr),
+        if reads_rowid {
+            errors::unsupported("a generated column that reads the rowid", def.name.at)
+        } else {
+            Ok(expr)
         }
     }
 
@@ -593,10 +594,7 @@ impl Binder<'_> {
                 let keys = keys.collect();
                 let named = name.starts_with(&format!("{}_ibfk_", unqualified(&table.name)));
                 table.indexes.push(Index {
-                    name: match named {
-                        true => "".into(),
-                        false => name.clone(),
-                    },
+                    name: if named { "".into() } else { name.clone() },
                     keys,
                     unique: false,
                     primary: false,

@@ -71,15 +71,16 @@ impl Binder<'_> {
             let has_calls = matches!(self.clause, Clause::Fields | Clause::Having | Clause::Order);
             level.allows_windows && has_calls && is_in_call
         });
-        let (code, message) = match is_argument {
-            true => (
+        let (code, message) = if is_argument {
+            (
                 4074,
                 "Window functions can not be used as arguments to group functions.",
-            ),
-            false => (
+            )
+        } else {
+            (
                 4015,
                 "Window function is allowed only in SELECT list and ORDER BY clause",
-            ),
+            )
         };
         errors::mysql(code, "HY000", message)
     }
@@ -306,9 +307,10 @@ impl Binder<'_> {
         Ok(Over {
             base: None,
             partition: found.partition,
-            order: match over.order.is_empty() {
-                true => found.order,
-                false => over.order.clone(),
+            order: if over.order.is_empty() {
+                found.order
+            } else {
+                over.order.clone()
             },
             ..over.clone()
         })

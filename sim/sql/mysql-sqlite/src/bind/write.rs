@@ -204,10 +204,7 @@ impl Binder<'_> {
         };
         let count = self.level().range.len();
         if count > 1 && (!sort.is_empty() || limit.is_some()) {
-            let invalid = match sort.is_empty() {
-                false => "ORDER BY",
-                true => "LIMIT",
-            };
+            let invalid = if sort.is_empty() { "LIMIT" } else { "ORDER BY" };
             let message = format!("Incorrect usage of UPDATE and {invalid}");
             return Err(errors::mysql(1221, "HY000", message).at(update.at));
         }
@@ -255,9 +252,10 @@ impl Binder<'_> {
     ) -> Result<(Delete, Vec<OutputColumn>), DbError> {
         let from = self.from(&delete.from)?;
         self.apply_plan_hints(delete.at, from.as_ref())?;
-        let targets = match delete.targets.is_empty() {
-            true => vec![0],
-            false => self.delete_targets(&delete.targets)?,
+        let targets = if delete.targets.is_empty() {
+            vec![0]
+        } else {
+            self.delete_targets(&delete.targets)?
         };
         let filter = self.filter(delete.filter.as_ref())?;
         let sort = self.order(&delete.order)?;
@@ -419,8 +417,8 @@ impl Binder<'_> {
             }
             true
         });
-        match reads {
-            true => Err(errors::mysql(
+        if reads {
+            Err(errors::mysql(
                 1093,
                 "HY000",
                 format!(
@@ -428,8 +426,9 @@ impl Binder<'_> {
                     name.name
                 ),
             )
-            .at(name.at)),
-            false => Ok(()),
+            .at(name.at))
+        } else {
+            Ok(())
         }
     }
 }

@@ -197,9 +197,10 @@ fn to_bit(value: &Value, bits: u8) -> Result<Value, ConversionError> {
             _ => u64::MAX,
         },
     };
-    match number <= max_value {
-        true => Ok(Value::Int(number as i64)),
-        false => Err(too_long(Value::Int(max_value as i64))),
+    if number <= max_value {
+        Ok(Value::Int(number as i64))
+    } else {
+        Err(too_long(Value::Int(max_value as i64)))
     }
 }
 
@@ -243,12 +244,13 @@ fn to_type(
         DeclaredType::Varchar(length) => fit_to_length(&mysql_text(&value), *length),
         DeclaredType::Text(length) => {
             let text = mysql_text(&value);
-            match text.len() as u64 > u64::from(*length) {
-                true => Err(too_long(Value::text(limits::char_prefix(
+            if text.len() as u64 > u64::from(*length) {
+                Err(too_long(Value::text(limits::char_prefix(
                     &text,
                     *length as usize,
-                )))),
-                false => Ok(Value::Text(text)),
+                ))))
+            } else {
+                Ok(Value::Text(text))
             }
         }
         DeclaredType::Binary(length) => {
@@ -363,27 +365,29 @@ fn parse_exact(value: &Value, type_name: &str) -> Result<Decimal, ConversionErro
         .trim_start()
         .trim_start_matches(['+', '-', '.'])
         .starts_with(|c: char| c.is_ascii_digit());
-    Err(match begins {
-        true => ConversionError {
+    Err(if begins {
+        ConversionError {
             number: 1265,
             sqlstate: "01000",
             message: "Data truncated".to_owned(),
             fallback,
-        },
-        false => ConversionError {
+        }
+    } else {
+        ConversionError {
             number: 1366,
             sqlstate: "HY000",
             message: format!("Incorrect {type_name} value: '{text}'"),
             fallback,
-        },
+        }
     })
 }
 
 fn to_integer(value: &Value, bytes: u8, unsigned: bool) -> Result<Value, ConversionError> {
     let bits = 8 * u32::from(bytes);
-    let (low, high): (i128, i128) = match unsigned {
-        true => (0, (1 << bits) - 1),
-        false => (-(1 << (bits - 1)), (1 << (bits - 1)) - 1),
+    let (low, high): (i128, i128) = if unsigned {
+        (0, (1 << bits) - 1)
+    } else {
+        (-(1 << (bits - 1)), (1 << (bits - 1)) - 1)
     };
     // An approximate number is rounded half to even, and an exact one away from zero.
     let value = match value {
@@ -400,9 +404,10 @@ fn to_integer(value: &Value, bytes: u8, unsigned: bool) -> Result<Value, Convers
         }
     };
     let rounded = round_decimal(number, 0).to_i128().unwrap_or(i128::MAX);
-    match (low..=high).contains(&rounded) {
-        true => Ok(integer_value(rounded)),
-        false => Err(out_of_range(integer_value(rounded.clamp(low, high)))),
+    if (low..=high).contains(&rounded) {
+        Ok(integer_value(rounded))
+    } else {
+        Err(out_of_range(integer_value(rounded.clamp(low, high))))
     }
 }
 
@@ -431,10 +436,12 @@ fn to_decimal(
     let limit = Decimal::from(10_i128.pow(u32::from(precision.saturating_sub(scale)).min(28)));
     if rounded.abs() >= limit || (unsigned && rounded.is_sign_negative() && !rounded.is_zero()) {
         let largest = limit - Decimal::new(1, u32::from(scale).min(Decimal::MAX_SCALE));
-        let nearest = match rounded.is_sign_negative() {
-            true if unsigned => Decimal::new(0, u32::from(scale).min(Decimal::MAX_SCALE)),
-            true => -largest,
-            false => largest,
+        let nearest = if !rounded.is_sign_negative() {
+            largest
+        } else if unsigned {
+            Decimal::new(0, u32::from(scale).min(Decimal::MAX_SCALE))
+        } else {
+            -largest
         };
         return Err(out_of_range(Value::Decimal(nearest)));
     }

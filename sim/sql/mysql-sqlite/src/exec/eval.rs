@@ -572,9 +572,10 @@ fn eval_quantified<E: Env>(
         for ((value, by), other) in values.iter().zip(row.iter()) {
             this = and(this, checked_comparison(op, *by, value, other)?);
         }
-        result = match all {
-            true => and(result, this),
-            false => or(result, this),
+        result = if all {
+            and(result, this)
+        } else {
+            or(result, this)
         };
         if result == Some(!all) {
             break;
@@ -601,9 +602,12 @@ fn matches<E: Env>(
         return Ok(Value::Null);
     }
     let sqlite = env.dialect() == Dialect::Sqlite;
-    let as_text = |value: &Value| match sqlite {
-        true => sqlite_text(value),
-        false => mysql_text(value),
+    let as_text = |value: &Value| {
+        if sqlite {
+            sqlite_text(value)
+        } else {
+            mysql_text(value)
+        }
     };
     let (text, pattern) = (as_text(&text), as_text(&pattern));
     if sqlite && pattern.len() > SQLITE_MAX_PATTERN_BYTES {

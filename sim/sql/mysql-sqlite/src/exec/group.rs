@@ -297,9 +297,10 @@ impl<'e, S: Storage> Executor<'e, S> {
         if let Some(limit) = limit {
             out.truncate(limits::char_prefix(&out, limit).len());
         }
-        Ok(match inputs.is_empty() {
-            true => Value::Null,
-            false => Value::text(out),
+        Ok(if inputs.is_empty() {
+            Value::Null
+        } else {
+            Value::text(out)
         })
     }
 }

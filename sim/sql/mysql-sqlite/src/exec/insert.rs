@@ -202,9 +202,10 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
         }
         let or = insert.or;
-        match self.check_constraints(table, &mut values, &assigned, or, strict, number)? {
-            true => Ok(Some(NewRow { values, rowid })),
-            false => Ok(None),
+        if self.check_constraints(table, &mut values, &assigned, or, strict, number)? {
+            Ok(Some(NewRow { values, rowid }))
+        } else {
+            Ok(None)
         }
     }
 

@@ -67,12 +67,11 @@ impl<'e, S: Storage> Executor<'e, S> {
         for entry in &request.source.range {
             let mut values = Vec::new();
             for condition in &entry.conditions {
-                values.push(match condition.constant {
-                    true => {
-                        let operands = self.values(&condition.operands, &frame)?;
-                        Some(self.stored_bounds(entry, condition, operands)?)
-                    }
-                    false => None,
+                values.push(if condition.constant {
+                    let operands = self.values(&condition.operands, &frame)?;
+                    Some(self.stored_bounds(entry, condition, operands)?)
+                } else {
+                    None
                 });
             }
             constants.push(values);
@@ -151,10 +150,13 @@ impl<'e, S: Storage> Executor<'e, S> {
             return sink(self, current);
         };
         match step {
-            JoinStep::Filter(conditions) => match self.passes_all(conditions, context, current)? {
-                true => self.step(context, at + 1, current, sink),
-                false => Ok(true),
-            },
+            JoinStep::Filter(conditions) => {
+                if self.passes_all(conditions, context, current)? {
+                    self.step(context, at + 1, current, sink)
+                } else {
+                    Ok(true)
+                }
+            }
             JoinStep::Scan(entry, conditions) => {
                 self.scan(context, at, *entry, conditions, current, sink)
             }
@@ -176,9 +178,10 @@ impl<'e, S: Storage> Executor<'e, S> {
             }
             JoinStep::OuterEnd(nest, conditions) => {
                 current.matched[*nest] = true;
-                match self.passes_all(conditions, context, current)? {
-                    true => self.step(context, at + 1, current, sink),
-                    false => Ok(true),
+                if self.passes_all(conditions, context, current)? {
+                    self.step(context, at + 1, current, sink)
+                } else {
+                    Ok(true)
                 }
             }
         }

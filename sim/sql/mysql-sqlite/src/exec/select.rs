@@ -219,13 +219,14 @@ impl<'e, S: Storage> Executor<'e, S> {
             && !semijoin::uses_hash_semijoin(select, self.dialect);
         // The engine can provide the order only if no grouping or other buffering step follows the
         // scan.
-        let order: Vec<SortKey> = match streams {
-            true => query
+        let order: Vec<SortKey> = if streams {
+            query
                 .sort
                 .iter()
                 .map(|key| resolve_sort_key(key, select))
-                .collect(),
-            false => Vec::new(),
+                .collect()
+        } else {
+            Vec::new()
         };
         let exposes_order = self.read_context.depth == 0 || query.limit.is_some();
         // The minimum or maximum of an indexed column is read from one end of the index.
@@ -426,9 +427,10 @@ fn resolve_sort_key(key: &SortKey, select: &Select) -> SortKey {
 pub(super) fn compare_key(key: &SortKey, a: &Value, b: &Value) -> Ordering {
     let nulls = a.is_null() != b.is_null();
     let ordering = compare(key.comparison, a, b);
-    match key.descending != (nulls && key.nulls_flipped) {
-        true => ordering.reverse(),
-        false => ordering,
+    if key.descending != (nulls && key.nulls_flipped) {
+        ordering.reverse()
+    } else {
+        ordering
     }
 }
 

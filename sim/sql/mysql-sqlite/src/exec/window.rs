@@ -189,9 +189,10 @@ impl Partition<'_> {
     /// Returns the range of rows in a row's frame.
     fn frame(&self, frame: &WindowFrame, row: usize) -> Range<usize> {
         let count = self.rows.len();
-        let peers = match frame.by_rows {
-            true => row..row + 1,
-            false => self.peers(row),
+        let peers = if frame.by_rows {
+            row..row + 1
+        } else {
+            self.peers(row)
         };
         let has_offset =
             |bound| matches!(bound, FrameBound::Preceding(_) | FrameBound::Following(_));
@@ -232,9 +233,10 @@ impl Partition<'_> {
     /// Returns the difference between two rows' sort values, in the direction of the sort.
     fn distance(&self, from: usize, to: usize) -> Option<Decimal> {
         let distance = self.sort_value(to)?.saturating_sub(self.sort_value(from)?);
-        Some(match self.order[0].descending {
-            true => -distance,
-            false => distance,
+        Some(if self.order[0].descending {
+            -distance
+        } else {
+            distance
         })
     }
 }
@@ -253,9 +255,10 @@ fn distance(bound: FrameBound) -> Decimal {
 fn ntile_bucket(at: usize, count: usize, parts: usize) -> i64 {
     let (size, larger) = (count / parts, count % parts);
     let in_larger = larger * (size + 1);
-    let tile = match at < in_larger {
-        true => at / (size + 1),
-        false => larger + (at - in_larger) / size.max(1),
+    let tile = if at < in_larger {
+        at / (size + 1)
+    } else {
+        larger + (at - in_larger) / size.max(1)
     };
     tile as i64 + 1
 }

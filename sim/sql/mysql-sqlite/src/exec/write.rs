@@ -359,9 +359,10 @@ impl<'e, S: Storage> Executor<'e, S> {
         };
         self.read_context.in_write = true;
         let choice = self.choose(&request, None)?;
-        let sort = match choice.sorted {
-            true => &[][..],
-            false => &update.sort[..],
+        let sort = if choice.sorted {
+            &[][..]
+        } else {
+            &update.sort[..]
         };
         let mut outcome = Outcome::default();
         let single = update.targets.len() == 1 && update.source.range.len() == 1;
@@ -476,9 +477,10 @@ impl<'e, S: Storage> Executor<'e, S> {
         };
         self.read_context.in_write = true;
         let choice = self.choose(&request, None)?;
-        let sort = match choice.sorted {
-            true => &[][..],
-            false => &delete.sort[..],
+        let sort = if choice.sorted {
+            &[][..]
+        } else {
+            &delete.sort[..]
         };
         let mut outcome = Outcome::default();
         let single = delete.source.range.len() == 1;

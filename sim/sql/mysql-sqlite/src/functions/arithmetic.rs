@@ -50,9 +50,10 @@ fn to_bits(value: &Value) -> u64 {
         Value::Int(i) => *i as u64,
         Value::Decimal(d) => {
             let whole = round_decimal(*d, 0);
-            match whole.is_sign_negative() {
-                true => whole.to_i64().unwrap_or(i64::MIN) as u64,
-                false => whole.to_u64().unwrap_or(u64::MAX),
+            if whole.is_sign_negative() {
+                whole.to_i64().unwrap_or(i64::MIN) as u64
+            } else {
+                whole.to_u64().unwrap_or(u64::MAX)
             }
         }
         other => as_int_rounded(other).unwrap_or(0) as u64,
@@ -160,9 +161,10 @@ fn sqlite_binary(op: Binary, left: &Value, right: &Value) -> Value {
         }
         _ => return Value::Null,
     };
-    match result.is_nan() {
-        true => Value::Null,
-        false => Value::Float(result),
+    if result.is_nan() {
+        Value::Null
+    } else {
+        Value::Float(result)
     }
 }
 
@@ -285,9 +287,10 @@ pub(crate) fn date_add(
     };
     if time_of_day.is_some() {
         // 838:59:59 is the maximum `TIME` value.
-        return match end.unsigned_abs() <= 3_020_399_999_999 {
-            true => Value::Time(end),
-            false => Value::Null,
+        return if end.unsigned_abs() <= 3_020_399_999_999 {
+            Value::Time(end)
+        } else {
+            Value::Null
         };
     }
     let year = civil::from_days(end.div_euclid(civil::DAY_MICROS)).0;

@@ -27,10 +27,11 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
             let Some(uuid) = parse_uuid(&text()) else {
                 return Err(incorrect_string_value(&text(), "uuid_to_bin"));
             };
-            bytes(match swapped {
+            bytes(if swapped {
                 // Reorder the time fields so that the most significant comes first.
-                true => [&uuid[6..8], &uuid[4..6], &uuid[..4], &uuid[8..]].concat(),
-                false => uuid,
+                [&uuid[6..8], &uuid[4..6], &uuid[..4], &uuid[8..]].concat()
+            } else {
+                uuid
             })
         }
         _ => {
@@ -38,9 +39,10 @@ pub(crate) fn call(function: Function, args: &[Value]) -> Result<Value, Stop> {
             if value.len() != 16 {
                 return Err(incorrect_string_value(&text(), "bin_to_uuid"));
             }
-            let uuid = match swapped {
-                true => [&value[4..8], &value[2..4], &value[..2], &value[8..]].concat(),
-                false => value,
+            let uuid = if swapped {
+                [&value[4..8], &value[2..4], &value[..2], &value[8..]].concat()
+            } else {
+                value
             };
             let digits = hex::encode(uuid);
             let part = |range: std::ops::Range<usize>| &digits[range];
@@ -110,9 +112,10 @@ pub(crate) fn substring_index(text: &str, separator: &str, count: i64) -> String
         return String::new();
     }
     let occurrence = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-    let cut = match count > 0 {
-        true => text.match_indices(separator).nth(occurrence - 1),
-        false => text.rmatch_indices(separator).nth(occurrence - 1),
+    let cut = if count > 0 {
+        text.match_indices(separator).nth(occurrence - 1)
+    } else {
+        text.rmatch_indices(separator).nth(occurrence - 1)
     };
     match cut {
         None => text.to_owned(),

@@ -593,10 +593,13 @@ fn call_string(function: Function, args: &[Value], dialect: Dialect) -> Value {
                 _ => all.trim_end_matches(is_cut),
             })
         }
-        Function::Replace => match text(1).is_empty() {
-            true => args[0].clone(),
-            false => Value::text(text(0).replace(&*text(1), &text(2))),
-        },
+        Function::Replace => {
+            if text(1).is_empty() {
+                args[0].clone()
+            } else {
+                Value::text(text(0).replace(&*text(1), &text(2)))
+            }
+        }
         Function::Instr => {
             let (haystack, needle) = match dialect {
                 Dialect::Sqlite => (text(0).to_string(), text(1).to_string()),
@@ -682,9 +685,10 @@ fn float_function(function: Function, args: &[Value]) -> Result<Value, Stop> {
         Function::Logarithm => x.ln(),
         _ => x.exp(),
     };
-    match result.is_finite() {
-        true => Ok(Value::Float(result)),
-        false => Err(errors::mysql(1690, "22003", "DOUBLE value is out of range").into()),
+    if result.is_finite() {
+        Ok(Value::Float(result))
+    } else {
+        Err(errors::mysql(1690, "22003", "DOUBLE value is out of range").into())
     }
 }
 
@@ -759,9 +763,10 @@ fn substr(text: &str, from: i64, length: Option<i64>, dialect: Dialect) -> Value
                 0 => total,
                 _ => total + from,
             };
-            match begin < 0 {
-                true => (0, 0),
-                false => (begin, length.unwrap_or(i64::MAX)),
+            if begin < 0 {
+                (0, 0)
+            } else {
+                (begin, length.unwrap_or(i64::MAX))
             }
         }
     };
@@ -822,9 +827,10 @@ fn pad(text: &str, length: i64, fill: &str, left: bool) -> Value {
         return Value::text("");
     }
     let padding: String = fill.chars().cycle().take(length - all.len()).collect();
-    Value::text(match left {
-        true => format!("{padding}{text}"),
-        false => format!("{text}{padding}"),
+    Value::text(if left {
+        format!("{padding}{text}")
+    } else {
+        format!("{text}{padding}")
     })
 }
 

@@ -7,10 +7,12 @@ use rust_decimal::prelude::ToPrimitive;
 /// Parses `2026-11-30` into days since 1970. Also accepts `20261130` and other delimiters.
 pub fn parse_date(text: &str) -> Option<i32> {
     let text = text.trim();
-    let parts: Vec<&str> = match text.bytes().all(|b| b.is_ascii_digit()) {
-        true if text.len() == 8 => vec![&text[..4], &text[4..6], &text[6..]],
-        true => return None,
-        false => text.split(['-', '/', '.', ':']).collect(),
+    let parts: Vec<&str> = if !text.bytes().all(|b| b.is_ascii_digit()) {
+        text.split(['-', '/', '.', ':']).collect()
+    } else if text.len() == 8 {
+        vec![&text[..4], &text[4..6], &text[6..]]
+    } else {
+        return None;
     };
     let [year, month, day] = parts[..] else {
         return None;
@@ -152,9 +154,10 @@ pub fn months_between(a: i64, b: i64) -> i64 {
         (year * 12 + i64::from(month), rest)
     };
     let ((begin, begin_rest), (end, end_rest)) = (parts(a), parts(b));
-    match end_rest < begin_rest {
-        true => end - begin - 1,
-        false => end - begin,
+    if end_rest < begin_rest {
+        end - begin - 1
+    } else {
+        end - begin
     }
 }
 

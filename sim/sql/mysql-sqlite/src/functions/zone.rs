@@ -176,9 +176,10 @@ pub(crate) fn read_suffixed(text: &str, fsp: u8) -> Suffixed {
     let utc = local - i64::from(minutes) * 60 * SECOND;
     // The server loses the offset when rounding carries into the seconds.
     let carries = temporal::round(local, fsp).div_euclid(SECOND) != local.div_euclid(SECOND);
-    match !carries && (SECOND..YEAR_2038).contains(&utc) {
-        true => Suffixed::Utc(utc),
-        false => Suffixed::Unmodeled,
+    if !carries && (SECOND..YEAR_2038).contains(&utc) {
+        Suffixed::Utc(utc)
+    } else {
+        Suffixed::Unmodeled
     }
 }
 

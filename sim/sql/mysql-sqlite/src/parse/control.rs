@@ -11,9 +11,10 @@ use crate::parse::lex::TokenKind;
 impl Parser<'_> {
     /// Parses a control statement, if one comes next.
     pub(super) fn control(&mut self) -> Result<Option<Control>, DbError> {
-        match self.is_sqlite() {
-            true => self.sqlite_control(),
-            false => self.mysql_control(),
+        if self.is_sqlite() {
+            self.sqlite_control()
+        } else {
+            self.mysql_control()
         }
     }
 
@@ -60,9 +61,10 @@ impl Parser<'_> {
         } else if self.eat_word("PRAGMA") {
             self.pragma()?
         } else if self.eat_word("ANALYZE") {
-            let names = match self.is_name() {
-                true => vec![self.table_name()?],
-                false => Vec::new(),
+            let names = if self.is_name() {
+                vec![self.table_name()?]
+            } else {
+                Vec::new()
             };
             Control::Analyze(names)
         } else if self.is_word("EXPLAIN") {
@@ -232,9 +234,10 @@ impl Parser<'_> {
             self.token().kind,
             TokenKind::Text(_) | TokenKind::UserVariable(_)
         );
-        match is_simple || self.dialect == Dialect::MariaDb {
-            true => self.expr(),
-            false => Err(self.error()),
+        if is_simple || self.dialect == Dialect::MariaDb {
+            self.expr()
+        } else {
+            Err(self.error())
         }
     }
 
@@ -245,9 +248,10 @@ impl Parser<'_> {
         }
         self.list(|parser| {
             let is_variable = matches!(parser.token().kind, TokenKind::UserVariable(_));
-            match is_variable || parser.dialect == Dialect::MariaDb {
-                true => parser.expr(),
-                false => Err(parser.error()),
+            if is_variable || parser.dialect == Dialect::MariaDb {
+                parser.expr()
+            } else {
+                Err(parser.error())
             }
         })
     }
@@ -310,9 +314,10 @@ impl Parser<'_> {
             () if self.eat_word("RELEASE") => Some(true),
             () => None,
         };
-        Ok(match commit {
-            true => Control::Commit { chain, release },
-            false => Control::Rollback { chain, release },
+        Ok(if commit {
+            Control::Commit { chain, release }
+        } else {
+            Control::Rollback { chain, release }
         })
     }
 
@@ -401,14 +406,17 @@ impl Parser<'_> {
             at: self.at(),
             double_quoted: false,
         };
-        let charset = match self.eat_word("DEFAULT") {
-            true => database_charset.clone(),
-            false => self.word_or_text()?,
+        let charset = if self.eat_word("DEFAULT") {
+            database_charset.clone()
+        } else {
+            self.word_or_text()?
         };
-        let connection = match is_names {
-            true if self.eat_word("COLLATE") => ("collation_connection", self.word_or_text()?),
-            true => ("character_set_connection", charset.clone()),
-            false => ("character_set_connection", database_charset),
+        let connection = if !is_names {
+            ("character_set_connection", database_charset)
+        } else if self.eat_word("COLLATE") {
+            ("collation_connection", self.word_or_text()?)
+        } else {
+            ("character_set_connection", charset.clone())
         };
         let assign = |(variable, value): (&str, Ident)| SetItem::System {
             scope: Scope::Session,

@@ -86,9 +86,10 @@ impl Parser<'_> {
     /// Parses the rest of `ALTER DATABASE`.
     fn alter_database(&mut self) -> Result<Statement, DbError> {
         let options = ["DEFAULT", "CHARACTER", "CHARSET", "COLLATE"];
-        let name = match options.iter().any(|word| self.is_word(word)) {
-            true => None,
-            false => Some(self.ident()?),
+        let name = if options.iter().any(|word| self.is_word(word)) {
+            None
+        } else {
+            Some(self.ident()?)
         };
         let options = self.database_options()?;
         if options.collation.is_none() {
@@ -108,9 +109,10 @@ impl Parser<'_> {
             }
             self.eat("=");
             let name = self.word_or_text()?;
-            let named = match is_charset {
-                true => Collation::default_for_charset(&name.name, self.dialect),
-                false => Collation::from_name(&name.name, self.dialect),
+            let named = if is_charset {
+                Collation::default_for_charset(&name.name, self.dialect)
+            } else {
+                Collation::from_name(&name.name, self.dialect)
             };
             let agrees = |named: &Collation| {
                 let earlier = options.collation;
@@ -162,9 +164,10 @@ impl Parser<'_> {
     fn create_view(&mut self) -> Result<Statement, DbError> {
         let if_not_exists = self.if_not_exists();
         let name = self.table_name()?;
-        let columns = match self.is_symbol("(") {
-            true => self.parenthesized(Self::ident)?,
-            false => Vec::new(),
+        let columns = if self.is_symbol("(") {
+            self.parenthesized(Self::ident)?
+        } else {
+            Vec::new()
         };
         self.expect_word("AS")?;
         let query = Box::new(self.query()?);
@@ -182,17 +185,19 @@ impl Parser<'_> {
 
     fn reject_if_exists(&self) -> Result<(), DbError> {
         self.reject_if_on_mysql()?;
-        match self.dialect == Dialect::MariaDb && self.are_words(&["IF", "EXISTS"]) {
-            true => self.unsupported("IF EXISTS in this clause"),
-            false => Ok(()),
+        if self.dialect == Dialect::MariaDb && self.are_words(&["IF", "EXISTS"]) {
+            self.unsupported("IF EXISTS in this clause")
+        } else {
+            Ok(())
         }
     }
 
     /// Rejects `IF [NOT] EXISTS` on MySQL, whose grammar does not allow it here.
     fn reject_if_on_mysql(&self) -> Result<(), DbError> {
-        match self.dialect == Dialect::MySql && self.is_word("IF") {
-            true => Err(self.error()),
-            false => Ok(()),
+        if self.dialect == Dialect::MySql && self.is_word("IF") {
+            Err(self.error())
+        } else {
+            Ok(())
         }
     }
 
@@ -205,9 +210,10 @@ impl Parser<'_> {
         let table = self.table_name()?;
         let keys = self.parenthesized(Self::indexed_column)?;
         self.index_options()?;
-        let filter = match self.is_sqlite() && self.eat_word("WHERE") {
-            true => Some(self.expr()?),
-            false => None,
+        let filter = if self.is_sqlite() && self.eat_word("WHERE") {
+            Some(self.expr()?)
+        } else {
+            None
         };
         Ok(Statement::CreateIndex(Box::new(CreateIndex {
             name,
@@ -307,9 +313,10 @@ impl Parser<'_> {
         let temporary = !self.is_sqlite() && self.eat_word("TEMPORARY");
         if self.eat_word("TABLE") || (!self.is_sqlite() && self.eat_word("TABLES")) {
             let if_exists = self.if_exists();
-            let names = match self.is_sqlite() {
-                true => vec![self.table_name()?],
-                false => self.list(Self::table_name)?,
+            let names = if self.is_sqlite() {
+                vec![self.table_name()?]
+            } else {
+                self.list(Self::table_name)?
             };
             if !self.is_sqlite() {
                 let _ = self.eat_word("RESTRICT") || self.eat_word("CASCADE");
@@ -324,12 +331,11 @@ impl Parser<'_> {
             self.reject_if_on_mysql()?;
             let if_exists = self.if_exists();
             let name = self.table_name()?.name;
-            let table = match self.is_sqlite() {
-                true => None,
-                false => {
-                    self.expect_word("ON")?;
-                    Some(self.table_name()?)
-                }
+            let table = if self.is_sqlite() {
+                None
+            } else {
+                self.expect_word("ON")?;
+                Some(self.table_name()?)
             };
             return Ok(Statement::DropIndex {
                 name,
@@ -391,9 +397,10 @@ impl Parser<'_> {
         self.expect_word("ALTER")?;
         if !self.is_sqlite() && self.eat_word("VIEW") {
             let name = self.table_name()?;
-            let columns = match self.is_symbol("(") {
-                true => self.parenthesized(Self::ident)?,
-                false => Vec::new(),
+            let columns = if self.is_symbol("(") {
+                self.parenthesized(Self::ident)?
+            } else {
+                Vec::new()
             };
             self.expect_word("AS")?;
             return Ok(Statement::CreateView {
@@ -411,13 +418,13 @@ impl Parser<'_> {
             return self.unsupported("ALTER on an object other than a table");
         }
         let name = self.table_name()?;
-        let actions = match self.is_sqlite() {
-            true => vec![self.alter_action()?],
-            false => self
-                .list(Self::alter_actions)?
+        let actions = if self.is_sqlite() {
+            vec![self.alter_action()?]
+        } else {
+            self.list(Self::alter_actions)?
                 .into_iter()
                 .flatten()
-                .collect(),
+                .collect()
         };
         Ok(Statement::AlterTable { name, actions })
     }
@@ -459,9 +466,10 @@ impl Parser<'_> {
         self.reject_if_on_mysql()?;
         let is_conditional = self.dialect == Dialect::MariaDb && self.if_exists();
         let action = action(self.ident()?);
-        Ok(match is_conditional {
-            true => AlterAction::Conditional(Box::new(action)),
-            false => action,
+        Ok(if is_conditional {
+            AlterAction::Conditional(Box::new(action))
+        } else {
+            action
         })
     }
 
@@ -486,9 +494,10 @@ impl Parser<'_> {
             let column = self.column_def()?;
             let after = self.column_position()?;
             let action = AlterAction::AddColumn { column, after };
-            return Ok(match is_conditional {
-                true => AlterAction::Conditional(Box::new(action)),
-                false => action,
+            return Ok(if is_conditional {
+                AlterAction::Conditional(Box::new(action))
+            } else {
+                action
             });
         }
         if self.eat_word("DROP") {

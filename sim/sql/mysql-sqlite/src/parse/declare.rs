@@ -50,9 +50,10 @@ impl Parser<'_> {
                         "Variable or condition declaration after cursor or handler declaration";
                     return Err(errors::mysql(1337, "42000", message).at(offset));
                 }
-                match self.is_word_ahead(1, "CONDITION") {
-                    true => self.declare_condition(outer.1)?,
-                    false => self.declare_variables(outer.0, offset)?,
+                if self.is_word_ahead(1, "CONDITION") {
+                    self.declare_condition(outer.1)?;
+                } else {
+                    self.declare_variables(outer.0, offset)?;
                 }
             }
             self.expect(";")?;
@@ -75,9 +76,10 @@ impl Parser<'_> {
             }
         }
         // The default value can only refer to earlier declarations.
-        let value = match self.eat_word("DEFAULT") {
-            true => self.expr()?,
-            false => Node::leaf(NodeKind::Null, offset, self.last_end()),
+        let value = if self.eat_word("DEFAULT") {
+            self.expr()?
+        } else {
+            Node::leaf(NodeKind::Null, offset, self.last_end())
         };
         let value = self.wrap_expr(value, offset);
         for name in names {
@@ -225,12 +227,11 @@ impl Parser<'_> {
             && state
                 .bytes()
                 .all(|b| b.is_ascii_digit() || b.is_ascii_uppercase());
-        match is_valid {
-            true => Ok(state.into()),
-            false => {
-                let message = format!("Bad SQLSTATE: '{state}'");
-                Err(errors::mysql(1407, "42000", message).at(at))
-            }
+        if is_valid {
+            Ok(state.into())
+        } else {
+            let message = format!("Bad SQLSTATE: '{state}'");
+            Err(errors::mysql(1407, "42000", message).at(at))
         }
     }
 
@@ -296,9 +297,10 @@ impl Parser<'_> {
             return self.unsupported("GET STACKED DIAGNOSTICS");
         }
         self.expect_word("DIAGNOSTICS")?;
-        let condition = match self.eat_word("CONDITION") {
-            true => Some(self.expr()?),
-            false => None,
+        let condition = if self.eat_word("CONDITION") {
+            Some(self.expr()?)
+        } else {
+            None
         };
         let items = self.list(|parser| {
             let to = parser.target_variable()?;

@@ -58,9 +58,10 @@ impl Parser<'_> {
             let operand = self.nested(Self::not)?;
             return self.node(NodeKind::Not(Box::new(operand)), at);
         }
-        match self.is_sqlite() {
-            true => self.sqlite_equality(),
-            false => self.mysql_condition(),
+        if self.is_sqlite() {
+            self.sqlite_equality()
+        } else {
+            self.mysql_condition()
         }
     }
 
@@ -139,15 +140,9 @@ impl Parser<'_> {
                 negated,
             }
         } else if self.is_sqlite() {
-            let mut op = match negated {
-                true => Compare::IsNot,
-                false => Compare::Is,
-            };
+            let mut op = if negated { Compare::IsNot } else { Compare::Is };
             if self.eat_words(&["DISTINCT", "FROM"]) {
-                op = match negated {
-                    true => Compare::Is,
-                    false => Compare::IsNot,
-                };
+                op = if negated { Compare::Is } else { Compare::IsNot };
             }
             let right = self.sqlite_comparison()?;
             NodeKind::Compare(op, expr, Box::new(right))
@@ -178,9 +173,10 @@ impl Parser<'_> {
         }
         if self.eat_word("LIKE") {
             let pattern = self.unary()?;
-            let escape = match self.eat_word("ESCAPE") {
-                true => Some(Box::new(self.unary()?)),
-                false => None,
+            let escape = if self.eat_word("ESCAPE") {
+                Some(Box::new(self.unary()?))
+            } else {
+                None
             };
             return self.matches(Match::Like, left, pattern, escape, negated, at);
         }
@@ -234,9 +230,10 @@ impl Parser<'_> {
     fn rest_of_in(&mut self, expr: Node, negated: bool, at: usize) -> Result<Node, DbError> {
         let expr = Box::new(expr);
         if !self.is_symbol("(") {
-            return match self.is_sqlite() && self.is_name() {
-                true => self.unsupported("IN with a table name"),
-                false => Err(self.error()),
+            return if self.is_sqlite() && self.is_name() {
+                self.unsupported("IN with a table name")
+            } else {
+                Err(self.error())
             };
         }
         self.expect("(")?;
@@ -430,10 +427,7 @@ impl Parser<'_> {
 
     /// `x -> path`, `x ->> path`.
     pub(super) fn arrow(&mut self, left: Node) -> Result<Node, DbError> {
-        let name = match self.is_symbol("->") {
-            true => "->",
-            false => "->>",
-        };
+        let name = if self.is_symbol("->") { "->" } else { "->>" };
         let at = self.at();
         self.advance();
         let right = self.nested(Self::unary)?;
@@ -503,15 +497,17 @@ impl Parser<'_> {
                 let high = self.sqlite_comparison()?;
                 left = self.between(left, low, high, negated, at)?;
             } else if self.is_word("LIKE") || self.is_word("GLOB") {
-                let kind = match self.is_word("LIKE") {
-                    true => Match::Like,
-                    false => Match::Glob,
+                let kind = if self.is_word("LIKE") {
+                    Match::Like
+                } else {
+                    Match::Glob
                 };
                 self.advance();
                 let pattern = self.sqlite_comparison()?;
-                let escape = match self.eat_word("ESCAPE") {
-                    true => Some(Box::new(self.sqlite_comparison()?)),
-                    false => None,
+                let escape = if self.eat_word("ESCAPE") {
+                    Some(Box::new(self.sqlite_comparison()?))
+                } else {
+                    None
                 };
                 left = self.matches(kind, left, pattern, escape, negated, at)?;
             } else if self.eat_word("REGEXP") {
@@ -529,9 +525,10 @@ impl Parser<'_> {
         let mut left = self.sqlite_bits()?;
         loop {
             let ordering = ["<", "<=", ">", ">="].iter().any(|s| self.is_symbol(s));
-            let op = match ordering {
-                true => self.comparison_operator(),
-                false => None,
+            let op = if ordering {
+                self.comparison_operator()
+            } else {
+                None
             };
             let Some(op) = op else {
                 return Ok(left);

@@ -72,9 +72,10 @@ pub(super) fn tokenize_within_limits(
             TokenKind::Symbol(")") => depth = depth.saturating_sub(1),
             _ => {}
         }
-        match depth > limits::max_depth(dialect) {
-            true => Err(limits::too_deep(Some(token.at))),
-            false => limits::work(0),
+        if depth > limits::max_depth(dialect) {
+            Err(limits::too_deep(Some(token.at)))
+        } else {
+            limits::work(0)
         }
     })
 }
@@ -150,14 +151,13 @@ impl Lexer<'_> {
             let space = rest.len() - rest.trim_start().len();
             self.at += space;
             let rest = self.rest();
-            let line_comment = match self.is_sqlite() {
-                true => rest.starts_with("--"),
+            let line_comment = if self.is_sqlite() {
+                rest.starts_with("--")
+            } else {
                 // MySQL requires whitespace or the end of input after the two dashes.
-                false => {
-                    rest.starts_with('#')
-                        || (rest.starts_with("--")
-                            && rest[2..].chars().next().is_none_or(char::is_whitespace))
-                }
+                rest.starts_with('#')
+                    || (rest.starts_with("--")
+                        && rest[2..].chars().next().is_none_or(char::is_whitespace))
             };
             if line_comment {
                 self.at += rest.find('\n').unwrap_or(rest.len());
@@ -419,13 +419,13 @@ impl Lexer<'_> {
         self.at = i;
         if self.peek(0).is_some_and(is_word_start) {
             // `1abc` is an identifier on MySQL and an invalid token on SQLite.
-            return match self.is_sqlite() {
-                true => Err(self.error(start)),
-                false if self.in_hint => {
-                    self.word();
-                    Ok(TokenKind::Number(self.text[start..self.at].to_owned()))
-                }
-                false => errors::unsupported("an identifier that starts with a digit", start),
+            return if self.is_sqlite() {
+                Err(self.error(start))
+            } else if self.in_hint {
+                self.word();
+                Ok(TokenKind::Number(self.text[start..self.at].to_owned()))
+            } else {
+                errors::unsupported("an identifier that starts with a digit", start)
             };
         }
         Ok(TokenKind::Number(self.text[start..i].to_owned()))
@@ -514,9 +514,10 @@ impl Lexer<'_> {
         if name.is_empty() {
             return Err(self.error(start));
         }
-        Ok(match system {
-            true => TokenKind::SystemVariable(name),
-            false => TokenKind::UserVariable(name),
+        Ok(if system {
+            TokenKind::SystemVariable(name)
+        } else {
+            TokenKind::UserVariable(name)
         })
     }
 }

@@ -262,9 +262,10 @@ impl Parser<'_> {
     }
 
     fn expect(&mut self, symbol: &str) -> Result<(), DbError> {
-        match self.eat(symbol) {
-            true => Ok(()),
-            false => Err(self.error()),
+        if self.eat(symbol) {
+            Ok(())
+        } else {
+            Err(self.error())
         }
     }
 
@@ -305,9 +306,10 @@ impl Parser<'_> {
     }
 
     fn expect_word(&mut self, word: &str) -> Result<(), DbError> {
-        match self.eat_word(word) {
-            true => Ok(()),
-            false => Err(self.error()),
+        if self.eat_word(word) {
+            Ok(())
+        } else {
+            Err(self.error())
         }
     }
 
@@ -394,9 +396,10 @@ impl Parser<'_> {
         let word = self.word_ahead(0);
         let starts_clause =
             word.is_some_and(|word| reserved::requires_as_for_alias(self.dialect, word));
-        match self.is_name() && !starts_clause {
-            true => self.ident().map(Some),
-            false => Ok(None),
+        if self.is_name() && !starts_clause {
+            self.ident().map(Some)
+        } else {
+            Ok(None)
         }
     }
 

@@ -45,9 +45,10 @@ impl Parser<'_> {
         }
         if self.eat("+") {
             let operand = self.nested(Self::unary)?;
-            return Ok(match self.is_sqlite() {
-                true => self.node(NodeKind::Unary(Unary::Plus, Box::new(operand)), at)?,
-                false => operand,
+            return Ok(if self.is_sqlite() {
+                self.node(NodeKind::Unary(Unary::Plus, Box::new(operand)), at)?
+            } else {
+                operand
             });
         }
         if self.eat("~") {
@@ -119,9 +120,10 @@ impl Parser<'_> {
             }
             TokenKind::UserVariable(name) => {
                 self.advance();
-                match self.eat(":=") {
-                    true => NodeKind::Assign(name, Box::new(self.expr()?)),
-                    false => NodeKind::UserVariable(name),
+                if self.eat(":=") {
+                    NodeKind::Assign(name, Box::new(self.expr()?))
+                } else {
+                    NodeKind::UserVariable(name)
                 }
             }
             TokenKind::SystemVariable(name) => {
@@ -339,12 +341,12 @@ impl Parser<'_> {
         let expr = Box::new(self.expr()?);
         self.expect(",")?;
         let subtract = matches!(word, "DATE_SUB" | "SUBDATE");
-        let (amount, unit) = match self.eat_word("INTERVAL") {
-            true => (Box::new(self.expr()?), self.interval_unit()?),
-            false if matches!(word, "ADDDATE" | "SUBDATE") => {
-                (Box::new(self.expr()?), IntervalUnit::Day)
-            }
-            false => return Err(self.error()),
+        let (amount, unit) = if self.eat_word("INTERVAL") {
+            (Box::new(self.expr()?), self.interval_unit()?)
+        } else if matches!(word, "ADDDATE" | "SUBDATE") {
+            (Box::new(self.expr()?), IntervalUnit::Day)
+        } else {
+            return Err(self.error());
         };
         self.expect(")")?;
         Ok(NodeKind::DateAdd {
@@ -378,9 +380,10 @@ impl Parser<'_> {
     fn case(&mut self) -> Result<Node, DbError> {
         let at = self.at();
         self.expect_word("CASE")?;
-        let operand = match self.is_word("WHEN") {
-            true => None,
-            false => Some(Box::new(self.expr()?)),
+        let operand = if self.is_word("WHEN") {
+            None
+        } else {
+            Some(Box::new(self.expr()?))
         };
         let mut branches = Vec::new();
         while self.eat_word("WHEN") {
@@ -391,9 +394,10 @@ impl Parser<'_> {
         if branches.is_empty() {
             return Err(self.error());
         }
-        let otherwise = match self.eat_word("ELSE") {
-            true => Some(Box::new(self.expr()?)),
-            false => None,
+        let otherwise = if self.eat_word("ELSE") {
+            Some(Box::new(self.expr()?))
+        } else {
+            None
         };
         self.expect_word("END")?;
         let kind = NodeKind::Case {
@@ -422,9 +426,10 @@ impl Parser<'_> {
                 call.star = true;
             } else if !self.is_symbol(")") {
                 call.distinct = self.eat_word("DISTINCT");
-                call.args = match call.name.name.eq_ignore_ascii_case("TRIM") {
-                    true => self.trim_arguments(&mut call.name)?,
-                    false => self.list(Self::expr)?,
+                call.args = if call.name.name.eq_ignore_ascii_case("TRIM") {
+                    self.trim_arguments(&mut call.name)?
+                } else {
+                    self.list(Self::expr)?
                 };
                 if self.is_word("ORDER") {
                     call.order = self.order_by()?;
@@ -502,10 +507,7 @@ impl Parser<'_> {
         let begins = ["PARTITION", "ORDER", "ROWS", "RANGE", "GROUPS"];
         let has_base = self.is_name() && !begins.iter().any(|word| self.is_word(word));
         let mut over = Over {
-            base: match has_base {
-                true => Some(self.ident()?),
-                false => None,
-            },
+            base: if has_base { Some(self.ident()?) } else { None },
             is_named: false,
             partition: Vec::new(),
             order: Vec::new(),
@@ -531,13 +533,12 @@ impl Parser<'_> {
     fn window_frame(&mut self) -> Result<WindowFrame, DbError> {
         let by_rows = self.is_word("ROWS");
         self.advance();
-        let (start, end) = match self.eat_word("BETWEEN") {
-            true => {
-                let start = self.frame_bound()?;
-                self.expect_word("AND")?;
-                (start, self.frame_bound()?)
-            }
-            false => (self.frame_bound()?, FrameBound::CurrentRow),
+        let (start, end) = if self.eat_word("BETWEEN") {
+            let start = self.frame_bound()?;
+            self.expect_word("AND")?;
+            (start, self.frame_bound()?)
+        } else {
+            (self.frame_bound()?, FrameBound::CurrentRow)
         };
         if self.is_word("EXCLUDE") {
             return self.unsupported("EXCLUDE in a window frame");
@@ -553,13 +554,13 @@ impl Parser<'_> {
         if self.eat_words(&["CURRENT", "ROW"]) {
             return Ok(FrameBound::CurrentRow);
         }
-        let distance = match self.eat_word("UNBOUNDED") {
-            true => None,
-            false if matches!(self.token().kind, TokenKind::Number(_)) => {
-                let distance = u32::try_from(self.number()?);
-                Some(distance.or_else(|_| self.unsupported("a window frame offset of this size"))?)
-            }
-            false => return self.unsupported("this window frame offset"),
+        let distance = if self.eat_word("UNBOUNDED") {
+            None
+        } else if matches!(self.token().kind, TokenKind::Number(_)) {
+            let distance = u32::try_from(self.number()?);
+            Some(distance.or_else(|_| self.unsupported("a window frame offset of this size"))?)
+        } else {
+            return self.unsupported("this window frame offset");
         };
         let preceding = self.eat_word("PRECEDING");
         if !preceding {

@@ -349,9 +349,10 @@ impl Parser<'_> {
             let message = "Dynamic SQL is not allowed in stored function or trigger";
             return reject(1336, "0A000", message.to_owned());
         }
-        match statement.ends_transaction() {
-            true => Err(errors::commit_not_allowed(self.dialect).at(at)),
-            false => Ok(()),
+        if statement.ends_transaction() {
+            Err(errors::commit_not_allowed(self.dialect).at(at))
+        } else {
+            Ok(())
         }
     }
 }

@@ -327,16 +327,15 @@ impl Parser<'_> {
     fn case_statement(&mut self) -> Result<(), DbError> {
         let offset = self.at();
         self.expect_word("CASE")?;
-        let operand = match self.is_word("WHEN") {
-            true => None,
-            false => {
-                let operand = self.expr()?;
-                if !is_pure(&operand) {
-                    let feature = "a CASE operand with function calls or subqueries";
-                    return errors::unsupported(feature, operand.at);
-                }
-                Some(operand)
+        let operand = if self.is_word("WHEN") {
+            None
+        } else {
+            let operand = self.expr()?;
+            if !is_pure(&operand) {
+                let feature = "a CASE operand with function calls or subqueries";
+                return errors::unsupported(feature, operand.at);
             }
+            Some(operand)
         };
         let (mut tests, mut ends) = (Vec::new(), Vec::new());
         while self.eat_word("WHEN") {
@@ -361,11 +360,10 @@ impl Parser<'_> {
         if tests.is_empty() {
             return Err(self.error());
         }
-        match self.eat_word("ELSE") {
-            true => self.program_statements(&["END"])?,
-            false => {
-                self.emit(Instruction::CaseNotFound);
-            }
+        if self.eat_word("ELSE") {
+            self.program_statements(&["END"])?;
+        } else {
+            self.emit(Instruction::CaseNotFound);
         }
         self.expect_word("END")?;
         self.expect_word("CASE")?;
@@ -455,9 +453,10 @@ impl Parser<'_> {
     }
 
     fn expect_assignment(&mut self) -> Result<(), DbError> {
-        match self.eat(":=") {
-            true => Ok(()),
-            false => self.expect("="),
+        if self.eat(":=") {
+            Ok(())
+        } else {
+            self.expect("=")
         }
     }
 }

@@ -71,9 +71,10 @@ impl<'t> Tokens<'t> {
             let token = &self.list[*position];
             out.push_str(&self.text[done..token.at]);
             let was_quoted = matches!(token.kind, TokenKind::Word { quote: Some(_), .. });
-            match always_quoted || was_quoted {
-                true => out.push_str(&quote_identifier(new)),
-                false => out.push_str(new),
+            if always_quoted || was_quoted {
+                out.push_str(&quote_identifier(new));
+            } else {
+                out.push_str(new);
             }
             done = token.end;
         }

@@ -83,9 +83,10 @@ impl Parser<'_> {
 
     fn query_clauses(&mut self) -> Result<Query, DbError> {
         let at = self.at();
-        let (with, recursive) = match self.is_word("WITH") {
-            true => self.with()?,
-            false => (Vec::new(), false),
+        let (with, recursive) = if self.is_word("WITH") {
+            self.with()?
+        } else {
+            (Vec::new(), false)
         };
         let body = self.query_body()?;
         let mut query = Query {
@@ -167,9 +168,10 @@ impl Parser<'_> {
         let recursive = self.eat_word("RECURSIVE");
         let list = self.list(|parser| {
             let name = parser.ident()?;
-            let columns = match parser.is_symbol("(") {
-                true => parser.parenthesized(Self::ident)?,
-                false => Vec::new(),
+            let columns = if parser.is_symbol("(") {
+                parser.parenthesized(Self::ident)?
+            } else {
+                Vec::new()
             };
             parser.expect_word("AS")?;
             if parser.is_sqlite() {
@@ -437,10 +439,11 @@ impl Parser<'_> {
             let kind = if self.eat_word("JOIN") || self.eat_words(&["INNER", "JOIN"]) {
                 JoinKind::Inner
             } else if self.eat_words(&["CROSS", "JOIN"]) {
-                match self.is_sqlite() {
+                if self.is_sqlite() {
                     // SQLite never reorders a CROSS JOIN.
-                    true => JoinKind::Straight,
-                    false => JoinKind::Inner,
+                    JoinKind::Straight
+                } else {
+                    JoinKind::Inner
                 }
             } else if !self.is_sqlite() && self.eat_word("STRAIGHT_JOIN") {
                 JoinKind::Straight
@@ -512,9 +515,10 @@ impl Parser<'_> {
                 )
                 .at(at));
             }
-            let columns = match self.is_symbol("(") && !self.is_sqlite() {
-                true => self.parenthesized(Self::ident)?,
-                false => Vec::new(),
+            let columns = if self.is_symbol("(") && !self.is_sqlite() {
+                self.parenthesized(Self::ident)?
+            } else {
+                Vec::new()
             };
             return Ok(TableRef::Derived {
                 end: self.last_end(),
@@ -527,16 +531,18 @@ impl Parser<'_> {
         }
         // MySQL reserves the word. In MariaDB, it is handled below like any other name.
         if self.dialect == Dialect::MySql && self.eat_word("JSON_TABLE") {
-            return match self.is_symbol("(") {
-                true => crate::errors::unsupported("JSON_TABLE", at),
-                false => Err(self.error()),
+            return if self.is_symbol("(") {
+                crate::errors::unsupported("JSON_TABLE", at)
+            } else {
+                Err(self.error())
             };
         }
         let name = self.table_name()?;
         if self.is_sqlite() && name.schema.is_none() && self.eat("(") {
-            let args = match self.is_symbol(")") {
-                true => Vec::new(),
-                false => self.list(Self::expr)?,
+            let args = if self.is_symbol(")") {
+                Vec::new()
+            } else {
+                self.list(Self::expr)?
             };
             self.expect(")")?;
             return Ok(TableRef::Function {

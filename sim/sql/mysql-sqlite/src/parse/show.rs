@@ -76,9 +76,10 @@ impl Parser<'_> {
 
     /// `[FROM database]`.
     fn shown_database(&mut self) -> Result<Option<Ident>, DbError> {
-        match self.eat_word("IN") || self.eat_word("FROM") {
-            true => self.ident().map(Some),
-            false => Ok(None),
+        if self.eat_word("IN") || self.eat_word("FROM") {
+            self.ident().map(Some)
+        } else {
+            Ok(None)
         }
     }
 

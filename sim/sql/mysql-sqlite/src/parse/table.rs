@@ -254,9 +254,10 @@ impl Parser<'_> {
     pub(super) fn references(&mut self) -> Result<ReferencesClause, DbError> {
         self.expect_word("REFERENCES")?;
         let parent = self.table_name()?;
-        let columns = match self.is_symbol("(") {
-            true => self.parenthesized(Self::ident)?,
-            false => Vec::new(),
+        let columns = if self.is_symbol("(") {
+            self.parenthesized(Self::ident)?
+        } else {
+            Vec::new()
         };
         let mut reference = ReferencesClause {
             parent,
@@ -306,9 +307,10 @@ impl Parser<'_> {
     pub(super) fn column_def(&mut self) -> Result<ColumnDef, DbError> {
         let name = self.ident()?;
         let ends = self.is_symbol(",") || self.is_symbol(")") || self.is_end();
-        let ty: Option<TypeName> = match self.is_sqlite() {
-            true if ends || self.starts_column_option() => None,
-            _ => Some(self.column_type()?),
+        let ty: Option<TypeName> = if self.is_sqlite() && (ends || self.starts_column_option()) {
+            None
+        } else {
+            Some(self.column_type()?)
         };
         let mut options = Vec::new();
         let mut ty = ty;

@@ -37,9 +37,10 @@ impl Parser<'_> {
         self.expect_word("ON")?;
         let table = self.ident()?;
         self.eat_words(&["FOR", "EACH", "ROW"]);
-        let when = match self.eat_word("WHEN") {
-            true => Some(self.nested_statement(|parser| parser.expr().map(select_expr))?),
-            false => None,
+        let when = if self.eat_word("WHEN") {
+            Some(self.nested_statement(|parser| parser.expr().map(select_expr))?)
+        } else {
+            None
         };
         self.expect_word("BEGIN")?;
         let mut body = Vec::new();
@@ -99,9 +100,10 @@ impl Parser<'_> {
             return Err(self.error());
         };
         self.advance();
-        let message = match self.eat(",") {
-            true => Some(Box::new(self.expr()?)),
-            false => None,
+        let message = if self.eat(",") {
+            Some(Box::new(self.expr()?))
+        } else {
+            None
         };
         self.expect(")")?;
         self.node(NodeKind::Raise(action, message), at)

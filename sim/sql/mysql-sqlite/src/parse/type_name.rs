@@ -11,9 +11,10 @@ impl Parser<'_> {
     /// Parses the type of a cast, variable or parameter.
     pub(super) fn type_name(&mut self) -> Result<TypeName, DbError> {
         let ty = self.column_type()?;
-        match ty.has_binary_collation {
-            true => crate::errors::unsupported("the attribute BINARY outside a column", ty.at),
-            false => Ok(ty),
+        if ty.has_binary_collation {
+            crate::errors::unsupported("the attribute BINARY outside a column", ty.at)
+        } else {
+            Ok(ty)
         }
     }
 

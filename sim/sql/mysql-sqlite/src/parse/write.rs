@@ -25,18 +25,20 @@ impl Parser<'_> {
 
     /// Parses a constraint's `ON CONFLICT action` (SQLite).
     pub(super) fn on_conflict(&mut self) -> Result<ConflictAction, DbError> {
-        match self.is_sqlite() && self.eat_words(&["ON", "CONFLICT"]) {
-            true => self.conflict_action(),
-            false => Ok(ConflictAction::Abort),
+        if self.is_sqlite() && self.eat_words(&["ON", "CONFLICT"]) {
+            self.conflict_action()
+        } else {
+            Ok(ConflictAction::Abort)
         }
     }
 
     /// Parses SQLite's `OR action` or MySQL's `IGNORE`.
     fn or_clause(&mut self) -> Result<Option<ConflictAction>, DbError> {
         if self.is_sqlite() {
-            return match self.eat_word("OR") {
-                true => self.conflict_action().map(Some),
-                false => Ok(None),
+            return if self.eat_word("OR") {
+                self.conflict_action().map(Some)
+            } else {
+                Ok(None)
             };
         }
         if self.is_word("DELAYED") {
@@ -55,9 +57,10 @@ impl Parser<'_> {
     pub(super) fn insert(&mut self, with: Vec<Cte>, recursive: bool) -> Result<Statement, DbError> {
         let is_replace = self.is_word("REPLACE");
         self.advance();
-        let mut or = match is_replace && self.is_sqlite() {
-            true => None,
-            false => self.or_clause()?,
+        let mut or = if is_replace && self.is_sqlite() {
+            None
+        } else {
+            self.or_clause()?
         };
         if is_replace {
             or = Some(ConflictAction::Replace);
@@ -68,9 +71,10 @@ impl Parser<'_> {
             self.eat_word("INTO");
         }
         let table = self.table_name()?;
-        let alias = match self.is_sqlite() && self.eat_word("AS") {
-            true => Some(self.ident()?),
-            false => None,
+        let alias = if self.is_sqlite() && self.eat_word("AS") {
+            Some(self.ident()?)
+        } else {
+            None
         };
         let mut columns = Vec::new();
         if self.is_symbol("(") && !self.starts_query() {
@@ -84,9 +88,10 @@ impl Parser<'_> {
         let mut new_alias = None;
         if self.dialect == Dialect::MySql && self.eat_word("AS") {
             let name = self.ident()?;
-            let columns = match self.is_symbol("(") {
-                true => self.parenthesized(Self::ident)?,
-                false => Vec::new(),
+            let columns = if self.is_symbol("(") {
+                self.parenthesized(Self::ident)?
+            } else {
+                Vec::new()
             };
             new_alias = Some((name, columns));
         }
@@ -195,9 +200,10 @@ impl Parser<'_> {
 
     fn assignments(&mut self) -> Result<Vec<Assignment>, DbError> {
         self.list(|parser| {
-            let columns = match parser.is_sqlite() && parser.is_symbol("(") {
-                true => parser.parenthesized(|p| p.ident().map(|column| vec![column]))?,
-                false => vec![parser.column_path()?],
+            let columns = if parser.is_sqlite() && parser.is_symbol("(") {
+                parser.parenthesized(|p| p.ident().map(|column| vec![column]))?
+            } else {
+                vec![parser.column_path()?]
             };
             if parser.is_sqlite() || !parser.eat(":=") {
                 parser.expect("=")?;
@@ -227,24 +233,28 @@ impl Parser<'_> {
         let at = self.at();
         self.expect_word("UPDATE")?;
         let or = self.or_clause()?;
-        let tables = match self.is_sqlite() {
-            true => vec![self.sqlite_target()?],
-            false => self.list(Self::table_ref)?,
+        let tables = if self.is_sqlite() {
+            vec![self.sqlite_target()?]
+        } else {
+            self.list(Self::table_ref)?
         };
         self.expect_word("SET")?;
         let set = self.assignments()?;
-        let from = match self.is_sqlite() && self.eat_word("FROM") {
-            true => self.list(Self::table_ref)?,
-            false => Vec::new(),
+        let from = if self.is_sqlite() && self.eat_word("FROM") {
+            self.list(Self::table_ref)?
+        } else {
+            Vec::new()
         };
-        let filter = match self.eat_word("WHERE") {
-            true => Some(self.expr()?),
-            false => None,
+        let filter = if self.eat_word("WHERE") {
+            Some(self.expr()?)
+        } else {
+            None
         };
         let (order, limit) = self.order_and_limit()?;
-        let returning = match self.is_sqlite() {
-            true => self.returning()?,
-            false => None,
+        let returning = if self.is_sqlite() {
+            self.returning()?
+        } else {
+            None
         };
         Ok(Statement::Update(Box::new(Update {
             with,
@@ -269,9 +279,10 @@ impl Parser<'_> {
         if self.is_sqlite() {
             return Ok((Vec::new(), None));
         }
-        let order = match self.is_word("ORDER") {
-            true => self.order_by()?,
-            false => Vec::new(),
+        let order = if self.is_word("ORDER") {
+            self.order_by()?
+        } else {
+            Vec::new()
         };
         let mut limit = None;
         if self.eat_word("LIMIT") {
@@ -293,9 +304,10 @@ impl Parser<'_> {
     /// Parses the target table of a SQLite `UPDATE` or `DELETE`.
     fn sqlite_target(&mut self) -> Result<TableRef, DbError> {
         let name = self.table_name()?;
-        let alias = match self.eat_word("AS") {
-            true => Some(self.ident()?),
-            false => None,
+        let alias = if self.eat_word("AS") {
+            Some(self.ident()?)
+        } else {
+            None
         };
         let mut target = TableRef::Table {
             name,
@@ -421,12 +433,13 @@ impl Parser<'_> {
             }
         }
         let operand = self.default_operand()?;
-        match negative {
-            false => Ok(operand),
-            true => self.node(
+        if negative {
+            self.node(
                 NodeKind::Unary(crate::plan::expr::Unary::Negate, Box::new(operand)),
                 at,
-            ),
+            )
+        } else {
+            Ok(operand)
         }
     }
 }

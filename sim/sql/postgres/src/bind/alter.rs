@@ -197,9 +197,10 @@ impl Binder<'_> {
         let is_type = head
             .split_whitespace()
             .any(|word| word.eq_ignore_ascii_case("TYPE"));
-        let target = match is_type {
-            true => self.composite_target(name, at),
-            false => self.ddl_target(name, mode.unwrap_or(TableLockMode::AccessExclusive)),
+        let target = if is_type {
+            self.composite_target(name, at)
+        } else {
+            self.ddl_target(name, mode.unwrap_or(TableLockMode::AccessExclusive))
         };
         let table = match target {
             Err(missing) if *if_exists && &*missing.code == "42P01" => {

@@ -103,9 +103,10 @@ impl Binder<'_> {
         let (schema, name) = self.split_name(&function.name, at)?;
         let is_builtin = super::builtins::has_function_named(&name)
             && self.catalog.routines(schema.as_deref(), &name).is_empty();
-        let found = match is_builtin {
-            true => None,
-            false => self.find_function(function, false)?.ok(),
+        let found = if is_builtin {
+            None
+        } else {
+            self.find_function(function, false)?.ok()
         };
         let Some(old) = found else {
             return unsupported("altering a built-in function", at);
@@ -171,9 +172,10 @@ impl Binder<'_> {
                 missing,
                 cascade,
             },
-            match self.is_procedure() {
-                true => "DROP PROCEDURE",
-                false => "DROP FUNCTION",
+            if self.is_procedure() {
+                "DROP PROCEDURE"
+            } else {
+                "DROP FUNCTION"
             },
         ))
     }

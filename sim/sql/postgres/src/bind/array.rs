@@ -138,9 +138,10 @@ impl Binder<'_> {
                         Some(bound) => {
                             let bound = self.expr(bound)?;
                             let bound = self.require_type(bound, Type::Int4, "array subscript")?;
-                            match from_zero {
-                                true => super::system::offset(bound.expr, 1),
-                                false => bound.expr,
+                            if from_zero {
+                                super::system::offset(bound.expr, 1)
+                            } else {
+                                bound.expr
                             }
                         }
                     });
@@ -152,9 +153,10 @@ impl Binder<'_> {
         };
         let index = self.expr(index)?;
         let index = self.require_type(index, Type::Int4, "array subscript")?;
-        let index = match from_zero {
-            false => index.expr,
-            true => super::system::offset(index.expr, 1),
+        let index = if from_zero {
+            super::system::offset(index.expr, 1)
+        } else {
+            index.expr
         };
         let expr = Expr::Call {
             function: Function::ArrayElement,

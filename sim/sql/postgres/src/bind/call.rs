@@ -688,9 +688,10 @@ impl Binder<'_> {
         let mut texts = Vec::with_capacity(args.len());
         for arg in args {
             // A separator or a format string is declared as text.
-            let typed = match texts.is_empty() && name != "concat" {
-                true => self.resolve_unknown(arg.clone())?,
-                false => self.any_operand(arg.clone())?,
+            let typed = if texts.is_empty() && name != "concat" {
+                self.resolve_unknown(arg.clone())?
+            } else {
+                self.any_operand(arg.clone())?
             };
             texts.push(if typed.ty == Type::Text {
                 typed.expr

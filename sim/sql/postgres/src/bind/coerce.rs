@@ -144,9 +144,10 @@ impl Binder<'_> {
         let runs_in_other_zone = is_foreign_zone || self.is_in_stored_expression();
         let reads_text = category(typed.ty) == Category::String && depends_on_zone(target.ty);
         // Partition pruning must not mistake the result for a constant either.
-        let is_deferred = match uses_time_zone(typed.ty, target.ty) {
-            true => runs_in_other_zone || self.defers_planning_errors,
-            false => runs_in_other_zone && reads_text,
+        let is_deferred = if uses_time_zone(typed.ty, target.ty) {
+            runs_in_other_zone || self.defers_planning_errors
+        } else {
+            runs_in_other_zone && reads_text
         };
         if let Expr::Const(value) = &typed.expr
             && !is_stable

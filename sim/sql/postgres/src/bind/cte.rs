@@ -378,9 +378,10 @@ fn refers_to_outer(query: &impl Visit, name: &str) -> bool {
 
         fn pre_visit_query(&mut self, query: &ast::Query) -> ControlFlow<()> {
             let mut ctes = query.with.iter().flat_map(|with| &with.cte_tables);
-            match ctes.any(|cte| ident(&cte.alias.name) == self.0) {
-                true => ControlFlow::Break(()),
-                false => ControlFlow::Continue(()),
+            if ctes.any(|cte| ident(&cte.alias.name) == self.0) {
+                ControlFlow::Break(())
+            } else {
+                ControlFlow::Continue(())
             }
         }
     }

@@ -411,13 +411,13 @@ impl Binder<'_> {
         for name in names {
             let (_, name) = self.split_name(name, at)?;
             reject_if(name == qualified::PUBLIC, "DROP SCHEMA public", at)?;
-            match self.catalog.has_schema(&name) {
-                true => found.push(name.into()),
-                false if if_exists => missing.push(name.into()),
-                false => {
-                    let message = format!("schema \"{name}\" does not exist");
-                    return Err(DbError::postgres("3F000", message));
-                }
+            if self.catalog.has_schema(&name) {
+                found.push(name.into());
+            } else if if_exists {
+                missing.push(name.into());
+            } else {
+                let message = format!("schema \"{name}\" does not exist");
+                return Err(DbError::postgres("3F000", message));
             }
         }
         let ddl = Ddl::DropSchemas {

@@ -101,9 +101,10 @@ fn constant(value: &Value, declared: DeclaredType) -> Vec<Piece> {
     }
     let printed = constant_text(value, declared.ty);
     let is_typed = printed.starts_with('\'') || value.is_null() || declared.modifier.is_some();
-    match is_typed {
-        true => vec![text(printed), text("::"), Piece::Type(declared)],
-        false => vec![text(printed)],
+    if is_typed {
+        vec![text(printed), text("::"), Piece::Type(declared)]
+    } else {
+        vec![text(printed)]
     }
 }
 
@@ -259,9 +260,10 @@ impl Printer<'_, '_> {
                 low,
                 high,
             } => {
-                let (above, word, below, shape) = match negated {
-                    false => (">=", " AND ", "<=", Shape::And),
-                    true => ("<", " OR ", ">", Shape::Or),
+                let (above, word, below, shape) = if *negated {
+                    ("<", " OR ", ">", Shape::Or)
+                } else {
+                    (">=", " AND ", "<=", Shape::And)
                 };
                 let low = redundant(self.operator(expr, above, low)?.0);
                 let high = redundant(self.operator(expr, below, high)?.0);
@@ -597,13 +599,12 @@ impl Printer<'_, '_> {
                 let label = vec![text("::"), Piece::Type(target)];
                 let is_simple = node.shape.binds_tighter(Shape::Other, false);
                 let uses_text = [from, target.ty].map(category).contains(&Category::String);
-                match is_simple {
-                    true => ([operand, label].concat(), Shape::Atom),
-                    false => {
-                        let operand = [vec![text("(")], node.pieces, vec![text(")")], label];
-                        let shape = if uses_text { Shape::Other } else { Shape::Atom };
-                        (operand.concat(), shape)
-                    }
+                if is_simple {
+                    ([operand, label].concat(), Shape::Atom)
+                } else {
+                    let operand = [vec![text("(")], node.pieces, vec![text(")")], label];
+                    let shape = if uses_text { Shape::Other } else { Shape::Atom };
+                    (operand.concat(), shape)
                 }
             }
         };

@@ -429,9 +429,10 @@ impl Binder<'_> {
                 list.push(description);
             }
         }
-        match list.is_empty() {
-            true => result,
-            false => Err(DbError::unsupported(list.join("; "), position)),
+        if list.is_empty() {
+            result
+        } else {
+            Err(DbError::unsupported(list.join("; "), position))
         }
     }
 

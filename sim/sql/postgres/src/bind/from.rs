@@ -49,9 +49,10 @@ pub fn undefined_relation(schema: Option<&str>, name: &str) -> DbError {
     let full = display_name(schema, name);
     // Unqualified names are also looked up in `pg_catalog`.
     let schema = schema.unwrap_or("pg_catalog");
-    match is_system_relation(schema, name) {
-        true => DbError::unsupported(format!("the system catalog {full}"), None),
-        false => DbError::postgres("42P01", format!("relation \"{full}\" does not exist")),
+    if is_system_relation(schema, name) {
+        DbError::unsupported(format!("the system catalog {full}"), None)
+    } else {
+        DbError::postgres("42P01", format!("relation \"{full}\" does not exist"))
     }
 }
 
@@ -610,12 +611,11 @@ impl Binder<'_> {
     /// Returns 3F000 if the schema does not exist.
     pub(super) fn require_schema(&self, name: &str) -> Result<(), DbError> {
         let is_system_schema = matches!(name, "pg_catalog" | "information_schema");
-        match is_system_schema || self.catalog.has_schema(name) {
-            true => Ok(()),
-            false => {
-                let message = format!("schema \"{name}\" does not exist");
-                Err(DbError::postgres("3F000", message))
-            }
+        if is_system_schema || self.catalog.has_schema(name) {
+            Ok(())
+        } else {
+            let message = format!("schema \"{name}\" does not exist");
+            Err(DbError::postgres("3F000", message))
         }
     }
 

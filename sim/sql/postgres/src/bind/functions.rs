@@ -165,9 +165,10 @@ fn range_functions(name: &str) -> Vec<Candidate> {
             pure(&[Type::Range(element)], *element, function)
         }),
         "lower_inf" | "upper_inf" | "lower_inc" | "upper_inc" => over(&|element| {
-            let function = match name.ends_with("inf") {
-                true => F::RangeIsUnbounded(name.starts_with("upper")),
-                false => F::RangeIsInclusive(name.starts_with("upper")),
+            let function = if name.ends_with("inf") {
+                F::RangeIsUnbounded(name.starts_with("upper"))
+            } else {
+                F::RangeIsInclusive(name.starts_with("upper"))
             };
             pure(&[Type::Range(element)], Bool, function)
         }),

@@ -51,9 +51,10 @@ impl Binder<'_> {
         )?;
         let foreign = !index_options.is_empty() || !alter_options.is_empty();
         reject_if(foreign, "index options", at)?;
-        let mode = match concurrently {
-            true => TableLockMode::ShareUpdateExclusive,
-            false => TableLockMode::Share,
+        let mode = if *concurrently {
+            TableLockMode::ShareUpdateExclusive
+        } else {
+            TableLockMode::Share
         };
         let table = self.ddl_target(table_name, mode)?;
         if *concurrently && table.partitioned.is_some() {
@@ -166,9 +167,10 @@ impl Binder<'_> {
             if_not_exists: create.if_not_exists,
             concurrently: create.concurrently,
         };
-        Ok(match steps.is_empty() {
-            true => own,
-            false => Ddl::Group([vec![own], steps].concat()),
+        Ok(if steps.is_empty() {
+            own
+        } else {
+            Ddl::Group([vec![own], steps].concat())
         })
     }
 

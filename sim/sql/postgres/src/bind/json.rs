@@ -22,9 +22,10 @@ pub(super) fn to_json_expr(mut typed: Typed, binary: bool) -> Result<Expr, DbErr
             args.push(Expr::Const(Value::text(name)));
             args.push(to_json_expr(Typed::new(field, ty, typed.at), binary)?);
         }
-        let function = match binary {
-            true => Function::JsonbBuildObject,
-            false => Function::RowToJson,
+        let function = if binary {
+            Function::JsonbBuildObject
+        } else {
+            Function::RowToJson
         };
         let json = Expr::Call { function, args };
         return Ok(super::row::unless_null(typed.expr, json));

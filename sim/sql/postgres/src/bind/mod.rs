@@ -557,9 +557,10 @@ impl Binder<'_> {
         }
         let references = &self.references;
         // The query of a view that is being defined is neither rewritten nor planned.
-        let mut locks = match self.needs_rows {
-            true => references.analysis_locks(),
-            false => references.named_locks(),
+        let mut locks = if self.needs_rows {
+            references.analysis_locks()
+        } else {
+            references.named_locks()
         };
         let analysis_lock_count = locks.len();
         if self.needs_rows {
@@ -611,9 +612,10 @@ impl Binder<'_> {
     /// Abandons this attempt unless it has the stack space for a deep tree.
     fn require_room(&mut self) -> Result<(), DbError> {
         self.needs_room = true;
-        match self.has_room {
-            true => Ok(()),
-            false => Err(too_deep(self.begin)),
+        if self.has_room {
+            Ok(())
+        } else {
+            Err(too_deep(self.begin))
         }
     }
 

@@ -231,10 +231,11 @@ impl Binder<'_> {
                 format!("relation \"{name}\" already exists"),
             ));
         }
-        let bound = match exists {
+        let bound = if exists {
             // No table is created, so the server does not examine the bound.
-            true => Bound::Default,
-            false => self.partition_bound(&parent, &new.table.name.clone(), bound, at)?,
+            Bound::Default
+        } else {
+            self.partition_bound(&parent, &new.table.name.clone(), bound, at)?
         };
         for column in parent.columns.iter().filter(|c| !c.dropped) {
             new.table.columns.push(column.clone());

@@ -88,9 +88,10 @@ fn references(query: &Query, id: CteId, place: Place, found: &mut Vec<Place>) {
                 .as_ref()
                 .is_some_and(|g| !g.aggregates.is_empty());
             for (i, entry) in select.source.range.iter().enumerate() {
-                let place = match nullable.contains(&i) {
-                    true => Place::Within("an outer join"),
-                    false => place,
+                let place = if nullable.contains(&i) {
+                    Place::Within("an outer join")
+                } else {
+                    place
                 };
                 match &entry.kind {
                     RangeKind::Cte(other) if *other == id => found.push(match place {

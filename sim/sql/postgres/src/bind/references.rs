@@ -153,9 +153,10 @@ impl References {
         }
         self.blocks[self.current].references.push(Reference {
             clause: Clause::From,
-            planning: match is_scanned {
-                true => Planning::Scanned,
-                false => Planning::Never,
+            planning: if is_scanned {
+                Planning::Scanned
+            } else {
+                Planning::Never
             },
             alias: None,
             relation: Some((Arc::clone(table), mode)),

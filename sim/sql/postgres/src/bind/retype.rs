@@ -16,12 +16,13 @@ use crate::plan::walk;
 
 /// Returns 42602 if an enum label is longer than a name.
 pub(super) fn check_label(label: &str) -> Result<(), DbError> {
-    match crate::plan::qualified::truncate(label) == label {
-        true => Ok(()),
-        false => Err(DbError::postgres(
+    if crate::plan::qualified::truncate(label) == label {
+        Ok(())
+    } else {
+        Err(DbError::postgres(
             "42602",
             format!("invalid enum label \"{label}\""),
-        )),
+        ))
     }
 }
 

@@ -92,9 +92,10 @@ impl Binder<'_> {
                 body_error: body_error.map(Box::new),
                 replace: create.or_replace,
             },
-            match is_procedure {
-                true => "CREATE PROCEDURE",
-                false => "CREATE FUNCTION",
+            if is_procedure {
+                "CREATE PROCEDURE"
+            } else {
+                "CREATE FUNCTION"
             },
         ))
     }

@@ -242,11 +242,12 @@ impl Binder<'_> {
             return Err(DbError::postgres("0A000", message));
         };
         self.depend_on_change(&table, super::depend::Change::Insert);
-        let fill = match populates {
-            true => Some(Box::new(
+        let fill = if populates {
+            Some(Box::new(
                 self.view_query(table.id, &materialized.definition)?,
-            )),
-            false => None,
+            ))
+        } else {
+            None
         };
         let width = fill
             .as_ref()

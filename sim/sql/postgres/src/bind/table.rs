@@ -130,9 +130,10 @@ impl Binder<'_> {
             "an unlogged temporary table",
             at,
         )?;
-        let (schema, name) = match is_temporary {
-            true => self.temporary_name(&create.name, at)?,
-            false => self.new_name(&create.name, at)?,
+        let (schema, name) = if is_temporary {
+            self.temporary_name(&create.name, at)?
+        } else {
+            self.new_name(&create.name, at)?
         };
         let mut new = NewTable::new(Table {
             schema,
@@ -635,9 +636,10 @@ pub(super) fn reject_subqueries(typed: &super::Typed, place: &str) -> Result<(),
         );
         !found
     });
-    match found {
-        true => error("0A000", format!("cannot use subquery in {place}"), typed.at),
-        false => Ok(()),
+    if found {
+        error("0A000", format!("cannot use subquery in {place}"), typed.at)
+    } else {
+        Ok(())
     }
 }
 

@@ -148,9 +148,10 @@ impl Dialect for Guarded {
         // A quantified operator may stand for `LIKE`.
         let next = &parser.peek_nth_token_ref(1).token;
         let is_quantified = ["ANY", "SOME", "ALL"].iter().any(|w| is_keyword(next, w));
-        Some(Ok(self.prec_value(match is_quantified {
-            true => Precedence::Like,
-            false => Precedence::PgOther,
+        Some(Ok(self.prec_value(if is_quantified {
+            Precedence::Like
+        } else {
+            Precedence::PgOther
         })))
     }
 

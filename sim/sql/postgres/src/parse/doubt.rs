@@ -49,18 +49,20 @@ pub(super) fn classify(error: DbError, statement: &[TokenWithSpan]) -> DbError {
 /// Marks a syntax error at a token as a parser failure. A hand-written parser reports the end of
 /// the input only where the server's grammar requires more.
 pub(super) fn classify_token(error: DbError) -> DbError {
-    match error.message.starts_with("syntax error at or near") {
-        true => error.into_parser_failure(),
-        false => error,
+    if error.message.starts_with("syntax error at or near") {
+        error.into_parser_failure()
+    } else {
+        error
     }
 }
 
 /// Marks an unexpected end of the input as a parser failure, unless the statement is certainly
 /// invalid. `sqlparser` requires some clauses that are optional on the server.
 pub(super) fn classify_end(error: DbError, statement: &[TokenWithSpan]) -> DbError {
-    match &*error.message == "syntax error at end of input" && !is_malformed(statement) {
-        true => error.into_parser_failure(),
-        false => error,
+    if &*error.message == "syntax error at end of input" && !is_malformed(statement) {
+        error.into_parser_failure()
+    } else {
+        error
     }
 }
 

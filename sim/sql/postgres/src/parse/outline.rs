@@ -318,9 +318,10 @@ impl Outline {
             (self.verb, self.kind) = (Verb::Create, ObjectKind::Constraint);
             self.noun = "constraint".to_owned();
             self.events = Events::STORES;
-            self.name.name = match tokens.eat_word("CONSTRAINT") {
-                true => tokens.name().ok()?.into(),
-                false => "".into(),
+            self.name.name = if tokens.eat_word("CONSTRAINT") {
+                tokens.name().ok()?.into()
+            } else {
+                "".into()
             };
         } else if tokens.eat_words(&["DROP", "CONSTRAINT"]) {
             (self.verb, self.kind) = (Verb::Drop, ObjectKind::Constraint);

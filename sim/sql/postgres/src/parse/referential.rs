@@ -62,8 +62,9 @@ pub fn delete_columns(text: &str) -> Result<Vec<String>, DbError> {
         tokens.advance();
     }
     tokens.advance();
-    match tokens.eat(&Token::LParen) {
-        true => tokens.names(),
-        false => Ok(Vec::new()),
+    if tokens.eat(&Token::LParen) {
+        tokens.names()
+    } else {
+        Ok(Vec::new())
     }
 }

@@ -197,18 +197,20 @@ fn comment(tokens: &mut Tokens<'_>) -> Result<Option<SchemaStatement>, DbError> 
     } else if tokens.eat_word("CONSTRAINT") {
         let name = tokens.name()?;
         tokens.expect_word("ON")?;
-        match tokens.eat_word("DOMAIN") {
-            true => None,
-            false => Some(CommentTarget::Constraint(written(&relation(tokens)?), name)),
+        if tokens.eat_word("DOMAIN") {
+            None
+        } else {
+            Some(CommentTarget::Constraint(written(&relation(tokens)?), name))
         }
     } else if tokens.eat_word("TRIGGER") {
         let name = tokens.name()?;
         tokens.expect_word("ON")?;
         Some(CommentTarget::Trigger(written(&relation(tokens)?), name))
     } else {
-        let kind = match tokens.eat_word("SEQUENCE") {
-            true => Some(ObjectKind::Relation),
-            false => object_type(tokens).map(|(_, kind, _)| *kind),
+        let kind = if tokens.eat_word("SEQUENCE") {
+            Some(ObjectKind::Relation)
+        } else {
+            object_type(tokens).map(|(_, kind, _)| *kind)
         };
         match kind {
             Some(ObjectKind::Relation) => {
@@ -354,9 +356,10 @@ fn alter_index(
         tokens.eat_word("COLUMN");
         let column = number(tokens).filter(|column| *column > 0);
         let has_target = tokens.eat_words(&["SET", "STATISTICS"])
-            && match tokens.eat(&Token::Minus) {
-                true => number(tokens) == Some(1),
-                false => number(tokens).is_some(),
+            && if tokens.eat(&Token::Minus) {
+                number(tokens) == Some(1)
+            } else {
+                number(tokens).is_some()
             };
         column
             .filter(|_| has_target)

@@ -93,9 +93,10 @@ pub fn row_type(relation: RelationId) -> u32 {
 
 /// Returns the OID of the array type of a type (`pg_type.typarray`), or 0 if it has none.
 pub fn array_type(element: u32) -> u32 {
-    match element < FIRST_NORMAL {
-        true => builtin(element).map_or(0, |ty| ty.array),
-        false => derived(split(element).0, ARRAY_TYPE_SLOT),
+    if element < FIRST_NORMAL {
+        builtin(element).map_or(0, |ty| ty.array)
+    } else {
+        derived(split(element).0, ARRAY_TYPE_SLOT)
     }
 }
 
@@ -294,9 +295,10 @@ pub fn format_type(oid: u32, modifier: Option<i32>, catalog: &dyn Catalog) -> Op
         }
         _ => return None,
     };
-    Some(match find_type(None, &name, catalog) == Some(oid) {
-        true => quote_identifier(&name),
-        false => full_name(&schema, &name),
+    Some(if find_type(None, &name, catalog) == Some(oid) {
+        quote_identifier(&name)
+    } else {
+        full_name(&schema, &name)
     })
 }
 

@@ -96,9 +96,10 @@ pub fn quote_identifier(name: &str) -> String {
     let plain =
         |(i, c): (usize, char)| c == '_' || c.is_ascii_lowercase() || (i > 0 && c.is_ascii_digit());
     let is_keyword = KEYWORDS.split(' ').any(|word| word == name);
-    match !name.is_empty() && !is_keyword && name.chars().enumerate().all(plain) {
-        true => name.to_owned(),
-        false => format!("\"{}\"", name.replace('"', "\"\"")),
+    if !name.is_empty() && !is_keyword && name.chars().enumerate().all(plain) {
+        name.to_owned()
+    } else {
+        format!("\"{}\"", name.replace('"', "\"\""))
     }
 }
 
@@ -114,9 +115,10 @@ pub fn regclass_name(catalog: &dyn Catalog, schema: Option<&str>, name: &str) ->
         return quote_identifier(name);
     };
     let id = |schema| catalog.relation(schema, name).as_ref().map(relation_id);
-    match id(None) == id(Some(schema)) {
-        true => quote_identifier(name),
-        false => full_name(schema, name),
+    if id(None) == id(Some(schema)) {
+        quote_identifier(name)
+    } else {
+        full_name(schema, name)
     }
 }
 

@@ -348,9 +348,10 @@ impl Source {
                 };
                 others.extend(needed.extract_if(.., |c| !stays(c)));
             }
-            match is_preserved {
-                true => others.extend(on),
-                false => needed.extend(on),
+            if is_preserved {
+                others.extend(on);
+            } else {
+                needed.extend(on);
             }
             node = Some(if is_left { left } else { right });
         }

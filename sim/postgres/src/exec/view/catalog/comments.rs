@@ -60,9 +60,10 @@ fn resolve(schema: &Schema, target: &CommentTarget) -> Result<ObjectAddress, DbE
             let table = schema
                 .tables
                 .get(&RelationId(regclass_input(schema, table)?));
-            return match table.is_some_and(|t| t.triggers.iter().any(|own| *own.name == **name)) {
-                true => unknown(format!("the trigger {name}")),
-                false => missing(schema, table, "trigger", name),
+            return if table.is_some_and(|t| t.triggers.iter().any(|own| *own.name == **name)) {
+                unknown(format!("the trigger {name}"))
+            } else {
+                missing(schema, table, "trigger", name)
             };
         }
     })

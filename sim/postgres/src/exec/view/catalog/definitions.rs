@@ -100,9 +100,10 @@ fn column_list(table: &Table, positions: impl IntoIterator<Item = usize>) -> Str
 }
 
 fn table_name(schema: &Schema, table: &Table, pretty: bool) -> String {
-    match pretty {
-        true => qualified::regclass_name(schema, Some(&table.schema), &table.name),
-        false => full_name(&table.schema, &table.name),
+    if pretty {
+        qualified::regclass_name(schema, Some(&table.schema), &table.name)
+    } else {
+        full_name(&table.schema, &table.name)
     }
 }
 
@@ -175,9 +176,10 @@ pub(in crate::exec) fn key_text(
         return Ok(column_name(table, at));
     }
     let text = print(schema, table, &key.expr, &key.deparsed, pretty)?;
-    Ok(match key.deparsed.is_call() {
-        true => text,
-        false => format!("({text})"),
+    Ok(if key.deparsed.is_call() {
+        text
+    } else {
+        format!("({text})")
     })
 }
 
@@ -199,9 +201,10 @@ pub(super) fn index_column(
 }
 
 fn include_clause(table: &Table, index: &Index) -> String {
-    match index.include.is_empty() {
-        true => String::new(),
-        false => format!(" INCLUDE ({})", column_list(table, index.include.clone())),
+    if index.include.is_empty() {
+        String::new()
+    } else {
+        format!(" INCLUDE ({})", column_list(table, index.include.clone()))
     }
 }
 
@@ -242,9 +245,12 @@ pub(super) fn index_definition(
     );
     if !index.options.is_empty() {
         let options = index.options.iter().filter_map(|o| o.split_once('='));
-        let options = options.map(|(name, value)| match quote_identifier(value) == value {
-            true => format!("{name}={value}"),
-            false => format!("{name}={}", quote_literal(value)),
+        let options = options.map(|(name, value)| {
+            if quote_identifier(value) == value {
+                format!("{name}={value}")
+            } else {
+                format!("{name}={}", quote_literal(value))
+            }
         });
         text += &format!(" WITH ({})", options.collect::<Vec<_>>().join(", "));
     }
@@ -340,9 +346,10 @@ pub(super) fn trigger_definition(
     trigger: &Trigger,
     pretty: bool,
 ) -> Result<String, DbError> {
-    let update = match trigger.columns.is_empty() {
-        true => "UPDATE".to_owned(),
-        false => format!("UPDATE OF {}", column_list(table, trigger.columns.clone())),
+    let update = if trigger.columns.is_empty() {
+        "UPDATE".to_owned()
+    } else {
+        format!("UPDATE OF {}", column_list(table, trigger.columns.clone()))
     };
     let events = [
         (trigger.insert, "INSERT"),
@@ -415,9 +422,10 @@ pub(super) fn trigger_definition(
 pub(super) fn function_name(schema: &Schema, oid: u32) -> Option<String> {
     let routine = schema.routines.values().find(|r| r.id.0 == oid)?;
     let visible = schema.routines(None, &routine.name);
-    Some(match visible.iter().any(|other| other.id == routine.id) {
-        true => quote_identifier(&routine.name),
-        false => full_name(&routine.schema, &routine.name),
+    Some(if visible.iter().any(|other| other.id == routine.id) {
+        quote_identifier(&routine.name)
+    } else {
+        full_name(&routine.schema, &routine.name)
     })
 }
 

@@ -357,9 +357,10 @@ fn current_schemas(schema: &Schema, implicit: bool) -> Vec<&str> {
         None => vec![PUBLIC],
     };
     let temporary = usize::from(names.first().is_some_and(|n| n.starts_with(TEMPORARY)));
-    match implicit {
-        true => names.insert(temporary, "pg_catalog"),
-        false => drop(names.drain(..temporary)),
+    if implicit {
+        names.insert(temporary, "pg_catalog");
+    } else {
+        drop(names.drain(..temporary));
     }
     names
 }
@@ -451,8 +452,9 @@ fn has_privilege(
                 || schema.resolve_relation(args.text(at)).is_some()
         }
     };
-    match exists && schema.is_superuser(role) {
-        true => Ok(true),
-        false => unknown("a privilege inquiry about a missing object or an ordinary role"),
+    if exists && schema.is_superuser(role) {
+        Ok(true)
+    } else {
+        unknown("a privilege inquiry about a missing object or an ordinary role")
     }
 }

@@ -78,9 +78,10 @@ pub(super) static CATALOGS: &[Definition] = &[
             _ => "n",
         },
         relispartition: BOOL = r.partition_parent().is_some(),
-        relacl: TEXTS = match schema.grants.iter().any(|(table, ..)| table.0 == r.oid()) {
-            true => unknown("access privileges in a system catalog")?,
-            false => owner(schema).map(|_| NULL)?,
+        relacl: TEXTS = if schema.grants.iter().any(|(table, ..)| table.0 == r.oid()) {
+            unknown("access privileges in a system catalog")?
+        } else {
+            owner(schema).map(|_| NULL)?
         },
         reloptions: TEXTS = Some(match *r {
             Relation::Table(table) => table.options.iter().collect(),
@@ -301,11 +302,12 @@ pub(super) static CATALOGS: &[Definition] = &[
         tgtype: INT2 = trigger_type(modeled(name, *trigger)?),
         tgenabled: CHAR = if modeled(name, *trigger)?.enabled { "O" } else { "D" },
         tgisinternal: BOOL = false,
-        tgconstraint: OID = match modeled(name, *trigger)?.is_constraint {
-            true => objects::constraints(schema, table).iter()
+        tgconstraint: OID = if modeled(name, *trigger)?.is_constraint {
+            objects::constraints(schema, table).iter()
                 .find(|constraint| *constraint.name == **name)
-                .map_or(0, |constraint| constraint.oid),
-            false => 0,
+                .map_or(0, |constraint| constraint.oid)
+        } else {
+            0
         },
         tgdeferrable: BOOL = modeled(name, *trigger)?.deferrable,
         tginitdeferred: BOOL = modeled(name, *trigger)?.deferred,

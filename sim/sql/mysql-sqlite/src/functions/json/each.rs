@@ -148,9 +148,10 @@ impl RowBuilder {
 fn format_leg(key: &str) -> String {
     let is_word = key.starts_with(|c: char| c.is_ascii_alphabetic())
         && key.chars().all(|c| c.is_ascii_alphanumeric());
-    match is_word {
-        true => format!(".{key}"),
-        false => format!(".\"{key}\""),
+    if is_word {
+        format!(".{key}")
+    } else {
+        format!(".\"{key}\"")
     }
 }
 

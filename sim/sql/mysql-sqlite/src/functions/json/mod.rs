@@ -89,9 +89,10 @@ fn evaluate(
         }
         Function::JsonValid => return Ok(Value::Int(i64::from(reader.parse(&text)?.is_some()))),
         Function::JsonUnquote => {
-            let unquoted = match text.starts_with('"') && text.ends_with('"') && text.len() > 1 {
-                true => parse(&text),
-                false => None,
+            let unquoted = if text.starts_with('"') && text.ends_with('"') && text.len() > 1 {
+                parse(&text)
+            } else {
+                None
             };
             return Ok(match unquoted {
                 Some(Json::String(inner)) => Value::text(inner),
@@ -198,9 +199,10 @@ impl JsonContext<'_> {
             Value::Int(i) => Ok(Some(vec![PathLeg::FromEnd(i.unsigned_abs() as usize)])),
             other => {
                 let text = self.text(other);
-                match text.starts_with('$') {
-                    true => self.path(other),
-                    false => Ok(Some(vec![PathLeg::Member(text.to_string())])),
+                if text.starts_with('$') {
+                    self.path(other)
+                } else {
+                    Ok(Some(vec![PathLeg::Member(text.to_string())]))
                 }
             }
         }
@@ -235,13 +237,13 @@ impl JsonContext<'_> {
                         (None, _) => {}
                     }
                 }
-                match items.is_empty() {
-                    true => Value::Null,
-                    false if self.dialect == Dialect::MariaDb => {
-                        let arg_kind = "JSON_EXTRACT with multiple paths";
-                        return Err(DbError::unsupported(arg_kind, None).into());
-                    }
-                    false => self.serialize(&Json::Array(items)),
+                if items.is_empty() {
+                    Value::Null
+                } else if self.dialect == Dialect::MariaDb {
+                    let arg_kind = "JSON_EXTRACT with multiple paths";
+                    return Err(DbError::unsupported(arg_kind, None).into());
+                } else {
+                    self.serialize(&Json::Array(items))
                 }
             }
             Function::JsonExtract if self.dialect == Dialect::Sqlite => match &found {
@@ -620,9 +622,10 @@ fn sort_members(json: Json) -> Json {
 /// Formats a floating-point number for a MySQL JSON document.
 fn double_text(x: f64) -> String {
     let text = mysql_float_text(x);
-    match text.contains(['.', 'e']) {
-        true => text,
-        false => format!("{text}.0"),
+    if text.contains(['.', 'e']) {
+        text
+    } else {
+        format!("{text}.0")
     }
 }
 

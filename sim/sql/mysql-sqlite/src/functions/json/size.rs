@@ -52,9 +52,10 @@ pub(super) fn check_mysql_depth(text: &str) -> Result<(), DbError> {
 pub(super) fn reserve_parsed(text: &str) -> Result<(), DbError> {
     /// The memory of a parsed value and of the copies that a function makes, in bytes.
     const BYTES_PER_VALUE: usize = 192;
-    let (depth, values) = match text.trim_start().starts_with('$') {
-        true => (text.matches(['.', '[']).count(), 0),
-        false => nesting(text),
+    let (depth, values) = if text.trim_start().starts_with('$') {
+        (text.matches(['.', '[']).count(), 0)
+    } else {
+        nesting(text)
     };
     limits::require_stack(depth.min(MAX_PATH_LEGS) as u32);
     // A document that is too deep is not parsed.

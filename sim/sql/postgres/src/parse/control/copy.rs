@@ -119,8 +119,9 @@ fn options(tokens: &mut Tokens<'_>) -> Result<(), DbError> {
 fn option_name(tokens: &mut Tokens<'_>) -> Result<String, DbError> {
     let at = tokens.position();
     let name = tokens.name()?.to_ascii_uppercase();
-    match FORMAT_OPTIONS.contains(&name.as_str()) {
-        true => Ok(name),
-        false => Err(DbError::unsupported(format!("COPY with {name}"), Some(at))),
+    if FORMAT_OPTIONS.contains(&name.as_str()) {
+        Ok(name)
+    } else {
+        Err(DbError::unsupported(format!("COPY with {name}"), Some(at)))
     }
 }

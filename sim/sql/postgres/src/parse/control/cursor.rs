@@ -107,9 +107,10 @@ pub(super) fn fetch(tokens: &mut Tokens<'_>, is_move: bool) -> Result<Control, D
 /// Parses `CLOSE name` or `CLOSE ALL`.
 pub(super) fn close(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     tokens.advance();
-    let name: Option<Arc<str>> = match tokens.eat_word("ALL") {
-        true => None,
-        false => Some(tokens.name()?.into()),
+    let name: Option<Arc<str>> = if tokens.eat_word("ALL") {
+        None
+    } else {
+        Some(tokens.name()?.into())
     };
     Ok(Control::Close(name))
 }

@@ -281,21 +281,21 @@ fn set(tokens: &mut Tokens<'_>) -> Result<Control, DbError> {
     }
     if tokens.eat_words(&["TIME", "ZONE"]) {
         let is_interval = tokens.eat_word("INTERVAL");
-        let value = match tokens.eat_word("LOCAL") {
-            true => Setting::Default,
-            false if is_interval => {
-                // A bare number is in the unit that follows.
-                let literal = tokens.string()?;
-                let is_hours =
-                    tokens.peek_word().as_deref() == Some("HOUR") && tokens.word_at(1).is_none();
-                let unit = if is_hours && !literal.contains(':') {
-                    " hours"
-                } else {
-                    ""
-                };
-                Setting::Values(vec![format!("INTERVAL '{literal}{unit}'").into()])
-            }
-            false => values(tokens)?,
+        let value = if tokens.eat_word("LOCAL") {
+            Setting::Default
+        } else if is_interval {
+            // A bare number is in the unit that follows.
+            let literal = tokens.string()?;
+            let is_hours =
+                tokens.peek_word().as_deref() == Some("HOUR") && tokens.word_at(1).is_none();
+            let unit = if is_hours && !literal.contains(':') {
+                " hours"
+            } else {
+                ""
+            };
+            Setting::Values(vec![format!("INTERVAL '{literal}{unit}'").into()])
+        } else {
+            values(tokens)?
         };
         if is_interval && tokens.eat_word("HOUR") {
             tokens.eat_words(&["TO", "MINUTE"]);

@@ -78,9 +78,10 @@ fn change(tokens: &mut Tokens<'_>) -> Result<SequenceChange, DbError> {
             tokens.peek(),
             Some(Token::Number(..) | Token::Minus | Token::Plus)
         );
-        SequenceChange::Restart(match with || is_number {
-            true => Some(number(tokens)?),
-            false => None,
+        SequenceChange::Restart(if with || is_number {
+            Some(number(tokens)?)
+        } else {
+            None
         })
     } else if tokens.eat_word("CACHE") {
         let at = tokens.position();

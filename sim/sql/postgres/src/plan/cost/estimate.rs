@@ -59,9 +59,10 @@ pub(super) struct IndexCosts {
 fn pages_fetched(rows: f64, pages: f64) -> f64 {
     let pages = pages.max(1.0);
     let fetched = 2.0 * pages * rows / (2.0 * pages + rows);
-    match fetched >= pages {
-        true => pages,
-        false => fetched.ceil(),
+    if fetched >= pages {
+        pages
+    } else {
+        fetched.ceil()
     }
 }
 
@@ -82,18 +83,21 @@ pub(super) fn index_costs(index_path: &IndexPath, sizes: &Sizes<'_>, at: usize) 
             .round_ties_even(),
         (_, false) => selectivity * sizes.rows / index_path.searches,
     };
-    let index_tuples = match index_tuples <= 0.0 {
-        true => (selectivity * sizes.rows / index_path.searches).round_ties_even(),
-        false => index_tuples,
+    let index_tuples = if index_tuples <= 0.0 {
+        (selectivity * sizes.rows / index_path.searches).round_ties_even()
+    } else {
+        index_tuples
     };
     let index_tuples = index_tuples.min(tuples).max(1.0);
-    let leaves = match pages > 1.0 && tuples > 1.0 {
-        true => (index_tuples * pages / tuples).ceil(),
-        false => 1.0,
+    let leaves = if pages > 1.0 && tuples > 1.0 {
+        (index_tuples * pages / tuples).ceil()
+    } else {
+        1.0
     };
-    let read = match index_path.searches > 1.0 {
-        true => pages_fetched(leaves * index_path.searches, pages),
-        false => leaves,
+    let read = if index_path.searches > 1.0 {
+        pages_fetched(leaves * index_path.searches, pages)
+    } else {
+        leaves
     };
     let operands = index_path.operand_calls * costs.cpu_operator_cost;
     let mut startup = operands;
@@ -198,12 +202,11 @@ impl Path {
         let costs = &sizes.input.settings;
         let pages = sizes.pages.max(1.0);
         let read = pages_fetched(fetched, pages);
-        let per_page = match read >= 2.0 {
-            true => {
-                costs.random_page_cost
-                    - (costs.random_page_cost - costs.seq_page_cost) * (read / pages).sqrt()
-            }
-            false => costs.random_page_cost,
+        let per_page = if read >= 2.0 {
+            costs.random_page_cost
+                - (costs.random_page_cost - costs.seq_page_cost) * (read / pages).sqrt()
+        } else {
+            costs.random_page_cost
         };
         // Building the bitmap adds a small cost per qualifying row.
         let startup =
@@ -296,9 +299,10 @@ fn sort_costs(costs: &PlannerSettings, rows: f64, requirements: &ScanRequirement
         Some(limit) if limit + requirements.offset < rows => limit.max(1.0) + requirements.offset,
         _ => rows,
     };
-    let compared = match rows > 2.0 * retained_rows {
-        true => 2.0 * retained_rows,
-        false => rows,
+    let compared = if rows > 2.0 * retained_rows {
+        2.0 * retained_rows
+    } else {
+        rows
     };
     (
         2.0 * costs.cpu_operator_cost * rows * compared.log2(),
@@ -360,15 +364,17 @@ impl PathList {
 
     fn compare(&self, a: &Path, b: &Path, fuzz: f64) -> CostComparison {
         if a.total > b.total * fuzz {
-            return match self.consider_startup && b.startup > a.startup * fuzz {
-                true => CostComparison::Different,
-                false => CostComparison::Worse,
+            return if self.consider_startup && b.startup > a.startup * fuzz {
+                CostComparison::Different
+            } else {
+                CostComparison::Worse
             };
         }
         if b.total > a.total * fuzz {
-            return match self.consider_startup && a.startup > b.startup * fuzz {
-                true => CostComparison::Different,
-                false => CostComparison::Better,
+            return if self.consider_startup && a.startup > b.startup * fuzz {
+                CostComparison::Different
+            } else {
+                CostComparison::Better
             };
         }
         if a.startup > b.startup * fuzz {

@@ -238,12 +238,13 @@ fn build_index_path(
             .as_ref()
             .map(|_| size::entries_per_page(subject.table, index)),
         is_btree: ordered,
-        sorted_keys: match ordered && !keys.iter().any(|k| k.op == KeyOp::Any && k.key > 0) {
-            true => (
+        sorted_keys: if ordered && !keys.iter().any(|k| k.op == KeyOp::Any && k.key > 0) {
+            (
                 presorted_key_count(index, subject.entry, order, fixed, false),
                 presorted_key_count(index, subject.entry, order, fixed, true),
-            ),
-            false => (0, 0),
+            )
+        } else {
+            (0, 0)
         },
         always_considered: predicate.is_some(),
         correlated_column: index.keys[0]

@@ -185,9 +185,10 @@ impl SelectivityEstimator<'_> {
 
     /// Returns the side of a comparison that depends on the table's rows.
     fn variable_side<'e>(&self, sides: &'e (Expr, Expr)) -> &'e Expr {
-        match walk::entries_used(&sides.0) & (1 << self.entry) != 0 {
-            true => &sides.0,
-            false => &sides.1,
+        if walk::entries_used(&sides.0) & (1 << self.entry) != 0 {
+            &sides.0
+        } else {
+            &sides.1
         }
     }
 
@@ -253,28 +254,33 @@ impl SelectivityEstimator<'_> {
                 sides,
             } => {
                 let equal = self.compare(Compare::Eq, by, sides);
-                match distinct {
-                    true => Selectivity::Not(Box::new(equal)),
-                    false => equal,
+                if *distinct {
+                    Selectivity::Not(Box::new(equal))
+                } else {
+                    equal
                 }
             }
             Expr::IsNull { expr, negated } => {
                 let null = self
                     .column(expr)
                     .map_or(Selectivity::Constant(NULL), Selectivity::IsNull);
-                match negated {
-                    true => Selectivity::Not(Box::new(null)),
-                    false => null,
+                if *negated {
+                    Selectivity::Not(Box::new(null))
+                } else {
+                    null
                 }
             }
             Expr::IsBool {
                 expr,
                 value,
                 negated,
-            } => match value != negated {
-                true => self.selectivity(expr),
-                false => Selectivity::Not(Box::new(self.selectivity(expr))),
-            },
+            } => {
+                if value != negated {
+                    self.selectivity(expr)
+                } else {
+                    Selectivity::Not(Box::new(self.selectivity(expr)))
+                }
+            }
             Expr::AnyOfArray { op, all, by, sides } => self.array(*op, *all, by, sides),
             Expr::Call { function, .. } => match function {
                 Function::ArrayContains => Selectivity::Constant(MATCH),

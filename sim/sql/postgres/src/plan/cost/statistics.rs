@@ -57,9 +57,10 @@ impl ColumnStats {
             ty,
             null_fraction: 1.0 - sorted.len() as f64 / rows,
             // A large number of distinct values is assumed to grow with the table.
-            distinct: match distinct > 0.1 * rows {
-                true => -distinct / rows,
-                false => distinct,
+            distinct: if distinct > 0.1 * rows {
+                -distinct / rows
+            } else {
+                distinct
             },
             common: repeated
                 .iter()
@@ -82,9 +83,10 @@ impl ColumnStats {
         by: &Comparison,
         rows: f64,
     ) -> Option<f64> {
-        let distinct = match self.distinct < 0.0 {
-            true => super::clamp_rows(-self.distinct * rows),
-            false => self.distinct.max(1.0),
+        let distinct = if self.distinct < 0.0 {
+            super::clamp_rows(-self.distinct * rows)
+        } else {
+            self.distinct.max(1.0)
         };
         let present = 1.0 - self.null_fraction;
         if op == Compare::Ne {
@@ -103,9 +105,10 @@ impl ColumnStats {
         if op == Compare::Eq {
             let average = rare / (distinct - self.common.len() as f64).max(1.0);
             let least_common = self.common.last().map_or(1.0, |(_, frequency)| *frequency);
-            return Some(match matching > 0.0 {
-                true => matching,
-                false => average.min(least_common),
+            return Some(if matching > 0.0 {
+                matching
+            } else {
+                average.min(least_common)
             });
         }
         let fraction = match self.histogram.len() {

@@ -222,9 +222,10 @@ pub fn elements(value: &Value, text: bool, binary: bool) -> Result<Vec<Value>, D
 /// converting a field.
 pub fn records(value: &Value, set: bool, row: RowType) -> Result<Vec<Vec<Value>>, DbError> {
     if value.is_null() {
-        return Ok(match set {
-            true => Vec::new(),
-            false => vec![row.fields().map(|_| Value::Null).collect()],
+        return Ok(if set {
+            Vec::new()
+        } else {
+            vec![row.fields().map(|_| Value::Null).collect()]
         });
     }
     let whole = parse_value(value)?;

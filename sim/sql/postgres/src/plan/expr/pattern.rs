@@ -102,9 +102,10 @@ fn expanded_length(pattern: &str) -> usize {
                 .split(',')
                 .filter_map(|n| n.parse().ok())
                 .fold(1, usize::max);
-            match pattern[..at].ends_with([')', '}']) {
-                true => length.saturating_mul(count),
-                false => length.saturating_add(count),
+            if pattern[..at].ends_with([')', '}']) {
+                length.saturating_mul(count)
+            } else {
+                length.saturating_add(count)
             }
         })
 }

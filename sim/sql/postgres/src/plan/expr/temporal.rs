@@ -288,12 +288,15 @@ const FIELDS: &str = "century day decade dow doy epoch hour isodow isoyear julia
 
 fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
     let lower = datetime::unit_name(field);
-    let unknown = || match FIELDS.split_whitespace().any(|known| known == lower) {
-        true => DbError::unsupported(format!("the field {lower} of type {}", ty.name()), None),
-        false => DbError::postgres(
-            "22023",
-            format!("unit \"{lower}\" not recognized for type {}", ty.name()),
-        ),
+    let unknown = || {
+        if FIELDS.split_whitespace().any(|known| known == lower) {
+            DbError::unsupported(format!("the field {lower} of type {}", ty.name()), None)
+        } else {
+            DbError::postgres(
+                "22023",
+                format!("unit \"{lower}\" not recognized for type {}", ty.name()),
+            )
+        }
     };
     if let Value::Interval {
         months,

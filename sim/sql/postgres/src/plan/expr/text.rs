@@ -226,9 +226,10 @@ pub(super) fn like(
             .with_detail("Escape string must be empty or one character."));
     }
     let matches = |s: &str, pattern: &str| like::matches(s, pattern, escape, |a, b| a == b);
-    let result = match ignore_case {
-        true => matches(&s.to_lowercase(), &pattern.to_lowercase()),
-        false => matches(s, pattern),
+    let result = if ignore_case {
+        matches(&s.to_lowercase(), &pattern.to_lowercase())
+    } else {
+        matches(s, pattern)
     };
     result.map_err(|TrailingEscape| {
         DbError::postgres("22025", "LIKE pattern must not end with escape character")
@@ -330,9 +331,10 @@ fn from_base64(text: &str) -> Result<Vec<u8>, DbError> {
             group.clear();
         }
     }
-    match group.is_empty() {
-        true => Ok(out),
-        false => Err(invalid("invalid base64 end sequence".to_owned())),
+    if group.is_empty() {
+        Ok(out)
+    } else {
+        Err(invalid("invalid base64 end sequence".to_owned()))
     }
 }
 
@@ -340,8 +342,9 @@ fn from_base64(text: &str) -> Result<Vec<u8>, DbError> {
 pub(super) fn checked_length(bytes: usize) -> Result<usize, DbError> {
     const MAX_BYTES: usize = (1 << 30) - 5;
 
-    match bytes <= MAX_BYTES {
-        true => Ok(bytes),
-        false => Err(DbError::postgres("54000", "requested length too large")),
+    if bytes <= MAX_BYTES {
+        Ok(bytes)
+    } else {
+        Err(DbError::postgres("54000", "requested length too large"))
     }
 }

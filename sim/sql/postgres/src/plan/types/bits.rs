@@ -80,9 +80,10 @@ pub fn shift(bits: &str, by: i64) -> String {
     let shift = usize::try_from(by.unsigned_abs())
         .unwrap_or(length)
         .min(length);
-    match by >= 0 {
-        true => bits[shift..].to_owned() + &"0".repeat(shift),
-        false => "0".repeat(shift) + &bits[..length - shift],
+    if by >= 0 {
+        bits[shift..].to_owned() + &"0".repeat(shift)
+    } else {
+        "0".repeat(shift) + &bits[..length - shift]
     }
 }
 

@@ -81,9 +81,10 @@ impl RowType {
         let count = self.0.fields.len();
         if parts.len() != count && !(count == 0 && parts.len() == 1) {
             let few = parts.len() < count;
-            return Err(malformed(match few {
-                true => "Too few columns.",
-                false => "Too many columns.",
+            return Err(malformed(if few {
+                "Too few columns."
+            } else {
+                "Too many columns."
             }));
         }
         let mut values = Vec::with_capacity(count);

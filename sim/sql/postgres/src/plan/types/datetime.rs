@@ -25,9 +25,10 @@ const TIMESTAMP_END_DAY: i64 = 106_762_940;
 /// # Errors
 /// Returns 22008 outside the range of the type.
 pub fn checked_date(day: i64) -> Result<Value, DbError> {
-    match DATES.contains(&day) {
-        true => Ok(Value::Date(day as i32)),
-        false => Err(DbError::postgres("22008", "date out of range")),
+    if DATES.contains(&day) {
+        Ok(Value::Date(day as i32))
+    } else {
+        Err(DbError::postgres("22008", "date out of range"))
     }
 }
 
@@ -110,9 +111,10 @@ pub fn parse(text: &str, ty: Type) -> Result<Value, DbError> {
                 .count()
                 >= 2
             || words.any(|word| ["today", "tomorrow", "yesterday", "allballs"].contains(&word));
-        match &*error.code == "22007" && is_plausible {
-            true => DbError::unsupported(format!("the date/time format of '{text}'"), None),
-            false => error,
+        if &*error.code == "22007" && is_plausible {
+            DbError::unsupported(format!("the date/time format of '{text}'"), None)
+        } else {
+            error
         }
     })?;
     let day = |p: &Parts| p.day.ok_or_else(|| invalid(ty, text));

@@ -293,9 +293,10 @@ fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
             .ok()
             .zip(upper.ok())
             .map(|(l, u)| i128::from(u) - i128::from(l) + 1);
-        return match length.is_some_and(|length| length <= 0 || length == count as i128) {
-            true => Err(DbError::unsupported("an array with explicit bounds", None)),
-            false => Err(bad()),
+        return if length.is_some_and(|length| length <= 0 || length == count as i128) {
+            Err(DbError::unsupported("an array with explicit bounds", None))
+        } else {
+            Err(bad())
         };
     }
     let inner = text

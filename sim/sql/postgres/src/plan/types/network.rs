@@ -87,21 +87,22 @@ impl Network {
         if ty == Type::Cidr {
             self.bits &= mask(self.length);
         }
-        Value::text(match ty == Type::Inet && self.length == self.width() {
-            true => self.host(),
-            false => self.to_string(),
+        Value::text(if ty == Type::Inet && self.length == self.width() {
+            self.host()
+        } else {
+            self.to_string()
         })
     }
 
     fn host(self) -> String {
         let ipv4 = |bits: u128| Ipv4Addr::from_bits(bits as u32);
-        match self.is_v6 {
-            false => ipv4(self.bits >> 96).to_string(),
+        if !self.is_v6 {
+            ipv4(self.bits >> 96).to_string()
+        } else if self.bits >> 32 == 0 && self.bits >> 16 != 0 {
             // The server prints an IPv4-compatible address in dotted notation.
-            true if self.bits >> 32 == 0 && self.bits >> 16 != 0 => {
-                format!("::{}", ipv4(self.bits))
-            }
-            true => IpAddr::V6(self.bits.into()).to_string(),
+            format!("::{}", ipv4(self.bits))
+        } else {
+            IpAddr::V6(self.bits.into()).to_string()
         }
     }
 

@@ -50,10 +50,13 @@ pub fn text(value: &Value, ty: Type) -> String {
             months,
             days,
             micros,
-        } => match HAS_ISO_INTERVALS.get() {
-            true => iso_interval(*months, *days, *micros),
-            false => interval(*months, *days, *micros),
-        },
+        } => {
+            if HAS_ISO_INTERVALS.get() {
+                iso_interval(*months, *days, *micros)
+            } else {
+                interval(*months, *days, *micros)
+            }
+        }
         Value::Bytes(bytes) => format!("\\x{}", hex::encode(bytes)),
         Value::Array(items) => array(items, ty),
         Value::Decimal(d) => d.to_string(),

@@ -128,9 +128,10 @@ fn text(range: Range, element: Type) -> String {
         None => String::new(),
         Some(_) => {
             let text = output::text(&value(at, element), element);
-            match text.contains([' ', ',']) {
-                true => format!("\"{text}\""),
-                false => text,
+            if text.contains([' ', ',']) {
+                format!("\"{text}\"")
+            } else {
+                text
             }
         }
     };

@@ -273,12 +273,15 @@ impl Zone {
         } else if let Some(hours) = value.parse::<f64>().ok().filter(|hours| hours.is_finite()) {
             (hours * (HOUR_SECONDS * SECOND) as f64) as i64
         } else {
-            return Zone::find(value).ok_or_else(|| match needs_database(value) {
-                true => DbError::postgres(
-                    "22023",
-                    format!("invalid value for parameter \"TimeZone\": \"{value}\""),
-                ),
-                false => unsupported(value),
+            return Zone::find(value).ok_or_else(|| {
+                if needs_database(value) {
+                    DbError::postgres(
+                        "22023",
+                        format!("invalid value for parameter \"TimeZone\": \"{value}\""),
+                    )
+                } else {
+                    unsupported(value)
+                }
             });
         };
         if !(-DAY..=DAY).contains(&micros) {
