@@ -151,7 +151,8 @@ fn show(directory: &Path, name: &str, verbose: bool) {
             println!("  {name} {}: {reason}", run.number);
         }
     }
-    let (equal, of) = (count(&found.equal), found.equal.len());
+    let equal = count(&found.equal);
+    let of = found.equal.len();
     println!("{name}: {equal} of {of} ({} ms)", found.elapsed.as_millis());
 }
 

@@ -120,7 +120,8 @@ fn main() {
                     variant => format!(", {variant}"),
                 };
                 let cells = cells(all.iter().map(|s| (s.states, s.transitions)));
-                let (database, isolation) = (case.database, case.isolation);
+                let database = case.database;
+                let isolation = case.isolation;
                 println!("| {name}{variant}, {database}, {isolation} | {cells} |");
             }
         }

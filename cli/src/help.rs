@@ -72,7 +72,8 @@ fn hide_passwords(command: Command) -> Command {
 /// Returns clap's default template with sections in place of its single list of commands.
 fn template(root: &Command, is_short: bool) -> String {
     let styles = root.get_styles();
-    let (header, literal) = (styles.get_header(), styles.get_literal());
+    let header = styles.get_header();
+    let literal = styles.get_literal();
     let names = root.get_subcommands().map(|c| c.get_name().len());
     let name_width = names.max().unwrap_or(0);
     let indent = name_width + 4;

@@ -112,7 +112,8 @@ impl Output {
         case: Option<&Case>,
         format: Format,
     ) -> Result<Exit, Failure> {
-        let (message, exit) = (format!("{name}: {failure}"), Exit::from(failure));
+        let message = format!("{name}: {failure}");
+        let exit = Exit::from(failure);
         self.error_line(&message);
         if format == Format::Json {
             self.json(&json::stopped(case, exit == Exit::Internal, &message))?;

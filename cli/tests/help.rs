@@ -39,7 +39,8 @@ fn expert_options_and_tools_are_only_in_the_long_help() {
         (&["run"], "--setup-command <", "--swarm <"),
         (&["check"], "--variant <", "--shard <"),
     ] {
-        let (short, long) = (help(command, "-h"), help(command, "--help"));
+        let short = help(command, "-h");
+        let long = help(command, "--help");
         assert!(short.contains(common) && !short.contains(expert), "{short}");
         assert!(long.contains(common) && long.contains(expert), "{long}");
     }

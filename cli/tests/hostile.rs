@@ -395,7 +395,8 @@ fn a_setup_file_must_be_in_the_project() {
     inputs.add("app/schema.sql", TABLE);
     check("setup_file = '../schema.sql'", "").expect(0, &["1 passed"]);
     let absolute = inputs.0.path().join("secret").display().to_string();
-    let (outside, flag) = ("outside the project", " --allow-outside-files");
+    let outside = "outside the project";
+    let flag = " --allow-outside-files";
     for (path, flags, message) in [
         ("../../secret", "", outside),
         ("../../missing", "", outside),

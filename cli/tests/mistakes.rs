@@ -41,7 +41,8 @@ fn an_error_in_the_value_of_an_option_is_placed_there() {
 fn a_program_that_fails_alone_is_an_error_and_one_that_fails_in_a_race_is_a_violation() {
     let directory = directory();
     let command = shell_command("UPDATE counter SET n = 1");
-    let (alone, advice) = ("fails even without concurrency", "add `--setup FILE`");
+    let alone = "fails even without concurrency";
+    let advice = "add `--setup FILE`";
     for options in [&[][..], &["--never", "SELECT 1 WHERE false"]] {
         let arguments = [&["run"], options, &["--", "sh", "-c", &command]].concat();
         assert_reports(&rowlock(directory.path(), &arguments), 2, &[alone, advice]);
@@ -146,7 +147,8 @@ fn a_file_that_is_not_a_scenario_gets_one_line() {
 fn check_names_the_key_for_every_option_of_run() {
     let check = |option: &str| rowlock(Path::new("."), &["check", "job.toml", option, "1"]);
     assert_reports(&check("--crashes"), 2, &["`bounds = { crashes = ... }`"]);
-    let (of_run, of_check) = (crate::help::options("run"), crate::help::options("check"));
+    let of_run = crate::help::options("run");
+    let of_check = crate::help::options("check");
     assert!(of_run.contains("--may-fail") && !of_check.contains("--may-fail"));
     for option in of_run.difference(&of_check) {
         assert_reports(&check(option), 2, &["belongs in the scenario file"]);

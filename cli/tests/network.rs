@@ -29,10 +29,8 @@ fn denied(listener: &TcpListener) -> String {
 fn the_network_is_denied_unless_allowed() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let (directory, worker) = (
-        directory(),
-        shell_command(&format!("SELECT 1; connect {address}")),
-    );
+    let directory = directory();
+    let worker = shell_command(&format!("SELECT 1; connect {address}"));
     let denied = run(directory.path(), &["--count", "1"], &worker);
     assert_reports(&denied, 3, &[&format!("denied access to {address}")]);
     let at_start = format!("bash -c ': >/dev/tcp/127.0.0.1/{}'", address.port());
@@ -63,7 +61,8 @@ fn a_check_does_not_hold_if_a_program_ignores_a_denied_connection() {
 
 #[test]
 fn setup_commands_and_served_commands_are_restricted() {
-    let ((listener, connect), directory) = (own_server(), directory());
+    let (listener, connect) = own_server();
+    let directory = directory();
     let set_up = |command: &str, option: &str| {
         let options = ["--count=1", "--setup-command", command, option];
         run(directory.path(), &options, &shell_command("SELECT 1"))
@@ -104,7 +103,8 @@ fn unix_sockets_are_denied_unless_they_are_rowlocks_or_the_programs() {
     let connect = r#"socket($own, 1, 1, 0); bind($own, pack("Sa*", 1, "mysql-own")); listen($own, 1);
         for (@ARGV) { socket(my $s, 1, 1, 0);
             print "reached $_\n" if connect($s, pack("Sa*", 1, s/^@/\0/r)) }"#;
-    let (absolute, unnamed) = (path(".s.PGSQL.5433"), format!("@{unnamed}"));
+    let absolute = path(".s.PGSQL.5433");
+    let unnamed = format!("@{unnamed}");
     let absolute = absolute.to_str().unwrap();
     let forbidden = [
         absolute,

@@ -89,7 +89,8 @@ impl Workspace {
 
     /// Returns the files outside `in`.
     fn written(&self) -> Vec<PathBuf> {
-        let (mut pending, mut files) = (vec![self.0.path().to_owned()], Vec::new());
+        let mut pending = vec![self.0.path().to_owned()];
+        let mut files = Vec::new();
         while let Some(path) = pending.pop() {
             if path.is_file() {
                 files.push(path);

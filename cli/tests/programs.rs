@@ -43,10 +43,12 @@ async fn program() {
         return;
     };
     let (mut client, mut notified) = connect().await;
-    let (mut last, mut has_row) = (String::new(), false);
+    let mut last = String::new();
+    let mut has_row = false;
     let mut remaining = statements.split("; ");
     let wall_clock = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
-    let (start, wall_start) = (Instant::now(), wall_clock());
+    let start = Instant::now();
+    let wall_start = wall_clock();
     while let Some(statement) = remaining.next() {
         // A reading changes how the program is explored.
         let reads_clock =

@@ -35,7 +35,8 @@ fn a_stored_number_is_progress_beside_a_duration() {
 
 #[test]
 fn another_order_of_known_statements_is_not_progress() {
-    let (a, b) = ("SELECT n FROM counter", "SELECT count(*) FROM counter");
+    let a = "SELECT n FROM counter";
+    let b = "SELECT count(*) FROM counter";
     let rounds = [[a, b], [a, b], [a, b], [b, a], [a, a], [b, b]];
     let rounds = rounds.map(|round| round.join("; ")).join("; sleep 30; ");
     // Only a program that is idle before this sleep is not followed through it.

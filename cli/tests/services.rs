@@ -58,7 +58,8 @@ fn a_call_is_repeated_after_a_crash_unless_it_has_an_idempotency_key() {
 
 #[test]
 fn a_get_is_no_event_and_must_not_depend_on_other_calls() {
-    let (service, options) = (stub(), ["--count=1", "--never-reports=GET *"]);
+    let service = stub();
+    let options = ["--count=1", "--never-reports=GET *"];
     let read = check(&service, &options, "call GET /last; SELECT :last");
     assert_reports(&read, 0, &[" holds "]);
     let both = check(&service, &options, "call GET /last; call POST /a; SELECT 1");
@@ -67,7 +68,8 @@ fn a_get_is_no_event_and_must_not_depend_on_other_calls() {
 
 #[test]
 fn an_allowed_service_opens_nothing_else_and_must_be_running() {
-    let (allowed, other) = (stub(), stub());
+    let allowed = stub();
+    let other = stub();
     let denied = check(&allowed, &[], &format!("SELECT 1; connect {other}"));
     assert_reports(&denied, 3, &[&format!("denied access to {other}")]);
     let absent = check("127.0.0.1:1", &[], "SELECT 1; call POST /a");
@@ -84,7 +86,8 @@ fn a_service_that_is_not_scheduled_makes_a_pass_inconclusive() {
             let _ = stream.write_all(b"+PONG\n");
         }
     });
-    let (directory, worker) = (directory(), shell_command("SELECT 1"));
+    let directory = directory();
+    let worker = shell_command("SELECT 1");
     let path = address.replace(':', "/");
     let ping = format!("bash -c 'exec 7<>/dev/tcp/{path}; echo \"*1\" >&7; read <&7' && {worker}");
     let with = |option: &str| run(directory.path(), &["--count=1", option, &address], &ping);

@@ -351,7 +351,8 @@ fn a_swarm_that_was_ended_without_a_violation_does_not_merge() {
 
 #[test]
 fn a_shard_cannot_name_a_file_outside_the_project() {
-    let (workspace, other) = (Workspace::new(), Workspace::new());
+    let workspace = Workspace::new();
+    let other = Workspace::new();
     let path = other.0.path().join("values.toml");
     workspace.shard(&path.display().to_string(), "1/1", "1.shard");
     let (code, _, stderr) = workspace.rowlock("merge 1.shard");

@@ -13,7 +13,8 @@ const WORKER: &str = "UPDATE counter SET n = n + 1, due = now() + interval '30 s
 
 #[test]
 fn a_lease_expires_while_workers_poll() {
-    let (directory, worker) = (directory(), shell_command(WORKER));
+    let directory = directory();
+    let worker = shell_command(WORKER);
     let check = |options: &[&str]| run(directory.path(), options, &worker);
     let options = ["--delays=0", "--never-reports", "lease 2"];
     let expires = check(&options);

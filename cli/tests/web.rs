@@ -56,7 +56,9 @@ async fn handle(mut stream: TcpStream) {
         // The client has its response if this is the second one.
         let _ = write!(stream, "{head}\r\n\r\n{body}");
     };
-    let (mut guard, mut client, mut last) = (None, None, "none".to_owned());
+    let mut guard = None;
+    let mut client = None;
+    let mut last = "none".to_owned();
     for instruction in str::from_utf8(&body).unwrap().split("; ") {
         match instruction.split_once(' ').unwrap_or((instruction, "")) {
             ("lock", _) => guard = Some(MUTEX.lock().await),
@@ -241,7 +243,8 @@ fn requests_that_exercise_nothing_do_not_pass() {
 
 #[test]
 fn a_server_that_does_not_serve_is_explained() {
-    let (directory, options) = (directory(), ["--request=GET /", "--program-timeout=1s"]);
+    let directory = directory();
+    let options = ["--request=GET /", "--program-timeout=1s"];
     let exits = run(directory.path(), &options, "echo no such module; exit 4");
     let reason = "the server exited before it listened (exit status 4)";
     assert_reports(&exits, 2, &[reason, "no such module"]);

@@ -33,7 +33,8 @@ async fn main() -> Result<(), Box<dyn Error>> {
             sleep(Duration::from_secs(20)).await;
             continue;
         };
-        let (id, token): (i32, i32) = (job.get(0), job.get(1));
+        let id: i32 = job.get(0);
+        let token: i32 = job.get(1);
         sleep(Duration::from_secs(5)).await; // the work
         let updated = if env::args().any(|argument| argument == "--fence") {
             client.execute(FENCED, &[&id, &token]).await?

@@ -56,7 +56,8 @@ async fn connect(url: &str) -> Client {
 #[test]
 fn tokio_postgres_statements_that_wait_alone() {
     async fn main(url: String) {
-        let (client, other) = (connect(&url).await, connect(&url).await);
+        let client = connect(&url).await;
+        let other = connect(&url).await;
         client.query("SELECT 4", &[]).await.unwrap(); // 4
         let first = async { client.batch_execute("SELECT 5").await };
         let second = async { client.batch_execute("SELECT 6").await }; // 6

@@ -131,7 +131,10 @@ fn recall(kind: Kind, random: &mut Random) -> Option<Vec<u8>> {
 /// Lists the parts of a text, which may overlap. None is empty.
 fn parts(text: &[u8]) -> Vec<(Kind, Range<usize>)> {
     let mut parts = Vec::new();
-    let (mut at, mut line, mut quote, mut calls) = (0, 0, None, Vec::new());
+    let mut at = 0;
+    let mut line = 0;
+    let mut quote = None;
+    let mut calls = Vec::new();
     let mut word = 0..0;
     while let Some(&byte) = text.get(at) {
         let start = at;
@@ -142,7 +145,8 @@ fn parts(text: &[u8]) -> Vec<(Kind, Range<usize>)> {
         match byte {
             b'\n' => {
                 parts.push((Line, line..at));
-                (line, quote) = (at, None);
+                line = at;
+                quote = None;
                 calls.clear();
             }
             b'\'' => match quote.take() {

@@ -46,7 +46,9 @@ impl Request {
         let lines: String = (headers.into_iter().chain(own))
             .flat_map(|(name, value)| [name, ": ", value, "\r\n"])
             .collect();
-        let (method, path, body) = (&self.method, &self.path, &self.body);
+        let method = &self.method;
+        let path = &self.path;
+        let body = &self.body;
         format!("{method} {path} HTTP/1.1\r\n{lines}\r\n{body}").into_bytes()
     }
 }

@@ -35,7 +35,8 @@ pub fn translate(script: &str) -> Translation {
         statements: Vec::new(),
         is_dump,
     };
-    let (mut start, mut delimiter) = (0, ";");
+    let mut start = 0;
+    let mut delimiter = ";";
     loop {
         let command = next_delimiter_command(script, start);
         let end = command
@@ -45,7 +46,8 @@ pub fn translate(script: &str) -> Translation {
         let Some((line, new)) = command else {
             break;
         };
-        (start, delimiter) = (line.end, new);
+        start = line.end;
+        delimiter = new;
         translation.blank(line);
     }
     if is_dump {

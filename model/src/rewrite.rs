@@ -58,7 +58,8 @@ impl TransactionState {
                 ["BEGIN", ..] | ["START", "TRANSACTION", ..] => self.is_explicit = true,
                 ["ROLLBACK", "TO", ..] | ["ROLLBACK", _, "TO", ..] => {}
                 ["COMMIT" | "ROLLBACK" | "END" | "ABORT", ..] => {
-                    (self.is_explicit, self.is_added) = (false, false);
+                    self.is_explicit = false;
+                    self.is_added = false;
                 }
                 ["SET", "AUTOCOMMIT", value] | ["SET", "SESSION", "AUTOCOMMIT", value] => {
                     self.is_manual = matches!(value, "0" | "OFF" | "FALSE");

@@ -218,7 +218,8 @@ fn comment_length(rest: &str, dialect: Dialect) -> usize {
         return rest[2..].find("*/").map_or(rest.len(), |i| i + 4);
     }
     let bytes = rest.as_bytes();
-    let (mut at, mut depth) = (0, 0usize);
+    let mut at = 0;
+    let mut depth = 0usize;
     while at + 1 < bytes.len() {
         match &bytes[at..at + 2] {
             b"/*" => depth += 1,
@@ -280,7 +281,8 @@ fn is_in_word(c: char) -> bool {
 pub fn tokens(sql: &str, dialect: Dialect) -> impl Iterator<Item = &str> {
     let mut at = 0;
     std::iter::from_fn(move || {
-        let (start, rest) = (at, &sql[at..]);
+        let start = at;
+        let rest = &sql[at..];
         let first = rest.chars().next()?;
         at = if is_in_word(first) {
             at + rest.find(|c| !is_in_word(c)).unwrap_or(rest.len())

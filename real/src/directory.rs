@@ -129,7 +129,8 @@ mod tests {
     #[test]
     fn incomplete_directory_is_removed() -> io::Result<()> {
         let private = private_directory("watched")?;
-        let (abandoned, retained) = (private.path().join("left"), private.path().join("kept"));
+        let abandoned = private.path().join("left");
+        let retained = private.path().join("kept");
         for directory in [&abandoned, &retained] {
             std::fs::create_dir(directory)?;
             std::fs::write(directory.join("file"), "text")?;

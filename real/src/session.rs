@@ -92,7 +92,8 @@ pub struct LiveSession {
 
 impl LiveSession {
     pub(crate) fn from_postgres(connection: PostgresConn) -> LiveSession {
-        let (pid, version) = (connection.pid().into(), connection.version());
+        let pid = connection.pid().into();
+        let version = connection.version();
         LiveSession::start(connection, pid, version)
     }
 
@@ -102,7 +103,8 @@ impl LiveSession {
     }
 
     pub(crate) fn from_mysql(connection: MySqlConn) -> LiveSession {
-        let (id, version) = (connection.connection_id().into(), connection.version());
+        let id = connection.connection_id().into();
+        let version = connection.version();
         LiveSession::start(connection, id, version)
     }
 

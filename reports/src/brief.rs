@@ -440,7 +440,8 @@ impl<'a> Listing<'a> {
 
     /// Renders one step, in at least one line.
     fn step(&self, at: usize, form: Form) -> Vec<String> {
-        let (frame, palette) = (&self.frames[at], self.options.palette);
+        let frame = &self.frames[at];
+        let palette = self.options.palette;
         let digits = self.frames.len().to_string().len().max(2);
         let indent = 2 + digits + 2 + self.location_width + self.actor_width;
         let room = (self.options.width.saturating_sub(indent)).max(STATEMENT_MIN_WIDTH);
@@ -457,7 +458,8 @@ impl<'a> Listing<'a> {
         );
         if let Some(text) = full_width_text(frame) {
             let sql = (frame.statement.iter()).map(|s| format!(": {}", one_line(&s.sql)));
-            let (text, room) = (text + &sql.collect::<String>(), room + self.actor_width);
+            let text = text + &sql.collect::<String>();
+            let room = room + self.actor_width;
             let lines = match form {
                 Form::Line | Form::Essentials => vec![truncate(&text, room)],
                 Form::Full | Form::Subqueries => wrap_within(&text, room, TEXT_MAX_LINES),

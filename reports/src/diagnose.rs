@@ -71,7 +71,8 @@ impl Diagnostic {
         let mut source = self.source.clone();
         source.replace_range(start..end, &secrets.mask(&self.source[start..end]));
         for secret in secrets.find(&self.source[start..end]).into_iter().rev() {
-            let (from, to) = (start + secret.range.start, start + secret.range.end);
+            let from = start + secret.range.start;
+            let to = start + secret.range.end;
             let mask_len = secret.replacement().len();
             let moved = |at: usize, inside: usize| match at {
                 _ if at <= from => at,

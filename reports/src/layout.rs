@@ -52,7 +52,8 @@ pub fn truncate_start(text: &str, limit: usize) -> String {
 pub fn wrap(text: &str, limit: usize, hang: usize) -> Vec<String> {
     let wrap_line = |line: &str| {
         let indent = " ".repeat(line.len() - line.trim_start_matches(' ').len() + hang);
-        let (mut in_code, mut depth) = (false, 0usize);
+        let mut in_code = false;
+        let mut depth = 0usize;
         let phrases = line.split_inclusive(|c| {
             match c {
                 '`' => in_code = !in_code,
@@ -79,7 +80,8 @@ fn fill<'a>(pieces: impl Iterator<Item = &'a str>, limit: usize, indent: &str) -
         let is_long = indent.len() + width(piece.trim_end()) > limit;
         piece.split_inclusive(move |c| is_long && c == ' ')
     });
-    let (mut lines, mut line) = (Vec::new(), String::new());
+    let mut lines = Vec::new();
+    let mut line = String::new();
     for piece in pieces {
         if !line.trim().is_empty() && width(&line) + width(piece.trim_end()) > limit {
             lines.push(line.trim_end().to_owned());

@@ -87,7 +87,8 @@ fn mask_encoded(
         return secrets.mask(text);
     }
     let units = || {
-        let (mut rest, decode) = (text, &decode);
+        let mut rest = text;
+        let decode = &decode;
         std::iter::from_fn(move || {
             let first = rest.chars().next()?;
             let (len, c) = decode(rest).unwrap_or((first.len_utf8(), Some(first)));
@@ -98,7 +99,8 @@ fn mask_encoded(
     };
     let plain: String = units().filter_map(|(_, c)| c).collect();
     let mut found = secrets.find(&plain).into_iter().peekable();
-    let (mut out, mut at) = (String::with_capacity(text.len()), 0);
+    let mut out = String::with_capacity(text.len());
+    let mut at = 0;
     for (unit, c) in units() {
         found.next_if(|secret| secret.range.end <= at);
         match found

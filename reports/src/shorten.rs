@@ -64,7 +64,8 @@ pub(crate) fn with_assignments(sql: &str, columns: &[&str]) -> Option<String> {
         });
     }
     parts.dedup();
-    let (head, tail) = (&sql[..list.first()?.start], &sql[list.last()?.end..]);
+    let head = &sql[..list.first()?.start];
+    let tail = &sql[list.last()?.end..];
     let tail = without_clause(&without_subqueries(tail), &["RETURNING"]);
     (parts != ["…"]).then(|| format!("{head}{}{tail}", parts.join(", ")))
 }
@@ -96,7 +97,8 @@ pub(crate) fn without_qualifiers(sql: &str) -> String {
     let sql = &mask(sql);
     let tokens = tokens(sql);
     let has_join = tokens.iter().any(|t| is_keyword(sql, *t, &["JOIN"]));
-    let (mut out, mut from) = (String::new(), 0);
+    let mut out = String::new();
+    let mut from = 0;
     for token in tokens {
         let text = &sql[token.start..token.end];
         let name = ['"', '`']
@@ -167,7 +169,8 @@ struct Token {
 fn tokens(text: &str) -> Vec<Token> {
     let bytes = text.as_bytes();
     let mut out = Vec::new();
-    let (mut i, mut depth) = (0, 0);
+    let mut i = 0;
+    let mut depth = 0;
     while i < bytes.len() {
         let start = i;
         match bytes[i] {

@@ -66,7 +66,8 @@ pub(crate) struct StatusLine<'a> {
 impl StatusLine<'_> {
     /// Renders the line without a final newline. What does not fit moves to continuation lines.
     pub(crate) fn render(&self, options: &RenderOptions) -> String {
-        let (word, palette) = (self.status.word(), &options.palette);
+        let word = self.status.word();
+        let palette = &options.palette;
         let gap = padding(word, INDENT - 2) + "  ";
         let room = options.width.saturating_sub(word.len() + gap.len());
         let label = truncate_start(self.label, room);

@@ -165,7 +165,8 @@ impl Columns {
         aside: &str,
         options: &RenderOptions,
     ) -> String {
-        let (name, target) = (case.name(), case.target());
+        let name = case.name();
+        let target = case.target();
         let aligned = self.name + 2 + self.target;
         // Alignment must leave room for the result.
         let name_width = if aligned <= options.width / 2 {
@@ -267,7 +268,8 @@ pub(crate) fn counterexample(violation: &Violation, options: &RenderOptions) -> 
 
 /// Renders what each program printed, after an empty line.
 pub(crate) fn program_output(violation: &Violation, options: &RenderOptions) -> String {
-    let (palette, mut out) = (&options.palette, String::new());
+    let palette = &options.palette;
+    let mut out = String::new();
     for (process, text) in &violation.output {
         let heading = format!("output of {process}:");
         out.push_str(&format!("\n{}\n", paint(palette.strong, &heading)));

@@ -136,7 +136,8 @@ fn a_statement_shows_its_stack_until_it_ends() {
     violation.stacks.insert(1, stack);
     let mut run = Run::from_violation(&violation);
     let resumed = &mut run.steps[2].actions[0].frame;
-    (resumed.kind, resumed.statement) = (EventKind::Resume, None);
+    resumed.kind = EventKind::Resume;
+    resumed.statement = None;
     let page = page(run);
     assert_eq!(values(&page, r#""location" title="#), "shop/views.py:20");
     assert_eq!(values(&page, r#""card source" data-at="#), "2-3");

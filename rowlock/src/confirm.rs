@@ -91,7 +91,8 @@ impl Confirm for Explorer {
 
 fn rerun(scenario: &Scenario, violation: &Violation) -> Result<ConfirmationReport, Failure> {
     let selected = SelectedCase::new(scenario, &scenario.cases[0]);
-    let (case, property) = (selected.case, violation.property.as_str());
+    let case = selected.case;
+    let property = violation.property.as_str();
     let is_query = case.properties.iter().any(|p| *p.name == *property);
     let is_built_in =
         IMPLICIT_PROPERTIES.contains(&property) || property.parse::<Guarantee>().is_ok();

@@ -164,7 +164,8 @@ impl<F: Fn() -> Explorer + Sync> Spawner for ScopedSpawner<F> {
         thread::scope(|scope| {
             // The first thread uses the core of the caller, which only waits.
             let mut own_core = Some(Core(None));
-            let (mut running, mut may_start) = (0, true);
+            let mut running = 0;
+            let mut may_start = true;
             loop {
                 while may_start
                     && running < self.threads.count
@@ -185,7 +186,10 @@ impl<F: Fn() -> Explorer + Sync> Spawner for ScopedSpawner<F> {
                 }
                 match returned.recv_timeout(SUPERVISE_EVERY) {
                     // A thread returns only when there is no work left for a new one.
-                    Ok(()) => (running, may_start) = (running - 1, false),
+                    Ok(()) => {
+                        running -= 1;
+                        may_start = false;
+                    }
                     Err(RecvTimeoutError::Timeout | RecvTimeoutError::Disconnected) => supervise(),
                 }
             }

@@ -60,7 +60,8 @@ pub trait Verify: Sized {
 
 impl Verify for Explorer {
     fn assert_holds(self) -> Exploration {
-        let (explorer, test) = (self.or_default_guarantees(), TestName::current());
+        let explorer = self.or_default_guarantees();
+        let test = TestName::current();
         let metadata = ScheduleMetadata::new(&explorer, &test);
         if let Some(file) = replay_file(&test) {
             return replay(explorer.record_traces(), &file, &test);

@@ -116,7 +116,8 @@ impl EventMonitor {
         if *count < self.saturation_limit() {
             *count += 1;
         }
-        let (count, most) = (*count, self.test.at_most.unwrap_or(u32::MAX));
+        let count = *count;
+        let most = self.test.at_most.unwrap_or(u32::MAX);
         if self.when != When::Never || count <= most {
             return MonitorResult::Ok;
         }

@@ -135,7 +135,8 @@ fn check_key(root: &Value, document: &Value, pointer: &str, key: &str, schema: &
         );
     }
     for schema in schemas.iter().filter(|schema| schema["type"] == "integer") {
-        let (min, max) = (&schema["minimum"], &schema["maximum"]);
+        let min = &schema["minimum"];
+        let max = &schema["maximum"];
         let range = format!("`{key}` must be between {min} and {max}\n");
         let errors = with(json!(-1)) + "\n";
         assert!(errors.contains(&range), "{pointer}: {range}{errors}");

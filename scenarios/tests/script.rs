@@ -196,7 +196,8 @@ fn indistinguishable_states_are_equal() {
         driver.done(affected(n));
         (between, driver.state)
     };
-    let (one, two) = (after(1, 1), after(2, 0));
+    let one = after(1, 1);
+    let two = after(2, 0);
     assert_ne!(one.0, two.0);
     assert_eq!(one.1, two.1);
 }
@@ -423,7 +424,8 @@ event = 'free.ran'
 fn monitors_track_the_critical_section() {
     let monitors = EventMonitor::for_case(&case(CRITICAL_SECTION));
     let monitor = &monitors[0];
-    let (enter, leave) = (property_event(None, false), property_event(None, true));
+    let enter = property_event(None, false);
+    let leave = property_event(None, true);
     let mut state = monitor.start();
     assert_eq!(
         monitor.observe(&mut state, 0, &enter, None),
@@ -457,7 +459,8 @@ fn monitors_track_the_critical_section() {
 #[test]
 fn monitors_check_at_end_and_sometimes() {
     let monitors = EventMonitor::for_case(&case(CRITICAL_SECTION));
-    let (end, once) = (&monitors[2], &monitors[1]);
+    let end = &monitors[2];
+    let once = &monitors[1];
     assert_eq!((&**end.name(), &**once.name()), ("some lock", "freed"));
     let mut state = end.start();
     let lock = PropertyEvent {

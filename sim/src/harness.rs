@@ -339,7 +339,8 @@ impl Harness for SimHarness {
             return Err(failure(format!("session {} is busy", session.0)));
         }
         let slot = &mut self.sessions[usize::from(session.0)];
-        (slot.running, slot.sql) = (true, statement.sql.clone());
+        slot.running = true;
+        slot.sql = statement.sql.clone();
         if statement.action() == Some(&ClientAction::PollNotification) && !self.db.is_terminated(id)
         {
             let server = self.db.protocol();

@@ -173,8 +173,10 @@ fn script_process(
     process: &Process,
     rewriting: Option<(Arc<dyn Rewriter>, Dialect)>,
 ) -> ProcessSpec {
-    let (start, is_opaque) = (script.start(), script.has_opaque_identifiers());
-    let (script, label) = (Arc::new(script), process.label.to_string());
+    let start = script.start();
+    let is_opaque = script.has_opaque_identifiers();
+    let script = Arc::new(script);
+    let label = process.label.to_string();
     let mut spec = match rewriting {
         None => ProcessSpec::steps(label, start, move |worker: Worker, mut state| {
             let script = Arc::clone(&script);
@@ -311,7 +313,8 @@ fn add_properties(mut explorer: Explorer, case: &Case) -> Explorer {
         let Test::Sql(sql) = &property.test else {
             continue;
         };
-        let (name, sql) = (&*property.name, &*sql.text);
+        let name = &*property.name;
+        let sql = &*sql.text;
         explorer = match property.when {
             When::Never => explorer.never(name, sql),
             When::Sometimes => explorer.sometimes(name, sql),

@@ -38,7 +38,8 @@ fn check(flavor: Flavor, dump: &str) {
         load(flavor, dump).unwrap_or_else(|error| panic!("{error} at {:?}", error.position));
     let failures = CASES.lines().filter_map(|line| {
         let (sql, expected) = line.split_once(" =>").expect("an arrow");
-        let (got, expected) = (run(&mut db, sql), expected.trim());
+        let got = run(&mut db, sql);
+        let expected = expected.trim();
         let is_met =
             got == expected || (expected.starts_with("unsupported") && got.starts_with(expected));
         (!is_met).then(|| format!("{line}\n  got {got}\n"))

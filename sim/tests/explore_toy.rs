@@ -176,7 +176,8 @@ impl Model {
             crashes,
         };
         let mut seen = std::collections::HashSet::from([first.clone()]);
-        let (mut open, mut transitions) = (vec![first], 0);
+        let mut open = vec![first];
+        let mut transitions = 0;
         while let Some(state) = open.pop() {
             for next in state.successors() {
                 transitions += 1;

@@ -408,7 +408,8 @@ fn anomaly_guarantees(name: &str) -> &'static [Guarantee] {
 fn compare(filter: impl Fn(&Cell) -> bool) -> (usize, Vec<String>) {
     let anomalies = anomaly::parse(include_str!("anomalies/anomalies.toml")).expect("anomalies");
     let cells = Cell::parse(include_str!("anomalies/matrix.tsv")).expect("a matrix");
-    let (mut count, mut different) = (0, Vec::new());
+    let mut count = 0;
+    let mut different = Vec::new();
     for cell in cells.iter().filter(|cell| filter(cell)) {
         let anomaly = anomalies
             .iter()

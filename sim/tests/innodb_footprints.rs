@@ -34,7 +34,8 @@ fn parse(text: &str) -> (BTreeMap<String, Vec<String>>, Vec<Row>) {
         let sql = sql.iter().map(|sql| (*sql).to_owned()).collect();
         fixtures.insert(name.to_owned(), sql);
     }
-    let (mut fixture, mut sql) = (String::new(), String::new());
+    let mut fixture = String::new();
+    let mut sql = String::new();
     let mut targets: Vec<String> = Vec::new();
     let mut result = String::new();
     for line in text.lines().filter(|line| !line.starts_with('#')) {

@@ -16,7 +16,8 @@ struct Case {
 
 fn parse(text: &str) -> Vec<Case> {
     let mut cases: Vec<Case> = Vec::new();
-    let (mut fixture, mut sql) = ("", "");
+    let mut fixture = "";
+    let mut sql = "";
     for line in text
         .lines()
         .filter(|line| !line.is_empty() && !line.starts_with('#'))
@@ -104,7 +105,8 @@ fn plans_and_their_locks_match_the_servers() {
             });
         }
         if lines != case.plans {
-            let (actual, expected) = (lines.join("\n    "), case.plans.join("\n    "));
+            let actual = lines.join("\n    ");
+            let expected = case.plans.join("\n    ");
             let name = format!("{} on {}", case.sql, case.server);
             failures.push(format!("{name}\n    {actual}\n  expected\n    {expected}"));
         }

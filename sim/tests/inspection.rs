@@ -239,7 +239,8 @@ fn a_row_and_its_writer_keep_their_identities() {
         let during = versions(server.db.inspect());
         server.run('a', "COMMIT");
         let after = versions(server.db.inspect());
-        let (first, second) = (before[0].row, before[1].row);
+        let first = before[0].row;
+        let second = before[1].row;
         assert_ne!(first, second);
         let seen: Vec<_> = during
             .iter()

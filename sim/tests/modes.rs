@@ -118,7 +118,8 @@ fn random_runs_include_late_crashes() {
     };
     let sampled = queue(3, 2, 1).random(random, &mut |_| ControlFlow::Continue(()));
     let sampled = sampled.expect("run");
-    let (visited, states) = (sampled.counts.states, all.counts.states);
+    let visited = sampled.counts.states;
+    let states = all.counts.states;
     assert!(visited * 10 >= states * 9, "{visited} of {states} states");
     let coverage = sampled.verdict.to_string();
     assert!(sampled.verdict.is_clean_sample(), "{coverage}");

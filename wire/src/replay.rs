@@ -193,7 +193,8 @@ impl Replayer {
 
     /// Runs a query in a session of its own, and undoes its effects.
     pub fn query(&mut self, sql: &Arc<str>) -> Replayed {
-        let (engine, mut replayed) = (&mut self.engine, Replayed::default());
+        let engine = &mut self.engine;
+        let mut replayed = Replayed::default();
         let mark = engine.mark();
         let session = engine.connect(None);
         let request = Request::Exec(engine.prepare(sql), [].into());
@@ -256,7 +257,8 @@ impl Replayer {
 
 /// Lets time pass for a statement that is blocked although it waits for no other session.
 fn finish_sleep(engine: &mut BoxedEngine) -> Progress {
-    let (mut deadlines, mut events) = (Vec::new(), Vec::new());
+    let mut deadlines = Vec::new();
+    let mut events = Vec::new();
     if engine.waits().iter().all(|wait| wait.blockers.is_empty()) {
         engine.deadlines(&mut deadlines);
     }

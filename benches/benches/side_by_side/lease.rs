@@ -144,7 +144,8 @@ pub(crate) fn exhaust_model(size: Size) -> (u64, u64) {
     let checker = LeaseQueue(size).checker().threads(1);
     let checker = checker.symmetry_fn(State::sorted).spawn_dfs().join();
     checker.assert_properties();
-    let (unique, generated) = (checker.unique_state_count(), checker.state_count());
+    let unique = checker.unique_state_count();
+    let generated = checker.state_count();
     (unique as u64, generated as u64 - 1)
 }
 

@@ -127,7 +127,8 @@ const MIN_SECONDS: f64 = 0.2;
 
 /// Returns the mean CPU time of one run, in seconds.
 fn seconds(checker: CheckerConfig, size: Size) -> f64 {
-    let (mut runs, mut taken) = (0.0, 0.0);
+    let mut runs = 0.0;
+    let mut taken = 0.0;
     while taken < MIN_SECONDS {
         taken += timed(|| (checker.exhaust)(size)).1;
         runs += 1.0;
@@ -158,10 +159,8 @@ fn find_checker(name: &str) -> CheckerConfig {
 /// of the search.
 fn run_in_subprocess(args: &[String]) {
     let number = |at: usize| args[at].parse::<usize>().expect("a number");
-    let (checker, size) = (
-        find_checker(&args[0]),
-        size(number(1), number(2), number(3) as u8),
-    );
+    let checker = find_checker(&args[0]);
+    let size = size(number(1), number(2), number(3) as u8);
     let ((states, transitions), first) = timed(|| (checker.exhaust)(size));
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
@@ -190,7 +189,8 @@ fn main() -> ExitCode {
         run_in_subprocess(&args[1..]);
         return ExitCode::SUCCESS;
     }
-    let (mut pairs, mut tables) = (10, Vec::new());
+    let mut pairs = 10;
+    let mut tables = Vec::new();
     for arg in &args {
         match (arg.as_str(), arg.parse()) {
             (table @ ("states" | "ratios" | "executions" | "leases"), _) => tables.push(table),

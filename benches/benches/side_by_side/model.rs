@@ -224,6 +224,7 @@ pub(crate) fn exhaust(size: Size, symmetry: bool) -> (u64, u64) {
         checker.spawn_dfs().join()
     };
     checker.assert_properties();
-    let (unique, generated) = (checker.unique_state_count(), checker.state_count());
+    let unique = checker.unique_state_count();
+    let generated = checker.state_count();
     (unique as u64, generated as u64 - 1)
 }

@@ -18,7 +18,8 @@ pub(crate) fn shuttle_random(size: Size, executions: usize) -> u64 {
     shuttle::Runner::new(scheduler, config).run(move || {
         let table = Arc::new(Mutex::new(State::new(size)));
         let workers = (0..size.workers).map(|worker| {
-            let (table, counter) = (Arc::clone(&table), Arc::clone(&counter));
+            let table = Arc::clone(&table);
+            let counter = Arc::clone(&counter);
             shuttle::future::spawn(async move {
                 loop {
                     // Yield to the scheduler before each statement.

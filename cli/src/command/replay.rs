@@ -127,7 +127,8 @@ impl<'a> Printer<'a> {
         let output = self.output;
         let exit = match event {
             ReplayEvent::Selected(cases) => {
-                (self.columns, self.selected) = (Columns::fitting(cases), cases.len() as u64);
+                self.columns = Columns::fitting(cases);
+                self.selected = cases.len() as u64;
                 Exit::Passed
             }
             ReplayEvent::Warning(message) => {
@@ -163,7 +164,8 @@ impl<'a> Printer<'a> {
     }
 
     fn replayed(&mut self, replayed: &ReplayReport) -> Result<Exit, Failure> {
-        let (output, steps) = (self.output, self.report.steps);
+        let output = self.output;
+        let steps = self.report.steps;
         let is_confirmed = replayed.summary() == Summary::Confirmed;
         self.same += u64::from(is_confirmed);
         if self.report.format == Format::Json {
@@ -186,7 +188,8 @@ impl<'a> Printer<'a> {
     }
 
     fn mirrored(&mut self, mirrored: &MirrorReport) -> Result<Exit, Failure> {
-        let (output, agrees) = (self.output, mirrored.mirror.difference.is_none());
+        let output = self.output;
+        let agrees = mirrored.mirror.difference.is_none();
         self.same += u64::from(agrees);
         if self.report.format == Format::Json {
             output.json(&report::mirror_json(mirrored))?;
@@ -202,7 +205,8 @@ impl<'a> Printer<'a> {
     }
 
     fn unforced(&mut self, result: &UnforcedReport) -> Result<Exit, Failure> {
-        let (output, options) = (self.output, &self.output.render_options);
+        let output = self.output;
+        let options = &self.output.render_options;
         match self.report.format {
             Format::Human => output.line(&unforced::text(result, self.columns, options))?,
             Format::Json => output.json(&unforced::json(result, self.command))?,

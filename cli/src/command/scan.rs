@@ -184,7 +184,8 @@ pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         let mut added = None;
         if report.update_baseline {
             let (keys, count) = Baseline::update(&path, &scan)?;
-            (accepted, added) = (keys, Some(count));
+            accepted = keys;
+            added = Some(count);
         }
         let mut findings = Findings::new(&scan, &accepted);
         findings.is_interrupted = supervise::is_interrupted();

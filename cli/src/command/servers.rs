@@ -39,7 +39,8 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         (Dialect::MariaDb, "mariadbd"),
     ] {
         if !found.iter().any(|s| s.dialect == dialect) {
-            let (name, advice) = (dialect.name(), live::installation_advice(dialect, None));
+            let name = dialect.name();
+            let advice = live::installation_advice(dialect, None);
             output.line(&format!(
                 "{name:8}  not installed ({program} not found); {advice}"
             ))?;

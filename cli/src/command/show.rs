@@ -25,7 +25,8 @@ pub(crate) struct Args {
 
 /// Prints every selected case.
 pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
-    let (filter, options) = (args.filter.parse()?, &output.render_options);
+    let filter = args.filter.parse()?;
+    let options = &output.render_options;
     for file in input::load_schedules(&args.paths, default_versions()?)? {
         match file {
             InputFile::Scenario(scenario) => {

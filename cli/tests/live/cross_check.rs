@@ -162,11 +162,10 @@ fn runs_for_programs() -> TestResult {
 /// The reply to a query without a table may differ, unless the program then acts differently.
 fn follows_programs() -> TestResult {
     let probe = "SELECT version() LIKE '%simulated%' AS simulated \\gset";
-    let (lock, read) = (
-        "SELECT FROM visits FOR UPDATE;",
-        "SELECT n FROM visits \\gset",
-    );
-    let (directory, mut scenarios) = (tempfile::tempdir()?, Vec::new());
+    let lock = "SELECT FROM visits FOR UPDATE;";
+    let read = "SELECT n FROM visits \\gset";
+    let directory = tempfile::tempdir()?;
+    let mut scenarios = Vec::new();
     for (name, branch, rest) in [("other-probe", "SELECT 1;", lock), ("no-lock", lock, "")] {
         let path = directory.path().join(name);
         let script = format!(

@@ -141,7 +141,8 @@ fn continues() -> TestResult {
 }
 
 fn judges_as_the_simulator() -> TestResult {
-    let (search, miss) = (TEXT_SEARCH, "UPDATE doc SET body = 'dog'");
+    let search = TEXT_SEARCH;
+    let miss = "UPDATE doc SET body = 'dog'";
     let idle = scenario("postgres", TABLE, search, READ);
     let race = |setup: &str, write: &str| {
         let text = scenario("postgres", setup, search, write).replace("> 1", "> 9");
@@ -208,10 +209,8 @@ fn unmodeled(statements: &[&str]) -> String {
 
 fn names_what_it_cannot_see() -> TestResult {
     let conditional = "INSERT INTO t SELECT 1 WHERE NOT EXISTS (SELECT FROM t WHERE n = 1)";
-    let (read, encrypt) = (
-        "SELECT body FROM t",
-        "UPDATE t SET body = md5(random()::text)",
-    );
+    let read = "SELECT body FROM t";
+    let encrypt = "UPDATE t SET body = md5(random()::text)";
     let ordinary = [
         "UPDATE t SET n = t.n + 1 WHERE n = (SELECT n FROM t FOR UPDATE)",
         "INSERT INTO doc VALUES ('a') ON CONFLICT (body) DO UPDATE SET body = doc.body",

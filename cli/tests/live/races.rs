@@ -143,10 +143,8 @@ async fn execute(script: &str) -> u16 {
     let url = env::var("DATABASE_URL").unwrap();
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
     tokio::spawn(connection);
-    let (token, mut last) = (
-        format!("t{:x}", RandomState::new().hash_one(0)),
-        String::new(),
-    );
+    let token = format!("t{:x}", RandomState::new().hash_one(0));
+    let mut last = String::new();
     for sql in script.split("; ") {
         let sql = match (sql, &*last) {
             ("stop", "1") => break,
@@ -268,10 +266,8 @@ fn refusals() -> Result<(), Failed> {
 
 /// Nobody can accept an invitation that is still being made.
 fn dependent_requests() -> Result<(), Failed> {
-    let (paths, pair) = (
-        ["/invite", "/accept", "/count"],
-        "POST /invite with POST /accept",
-    );
+    let paths = ["/invite", "/accept", "/count"];
+    let pair = "POST /invite with POST /accept";
     scan(&["--thorough"], "SELECT 1", &paths, &[pair])?;
     scan(&[], "SELECT 1", &paths, &[&format!("!{pair}")])
 }

@@ -75,7 +75,8 @@ async fn serve<DB: Driver>(options: <DB::Connection as Connection>::Options) -> 
     let host = SqlxHost::new(name, connections.clone()).await?;
     let pool = host.claim_pool();
     let version = check_server(&pool, host.dialect(), ClaimStrategy::Lease).await?;
-    let (table, options) = (worker::table(), worker::options());
+    let table = worker::table();
+    let options = worker::options();
     let queue = Arc::new(Lease::open(pool.clone(), host.dialect(), table, options)?);
 
     let mut terminate = signal(SignalKind::terminate())?;
@@ -83,7 +84,9 @@ async fn serve<DB: Driver>(options: <DB::Connection as Connection>::Options) -> 
     let shutdown = Shutdown::new();
     let mut workers = JoinSet::new();
     for _ in 0..concurrency {
-        let (pool, queue, shutdown) = (pool.clone(), Arc::clone(&queue), shutdown.clone());
+        let pool = pool.clone();
+        let queue = Arc::clone(&queue);
+        let shutdown = shutdown.clone();
         workers.spawn(async move { worker::run(&pool, &queue, POLL_INTERVAL, &shutdown).await });
     }
     info!(database = %host.dialect(), %version, concurrency, "started");

@@ -125,7 +125,8 @@ async fn run_until_signal(worker: Worker) -> Result<(), ClaimError> {
     let (pool, queue) = open(worker, worker::options())?;
     let shutdown = Shutdown::new();
     let signal = pool.host().spawn({
-        let (host, shutdown) = (pool.host().clone(), shutdown.clone());
+        let host = pool.host().clone();
+        let shutdown = shutdown.clone();
         async move {
             host.sleep(Duration::ZERO).await;
             shutdown.request();

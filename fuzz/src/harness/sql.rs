@@ -81,7 +81,9 @@ fn run(input: &[u8], dialects: &[Dialect], schema: &str) {
     let mut db = simulator(versions[usize::from(number.unwrap_or(0)) % versions.len()]);
     db.enable_system_views();
     create_sample(&mut db, &text, schema);
-    let (start, fingerprint, rules) = (db.mark(), db.fingerprint(), db.fingerprint_rules());
+    let start = db.mark();
+    let fingerprint = db.fingerprint();
+    let rules = db.fingerprint_rules();
 
     let _guard = limit_work();
     let mut sessions = [None; 4];

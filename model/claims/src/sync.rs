@@ -113,7 +113,8 @@ impl Future for Listen<'_> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let (generation, listener) = (self.generation, self.listener);
+        let generation = self.generation;
+        let listener = self.listener;
         self.notify.state.with(|state| {
             if state.generation != generation {
                 return Poll::Ready(());

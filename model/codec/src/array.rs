@@ -34,7 +34,8 @@ pub fn header(element: u32, items: &[Value], lower_bound: Option<u32>) -> Vec<u8
 /// # Errors
 /// Fails if the bytes are invalid, or if [`Value::Array`] cannot represent the array.
 pub fn split(mut bytes: &[u8]) -> Result<Elements<'_>, ArrayError> {
-    let (dimensions, _has_nulls) = (take_word(&mut bytes)?, take_word(&mut bytes)?);
+    let dimensions = take_word(&mut bytes)?;
+    let _has_nulls = take_word(&mut bytes)?;
     let element = take_word(&mut bytes)?;
     let (length, lower_bound) = match dimensions {
         0 => (0, 1),

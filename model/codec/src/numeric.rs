@@ -14,10 +14,8 @@ pub fn encode(text: &str) -> Option<Vec<u8>> {
     }
     let unsigned = text.trim_start_matches('-');
     let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
-    let (before, after) = (
-        whole.len().next_multiple_of(4),
-        fraction.len().next_multiple_of(4),
-    );
+    let before = whole.len().next_multiple_of(4);
+    let after = fraction.len().next_multiple_of(4);
     let padded = format!("{whole:0>before$}{fraction:0<after$}");
     let groups = (0..padded.len()).step_by(4);
     let groups = groups.map(|at| padded.get(at..at + 4)?.parse::<u16>().ok());

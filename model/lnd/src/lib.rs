@@ -149,7 +149,8 @@ impl<H: Host> Store<H> {
     ) -> Result<W::Output, TransactionError<W::Error>> {
         let session = self.pool.acquire().await;
         let mut session = session.map_err(TransactionError::Database)?;
-        let (host, policy) = (self.pool.host().clone(), self.policy);
+        let host = self.pool.host().clone();
+        let policy = self.policy;
         let result = transaction(&host, &mut *session, &policy, self.isolation, work).await;
         let is_lost = match &result {
             Err(TransactionError::Ambiguous(_)) => true,

@@ -19,7 +19,8 @@ fn loom_a_published_height_is_not_lost_to_a_reader() {
         let cache = Arc::new(RangeCache::new());
         let stored = Arc::new(Mutex::new(BTreeSet::new()));
         let reader = {
-            let (cache, stored) = (Arc::clone(&cache), Arc::clone(&stored));
+            let cache = Arc::clone(&cache);
+            let stored = Arc::clone(&stored);
             thread::spawn(move || {
                 let loading = cache.begin_load();
                 let read = stored.lock().unwrap().clone();
@@ -64,7 +65,8 @@ fn loom_the_cache_mutex_keeps_checks_and_changes_together() {
         // The number of edges, and whether their node exists.
         let world = Arc::new(Mutex::new((0, true)));
         let adder = {
-            let (mutex, world) = (Arc::clone(&mutex), Arc::clone(&world));
+            let mutex = Arc::clone(&mutex);
+            let world = Arc::clone(&world);
             thread::spawn(move || {
                 block_on(async {
                     let _held = mutex.lock().await;

@@ -345,7 +345,8 @@ impl AckUpdate<'_> {
     /// Adds the height to the index. It is stored only if this process's view of the index does not
     /// contain it.
     async fn add_to_index<S: Session>(&self, session: &mut S) -> Result<(), DbError> {
-        let (tower, ack) = (self.tower, self.ack);
+        let tower = self.tower;
+        let ack = self.ack;
         let _held = tower.lock(MutexOrder::InsideTransaction).await;
         let key = (ack.channel, ack.session);
         let publishes = tower.options.cache == CacheRule::PublishAfterCommit;

@@ -54,7 +54,8 @@ impl DoubleClaim {
         lines: &[Line],
         volatility: &Volatility,
     ) -> Option<DoubleClaim> {
-        let (count, most) = (writers(own), serial.iter().map(|run| writers(run)).max()?);
+        let count = writers(own);
+        let most = serial.iter().map(|run| writers(run)).max()?;
         if count <= most || serial.iter().any(|run| writes(run) >= writes(own)) {
             return None;
         }
@@ -83,7 +84,8 @@ impl DoubleClaim {
         serial: impl Iterator<Item = &'a [Participant]>,
     ) -> Option<String> {
         let successes = |processes: &[Participant]| processes.iter().map(accepted).sum::<usize>();
-        let (count, most) = (successes(own), serial.map(successes).max()?);
+        let count = successes(own);
+        let most = serial.map(successes).max()?;
         (self.is_shared && count > most).then(|| {
             format!(
                 "unlike when they run one after another, {count} report success instead of {most}, \

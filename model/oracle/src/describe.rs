@@ -78,8 +78,10 @@ fn columns(forms: &Canonicalizer<'_>, line: &Line, others: &[&Line]) -> Vec<(u8,
         let pairs = pairs.filter(|(a, b)| forms.erased_cell(a) != forms.erased_cell(b));
         let describe = |(ours, theirs): (&Cell, &Cell)| {
             let is_number = matches!(&ours.atoms[..], [(_, atom)] if atom.number().is_some());
-            let (table, column) = (&line.table, &ours.column);
-            let (ours, theirs) = (show(line, ours), show(line, theirs));
+            let table = &line.table;
+            let column = &ours.column;
+            let ours = show(line, ours);
+            let theirs = show(line, theirs);
             let text = format!("{table}.{column} is {ours} instead of {theirs}{row}");
             (if is_number { 0 } else { 2 }, text)
         };

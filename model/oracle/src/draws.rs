@@ -35,7 +35,8 @@ impl Drawn {
     /// Returns `None` if the runs agree.
     fn new(balances: &[Balance<'_>]) -> Option<Drawn> {
         let atoms: BTreeSet<&Atom> = balances.iter().flat_map(|b| b.keys().copied()).collect();
-        let (mut varying, mut constant) = (BTreeSet::new(), BTreeSet::new());
+        let mut varying = BTreeSet::new();
+        let mut constant = BTreeSet::new();
         let mut is_closed = true;
         for atom in atoms {
             let counts = Vec::from_iter(balances.iter().map(|b| b.get(atom).copied().unwrap_or(0)));

@@ -119,7 +119,8 @@ impl Oracle {
         repetitions: &[Run],
         ignore: &[String],
     ) -> Result<Oracle, String> {
-        let (ignored, probe) = (Ignored(ignore.to_vec()), repetitions.first());
+        let ignored = Ignored(ignore.to_vec());
+        let probe = repetitions.first();
         let runs = || serial.iter().map(|serial| &serial.run).chain(probe);
         if let Some(entry) = ignored.unknown(runs().flat_map(|run| &run.tables)) {
             return Err(format!(
@@ -480,7 +481,8 @@ impl Oracle {
         };
         let successes = |processes: &[Participant]| answers(processes).filter(succeeds).count();
         let each = equal.iter().map(|at| successes(&self.processes[*at]));
-        let (own, most) = (successes(&run.processes), each.max()?);
+        let own = successes(&run.processes);
+        let most = each.max()?;
         let ((group, request), ..) = answers(&run.processes).filter(succeeds).last()?;
         (own > most).then(|| {
             format!(

@@ -25,7 +25,8 @@ pub(crate) struct Shifts(BTreeMap<Place, i64>);
 
 /// Returns the sum of the changes of the times at a place, unless a time has appeared or vanished.
 fn shift(lines: &[Line], place: &Place) -> Option<i64> {
-    let (mut balance, mut sum) = (0, 0);
+    let mut balance = 0;
+    let mut sum = 0;
     for line in lines {
         for placed in line.atoms() {
             if let (true, Atom::Time(micros)) = (placed.0 == *place, &placed.1) {

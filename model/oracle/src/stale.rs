@@ -48,8 +48,12 @@ fn name(token: &str) -> String {
 fn selects(sql: &str, dialect: Dialect, column: &Column) -> bool {
     let table = column.table.rsplit('.').next().unwrap_or_default();
     let is_blank = |t: &str| t.trim().is_empty() || t.starts_with("/*") || t.starts_with("--");
-    let (mut has_table, mut is_selected, mut is_named) = (false, false, false);
-    let (mut is_output, mut outer, mut previous) = (false, Vec::new(), String::new());
+    let mut has_table = false;
+    let mut is_selected = false;
+    let mut is_named = false;
+    let mut is_output = false;
+    let mut outer = Vec::new();
+    let mut previous = String::new();
     for token in sql_text::tokens(sql, dialect).filter(|token| !is_blank(token)) {
         let word = token.to_ascii_lowercase();
         match &*word {
@@ -66,7 +70,8 @@ fn selects(sql: &str, dialect: Dialect, column: &Column) -> bool {
                 let name = name(token);
                 has_table |= name.eq_ignore_ascii_case(table);
                 if name.eq_ignore_ascii_case(&column.name) {
-                    (is_named, is_selected) = (true, is_selected || is_output);
+                    is_named = true;
+                    is_selected = is_selected || is_output;
                 }
             }
         }

@@ -429,7 +429,8 @@ fn judge_with_draws(initial: &str, serial: &str, redrawn: &[&str], text: &str) -
 
 #[test]
 fn draws_are_erased_but_other_columns_and_rows_are_not() {
-    let (initial, serial) = ("t(id,r,n): 1,0,0|2,0,0", "t(id,r,n): 1,7,2|2,50,0");
+    let initial = "t(id,r,n): 1,0,0|2,0,0";
+    let serial = "t(id,r,n): 1,7,2|2,50,0";
     let judge = |text| judge_with_draws(initial, serial, &["t(id,r,n): 1,4,2|2,50,0"], text);
     assert_eq!(judge("t(id,r,n): 1,9,2|2,50,0"), Judgment::Serial);
     assert_eq!(judge("t(id,r,n): 1,0,2|2,50,0"), Judgment::Serial);
@@ -456,7 +457,8 @@ fn draws_that_pick_rows_do_not_excuse_picking_one_twice() {
 
 #[test]
 fn draws_that_pick_rows_do_not_erase_their_values() {
-    let (initial, serial) = ("t(id,n): 1,10|2,20", "t(id,n): 1,12|2,20");
+    let initial = "t(id,n): 1,10|2,20";
+    let serial = "t(id,n): 1,12|2,20";
     let lost = "t(id,n): 1,11|2,20";
     let judgment = judge_with_draws(initial, serial, &["t(id,n): 1,10|2,22"], lost);
     assert_ne!(judgment, Judgment::Serial);

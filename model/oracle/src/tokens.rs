@@ -89,10 +89,8 @@ fn format_token(token: Token, original: &Captures<'_>) -> String {
         }
         Token::Timestamp(utc) => {
             let local = utc + zone_offset(original);
-            let (micros, of_day) = (
-                local.rem_euclid(SECOND),
-                local.rem_euclid(civil::DAY_MICROS),
-            );
+            let micros = local.rem_euclid(SECOND);
+            let of_day = local.rem_euclid(civil::DAY_MICROS);
             format!(
                 "{}{}{}.{micros:06}{}",
                 civil::date(local.div_euclid(civil::DAY_MICROS)),
@@ -133,7 +131,8 @@ pub fn replace_in_text(text: &Arc<str>, replace: Replace<'_>) -> Arc<str> {
 
 /// Divides a text into parts, each with the token that follows it. Only the last one has none.
 pub(crate) fn split(text: &str) -> Vec<(&str, Option<Token>)> {
-    let (mut parts, mut start) = (Vec::new(), 0);
+    let mut parts = Vec::new();
+    let mut start = 0;
     for found in PATTERN.captures_iter(text) {
         if let Some((token, whole)) = parse_token(&found).zip(found.get(0)) {
             parts.push((&text[start..whole.start()], Some(token)));

@@ -160,7 +160,8 @@ impl Volatility {
 
     fn compare_probe(&mut self, base: &Contents<'_>, repeated: &Contents<'_>) {
         for (place, [ours, theirs]) in disagreements(base, repeated) {
-            let (a, b) = (numbers(ours), numbers(theirs));
+            let a = numbers(ours);
+            let b = numbers(theirs);
             if a.iter().chain(&b).any(|number| number.fract() != 0.0) {
                 let tolerance = largest_change(&a, &b) * TOLERANCE_FACTOR;
                 self.tolerances.insert(place.clone(), tolerance);

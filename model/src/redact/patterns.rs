@@ -81,7 +81,9 @@ fn is_pass(text: &str, key: &Range<usize>, value: &Range<usize>) -> bool {
 /// be a default, as in `env.DB_PASS || 'x'`. An argument that has a name is no password by position.
 fn positional_password(text: &str, start: usize, position: usize) -> Option<Range<usize>> {
     let text = &text[..text.floor_char_boundary(start + MAX_ARGUMENTS_LEN)];
-    let (mut at, mut depth, mut index) = (start, 0_usize, 0);
+    let mut at = start;
+    let mut depth = 0_usize;
+    let mut index = 0;
     while index <= position {
         match text.as_bytes().get(at)? {
             b'\'' | b'"' => {
@@ -261,7 +263,8 @@ pub(super) fn quoted_value(text: &str, start: usize) -> Option<Range<usize>> {
     if *open == "''" && !text[start..].starts_with(is_value) {
         return Some(start..start);
     }
-    let (bytes, close) = (text.as_bytes(), close.as_bytes());
+    let bytes = text.as_bytes();
+    let close = close.as_bytes();
     let mut at = start;
     while at < bytes.len() && bytes[at] != b'\n' {
         at += match &bytes[at..] {

@@ -123,7 +123,8 @@ fn find_named(text: &str, found: &mut Vec<Range<usize>>) {
         };
         end = value.end;
         let is_quoted = text[..value.start].ends_with(['\'', '"']);
-        let (content, after) = (&text[value.clone()], &text[value.end..]);
+        let content = &text[value.clone()];
+        let after = &text[value.end..];
         // In code, a name is more often followed by an expression than by a secret.
         let is_expression = if is_quoted {
             let is_sentence = content.contains(' ') && !content.contains(char::is_numeric);
@@ -152,7 +153,8 @@ fn named_value(text: &str, at: usize) -> Option<(Kind, Range<usize>)> {
     let before = &text[text.ceil_char_boundary(at.saturating_sub(MAX_NAME_LEN))..at];
     let head = before.trim_end_matches([' ', '"', '\'', '`', '\\', ']', ')', '!']);
     let start = head.trim_end_matches(|c: char| c.is_ascii_alphanumeric() || "-_".contains(c));
-    let (name, closing) = (&head[start.len()..], &before[head.len()..]);
+    let name = &head[start.len()..];
+    let closing = &before[head.len()..];
     let is_colon = text[at..].starts_with(':');
     let after = &text[at + 1..];
     let after = after.strip_prefix(['=', '>']).unwrap_or(after);

@@ -282,7 +282,8 @@ fn operand(tokens: &[Token]) -> &[Token] {
 /// Returns the items of the list with which `tokens` start, and what follows its closing parenthesis.
 fn list(tokens: &[Token]) -> (Vec<&[Token]>, &[Token]) {
     let mut items = Vec::new();
-    let (mut start, mut depth) = (0, 0_usize);
+    let mut start = 0;
+    let mut depth = 0_usize;
     for (at, token) in tokens.iter().enumerate() {
         match token {
             Token::Symbol('(' | '[') => depth += 1,

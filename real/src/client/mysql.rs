@@ -62,7 +62,8 @@ pub(crate) fn execute(id: u32, args: &[Value]) -> Result<Vec<u8>, DbError> {
     // The flags ask for no cursor, and the iteration count is always 1.
     let mut body = [&id.to_le_bytes()[..], &[0, 1, 0, 0, 0]].concat();
     let mut nulls = vec![0_u8; args.len().div_ceil(8)];
-    let (mut types, mut values) = (Vec::new(), Vec::<u8>::new());
+    let mut types = Vec::new();
+    let mut values = Vec::<u8>::new();
     for (at, value) in args.iter().enumerate() {
         let kind = match value {
             Value::Null | Value::Bool(_) | Value::Int(_) => ColumnType::MYSQL_TYPE_LONGLONG,
@@ -98,7 +99,9 @@ fn unsupported_argument() -> DbError {
 
 /// Replaces the placeholders of a statement with its arguments.
 pub(crate) fn interpolate(sql: &str, args: &[Value]) -> Result<String, DbError> {
-    let (mut text, mut at, mut args) = (String::new(), 0, args.iter());
+    let mut text = String::new();
+    let mut at = 0;
+    let mut args = args.iter();
     while let Some(c) = sql[at..].chars().next() {
         let end = sql_text::skip_quoted_or_comment(sql, at, Dialect::MySql);
         let end = end.unwrap_or(at + c.len_utf8());
@@ -231,7 +234,8 @@ impl Backend {
                 Some((0xfe, _)) => {
                     let switch: AuthSwitchRequest<'_> =
                         ParseBuf(&received.body).parse(()).map_err(from_io)?;
-                    let (plugin, nonce) = (switch.auth_plugin(), switch.plugin_data());
+                    let plugin = switch.auth_plugin();
+                    let nonce = switch.plugin_data();
                     let message;
                     (exchange, message) = start_exchange(&plugin, nonce, &mut credentials)?;
                     backend.answer(&received, &message);

@@ -197,7 +197,8 @@ impl Gates {
     /// Calls a lock function of the server on a gate's lock.
     async fn call(&mut self, function: LockFunction, at: usize) -> Result<bool, HarnessError> {
         let ClosedGate { backend, lock, .. } = &self.closed[at];
-        let (id, name) = (*backend, [Value::text(lock.as_str())]);
+        let id = *backend;
+        let name = [Value::text(lock.as_str())];
         let sql = match self.keeper.dialect() {
             Dialect::Postgres => {
                 let key = format!("-{id}, hashtext($1)");
@@ -335,10 +336,8 @@ fn innodb_triggers(
     };
     let table = table(dialect, point).replace('`', "``");
     let name = counted_name(dialect, point).replace('\'', "''");
-    let (count, start) = (
-        format!("@rowlock_count_{number}"),
-        format!("@rowlock_start_{number}"),
-    );
+    let count = format!("@rowlock_count_{number}");
+    let start = format!("@rowlock_start_{number}");
     let mut script = String::new();
     for (at, event) in events.iter().enumerate() {
         let _ = write!(

@@ -637,7 +637,8 @@ impl Harness for LiveHarness {
     }
 
     fn blocked(&mut self) -> Result<Vec<Blocked>, HarnessError> {
-        let (busy, all) = (self.busy(), self.backends());
+        let busy = self.busy();
+        let all = self.backends();
         let labels: Vec<&str> = self.sessions.iter().map(|s| s.label.as_str()).collect();
         let mut blocked = on!(&mut self.server, server => {
             self.runtime.block_on(server.blocked(&busy, &all, &labels))

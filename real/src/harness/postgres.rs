@@ -373,7 +373,8 @@ impl PostgresHarness {
             let name = isolation.name();
             prepare += &format!("; SET default_transaction_isolation = '{name}'");
         }
-        let (server, database) = (Arc::clone(server), self.target.database().to_owned());
+        let server = Arc::clone(server);
+        let database = self.target.database().to_owned();
         let size = self.pool_size;
         self.pooled = Some(PoolController::start(server, &database, size, &prepare).await?);
         Ok(())

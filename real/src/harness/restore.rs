@@ -91,9 +91,11 @@ pub(crate) fn copy_mysql_rows(query: Query<'_>) -> Option<Vec<SavedTable>> {
     query(MYSQL_OBSTACLES).filter(Vec::is_empty)?;
     // MySQL caches `AUTO_INCREMENT` values. MariaDB has neither the cache nor the setting.
     query("SET information_schema_stats_expiry = 0");
-    let (all, mut saved) = (query(MYSQL_COLUMNS)?, Vec::new());
+    let all = query(MYSQL_COLUMNS)?;
+    let mut saved = Vec::new();
     for rows in all.chunk_by(|a, b| a[0] == b[0]) {
-        let (name, copy) = (quote(&rows[0][0]), format!("rowlock_saved_{}", saved.len()));
+        let name = quote(&rows[0][0]);
+        let copy = format!("rowlock_saved_{}", saved.len());
         let columns = Vec::from_iter(rows.iter().map(|row| quote(&row[2]))).join(", ");
         query(&format!("DROP TEMPORARY TABLE IF EXISTS {copy}"))?;
         query(&format!(

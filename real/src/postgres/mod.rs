@@ -74,7 +74,8 @@ impl PostgresTarget {
         if needs_tls {
             return Err(UrlError::Tls);
         }
-        let (host, port) = (options.get_host(), options.get_port());
+        let host = options.get_host();
+        let port = options.get_port();
         let endpoint = match options.get_socket() {
             Some(directory) => socket_in(directory, port),
             None if host.starts_with('/') => socket_in(Path::new(host), port),
@@ -336,7 +337,8 @@ impl PostgresConn {
         args: &[Value],
     ) -> Result<Vec<Message>, DbError> {
         let key = (sql.to_owned(), args.iter().map(encode::oid).collect());
-        let (mut name, mut request) = (String::new(), Vec::new());
+        let mut name = String::new();
+        let mut request = Vec::new();
         let mut is_prepared = false;
         let is_cached = self.caching.applies(sql, args);
         if is_cached {

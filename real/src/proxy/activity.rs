@@ -42,7 +42,8 @@ impl Execution<'_> {
     pub(super) fn note_activity(&mut self, at: usize, running: &Running) {
         let dialect = self.dialect();
         let is_write = |text: &str| is_write(text, dialect);
-        let (activity, request) = (&mut self.activity, &running.request);
+        let activity = &mut self.activity;
+        let request = &running.request;
         activity.has_matched |= running.has_matched;
         for reply in (running.result.replies.iter()).filter(|reply| is_write(&reply.tag)) {
             activity.has_sent_write = true;

@@ -134,8 +134,8 @@ impl<'a> Checks<'a> {
                 }
                 Observation::Failed(process, reason) => {
                     let label = Arc::clone(&run.members[process].label);
-                    let (group, answers) =
-                        (&self.case.processes[process].group, run.answers(process)?);
+                    let group = &self.case.processes[process].group;
+                    let answers = run.answers(process)?;
                     if self.baseline.fails_serially(group, &answers) {
                         self.excused = Some(label);
                     } else if !is_answer(self.case, process, &answers) {

@@ -107,7 +107,8 @@ impl CommitLog {
 
     /// Records a completed request.
     fn record(&mut self, process: usize, connection: usize, running: &Running, is_mysql: bool) {
-        let (request, result) = (&running.request, &running.result);
+        let request = &running.request;
+        let result = &running.result;
         self.is_partial |= request.continues;
         let begins = matches!(result.replies.first().map(command), Some("BEGIN" | "START"));
         if is_mysql && begins {
@@ -223,10 +224,8 @@ impl Execution<'_> {
         }
         for (at, running) in completed {
             if let (Some(statement), None) = (&running.request.statement, &running.result.error) {
-                let (client, sql) = (
-                    (self.connections[*at].process, *at),
-                    Arc::clone(&statement.sql),
-                );
+                let client = (self.connections[*at].process, *at);
+                let sql = Arc::clone(&statement.sql);
                 (log.accesses).push(Access::Statement(
                     client,
                     sql,

@@ -157,7 +157,8 @@ fn try_confirm(
     counterexample: Counterexample<'_>,
     interrupt: Interrupt<'_>,
 ) -> Result<ConfirmationRun, Halt> {
-    let (case, violation) = (counterexample.case, counterexample.violation);
+    let case = counterexample.case;
+    let violation = counterexample.violation;
     let events = &violation.schedule.events;
     if case.pooler > 0
         || events
@@ -170,8 +171,11 @@ fn try_confirm(
     let points: Vec<PreemptionPoint> = events.iter().filter_map(pause_point).collect();
     let evidence = evidence(case, violation);
     let baseline = baseline(database, counterexample, interrupt)?;
-    let (mut difference, mut outcomes, mut ignored) = (None, Vec::new(), Vec::new());
-    let (mut reason, mut earlier) = (None, OtherValues::new());
+    let mut difference = None;
+    let mut outcomes = Vec::new();
+    let mut ignored = Vec::new();
+    let mut reason = None;
+    let mut earlier = OtherValues::new();
     let mut run = |database: &mut Database, mode| {
         if evidence == Evidence::Outcomes && !earlier.is_empty() {
             // This makes the setup and the clock generate other values.
@@ -205,7 +209,8 @@ fn try_confirm(
     if points.iter().all(|point| can_pause(database, point)) {
         for timeout in VICTIM_TIMEOUTS {
             let run = run(database, Mode::Forced(timeout))?;
-            (difference, outcomes) = (run.differences.first, run.differences.outcomes);
+            difference = run.differences.first;
+            outcomes = run.differences.outcomes;
             reason = run.reason;
             if run.is_violated {
                 return Ok(ConfirmationRun {
@@ -234,7 +239,9 @@ fn try_confirm(
             ignored,
         });
     }
-    let (mut reproduced, mut rounds, start) = (0, 0, Instant::now());
+    let mut reproduced = 0;
+    let mut rounds = 0;
+    let start = Instant::now();
     while rounds < MAX_ROUNDS
         && reproduced < ENOUGH_REPRODUCTIONS
         && start.elapsed() < ROUNDS_TIMEOUT
@@ -261,7 +268,8 @@ fn baseline(
     counterexample: Counterexample<'_>,
     interrupt: Interrupt<'_>,
 ) -> Result<Baseline, Halt> {
-    let (case, violation) = (counterexample.case, counterexample.violation);
+    let case = counterexample.case;
+    let violation = counterexample.violation;
     let is_race = guarantee(case, violation) == Some(Guarantee::NoRace);
     if !is_race && violation.property != FAILURE {
         return Ok(Baseline::default());
@@ -287,7 +295,8 @@ fn baseline(
 }
 
 fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
-    let (case, violation) = (counterexample.case, counterexample.violation);
+    let case = counterexample.case;
+    let violation = counterexample.violation;
     let events = &violation.schedule.events[..];
     let victims = events
         .iter()
@@ -372,7 +381,8 @@ fn attempt<'a>(
     mode: Mode,
     interrupt: Interrupt<'_>,
 ) -> Result<Attempt<'a>, Halt> {
-    let (case, violation) = (counterexample.case, counterexample.violation);
+    let case = counterexample.case;
+    let violation = counterexample.violation;
     database.reset(case, interrupt)?;
     let events = &violation.schedule.events[..];
     let policy = Policy {
@@ -429,7 +439,8 @@ fn attempt<'a>(
     let programs_wait = |e: &Event| is_wake(e) || (e.statement.iter()).any(|s| is_listen(&s.sql));
     follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
     follower.ends_idle &= guarantee != Some(Guarantee::NoRace) && violation.property != STUCK;
-    let (mut reason, mut history) = (None, None);
+    let mut reason = None;
+    let mut history = None;
     if !is_violated && evidence(case, violation) == Evidence::Property {
         let needs_end = guarantee == Some(Guarantee::NoRace) || is_serializable;
         match follower.drain(&mut checks)? {
@@ -527,7 +538,8 @@ impl Follower<'_, '_> {
                     Match::Found(at) => self.send(number, at)?,
                     Match::Skip => {}
                     Match::Missing => {
-                        let (actor, sql) = (&event.actor, statement.sql.trim());
+                        let actor = &event.actor;
+                        let sql = statement.sql.trim();
                         self.differences
                             .diverge(number, format!("{actor} did not send: {sql}"));
                         return Ok(false);

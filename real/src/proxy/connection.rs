@@ -426,7 +426,8 @@ impl Connection {
             }
             message::READY_FOR_QUERY => {
                 self.status = message::status(body);
-                (self.skips, self.is_in_pipeline) = (false, false);
+                self.skips = false;
+                self.is_in_pipeline = false;
                 running.result.status = self.status;
                 running.is_complete = true;
             }

@@ -76,7 +76,8 @@ pub(super) struct Database {
 
 impl Database {
     pub(super) fn open(target: &Target, sandbox: Sandbox) -> Result<Database, ProxyError> {
-        let (runtime, timeouts) = (runtime()?, DeadlockTimeouts::default());
+        let runtime = runtime()?;
+        let timeouts = DeadlockTimeouts::default();
         let failed = |error: &dyn std::fmt::Display| ProxyError::Server(error.to_string());
         let postgres = |harness| Harness::Postgres(Box::new(harness));
         let mysql = |harness| Harness::MySql(Box::new(RefCell::new(harness)));
@@ -245,9 +246,11 @@ impl Database {
 
     /// Does `work`, whose runs [`restore`](Self::restore) the database.
     pub(super) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
-        (self.restores_tables, self.wants_analysis) = (true, true);
+        self.restores_tables = true;
+        self.wants_analysis = true;
         let result = work(self);
-        (self.restores_tables, self.wants_analysis) = (false, false);
+        self.restores_tables = false;
+        self.wants_analysis = false;
         // With other rows, the same tables and catalog serve the next search.
         if self.rows.is_none() {
             self.close_sessions();

@@ -134,7 +134,8 @@ impl<'a> Differences<'a> {
             values.extend_from_slice(&statement.args);
             values
         };
-        let (wanted, sent) = (values(expected), values(actual));
+        let wanted = values(expected);
+        let sent = values(actual);
         let (wanted, sent) = self.with_common_types(&wanted, &sent);
         // Only a result that was ignored can make the server the cause of other values. Otherwise
         // they come from the program's clock or from its random numbers.
@@ -147,7 +148,9 @@ impl<'a> Differences<'a> {
                 let args = statement.args.iter().map(|arg| format!(" [{arg}]"));
                 format!("{}{}", statement.sql.trim(), args.collect::<String>())
             };
-            let (actor, actual, expected) = (&event.actor, text(actual), text(expected));
+            let actor = &event.actor;
+            let actual = text(actual);
+            let expected = text(expected);
             let text = format!("{actor} sent `{actual}`, but `{expected}` on the simulator");
             if has_same_shape {
                 self.differ_in_values((number, false), [&wanted, &sent], text);
@@ -191,7 +194,8 @@ impl<'a> Differences<'a> {
         };
         let matches = self.comparison.outcomes_match(&left, &right);
         if !matches {
-            let (got, wanted) = (describe(&right, &left), describe(&left, &right));
+            let got = describe(&right, &left);
+            let wanted = describe(&left, &right);
             let text = format!(
                 "{} got `{got}`, but `{wanted}` on the simulator",
                 event.actor
@@ -243,7 +247,8 @@ impl<'a> Differences<'a> {
         expected: &QueryResult,
         actual: &QueryResult,
     ) -> (QueryResult, QueryResult) {
-        let (mut left, mut right) = (expected.clone(), actual.clone());
+        let mut left = expected.clone();
+        let mut right = actual.clone();
         right.columns = Arc::clone(&left.columns);
         let is_postgres = self.dialect == Dialect::Postgres;
         if !is_postgres || actual.tag.is_empty() {
@@ -252,7 +257,8 @@ impl<'a> Differences<'a> {
         if !actual.rows.is_empty() {
             right.affected = left.affected;
         }
-        let (mut wanted, mut got) = (left.rows.to_vec(), right.rows.to_vec());
+        let mut wanted = left.rows.to_vec();
+        let mut got = right.rows.to_vec();
         // A portal that is suspended has returned rows, but no tag.
         if is_postgres && actual.tag.is_empty() && !got.is_empty() {
             wanted.truncate(got.len());
@@ -260,13 +266,15 @@ impl<'a> Differences<'a> {
         for (wanted, got) in wanted.iter_mut().zip(&mut got) {
             (*wanted, *got) = self.with_common_types(wanted, got);
         }
-        (left.rows, right.rows) = (wanted.into(), got.into());
+        left.rows = wanted.into();
+        right.rows = got.into();
         (left, right)
     }
 
     /// Converts the values that only one side has decoded, so that both have the same types.
     fn with_common_types(&self, expected: &[Value], actual: &[Value]) -> (Row, Row) {
-        let (mut expected, mut actual) = (expected.to_vec(), actual.to_vec());
+        let mut expected = expected.to_vec();
+        let mut actual = actual.to_vec();
         for (expected, actual) in expected.iter_mut().zip(&mut actual) {
             match (&*expected, &*actual) {
                 (Value::Null, _) | (_, Value::Null) | (Value::Text(_), Value::Text(_)) => {}
@@ -304,7 +312,8 @@ fn parse_like(text: &str, typed: &Value) -> Value {
 /// Returns the strings and numbers in a statement.
 fn literals(sql: &str, dialect: Dialect) -> Vec<Value> {
     let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
-    let (mut values, mut at) = (Vec::new(), 0);
+    let mut values = Vec::new();
+    let mut at = 0;
     while let Some(first) = sql[at..].chars().next() {
         let rest = &sql[at..];
         let length = match sql_text::skip_quoted_or_comment(sql, at, dialect) {

@@ -325,7 +325,10 @@ impl<'a> Execution<'a> {
                 self.witness_request(at, &request, Some(event));
                 self.connections[at].start(request, None);
             }
-            Loss::StillRunning => (connection.held, connection.is_late) = (Some(request), true),
+            Loss::StillRunning => {
+                connection.held = Some(request);
+                connection.is_late = true;
+            }
         }
         self.await_server()?;
         self.report_loss(at, error)?;
@@ -488,7 +491,8 @@ impl<'a> Execution<'a> {
             let backends = self.connections.iter().filter_map(|c| c.backend.as_ref());
             client::wait(backends, timeout);
             if self.pump() {
-                (since, timeout) = (Instant::now(), Duration::from_micros(500));
+                since = Instant::now();
+                timeout = Duration::from_micros(500);
                 previous.clear();
                 continue;
             }

@@ -134,7 +134,9 @@ impl Execution<'_> {
         saved.take_if(|rows| !rows.written.is_empty() && rows.restore().is_none());
         self.origins.clear();
         (self.observations).retain(|seen| matches!(seen, Observation::Failed(..)));
-        (self.activity, self.waits, self.has_locked_table) = (Activity::default(), 0, false);
+        self.activity = Activity::default();
+        self.waits = 0;
+        self.has_locked_table = false;
         self.connections.iter_mut().for_each(|c| c.label = None);
         for member in &mut self.members {
             member.requests = 0;
@@ -163,7 +165,8 @@ impl Execution<'_> {
     /// Fails with an explanation unless a server has done what it did in a test.
     pub(super) fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<(), Halt> {
         const DETAIL_CHARS_MAX: usize = 200;
-        let (process, known) = (turn.process, turn.status);
+        let process = turn.process;
+        let known = turn.status;
         let requests = case.processes[process].http_requests();
         let title = requests.first().map_or("", |request| &request.title);
         let committed = self.commits.iter().flat_map(|log| &log.committed);

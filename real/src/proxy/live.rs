@@ -34,7 +34,8 @@ impl Live<'_> {
         let run = &mut self.run;
         let program = program.speaking(run.database.protocol());
         let mut runner = Runner::new(label.into(), program, None, run.histories);
-        (runner.is_setup, runner.is_free) = (true, true);
+        runner.is_setup = true;
+        runner.is_free = true;
         runner.files = files;
         (run.members).push(Member::unchecked(label.into(), runner, run.database));
         ProgramId(run.members.len() - 1)

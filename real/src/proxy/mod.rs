@@ -266,7 +266,8 @@ impl Proxy {
         work: impl FnOnce(&mut Live<'_>) -> T,
     ) -> Result<T, ProxyError> {
         (self.database.set_up(case, interrupt)).map_err(Halt::into_error)?;
-        let (policy, mut histories) = (execution::Policy::default(), runner::Histories::default());
+        let policy = execution::Policy::default();
+        let mut histories = runner::Histories::default();
         let run = execution::Execution::new(&self.database, policy, &mut histories, interrupt);
         let run = run.map_err(Halt::into_error)?;
         Ok(work(&mut Live { run }))
@@ -373,7 +374,8 @@ impl Proxy {
             .database
             .with_added_setup(trial.setup, |database| match trial.survey {
                 Some((survey, goal)) => {
-                    let (subject, change) = ((case, survey), (trial, goal));
+                    let subject = (case, survey);
+                    let change = (trial, goal);
                     search::survey::try_change(database, subject, change, limits, interrupt, on_run)
                 }
                 None => search::explore(database, case, Some(trial), limits, interrupt, on_run),

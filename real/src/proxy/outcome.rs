@@ -140,7 +140,8 @@ impl Execution<'_> {
         start: &Start,
         has_run: impl Fn(usize) -> bool,
     ) -> Result<Run, Halt> {
-        let (mut events, mut processes) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut processes = Vec::new();
         for process in (0..self.members.len()).filter(|process| has_run(*process)) {
             events.extend(self.members[process].reports.effects.iter().cloned());
             let log = self.commits.iter().flat_map(|log| &log.committed);
@@ -169,7 +170,8 @@ impl Execution<'_> {
         process: usize,
         is_done: impl Fn(&Execution<'_>) -> bool,
     ) -> Result<bool, Halt> {
-        let (start, mut sleeps) = (Instant::now(), 0);
+        let start = Instant::now();
+        let mut sleeps = 0;
         let idle_timeout = self.policy.idle_timeout.unwrap_or(IDLE_TIMEOUT);
         loop {
             if start.elapsed() > idle_timeout * TURN_TIMEOUT_FACTOR {
@@ -181,7 +183,8 @@ impl Execution<'_> {
             let is_own = |(owner, work): &(usize, Move)| {
                 *owner == process && !matches!(work, Move::Receive(..))
             };
-            let (skips, member) = (self.policy.skips_waits, &self.members[process]);
+            let skips = self.policy.skips_waits;
+            let member = &self.members[process];
             if skips && !member.is_program() && member.requests > MAX_SCRIPT_STEPS {
                 return Ok(false);
             }
@@ -267,12 +270,14 @@ fn turns(case: &Case) -> Vec<Turn> {
 /// are many, each kind of turn comes first in one of them.
 pub(super) fn distinct_orders(case: &Case) -> Vec<Vec<Turn>> {
     let class = |turn: &Turn| (&case.processes[turn.process].group, turn.request.clone());
-    let (mut all, mut seen) = (orders(case).unwrap_or_default(), BTreeSet::new());
+    let mut all = orders(case).unwrap_or_default();
+    let mut seen = BTreeSet::new();
     all.retain(|order| seen.insert(Vec::from_iter(order.iter().map(class))));
     if (1..=MAX_DISTINCT_ORDERS).contains(&all.len()) {
         return all;
     }
-    let (turns, mut seen) = (turns(case), BTreeSet::new());
+    let turns = turns(case);
+    let mut seen = BTreeSet::new();
     let firsts = (0..turns.len()).filter(|at| seen.insert(class(&turns[*at])));
     firsts
         .map(|at| [&turns[at..], &turns[..at]].concat())
@@ -297,7 +302,8 @@ fn orders(case: &Case) -> Result<Vec<Vec<Turn>>, Halt> {
         for (prefix, rest) in prefixes {
             let mut seen = BTreeSet::new();
             for at in (0..rest.len()).filter(|at| seen.insert(class(&rest[*at]))) {
-                let (mut prefix, mut rest) = (prefix.clone(), rest.clone());
+                let mut prefix = prefix.clone();
+                let mut rest = rest.clone();
                 prefix.push(rest.remove(at));
                 longer.push((prefix, rest));
             }
@@ -395,7 +401,9 @@ impl SerialRuns<'_> {
             let group = &case.processes[turn.process].group;
             Arc::clone(turn.request.as_ref().unwrap_or(group))
         };
-        let (mut prefixes, mut waiter, mut failures) = (Vec::new(), None, Vec::new());
+        let mut prefixes = Vec::new();
+        let mut waiter = None;
+        let mut failures = Vec::new();
         for length in 0..=order.len() {
             let prefix = &order[..length];
             if let Some(turn) = prefix.last() {
@@ -444,7 +452,8 @@ impl SerialRuns<'_> {
         let (Some(suspect), Some(oracle)) = (baseline.suspect.take(), &baseline.oracle) else {
             return false;
         };
-        let (known, was_stable) = (baseline.repetitions.len(), oracle.instability().is_none());
+        let known = baseline.repetitions.len();
+        let was_stable = oracle.instability().is_none();
         let mut needed = oracle.repetitions_needed(&suspect);
         // A signed time, as in a link that resets a password, is the same in all runs of one second.
         let mut ends = baseline
@@ -492,7 +501,9 @@ impl SerialRuns<'_> {
 
     /// Runs every order. Without `has_oracle`, it stops at the first in which no process fails.
     pub(super) fn baseline(&mut self, has_oracle: bool) -> Result<Baseline, Halt> {
-        let (mut baseline, mut serial, mut first) = (Baseline::default(), Vec::new(), None);
+        let mut baseline = Baseline::default();
+        let mut serial = Vec::new();
+        let mut first = None;
         let mut orders = match self.histories {
             // The probe reveals what identical servers generate.
             Some(_) => distinct_orders(self.case),
@@ -521,7 +532,8 @@ impl SerialRuns<'_> {
             if let Some(process) = ordered.waiter {
                 baseline.endless = Some(Arc::clone(&self.case.processes[process].label));
             } else if first.is_none() {
-                (first, baseline.failing) = (Some(order), ordered.failures);
+                first = Some(order);
+                baseline.failing = ordered.failures;
             } else {
                 let fails = |group: &Arc<str>| ordered.failures.iter().any(|(g, _)| g == group);
                 baseline.failing.retain(|(group, _)| fails(group));
@@ -537,7 +549,8 @@ impl SerialRuns<'_> {
         }
         if let Some(order) = first.filter(|_| has_oracle) {
             baseline.oracle = Some(self.learn(&serial, &order)?);
-            (baseline.endless, baseline.first_order) = (None, order);
+            baseline.endless = None;
+            baseline.first_order = order;
         }
         for SerialRun {
             run, is_complete, ..
@@ -586,10 +599,8 @@ impl Baseline {
         case: &Case,
         start: &Start,
     ) -> Option<Differences> {
-        let (oracle, outcome) = (
-            self.oracle.as_ref()?,
-            run.outcome(case, start, |_| true).ok()?,
-        );
+        let oracle = self.oracle.as_ref()?;
+        let outcome = run.outcome(case, start, |_| true).ok()?;
         let mut differences = oracle.differences(&outcome);
         let accesses = run.commits.as_ref().map_or(&[][..], |log| &log.accesses);
         if let Some(Overwrite::Lost { table, .. }) =

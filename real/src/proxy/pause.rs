@@ -76,7 +76,8 @@ impl<'a> Pauses<'a> {
         let Some(gates) = &mut self.gates else {
             return Ok(());
         };
-        let (session, connection) = (SessionId(at as u8), &run.connections[at]);
+        let session = SessionId(at as u8);
+        let connection = &run.connections[at];
         // This marks the gates at which sessions are waiting, so that they stay closed.
         self.runtime.block_on(gates.paused())?;
         if connection.running.is_none() {

@@ -272,7 +272,8 @@ impl Execution<'_> {
             .using(&case.setup_services())
             .speaking(database.protocol());
         let mut runner = Runner::new(Arc::clone(&label), program, None, run.histories);
-        (runner.allows_network, runner.is_setup) = (case.setup_allows_network(), true);
+        runner.allows_network = case.setup_allows_network();
+        runner.is_setup = true;
         runner.files = Files::real();
         run.members.push(Member::unchecked(label, runner, database));
         run.settle()?;
@@ -471,7 +472,8 @@ impl Execution<'_> {
     /// Processes the next thing that a client has sent. Returns whether there was one.
     pub(super) fn read_request(&mut self, at: usize) -> Result<bool, Halt> {
         let connection = &mut self.connections[at];
-        let (process, peer) = (connection.process, connection.peer);
+        let process = connection.process;
+        let peer = connection.peer;
         let incoming = match &mut connection.mysql {
             Some(session) => session.next(&mut connection.frontend.buffer),
             None => connection.frontend.next(),
@@ -594,7 +596,8 @@ impl Execution<'_> {
         if connection.running.is_some() || connection.withholds_output {
             return Ok(false);
         }
-        let (process, peer) = (connection.process, connection.peer);
+        let process = connection.process;
+        let peer = connection.peer;
         let mut output = std::mem::take(&mut connection.output);
         let is_closed = connection.backend.take_if(|b| b.is_closed).is_some();
         connection.awaits_close &= !is_closed;

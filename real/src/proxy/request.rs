@@ -144,11 +144,13 @@ impl Frontend {
             return self.next_startup();
         }
         let mut awaits_copy_end = self.copy.is_some();
-        let (mut at, mut after_execute) = (0, None);
+        let mut at = 0;
+        let mut after_execute = None;
         let mut split = None;
         let (length, end) = loop {
             let header = self.buffer.get(at..at + 5)?;
-            let (kind, length) = (header[0], Reader(&header[1..]).u32() as usize);
+            let kind = header[0];
+            let length = Reader(&header[1..]).u32() as usize;
             if !(4..=MAX_LENGTH).contains(&length) || (kind == b'X' && at == 0) {
                 return Some(Incoming::End);
             }
@@ -271,7 +273,8 @@ impl Frontend {
 
     /// Records the portal that a `Bind` message creates, and returns its statement.
     fn bind(&mut self, mut body: Reader<'_>) -> Arc<str> {
-        let (portal, name) = (body.text().to_owned(), body.text());
+        let portal = body.text().to_owned();
+        let name = body.text();
         let created_by_sql = || Prepared {
             sql: format!("EXECUTE {name}").into(),
             ..Prepared::default()
@@ -305,7 +308,8 @@ pub(super) fn read_values(
     let value = |index| match usize::try_from(body.u32() as i32) {
         Err(_) => Value::Null,
         Ok(length) => {
-            let (oid, format) = (oid(index).unwrap_or(0), format_of(formats, index));
+            let oid = oid(index).unwrap_or(0);
+            let format = format_of(formats, index);
             decode::value(oid, format, body.take(length), &types)
         }
     };

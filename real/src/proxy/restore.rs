@@ -160,7 +160,9 @@ impl SavedRows {
         if self.loaded.as_ref() == Some(rows) {
             return self.restore().map(Ok);
         }
-        (self.loaded, self.tables, self.loads) = (None, None, self.loads + 1);
+        self.loaded = None;
+        self.tables = None;
+        self.loads += 1;
         self.written.clear();
         let session = &mut self.session;
         match self.empty.get_or_insert_with(|| self.saved.clone()) {
@@ -241,15 +243,14 @@ fn save_postgres(session: &mut Backend) -> Option<Saved> {
 /// Copies the current rows of the tables, and returns the script that restores the sequences.
 fn copy_postgres(session: &mut Backend, tables: &mut [PostgresTable]) -> Option<String> {
     for table in tables {
-        let (oid, item) = (&table.oid, &table.item);
+        let oid = &table.oid;
+        let item = &table.item;
         table.insert.clear();
         if query(session, &format!("SELECT FROM ONLY {item} LIMIT 1"))?.is_empty() {
             continue;
         }
-        let (columns, copy) = (
-            table.columns.as_ref()?,
-            format!("pg_temp.rowlock_saved_{oid}"),
-        );
+        let columns = table.columns.as_ref()?;
+        let copy = format!("pg_temp.rowlock_saved_{oid}");
         let command = if std::mem::replace(&mut table.has_copy, true) {
             format!("TRUNCATE {copy}; INSERT INTO {copy}")
         } else {

@@ -17,7 +17,8 @@ use crate::postgres::message::Reader;
 
 /// Returns PostgreSQL's `messages` with the text of each `Query` and `Parse` passed through `replace`.
 pub(super) fn replace_sql(messages: &[u8], replace: impl Fn(&str) -> Option<String>) -> Vec<u8> {
-    let (mut reader, mut bytes) = (Reader(messages), Vec::new());
+    let mut reader = Reader(messages);
+    let mut bytes = Vec::new();
     while let [kind] = *reader.take(1) {
         let length = (reader.u32() as usize).saturating_sub(4);
         let whole = reader.take(length);
@@ -73,7 +74,8 @@ impl Connection {
     ) -> Result<(), Halt> {
         let dialect = self.dialect();
         let text_of = |sql: &str| rewriter.rewrite(step, sql, &[])?.sql;
-        let (mut new, mut args): (Option<String>, &[Value]) = (None, &[]);
+        let mut new: Option<String> = None;
+        let mut args: &[Value] = &[];
         let statement = request.statement.clone();
         if let Some(statement) = (statement.as_ref()).filter(|s| s.kind == StatementKind::Sql) {
             let rewrite = rewriter.rewrite(step, &statement.sql, &statement.args);

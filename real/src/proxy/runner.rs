@@ -418,7 +418,8 @@ impl Runner {
     fn check_denials(&self) -> Result<(), Halt> {
         for denial in self.instance.iter().flat_map(Instance::denials) {
             if denial.ends_run() && !self.is_setup {
-                let (label, advice) = (&self.label, denial.advice());
+                let label = &self.label;
+                let advice = denial.advice();
                 return Err(Halt::Limit(format!("{label} {denial}; {advice}")));
             }
             // The C library also probes the addresses at which a server is about to listen.
@@ -533,11 +534,13 @@ impl Runner {
             }
             if instance.is_idle().map_err(program_error)? {
                 if collect_events(&self.label, instance, &mut reaction)? {
-                    (first_idle, timeout) = (None, Duration::from_micros(100));
+                    first_idle = None;
+                    timeout = Duration::from_micros(100);
                     continue;
                 }
                 if timers > 0 && reaction == no_reaction && instance.expire_timer() {
-                    (timers, timeout) = (timers - 1, Duration::from_micros(100));
+                    timers -= 1;
+                    timeout = Duration::from_micros(100);
                     continue;
                 }
                 let idle_for = first_idle.get_or_insert_with(Instant::now).elapsed();

@@ -203,7 +203,8 @@ pub(super) fn outcomes(
     reduces: bool,
 ) -> Result<Vec<String>, ProxyError> {
     let mut explorer = Explorer::new(case, limits);
-    (explorer.reduces, explorer.outcomes) = (reduces, Some(Vec::new()));
+    explorer.reduces = reduces;
+    explorer.outcomes = Some(Vec::new());
     let interrupt = || ControlFlow::Continue(());
     match explorer.search(database, &interrupt, &mut |_| {})? {
         Search::Other(other, _) if !matches!(other.verdict, Verdict::Vacuous(_)) => {
@@ -222,7 +223,8 @@ fn search_orders(
 ) -> Result<Search, ProxyError> {
     let case = explorer.case;
     check_supported(case).map_err(ProxyError::Unsupported)?;
-    let (mut histories, is_survey) = (Histories::default(), explorer.surveyor.is_some());
+    let mut histories = Histories::default();
+    let is_survey = explorer.surveyor.is_some();
     let has_oracle = case.guarantees.contains(&Guarantee::NoRace);
     let mut serial = SerialRuns {
         database,
@@ -532,7 +534,8 @@ impl<'a> Explorer<'a> {
         interrupt: Interrupt<'_>,
     ) -> Option<Violation> {
         database.restore(self.case, interrupt).ok()?;
-        let (policy, mut histories) = (self.policy.clone(), Histories::default());
+        let policy = self.policy.clone();
+        let mut histories = Histories::default();
         let mut run =
             Execution::of_case(database, self.case, policy, &mut histories, interrupt).ok()?;
         if let Some(analysis) = database.analysis.clone() {
@@ -663,7 +666,8 @@ impl<'a> Explorer<'a> {
         let executions = self.progress.counts.executions;
         loop {
             database.restore(self.case, interrupt)?;
-            let (policy, exhausted) = (self.policy.clone(), histories.exhausted.len());
+            let policy = self.policy.clone();
+            let exhausted = histories.exhausted.len();
             let result = Execution::of_case(database, self.case, policy, histories, interrupt)
                 .and_then(|mut run| self.run(&mut run, baseline, prefix));
             if histories.exhausted.len() == exhausted {
@@ -762,7 +766,8 @@ impl<'a> Explorer<'a> {
         checks: &mut Checks<'_>,
         mut prefix: &[(usize, Move)],
     ) -> Result<Option<Finding>, Halt> {
-        let (progress, is_lockstep) = (&mut self.progress, prefix.is_empty());
+        let progress = &mut self.progress;
+        let is_lockstep = prefix.is_empty();
         let mut current = options(self.case, run);
         let mut trace = Trace {
             start: current.clone(),

@@ -190,7 +190,8 @@ impl Search<'_> {
                 Ending::Equivalent(order) => return Ok(Some(order)),
                 Ending::Different => {}
                 Ending::Restart => {
-                    (pending, self.doubt) = (vec![Vec::new()], None);
+                    pending = vec![Vec::new()];
+                    self.doubt = None;
                     self.mismatches.clear();
                 }
             }
@@ -223,7 +224,8 @@ impl Search<'_> {
         };
         let mut order = Vec::new();
         for depth in 0.. {
-            let (before, mut failed) = (state(run)?, BTreeSet::new());
+            let before = state(run)?;
+            let mut failed = BTreeSet::new();
             while let Some(at) = (next(&remaining).into_iter())
                 .find(|at| !self.has_effect[*at] && !failed.contains(at))
             {
@@ -256,7 +258,8 @@ impl Search<'_> {
             remaining.remove(&choices[depth]);
             order.push(transactions[choices[depth]].process);
         }
-        let (expected, actual) = (&self.history.tables, run.tables()?);
+        let expected = &self.history.tables;
+        let actual = run.tables()?;
         let is_same = expected.len() == actual.len()
             && (expected.iter().zip(&actual))
                 .all(|(a, b)| self.rows_match(Source::Table(a.name.clone()), &a.rows, &b.rows));
@@ -288,7 +291,8 @@ impl Search<'_> {
             control(&mut run.connections[at], "BEGIN");
         }
         for (position, logged) in transaction.statements.iter().enumerate() {
-            let (expected, actual) = (&logged.result, self.execute(run, at, logged)?);
+            let expected = &logged.result;
+            let actual = self.execute(run, at, logged)?;
             let code = |result: &BatchResult| result.error.as_ref().map(|e| e.code.clone());
             let mut replies =
                 (expected.replies.iter().enumerate().rev()).zip(actual.replies.iter().rev());
@@ -330,7 +334,8 @@ impl Search<'_> {
                 Dialect::MySql,
             ),
             None => {
-                let (target, options) = (run.database.postgres().target(), "-c lock_timeout=200");
+                let target = run.database.postgres().target();
+                let options = "-c lock_timeout=200";
                 let backend = Backend::open(target, PROTOCOL_3_0, parameters, options);
                 (backend, Dialect::Postgres)
             }
@@ -352,7 +357,8 @@ impl Search<'_> {
             }
         }
         let mut connection = Connection::new(transaction.process, peer);
-        (connection.backend, connection.frontend.has_started) = (Some(backend), true);
+        connection.backend = Some(backend);
+        connection.frontend.has_started = true;
         run.connections.push(connection);
         Ok(run.connections.len() - 1)
     }

@@ -41,7 +41,8 @@ fn have_same_shape(a: &Reaction, b: &Reaction) -> bool {
 impl Execution<'_> {
     /// Notes that `event` is the statement for which the connection `at` waits.
     pub(super) fn note_origin(&mut self, event: usize, at: usize) {
-        let (process, peer) = (self.connections[at].process, self.connections[at].peer);
+        let process = self.connections[at].process;
+        let peer = self.connections[at].peer;
         if let Some(runner) = self.members[process].runner_mut() {
             let statement = self.events[event].statement.as_ref();
             let statement = statement.filter(|_| self.policy.probes);
@@ -101,7 +102,8 @@ impl Execution<'_> {
         let original = self.members[process].runner()?;
         let mut runner = original.probed().filter(|_| !origins.is_empty())?;
         let mut sent = BTreeMap::<ConnectionId, String>::new();
-        let (mut stacks, mut inputs) = (Vec::new(), 0);
+        let mut stacks = Vec::new();
+        let mut inputs = 0;
         for origin in origins {
             for exchange in original.history.get(inputs..origin.inputs)? {
                 let reaction = runner.repeat(exchange, interrupt).ok()?;

@@ -181,7 +181,8 @@ impl Execution<'_> {
             return;
         };
         for (at, running) in completed {
-            let (connection, request) = (&self.connections[*at], &running.request);
+            let connection = &self.connections[*at];
+            let request = &running.request;
             let period = running.start_micros..=now_micros();
             let ids = recording.statement_ids.entry(*at).or_insert_with(|| {
                 let entry = Entry::Open(*at, self.handshake(connection));
@@ -220,7 +221,8 @@ impl Execution<'_> {
 
     /// Runs the query of a property.
     fn observe_property(&mut self, sql: &str) -> TimedEntry {
-        let (start, mut result) = (now_micros(), BatchResult::default());
+        let start = now_micros();
+        let mut result = BatchResult::default();
         match self.observer.query(sql, &[]) {
             Ok(reply) => result.replies.push(reply),
             Err(error) => result.error = Some(error),

@@ -68,7 +68,8 @@ fn replace_statements(
     dialect: Dialect,
     replacement: impl Fn(&mut Cursor<'_>) -> Option<String>,
 ) -> Cow<'_, str> {
-    let (mut replaced, mut copied) = (String::new(), 0);
+    let mut replaced = String::new();
+    let mut copied = 0;
     for range in sql_text::statements(sql, dialect) {
         let mut cursor = Cursor {
             sql: &sql[range.clone()],

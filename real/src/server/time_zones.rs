@@ -23,7 +23,8 @@ fn transitions(zone: &TimeZone) -> Vec<(i64, String)> {
     let times = std::iter::once(start).chain(zone.following(start).map(|next| next.timestamp()));
     let describe = |time: Timestamp| {
         let info = zone.to_offset_info(time);
-        let (offset, is_dst) = (info.offset().seconds(), u8::from(info.dst().is_dst()));
+        let offset = info.offset().seconds();
+        let is_dst = u8::from(info.dst().is_dst());
         let columns = format!("{offset}, {is_dst}, '{}'", info.abbreviation());
         (time.as_second(), columns)
     };

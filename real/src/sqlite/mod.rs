@@ -219,7 +219,8 @@ impl SqliteConn {
 
     /// Executes a statement once.
     async fn attempt(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        let (sql, args) = (sql.to_owned(), args.to_vec());
+        let sql = sql.to_owned();
+        let args = args.to_vec();
         let call = self.worker.call(move |connection| {
             let result = worker::execute(connection, &sql, &args);
             (result, connection.is_autocommit())

@@ -77,7 +77,8 @@ pub(super) fn execute(
 ) -> Result<QueryResult, DbError> {
     let args: Vec<SqliteValue> = args.iter().map(encode).collect::<Result<_, _>>()?;
     let mut anonymous = 0;
-    let (mut columns, mut rows) = (Vec::new(), Vec::<Row>::new());
+    let mut columns = Vec::new();
+    let mut rows = Vec::<Row>::new();
     let mut batch = Batch::new(connection, sql);
     while let Some(mut statement) = batch.next().map_err(convert_error)? {
         bind(&mut statement, &args, &mut anonymous)?;

@@ -43,7 +43,8 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
             level,
             ..
         } = cells[0].clone();
-        let (anomalies, harnesses) = (Arc::clone(&anomalies), Arc::clone(&harnesses));
+        let anomalies = Arc::clone(&anomalies);
+        let harnesses = Arc::clone(&harnesses);
         let (target, name) = target(&engine, &version, &level);
         let dialect = target.dialect();
         let trial = Trial::test(

@@ -39,7 +39,8 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
             let case = Arc::new(case);
             for index in 0..case.pinned.len() {
                 let title = title(&name, &case, index);
-                let (pinned, harnesses) = (Arc::clone(&case), Arc::clone(&harnesses));
+                let pinned = Arc::clone(&case);
+                let harnesses = Arc::clone(&harnesses);
                 let trial = Trial::test(title, move || confirm(&harnesses, &pinned, index));
                 let pooled = case.pooler > 0;
                 let trial = needs(trial, database, found);

@@ -108,10 +108,8 @@ pub fn case(
     if drawing == Drawing::Everything {
         let warnings = report.exploration().into_iter();
         for (warning, number) in warnings.flat_map(|e| &e.plans.warnings).zip(1..) {
-            let (name, target) = (
-                format!("plan-dependent warning {number}"),
-                report.case.target(),
-            );
+            let name = format!("plan-dependent warning {number}");
+            let target = report.case.target();
             blocks.push(terminal::violation(&name, &target, warning, "", options));
         }
     }

@@ -49,7 +49,8 @@ impl fmt::Display for Annotation {
                 write!(f, "line={line},")?;
             }
         }
-        let (title, message) = (escape_property(&self.title), escape(&self.message));
+        let title = escape_property(&self.title);
+        let message = escape(&self.message);
         write!(f, "title={title}::{message}")
     }
 }

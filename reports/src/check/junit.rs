@@ -47,7 +47,8 @@ fn test_suite(file: &FileReport) -> TestSuite {
 fn test_case(report: &CaseReport) -> TestCase {
     let mut parts = vec![detail::plain(report)];
     parts.extend(report.problems.iter().map(|p| plain(&p.diagnostic)));
-    let (text, status) = (parts.join("\n"), report.status());
+    let text = parts.join("\n");
+    let status = report.status();
     let mut case = TestCase::new(report.case.label(), TestCaseStatus::success());
     if status.is_success() {
         case.set_system_out(text);

@@ -37,7 +37,8 @@ pub fn file_line(file: &FileReport, path_width: usize, options: &RenderOptions) 
         parts.push(format!("{} not checked", file.unchecked));
     }
     parts.extend(hidden_remarks(&file.cases));
-    let (status, result) = (file.status(), parts.join(", "));
+    let status = file.status();
+    let result = parts.join(", ");
     let room = options.width.saturating_sub(INDENT + 2 + width(&result));
     let path = if status.is_success() {
         shorten_path(&file.path, room)

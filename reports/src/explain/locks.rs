@@ -171,7 +171,8 @@ fn row_lock_remark(
         && tuple_lock(before, id).is_none()
     {
         let rule = ": a request joins the queue only if it conflicts with a holder of the row.";
-        let (id, overtaken) = (who(trace, id), who(trace, overtaken));
+        let id = who(trace, id);
+        let overtaken = who(trace, overtaken);
         remarks.push(phrase![id, " went ahead of ", overtaken, rule]);
     }
     remarks
@@ -197,7 +198,8 @@ fn describe_wait(trace: &Trace, state: &ServerState, id: SessionId) -> Option<Ph
         }
     };
     let reasons = list(blockers.iter().map(reason));
-    let (mode, object) = (code(&wanted.mode), target(state, wanted));
+    let mode = code(&wanted.mode);
+    let object = target(state, wanted);
     let is_insert = is_inserting(state, id);
     Some(match (wanted.kind.as_str(), tuple_lock(state, id)) {
         _ if blockers.is_empty() => phrase![waiter, " waits for ", mode, " on ", object, "."],

@@ -267,7 +267,8 @@ impl Narrator<'_> {
                 let steps = steps.map(|rows| match rows {
                     [change] => by_author(change),
                     _ => {
-                        let (first, count) = (&rows[0], format!("{} rows of ", rows.len()));
+                        let first = &rows[0];
+                        let count = format!("{} rows of ", rows.len());
                         let what = phrase![verb(first), count.as_str(), code(&first.table)];
                         phrase![self.actor(first.step), what, " ", step(first.step)]
                     }
@@ -296,7 +297,8 @@ impl Narrator<'_> {
 
     /// Words a [`Fact::Preceded`].
     fn preceded(&self, read: usize, other_read: Option<usize>, change: &Change) -> Option<Phrase> {
-        let (reader, writer) = (self.actor(read), self.actor(change.step));
+        let reader = self.actor(read);
+        let writer = self.actor(change.step);
         let object = row(&change.table, &change.key);
         let verb = match change.kind {
             ChangeKind::Insert => " inserts ",

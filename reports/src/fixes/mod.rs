@@ -198,7 +198,8 @@ impl Fix {
             _ => format!("retry after error {code} (lock not available)"),
         };
         let duties = Vec::from_iter(self.new_errors.iter().map(duty)).join(" and ");
-        let (condition, states) = (self.condition(), pluralize(self.states, "state"));
+        let condition = self.condition();
+        let states = pluralize(self.states, "state");
         let result = match self.runs {
             Some(runs) if self.is_bounded => format!(
                 "this race is gone from every order that interrupts one request once ({})",

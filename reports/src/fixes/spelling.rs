@@ -106,7 +106,8 @@ fn spelling(orm: Orm) -> Spelling {
 }
 
 fn isolation(orm: Orm, level: Isolation) -> String {
-    let (lower, upper) = (level.name(), level.name().to_uppercase());
+    let lower = level.name();
+    let upper = level.name().to_uppercase();
     let constant = upper.replace(' ', "_");
     match orm {
         Orm::Django => format!(

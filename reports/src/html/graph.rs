@@ -102,8 +102,10 @@ fn draw(view: &View<'_>, nodes: &[&str], edges: &[Edge<'_>], description: &str) 
     };
     let lowest = nodes.iter().map(|name| center(name).1).fold(0.0, f64::max);
     let margin = if nodes.len() > 2 { 20.0 } else { 32.0 };
-    let (left, top) = (-radius_x - node_width / 2.0 - 2.0, -radius_y - margin);
-    let (total_width, height) = (-2.0 * left, lowest + margin - top);
+    let left = -radius_x - node_width / 2.0 - 2.0;
+    let top = -radius_y - margin;
+    let total_width = -2.0 * left;
+    let height = lowest + margin - top;
     let view_box = format!("{left:.0} {top:.0} {total_width:.0} {height:.0}");
     html! {
         svg.graph viewBox=(view_box) width=(total_width.round()) role="img" aria-label=(description) {
@@ -126,17 +128,22 @@ fn draw(view: &View<'_>, nodes: &[&str], edges: &[Edge<'_>], description: &str) 
 /// Draws a quadratic curve between the borders of two nodes. Its control point lies `bend` pixels to
 /// the left of its direction, so that edges in opposite directions do not overlap.
 fn arrow(edge: &Edge<'_>, from: Point, to: Point, node_width: f64, bend: f64) -> Markup {
-    let (dx, dy) = (to.0 - from.0, to.1 - from.1);
+    let dx = to.0 - from.0;
+    let dy = to.1 - from.1;
     let bend = bend / dx.hypot(dy).max(1.0);
     let control = (from.0 + dx / 2.0 + dy * bend, from.1 + dy / 2.0 - dx * bend);
     let border = |(x, y): Point| {
-        let (dx, dy) = (control.0 - x, control.1 - y);
+        let dx = control.0 - x;
+        let dy = control.1 - y;
         let scale = ((node_width / 2.0 + 2.0) / dx.abs()).min((NODE_HEIGHT / 2.0 + 3.0) / dy.abs());
         (x + dx * scale.min(1.0), y + dy * scale.min(1.0))
     };
-    let ((x0, y0), (cx, cy), (x1, y1)) = (border(from), control, border(to));
+    let (x0, y0) = border(from);
+    let (cx, cy) = control;
+    let (x1, y1) = border(to);
     let angle = (y1 - cy).atan2(x1 - cx).to_degrees();
-    let (label_x, label_y) = ((x0 + 2.0 * cx + x1) / 4.0, (y0 + 2.0 * cy + y1) / 4.0);
+    let label_x = (x0 + 2.0 * cx + x1) / 4.0;
+    let label_y = (y0 + 2.0 * cy + y1) / 4.0;
     html! {
         g.edge.failed[edge.is_in_cycle] {
             path d=(format!("M{x0:.0} {y0:.0}Q{cx:.0} {cy:.0} {x1:.0} {y1:.0}")) {}

@@ -71,7 +71,8 @@ fn quiet_columns(view: &View<'_>, folds: &[RangeInclusive<usize>]) -> Vec<bool> 
 
 /// Renders the row that stands for folded steps, and shows or hides them.
 fn fold_row(view: &View<'_>, steps: &RangeInclusive<usize>) -> Markup {
-    let (first, last) = (steps.start(), steps.end());
+    let first = steps.start();
+    let last = steps.end();
     html! {
         tbody.fold data-steps={ (first) "-" (last) } {
             tr {

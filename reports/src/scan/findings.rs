@@ -213,7 +213,9 @@ impl<'a> Findings<'a> {
                 group.or_default()[usize::from(baseline.contains(&key))].push((race, sighting));
             }
         }
-        let (mut new, mut accepted, mut minor) = (Vec::new(), Vec::new(), Vec::new());
+        let mut new = Vec::new();
+        let mut accepted = Vec::new();
+        let mut minor = Vec::new();
         for ((class, _), [unknown, known]) in groups {
             match class {
                 Class::AcceptedTwice => minor.extend(Finding::new([unknown, known].concat())),

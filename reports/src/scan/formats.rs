@@ -142,7 +142,8 @@ fn fixes<'a>(finding: &Finding<'a>) -> Option<&'a Fixes> {
 }
 
 fn finding_object(finding: &Finding<'_>, status: &'static str) -> String {
-    let (race, sighting) = (&finding.race.race, finding.sighting);
+    let race = &finding.race.race;
+    let sighting = finding.sighting;
     line(&FindingObject {
         schema: SCHEMA,
         r#type: "finding",
@@ -225,7 +226,8 @@ pub fn page(findings: &Findings<'_>) -> html::Report {
 }
 
 fn case(finding: &Finding<'_>) -> html::Case {
-    let (race, sighting) = (&finding.race.race, finding.sighting);
+    let race = &finding.race.race;
+    let sighting = finding.sighting;
     let run = finding.violation().map(|violation| html::Run {
         title: finding.kind(),
         real: confirmation(finding).map(|confirmation| html::RealRun {

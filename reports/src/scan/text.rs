@@ -65,7 +65,9 @@ pub(super) fn plain(finding: &Finding<'_>) -> String {
 }
 
 fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
-    let (race, sighting, palette) = (&finding.race.race, finding.sighting, &options.palette);
+    let race = &finding.race.race;
+    let sighting = finding.sighting;
+    let palette = &options.palette;
     let line = |text: &str, style: Style| paragraph(&format!("  {text}"), style, options) + "\n";
     let mut out = line(&sighting.detail, palette.strong);
     let code = finding.place().and_then(|place| {
@@ -104,7 +106,8 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
 
 /// Says which requests were sent and what they got, under the labels that they have in a counterexample.
 pub(super) fn answers(finding: &Finding<'_>) -> String {
-    let (routes, answers) = (&finding.race.race.routes, &finding.sighting.answers);
+    let routes = &finding.race.race.routes;
+    let answers = &finding.sighting.answers;
     match (&routes[..], &answers[..]) {
         ([a, b], [x, y]) => format!("request-1 ({a}) got {x}, and request-2 ({b}) got {y}"),
         ([a, b], _) => format!("request-1 is {a}, and request-2 is {b}"),
@@ -115,7 +118,8 @@ pub(super) fn answers(finding: &Finding<'_>) -> String {
 
 /// Describes what the other sightings of a finding add.
 pub(super) fn others(finding: &Finding<'_>, is_verbose: bool) -> Vec<String> {
-    let (races, tables) = (finding.other_races(), finding.other_tables());
+    let races = finding.other_races();
+    let tables = finding.other_tables();
     let races = (!races.is_empty()).then(|| format!("also in: {}", some_of(&races, is_verbose)));
     let tables = (!tables.is_empty()).then(|| format!("also affects: {}", tables.join(", ")));
     races.into_iter().chain(tables).collect()
@@ -202,7 +206,8 @@ fn reasons(
     } else {
         "; -v lists the routes"
     };
-    let (total, all) = (number(total), number(races.len()));
+    let total = number(total);
+    let all = number(races.len());
     let mut lines = vec![format!("{title}: {total} of {all}{hint}")];
     let shown = if is_verbose {
         groups.len()

@@ -175,7 +175,8 @@ pub async fn measure(
     let begun = Instant::now();
     for worker in 0..load.workers {
         let host = database.host(&format!("bench-{worker}"));
-        let (dialect, keys) = (database.dialect, keys.clone());
+        let dialect = database.dialect;
+        let keys = keys.clone();
         tasks.push(tokio::spawn(async move {
             match workload {
                 Workload::RowLock | Workload::Lease | Workload::LeaseBatch | Workload::Advisory => {

@@ -199,7 +199,8 @@ impl HtmlReport {
             };
             let entry = draft.entry(&item.case);
             if let Some((expected, actual)) = result.difference() {
-                let (name, summary) = (&item.name, runs::summary(result));
+                let name = &item.name;
+                let summary = runs::summary(result);
                 (entry.notes).push(format!(
                     "{name}: {summary}: expected {expected}, got {actual}"
                 ));
@@ -216,7 +217,8 @@ impl HtmlReport {
     /// Adds a schedule whose order could not be forced on a real server.
     pub(crate) fn add_unforced(&self, item: &ReplayItem<'_>, result: &UnforcedReport) {
         self.update(|draft| {
-            let (count, rounds) = (result.reproduction.reproduced, result.reproduction.rounds);
+            let count = result.reproduction.reproduced;
+            let rounds = result.reproduction.rounds;
             let summary = format!("reproduced in {count} of {rounds} rounds");
             let mut run = runs::simulate(item).map(|(run, _)| run).unwrap_or_default();
             run.real = Some(RealRun {
@@ -225,7 +227,8 @@ impl HtmlReport {
                 summary: summary.clone(),
             });
             let entry = draft.entry(&item.case);
-            let (name, reason) = (&item.name, &result.reason);
+            let name = &item.name;
+            let reason = &result.reason;
             (entry.notes).push(format!("{name}: the order cannot be forced: {reason}"));
             add_schedule(entry, run, result.status(), &summary);
         });

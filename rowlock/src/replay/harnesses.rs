@@ -66,7 +66,8 @@ impl<'a> HarnessCache<'a> {
         let (Some(item), Target::Live(_)) = (unnamed, self.target) else {
             return Ok(loaded);
         };
-        let (wanted, key) = (item.version, self.key(item));
+        let wanted = item.version;
+        let key = self.key(item);
         let open = self.open(key)?;
         match open.version.filter(|found| *found != wanted) {
             Some(found) => input::load_schedules(&config.paths, defaults.with(found)),
@@ -85,9 +86,11 @@ impl<'a> HarnessCache<'a> {
         item: &ReplayItem<'_>,
         on_event: &mut OnEvent<'_>,
     ) -> Result<Option<VersionedHarness<'_>>, Failure> {
-        let (wanted, key) = (item.version, self.key(item));
+        let wanted = item.version;
+        let key = self.key(item);
         let open = self.open(key)?;
-        let (found, server) = (open.version, open.description.clone());
+        let found = open.version;
+        let server = open.description.clone();
         if found != Some(wanted) && item.case.version.is_some() {
             on_event(ReplayEvent::Warning(&format!(
                 "{}: {}: not replayed, because it requires {wanted} and the server is \

@@ -132,7 +132,8 @@ impl<'a> Checker<'a> {
         elapsed: Duration,
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        let (limits, elapsed_ms) = (&self.config.explore.limits, elapsed.as_millis() as u64);
+        let limits = &self.config.explore.limits;
+        let elapsed_ms = elapsed.as_millis() as u64;
         // Pinned schedules do not depend on the seed, so they run only once.
         if (selected.named.seed).is_some_and(|seed| seed != self.config.seed()) {
             return Ok(());

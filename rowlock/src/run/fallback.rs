@@ -66,7 +66,10 @@ impl Checker<'_> {
                             return self.add_simulated(&imported, search, report);
                         }
                         Some(_) if second.rejected == Rejected::Setup => {}
-                        Some(later) => (attempt, reason) = (second, later),
+                        Some(later) => {
+                            attempt = second;
+                            reason = later;
+                        }
                     }
                 }
                 Err(ProxyError::Unsupported(cause)) => {

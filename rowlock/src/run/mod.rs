@@ -335,7 +335,8 @@ fn configure(
 /// replays whatever the monitors of a copy record.
 fn replicas(case: &Case, options: &ExploreOptions) -> impl Fn() -> Explorer + Sync + use<> {
     let case = case.clone();
-    let (granularity, guarantees) = (options.granularity, options.guarantees.clone());
+    let granularity = options.granularity;
+    let guarantees = options.guarantees.clone();
     move || {
         let options = ExploreOptions {
             granularity,

@@ -212,7 +212,9 @@ impl Checker<'_> {
         mut search: ServerSearch,
         report: &mut CaseReport,
     ) -> Result<(), ProxyError> {
-        let (config, observer, start) = (self.config, self.progress, Instant::now());
+        let config = self.config;
+        let observer = self.progress;
+        let start = Instant::now();
         let case = &search.case;
         let proxy = self.proxy(&search.target);
         let proxy = proxy.map_err(|failure| ProxyError::Server(failure.to_string()))?;
@@ -316,7 +318,8 @@ impl Checker<'_> {
         (search, start): &(ServerSearch, Instant),
         report: &mut CaseReport,
     ) -> Result<(), Failure> {
-        let (total, spent) = (search.time_limit, start.elapsed());
+        let total = search.time_limit;
+        let spent = start.elapsed();
         let stop = TimeLimit { total, spent }.interruption();
         let runs = report
             .exploration()
@@ -350,7 +353,8 @@ impl Checker<'_> {
             case: &case,
             ..selected.clone()
         };
-        let (seed, sandbox) = (self.config.explore.program_seed, self.config.sandbox);
+        let seed = self.config.explore.program_seed;
+        let sandbox = self.config.sandbox;
         let total = Duration::from_millis(self.config.explore.limits.time_ms);
         let time = TimeLimit { total, spent };
         let (report, outcomes) =
@@ -520,7 +524,8 @@ fn replay_violation(
     let (replay, tries) = match replay_with_retries(harness, simulated, script, max_tries) {
         Err(ReplayError::CannotForce(cause)) => {
             let result = reproduce(harness, script, Some(selected.case), max_tries)?;
-            let (reproduced, rounds) = (result.reproduced, result.rounds);
+            let reproduced = result.reproduced;
+            let rounds = result.rounds;
             return Ok(Confirmation::Unforced {
                 reproduced,
                 rounds,

@@ -120,7 +120,9 @@ impl<'a> Suite<'a> {
     ) -> Result<RunReport, Failure> {
         self.validate()?;
         let merged = self.merged.take();
-        let (files, cases, config) = (&self.files, self.cases(), self.config);
+        let files = &self.files;
+        let cases = self.cases();
+        let config = self.config;
         let listener = RefCell::new(Listener {
             on_event,
             file: None,
@@ -400,11 +402,13 @@ impl<'e> Run<'_, 'e> {
         cases: &[&SelectedCase<'_>],
         config: &CheckOptions,
     ) -> Result<(), Failure> {
-        let (next, progress) = (AtomicUsize::new(0), self.progress);
+        let next = AtomicUsize::new(0);
+        let progress = self.progress;
         let (sender, done) = mpsc::channel();
         thread::scope(|scope| {
             for _ in 0..jobs(cases, config).min(cases.len()) {
-                let (sender, next) = (sender.clone(), &next);
+                let sender = sender.clone();
+                let next = &next;
                 let core = config.explore.threads.occupy();
                 scope.spawn(move || {
                     let _core = core;
@@ -421,7 +425,8 @@ impl<'e> Run<'_, 'e> {
                 });
             }
             drop(sender);
-            let (mut early, mut wanted) = (BTreeMap::new(), 0);
+            let mut early = BTreeMap::new();
+            let mut wanted = 0;
             // The closure owns the receiver, so that an error in reporting stops the threads.
             self.check_files(files, move |_| {
                 while !early.contains_key(&wanted) {

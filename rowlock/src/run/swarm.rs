@@ -127,7 +127,8 @@ fn without_violation(
             _ => None,
         })
         .collect();
-    let (executions, searches) = (counts.executions, members.len());
+    let executions = counts.executions;
+    let searches = members.len();
     let coverage = config
         .random()
         .is_some_and(|random| random.coverage)

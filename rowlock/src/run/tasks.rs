@@ -219,7 +219,8 @@ fn join_outcomes(mut results: Vec<Finished>, config: &CheckOptions) -> CaseOutco
     if results.len() == 1 {
         return results.remove(0).outcome;
     }
-    let (mut shares, mut failures) = (Vec::new(), Vec::new());
+    let mut shares = Vec::new();
+    let mut failures = Vec::new();
     for result in results {
         match result.outcome {
             CaseOutcome::Done(exploration, _) => shares.push((exploration, result.plans)),

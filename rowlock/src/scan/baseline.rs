@@ -42,7 +42,8 @@ impl Baseline {
             return Ok(baseline);
         }
         let source = read_source(path).map_err(|problem| Failure::Files(vec![*problem]))?;
-        let (mut end, mut comments) = (0, String::new());
+        let mut end = 0;
+        let mut comments = String::new();
         for line in source.text.split_inclusive('\n') {
             let start = end;
             end += line.len();

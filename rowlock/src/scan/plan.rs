@@ -231,10 +231,12 @@ impl<'a> Planner<'a> {
 
     /// Returns the races of a test that are not like an earlier one.
     pub(super) fn plan(&mut self, test: Test) -> Vec<Job> {
-        let (options, origin) = (self.options, test.origin);
+        let options = self.options;
+        let origin = test.origin;
         self.report.tests += 1;
         self.report.requests += test.requests.len();
-        let (mut jobs, mut earlier) = (Vec::new(), Vec::<Candidate>::new());
+        let mut jobs = Vec::new();
+        let mut earlier = Vec::<Candidate>::new();
         for request in test.requests.into_iter().map(Arc::new) {
             let candidate = self.examine(request);
             self.report.writing += usize::from(candidate.writes());
@@ -359,7 +361,8 @@ impl<'a> Planner<'a> {
         let is_thorough = self.options.is_thorough;
         let conflicts = first.usage.conflicts(&second.usage);
         let describe = |Candidate { request, usage }: &Candidate| {
-            let (endpoint, is_refused) = (request.endpoint(), request.status >= 400);
+            let endpoint = request.endpoint();
+            let is_refused = request.status >= 400;
             let written = &usage.written & &conflicts;
             format!("{endpoint} {is_refused} {written:?}")
         };
@@ -580,10 +583,8 @@ mod tests {
             };
             plan(&mut Planner::new(&options), test(&routes))
         };
-        let (parts, mut all) = (
-            [of_shard(Some("1/2")), of_shard(Some("2/2"))],
-            of_shard(None),
-        );
+        let parts = [of_shard(Some("1/2")), of_shard(Some("2/2"))];
+        let mut all = of_shard(None);
         assert!(parts.iter().all(|part| !part.is_empty()));
         let mut joined = parts.concat();
         joined.sort();

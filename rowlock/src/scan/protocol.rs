@@ -303,7 +303,8 @@ pub fn capture(
     // The test runner waits for the socket, so it stops before its first test.
     require_confinement()?;
     let failed = |error| Failure::Environment(format!("{}: {error}", socket.display()));
-    let (parent, is_done) = (parent_id(), AtomicBool::new(false));
+    let parent = parent_id();
+    let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
         scope.spawn(|| {
             while !is_done.load(Relaxed) {
@@ -328,7 +329,8 @@ pub fn capture(
 /// Serves each connection on a thread, until the tests have ended.
 fn accept(listener: &UnixListener, scan: &Scan<'_>, database: Option<Dialect>) -> io::Result<()> {
     thread::scope(|scope| {
-        let (mut clients, mut streams) = (Vec::new(), Vec::new());
+        let mut clients = Vec::new();
+        let mut streams = Vec::new();
         let mut has_ended = || -> io::Result<bool> {
             match listener.accept() {
                 Ok((stream, _)) => {

@@ -130,7 +130,8 @@ impl<'a> Racer<'a> {
                 runs: 0,
             },
         };
-        let (case, name) = (self.case(job)?, job.state.database.name());
+        let case = self.case(job)?;
+        let name = job.state.database.name();
         if !self.servers.contains_key(name) {
             let server = self.open(&case)?;
             self.servers.insert(name, server);
@@ -150,7 +151,8 @@ impl<'a> Racer<'a> {
 
     fn config(&self) -> CheckOptions {
         let mut explore = self.options.check.explore.clone();
-        (explore.allow_programs, explore.granularity) = (true, Some(Granularity::Statement));
+        explore.allow_programs = true;
+        explore.granularity = Some(Granularity::Statement);
         CheckOptions {
             explore,
             real_server: RealServer::Never,
@@ -187,7 +189,8 @@ impl<'a> Racer<'a> {
         let version = crate::input::default_versions()?.resolve(DatabaseName::Product(database));
         let mut case = Case::new(version, default_isolation(database));
         case.guarantees = vec![Guarantee::NoDeadlock, Guarantee::NoLeak, Guarantee::NoRace];
-        (case.needs_contention, case.bounds.delays) = (false, Some(0));
+        case.needs_contention = false;
+        case.bounds.delays = Some(0);
         case.ignore = self.options.all_ignored();
         let (Some(first), Some(last)) = (job.requests.first(), job.requests.last()) else {
             return Err(supervise::internal_error(&"a race has no request"));
@@ -242,8 +245,10 @@ fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Reques
             span: 0..0,
         },
         Handler::Command(argv, sent) => {
-            (request.method, request.path) = (sent.method.clone(), sent.path.clone());
-            (request.headers, request.body) = (sent.headers.clone(), sent.body.clone());
+            request.method = sent.method.clone();
+            request.path = sent.path.clone();
+            request.headers = sent.headers.clone();
+            request.body = sent.body.clone();
             Launch::Command(CommandLine {
                 argv: argv.to_vec(),
                 directory: None,
@@ -349,9 +354,11 @@ impl Racing<'_> {
             cache: CACHE_TABLE,
             is_brief: self.effort.is_brief,
         };
-        let (server, deadline) = (proxy.version(), self.effort.deadline);
+        let server = proxy.version();
+        let deadline = self.effort.deadline;
         self.report.server = Some(server.clone());
-        let (start, stop) = (Instant::now(), interruption(RACE_TIME, deadline));
+        let start = Instant::now();
+        let stop = interruption(RACE_TIME, deadline);
         let last_deadline = deadline.map(|at| at + CONFIRMATION_TIME);
         let last_stop = interruption(RACE_TIME + CONFIRMATION_TIME, last_deadline);
         let limits = search_limits(&self.config.explore);
@@ -384,7 +391,8 @@ impl Racing<'_> {
                     left_out: Vec::new(),
                     note: None,
                 };
-                let (stop, known) = (interruption(fix_time, deadline), &known);
+                let stop = interruption(fix_time, deadline);
+                let known = &known;
                 let server = Server::new(
                     proxy,
                     &search,
@@ -498,7 +506,8 @@ impl Racing<'_> {
                 TurnPosition::AsListed | TurnPosition::First => !agreements.any(|agrees| agrees),
             }
         })?;
-        let (route, status) = (self.job.requests[turn.process].endpoint(), turn.status);
+        let route = self.job.requests[turn.process].endpoint();
+        let status = turn.status;
         Some(if compares_writes {
             format!("{route} sent a write in the test, but changed no row on the simulator")
         } else {

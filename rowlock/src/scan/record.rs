@@ -120,7 +120,8 @@ fn setup_case(traffic: &Traffic, options: &ScanOptions) -> Result<Case, Failure>
         services: options.services.clone(),
         ..ProgramScenario::default()
     };
-    let (named, defaults) = (&options.check.filter.databases, input::default_versions()?);
+    let named = &options.check.filter.databases;
+    let defaults = input::default_versions()?;
     let scenario = input::on_versions(named, defaults, |versions| scenario.build(versions));
     let mut scenario = scenario.map_err(|error| Failure::Files(input::diagnostics(&error)))?;
     Ok(scenario.cases.remove(0))

@@ -119,7 +119,8 @@ impl Usage {
             let words = Vec::from_iter(words(sql, known.dialect));
             let names = || words.iter().map(|(word, _)| word);
             let is_table = |name: &&String| known.tables.contains_key(*name);
-            let (mut shape, mut written) = (Shape::new(), Vec::new());
+            let mut shape = Shape::new();
+            let mut written = Vec::new();
             for at in 0..words.len() {
                 let word = &words[at].0;
                 let target = if known.routines.contains(word) {

@@ -62,7 +62,8 @@ impl Shards {
     /// # Errors
     /// Fails if the cases of the suite are not those that the shards checked.
     pub fn merge_into(self, suite: &mut Suite<'_>) -> Result<(), Failure> {
-        let (cases, config) = (suite.cases(), suite.config);
+        let cases = suite.cases();
+        let config = suite.config;
         refuse_real_server(config)?;
         if let Some(path) = first_difference(&self.header.identity.files, &file::digests(&cases)) {
             return Err(Failure::Usage(format!(
@@ -98,7 +99,8 @@ fn require_in_project(paths: &[PathBuf]) -> Result<(), Failure> {
 /// the first.
 fn read_all(paths: &[PathBuf]) -> Result<(Header, Results), Failure> {
     let mut first: Option<(&Path, Header)> = None;
-    let (mut seen, mut results) = (BTreeMap::new(), Results::new());
+    let mut seen = BTreeMap::new();
+    let mut results = Results::new();
     for path in paths {
         let refuse = |reason: String| Failure::Usage(format!("{}: {reason}", path.display()));
         let (header, found) = file::read(path).map_err(refuse)?;
@@ -143,13 +145,16 @@ fn read_all(paths: &[PathBuf]) -> Result<(Header, Results), Failure> {
 
 /// Describes how the check of a shard differs from the `expected` one, if it does.
 fn difference(header: &Header, expected: &Header) -> Option<String> {
-    let (count, other_count) = (header.shard.count, expected.shard.count);
+    let count = header.shard.count;
+    let other_count = expected.shard.count;
     if count != other_count {
         return Some(format!("it is one of {count} shards, not of {other_count}"));
     }
-    let (own, other) = (&header.identity, &expected.identity);
+    let own = &header.identity;
+    let other = &expected.identity;
     if own.paths != other.paths {
-        let (own, other) = (own.paths.join(" "), other.paths.join(" "));
+        let own = own.paths.join(" ");
+        let other = other.paths.join(" ");
         return Some(format!("it checked `{own}`, not `{other}`"));
     }
     let mut names = own.options.keys().chain(other.options.keys());
@@ -193,7 +198,8 @@ fn join(
 ) -> Result<Vec<Search>, Failure> {
     let mut searches: Vec<Search> = cases.iter().map(|_| None).collect();
     for tasks in tasks::divide(cases, config, shards).chunk_by(|a, b| a.case == b.case) {
-        let (case, mut parts) = (tasks[0].case, Vec::new());
+        let case = tasks[0].case;
+        let mut parts = Vec::new();
         for task in tasks {
             let Some(result) = results.remove(&(case, task.part)) else {
                 let named = &cases[case].named;

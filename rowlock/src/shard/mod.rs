@@ -95,7 +95,8 @@ impl Shard {
         job: Job<'_>,
         progress: &dyn Observer,
     ) -> Result<usize, Failure> {
-        let (cases, config) = (suite.cases(), suite.config);
+        let cases = suite.cases();
+        let config = suite.config;
         refuse_real_server(config)?;
         suite.require_cases()?;
         file::reserve(job.file)?;

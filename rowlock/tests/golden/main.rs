@@ -54,7 +54,8 @@ fn main() -> Result<()> {
             trials.push(test(format!("simulated::{name}"), move || {
                 simulated::check(&simulated)
             }));
-            let (suite, script) = (Arc::clone(&suite), script.clone());
+            let suite = Arc::clone(&suite);
+            let script = script.clone();
             let live = test(format!("live::{name}"), move || suite.check(&script));
             trials.push(needs_program(live, dialect, is_installed));
         }

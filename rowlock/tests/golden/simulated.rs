@@ -22,11 +22,9 @@ pub(crate) type Transcript = Vec<(Step, Output)>;
 pub(crate) fn check(script: &Script) -> Result<()> {
     let mut server = Simulator::new(script.dialect);
     let engine = server.database.engine_mut();
-    let (start, empty, rules) = (
-        engine.mark(),
-        engine.fingerprint(),
-        engine.fingerprint_rules(),
-    );
+    let start = engine.mark();
+    let empty = engine.fingerprint();
+    let rules = engine.fingerprint_rules();
     goldenscript::run(&mut server, &script.path)?;
 
     let engine = server.database.engine_mut();

@@ -84,7 +84,8 @@ fn a_program_runs_once_per_history() {
 /// Takes job 1 for 30 seconds under a new token, and runs it if the token is still there.
 async fn lease(url: String, condition: &str) -> sqlx::Result<()> {
     let mut connection = PgConnection::connect(&url).await?;
-    let (token, now) = (new_uuid(), timestamp(Duration::ZERO));
+    let token = new_uuid();
+    let now = timestamp(Duration::ZERO);
     let take = format!(
         "UPDATE job SET owner = '{token}', until = '{}' WHERE id = 1 AND {} RETURNING owner::text",
         timestamp(Duration::from_secs(30)),

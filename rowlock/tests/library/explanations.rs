@@ -39,7 +39,8 @@ fn scenario(database: &str, property: &str, steps: &str) -> Scenario {
         let steps = steps.replace("ME", me).replace("OTHER", other);
         format!("[[process]]\nname = '{name}'\nstep = [{steps}]\n")
     };
-    let (ann, bob) = (process("ann", "1", "2"), process("bob", "2", "1"));
+    let ann = process("ann", "1", "2");
+    let bob = process("bob", "2", "1");
     let text = format!(
         "title = 't'\ndatabases = ['{database}']\nsetup = '''{SETUP}'''\n{property}\n{ann}{bob}"
     );
@@ -739,7 +740,9 @@ fn no_explanation_in_the_corpus_mentions_an_unrelated_table() {
     let files = files.map(|file| file.path()).filter(|path| {
         path.extension().is_some_and(|e| e == "toml") && !path.ends_with("Cargo.toml")
     });
-    let (mut violated, mut named, mut wrong) = (0, 0, Vec::new());
+    let mut violated = 0;
+    let mut named = 0;
+    let mut wrong = Vec::new();
     for path in BTreeSet::from_iter(files) {
         let source = std::fs::read_to_string(&path).unwrap();
         let scenario = Scenario::parse(Source::new(path.display().to_string(), source)).unwrap();

@@ -26,14 +26,16 @@ fn step(keys: &[(&str, &str)]) -> Table {
 
 /// Returns the `[[variant.step]]` tables that change one statement.
 fn edits(case: &Case, change: &Change, statement: &ChangedStatement) -> Vec<Table> {
-    let (group, name) = (&*statement.process, statement.step.as_deref().unwrap());
+    let group = &*statement.process;
+    let name = statement.step.as_deref().unwrap();
     let process = case.processes.iter().find(|p| *p.group == *group).unwrap();
     let at = process
         .steps()
         .iter()
         .position(|s| *s.name == *name)
         .unwrap();
-    let (own, later) = (&process.steps()[at], &process.steps()[at + 1..]);
+    let own = &process.steps()[at];
+    let later = &process.steps()[at + 1..];
     let insert = |place: (&str, &str), sql: &str| {
         let mut new = step(&[("process", group), place, ("sql", sql)]);
         new.insert("session".into(), (i64::from(own.session) + 1).into());
@@ -127,9 +129,11 @@ fn with_fix(scenario: &Scenario, case: &Case, fix: &Fix) -> String {
 fn checked_fixes(scenario: &Scenario, case: &Case) -> (Fixes, Vec<String>) {
     let report = check(scenario, case, &options(TryFixes::Always));
     assert!(report.problems.is_empty(), "{:?}", report.problems);
-    let (fixes, mut failures) = (report.fixes.unwrap_or_default(), Vec::new());
+    let fixes = report.fixes.unwrap_or_default();
+    let mut failures = Vec::new();
     for fix in fixes.found.iter().filter(|fix| fix.new_errors.is_empty()) {
-        let (path, text) = (&*scenario.source.path, with_fix(scenario, case, fix));
+        let path = &*scenario.source.path;
+        let text = with_fix(scenario, case, fix);
         let verdict = Scenario::parse(Source::new(path, text)).map(|fixed| {
             let level = match fix.change {
                 Change::Isolation { level } => level,
@@ -145,7 +149,8 @@ fn checked_fixes(scenario: &Scenario, case: &Case) -> (Fixes, Vec<String>) {
         });
         if !matches!(&verdict, Ok(Some(text)) if *text == Verdict::Holds.to_string()) {
             let verdict = verdict.map_err(|error| error.to_string());
-            let (variant, key) = (&case.variant, case.key());
+            let variant = &case.variant;
+            let key = case.key();
             failures.push(format!("{path} ({variant}, {key}): {fix:?}: {verdict:?}"));
         }
     }
@@ -309,7 +314,8 @@ fn processes_that_cannot_run_in_turn_get_a_lock_but_no_index() {
 fn the_finding_is_reported_before_its_fixes() {
     let text = include_str!("../../../examples/double-claim.toml");
     let files = [Ok(Scenario::parse(Source::new("t.toml", text)).unwrap())];
-    let (options, mut events) = (options(TryFixes::Always), Vec::new());
+    let options = options(TryFixes::Always);
+    let mut events = Vec::new();
     let run = Suite::select(&files, &options).run(&(), &mut |event| {
         if let SuiteEvent::Finding { report, .. } | SuiteEvent::Case { report, .. } = event {
             events.extend(report.fixes.as_ref().map(|fixes| fixes.found.len()));
@@ -370,10 +376,8 @@ fn scenario_files(directory: &Path, files: &mut Vec<PathBuf>) {
 #[test]
 #[ignore = "searches every violated case of the corpus several times"]
 fn every_fix_in_the_corpus_holds() {
-    let (mut files, root) = (
-        Vec::new(),
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios"),
-    );
+    let mut files = Vec::new();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scenarios");
     for directory in [
         "bugs",
         "claims",
@@ -388,7 +392,9 @@ fn every_fix_in_the_corpus_holds() {
     files.sort();
     let stride = std::env::var("ROWLOCK_FIXES_STRIDE").map_or(1, |text| text.parse().unwrap());
     // By rank: nothing, only a remedy, a fix.
-    let (mut cases, mut scenarios, mut failures) = ([0; 3], [0; 3], Vec::new());
+    let mut cases = [0; 3];
+    let mut scenarios = [0; 3];
+    let mut failures = Vec::new();
     for path in files.iter().step_by(stride) {
         let source = Source::new(
             path.display().to_string(),

@@ -401,7 +401,8 @@ fn check_step(database: &str, step: &str) -> CaseOutcome {
          ]"
     );
     let scenario = Scenario::parse(Source::new("race.toml", text)).expect("a valid file");
-    let (case, options) = (&scenario.cases[0], ExploreOptions::default());
+    let case = &scenario.cases[0];
+    let options = ExploreOptions::default();
     check_case(
         &scenario,
         case,

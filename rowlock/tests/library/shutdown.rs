@@ -28,9 +28,11 @@ impl<H: Host> Handler for Mailer<H> {
 
 /// Runs a worker, and a task that requests shutdown whenever the explorer schedules it.
 async fn serve(queue: impl JobQueue, batch_ack: bool) -> Result<(), ClaimError> {
-    let (host, shutdown) = (queue.host(), Shutdown::new());
+    let host = queue.host();
+    let shutdown = Shutdown::new();
     let signal = host.spawn({
-        let (host, shutdown) = (host.clone(), shutdown.clone());
+        let host = host.clone();
+        let shutdown = shutdown.clone();
         async move {
             host.sleep(Duration::ZERO).await;
             shutdown.request();

@@ -301,7 +301,8 @@ fn a_replay_has_the_trace_of_its_counterexample() {
         let file = schedule_file(&scenario, &scenario.cases[0], violation);
         let mut harness = SimHarness::new("simulated", rowlock::postgres);
         let (_, trace) = replay_with_trace(&mut harness, ReplaySource::File(&file), &[]).unwrap();
-        let (replayed, explored) = (trace.unwrap(), take_trace(violation));
+        let replayed = trace.unwrap();
+        let explored = take_trace(violation);
         assert_eq!(replayed.states.len(), explored.states.len());
         assert_eq!(replayed.cycle, explored.cycle);
         // A replay also resumes the waiter of a deadlock victim, which the search stops before.

@@ -107,7 +107,8 @@ impl BoundStatement {
     fn align(&self, sent: &str) -> Option<Vec<(usize, Range<usize>)>> {
         let source = &*self.text.text;
         let mut parts = Vec::new();
-        let (mut written, mut at) = (0, 0);
+        let mut written = 0;
+        let mut at = 0;
         for site in &self.sites {
             let part = written..site.variable_span().start;
             let text = &source[part.clone()];
@@ -235,7 +236,8 @@ fn in_list(source: &str, span: &Range<usize>, dialect: Dialect) -> Option<Form> 
     let before = source[..span.start].trim_end().strip_suffix('(')?;
     let before_in = strip_keyword(before, "IN")?;
     let before_not = strip_keyword(before_in, "NOT");
-    let (before, is_negated) = (before_not.unwrap_or(before_in), before_not.is_some());
+    let before = before_not.unwrap_or(before_in);
+    let is_negated = before_not.is_some();
     let end = source.len() - after.len();
     // Query builders replace a test of a plain column with a constant, which locks no rows.
     let operand_end = before.trim_end();

@@ -98,7 +98,8 @@ impl Expr {
                 _ => Value::Null,
             });
         }
-        let (l, r) = (left.value(env)?, right.value(env)?);
+        let l = left.value(env)?;
+        let r = right.value(env)?;
         if l.is_null() || r.is_null() {
             return Ok(Value::Null);
         }

@@ -44,7 +44,8 @@ impl Comparison {
             order.sort_by_cached_key(|at| Vec::from_iter(rows[*at].iter().map(Value::to_string)));
             order
         };
-        let (mut unpaired, mut pairs) = (VecDeque::from(sorted(actual)), vec![0; expected.len()]);
+        let mut unpaired = VecDeque::from(sorted(actual));
+        let mut pairs = vec![0; expected.len()];
         for at in sorted(expected) {
             let matches = |other: &usize| self.rows_match(&expected[at], &actual[*other]);
             pairs[at] = unpaired.remove(unpaired.iter().position(matches)?)?;
@@ -241,7 +242,8 @@ mod tests {
         assert!(matches(&format!("é {}", IDS[1]), &format!("é {}", IDS[2])));
         assert!(matches(&IDS[1].replace('-', ""), &IDS[2].replace('-', "")));
         assert!(!matches(IDS[1], IDS[1]), "it is already paired");
-        let (early, late) = ("2024-01-01T00:00:00Z", "2026-12-31T10:11:12.5Z");
+        let early = "2024-01-01T00:00:00Z";
+        let late = "2026-12-31T10:11:12.5Z";
         assert!(matches(&format!("at {early} a"), &format!("at {late} a")));
         assert!(!matches(&format!("at {early} a"), &format!("at {late} b")));
     }

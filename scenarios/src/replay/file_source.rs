@@ -297,8 +297,8 @@ impl FileSource<'_> {
             self.timestamps.record(event, &actual);
             return StepVerdict::Same;
         }
-        let (expected_text, mut actual_text) =
-            (describe(expected, &actual), describe(&actual, expected));
+        let expected_text = describe(expected, &actual);
+        let mut actual_text = describe(&actual, expected);
         // The session that should have resumed is still blocked, and another resumed instead.
         let due = matches!(event.choice, Choice::Resume(_) | Choice::Deadlock(_));
         let other = done.others.iter().chain(&sessions.early_responses).next();

@@ -85,13 +85,15 @@ pub(super) fn first_difference(left: &Replay, right: &Replay) -> Option<Differen
                 .map(|w| format!("{} waits for {}", w.session, w.blockers.join(", ")))
                 .collect::<Vec<_>>()
         };
-        let (l_events, r_events) = (canonical_order(&l.events), canonical_order(&r.events));
+        let l_events = canonical_order(&l.events);
+        let r_events = canonical_order(&r.events);
         let outcomes = l_events.len() == r_events.len()
             && l_events
                 .iter()
                 .zip(&r_events)
                 .all(|(l, r)| events_match(l, r, &mut ids));
-        let (l_waiting, r_waiting) = (waiting(l), waiting(r));
+        let l_waiting = waiting(l);
+        let r_waiting = waiting(r);
         if !outcomes || !waits_match(&l.waiting, &r.waiting) {
             let text = |events: &[&Event], other: &[&Event], waiting: &[String]| {
                 let nothing = Outcome::Waits(Vec::new());

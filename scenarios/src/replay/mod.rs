@@ -286,7 +286,8 @@ impl Replay {
         if let StepVerdict::Differs { expected, actual }
         | StepVerdict::OtherBranch { expected, actual } = verdict
         {
-            let (expected, actual) = (std::mem::take(expected), std::mem::take(actual));
+            let expected = std::mem::take(expected);
+            let actual = std::mem::take(actual);
             *verdict = if is_allowed {
                 StepVerdict::OtherBranch { expected, actual }
             } else {

@@ -286,7 +286,8 @@ impl<'a> PinnedSource<'a> {
         let slot = self.slot(SessionRef { process, session });
         let now = || now_micros(self.elapsed_micros);
         let selection = self.pinned.events[number].selection;
-        let (script, state) = (&self.scripts[process], &mut self.states[process]);
+        let script = &self.scripts[process];
+        let state = &mut self.states[process];
         let in_flight = |statement| InFlight {
             step: Some(step.name.clone()),
             index,

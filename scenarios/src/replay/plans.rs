@@ -123,7 +123,8 @@ fn search<T>(
             }
             // A partial match must not hide the error of the first run.
             if matched > longest && (best.is_ok() || matched == Matched::Everything) {
-                (best, longest) = (Ok((found, matched)), matched);
+                best = Ok((found, matched));
+                longest = matched;
             }
             if longest == Matched::Everything {
                 break;

@@ -89,7 +89,8 @@ pub(super) fn mask_timestamps(text: &str) -> String {
         b' ' => matches!(byte, b' ' | b'T'),
         _ => byte == mask,
     };
-    let (mut masked, mut rest) = (String::new(), text);
+    let mut masked = String::new();
+    let mut rest = text;
     while let Some(first) = rest.chars().next() {
         if rest.len() >= MASK.len() && MASK.bytes().zip(rest.bytes()).all(fits) {
             masked.push_str(MASK);

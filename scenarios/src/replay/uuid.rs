@@ -120,7 +120,8 @@ impl UuidMap {
         if expected == actual {
             return true;
         }
-        let (e, g) = (hex::encode(expected), hex::encode(actual));
+        let e = hex::encode(expected);
+        let g = hex::encode(actual);
         let is_paired = || e.ends_with(UUID_NODE) || (self.pairs_unmarked && is_generated(&e));
         if expected.len() == 16 && actual.len() == 16 && is_paired() {
             return self.pair(&e, &g);

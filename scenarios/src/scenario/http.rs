@@ -95,7 +95,8 @@ impl Case {
 /// Parses the requests of a `[[process]]` table, and returns the groups that serve them. A process
 /// without requests stays one group.
 pub(super) fn deploy(table: &mut Table<'_>, process: Group, reader: &mut Reader) -> Vec<Group> {
-    let (span, single_span) = (table.key_span("request"), table.key_span("single_server"));
+    let span = table.key_span("request");
+    let single_span = table.key_span("single_server");
     let has_key = table.has("request");
     let is_single = table.boolean(reader, "single_server");
     let tables = table.tables(reader, "request", "a request");

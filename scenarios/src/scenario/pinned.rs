@@ -68,7 +68,8 @@ pub(super) fn pinned(
     };
     let schedule = schedule?;
     let tokens = parse_actions(&schedule, &names, &mut reader.problems);
-    let (mut expected, mut best) = (None, None);
+    let mut expected = None;
+    let mut best = None;
     for item in outcome?.take_remaining() {
         let key = Selector::parse(item.key, item.key_span.clone(), declared, reader);
         let texts: Vec<Text> = item
@@ -88,7 +89,8 @@ pub(super) fn pinned(
         let parsed = parse_outcomes(&texts, &names, &mut reader.problems);
         let specificity = key.and_then(|key| key.matches(context.version, context.isolation));
         if specificity.is_some() && specificity >= best {
-            (expected, best) = (Some(parsed), specificity);
+            expected = Some(parsed);
+            best = specificity;
         }
     }
     let events =

@@ -194,7 +194,8 @@ fn apply<'i>(
     reader: &mut Reader,
 ) {
     let mut is_applied = vec![false; overrides.len()];
-    let (mut process_names, mut step_names) = (Vec::new(), Vec::new());
+    let mut process_names = Vec::new();
+    let mut step_names = Vec::new();
     for process in tables_mut(Some(processes)) {
         let name = process.get("name").and_then(|name| name.get_ref().as_str());
         let name = name.unwrap_or_default().to_owned();

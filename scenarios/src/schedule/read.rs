@@ -223,7 +223,8 @@ fn header<'a>(
         "setup" => file.setup = Some(text(line, &mut cursor, lines)?),
         "database" => {
             let name: DatabaseName = parse_from_str(line, &mut cursor)?;
-            (file.database, file.version) = (name.dialect(), name.version());
+            file.database = name.dialect();
+            file.version = name.version();
             seen.database = true;
         }
         "isolation" => {

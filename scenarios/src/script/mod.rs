@@ -400,7 +400,8 @@ impl Script {
                 span: step.span.clone(),
             });
         }
-        (state.next, state.row) = (index as u16, selection.row);
+        state.next = index as u16;
+        state.row = selection.row;
         let context = Context::new(now);
         let env = self.env(state, &context, None);
         Ok(match self.action_for(step, state, &env)?.action {
@@ -459,7 +460,8 @@ impl Script {
         index: usize,
         result: &StepResult<'_>,
     ) -> Result<(), EvalError> {
-        let (step, layout) = (&self.program.steps[index], &self.program.layout);
+        let step = &self.program.steps[index];
+        let layout = &self.program.layout;
         for (slot, (source, attribute)) in layout.results.iter().enumerate() {
             if *source != index {
                 continue;
@@ -495,7 +497,8 @@ impl Script {
                 state.row = 0;
             }
         }
-        (state.next, state.failures) = (next as u16, 0);
+        state.next = next as u16;
+        state.failures = 0;
         // In a loop, the steps from its start can still read the results of the steps before it.
         let start = loop_at(next).map_or(next, |for_each| for_each.body.start);
         for (slot, (source, attribute)) in self.program.layout.results.iter().enumerate() {
@@ -539,7 +542,9 @@ impl Script {
     /// Clears dead state. A finished process keeps nothing, and a retrying process keeps only its
     /// variables and sessions.
     fn clear_dead_state(&self, state: &mut ScriptState) {
-        (state.next, state.row, state.failures) = (0, 0, 0);
+        state.next = 0;
+        state.row = 0;
+        state.failures = 0;
         state.results = self.default_results();
         if matches!(state.mode, Mode::Ended | Mode::Stopped) {
             state.round = 1;

@@ -17,11 +17,13 @@ impl Difference {
         if expected == actual {
             return None;
         }
-        let (mut a, mut b) = (expected.split('\n'), actual.split('\n'));
+        let mut a = expected.split('\n');
+        let mut b = actual.split('\n');
         let mut line = 0;
         loop {
             line += 1;
-            let (expected, actual) = (a.next(), b.next());
+            let expected = a.next();
+            let actual = b.next();
             if expected != actual || expected.is_none() {
                 return Some(Difference {
                     line,

@@ -178,7 +178,8 @@ impl<'a> Tester<'a> {
     fn steps(&mut self) -> Result<(), Stop> {
         for at in 0..self.permutation.entries.len() {
             let session = self.entry(at).step.session;
-            let (mut printed, mut rounds) = (self.out.len(), 0);
+            let mut printed = self.out.len();
+            let mut rounds = 0;
             while let Some(older) = self.active[session].clone() {
                 rounds = if printed == self.out.len() {
                     rounds + 1

@@ -175,7 +175,8 @@ impl Footprint {
 }
 
 fn intersects(a: &[u64], b: &[u64]) -> bool {
-    let (mut i, mut j) = (0, 0);
+    let mut i = 0;
+    let mut j = 0;
     while i < a.len() && j < b.len() {
         match a[i].cmp(&b[j]) {
             std::cmp::Ordering::Less => i += 1,

@@ -17,7 +17,9 @@ struct State {
 
 impl State {
     fn mix(&mut self) {
-        let (mut a, mut b, mut c) = (self.a, self.b, self.c);
+        let mut a = self.a;
+        let mut b = self.b;
+        let mut c = self.c;
         a = a.wrapping_sub(c) ^ c.rotate_left(4);
         c = c.wrapping_add(b);
         b = b.wrapping_sub(a) ^ a.rotate_left(6);
@@ -30,11 +32,15 @@ impl State {
         a = a.wrapping_add(c);
         c = c.wrapping_sub(b) ^ b.rotate_left(4);
         b = b.wrapping_add(a);
-        (self.a, self.b, self.c) = (a, b, c);
+        self.a = a;
+        self.b = b;
+        self.c = c;
     }
 
     fn finish(&mut self) {
-        let (mut a, mut b, mut c) = (self.a, self.b, self.c);
+        let mut a = self.a;
+        let mut b = self.b;
+        let mut c = self.c;
         c = (c ^ b).wrapping_sub(b.rotate_left(14));
         a = (a ^ c).wrapping_sub(c.rotate_left(11));
         b = (b ^ a).wrapping_sub(a.rotate_left(25));
@@ -42,7 +48,9 @@ impl State {
         a = (a ^ c).wrapping_sub(c.rotate_left(4));
         b = (b ^ a).wrapping_sub(a.rotate_left(14));
         c = (c ^ b).wrapping_sub(b.rotate_left(24));
-        (self.a, self.b, self.c) = (a, b, c);
+        self.a = a;
+        self.b = b;
+        self.c = c;
     }
 
     fn from_bytes(bytes: &[u8], seed: u64) -> State {

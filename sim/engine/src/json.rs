@@ -47,8 +47,10 @@ pub struct Member<'a> {
 
 /// Returns the deepest nesting of arrays and objects in `text`, without validating it.
 pub fn depth(text: &str) -> usize {
-    let (mut depth, mut deepest) = (0_usize, 0);
-    let (mut bytes, mut in_string) = (text.bytes(), false);
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut bytes = text.bytes();
+    let mut in_string = false;
     while let Some(byte) = bytes.next() {
         match byte {
             b'"' => in_string = !in_string,

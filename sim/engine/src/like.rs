@@ -20,7 +20,8 @@ pub fn matches(
     escape: Option<char>,
     equal: impl Fn(char, char) -> bool + Copy,
 ) -> Result<bool, TrailingEscape> {
-    let (mut text, mut pattern) = (text.chars(), pattern.chars());
+    let mut text = text.chars();
+    let mut pattern = pattern.chars();
     // Only the last `%` has to be retried: it can absorb whatever an earlier one could.
     let mut retry = None;
     loop {
@@ -49,7 +50,8 @@ pub fn matches(
         if retry_text.next().is_none() || !interrupt::may_continue(compared * 16) {
             return Ok(false);
         }
-        (text, pattern) = (retry_text.clone(), retry_pattern.clone());
+        text = retry_text.clone();
+        pattern = retry_pattern.clone();
     }
 }
 
@@ -97,7 +99,8 @@ mod tests {
 
     #[test]
     fn many_wildcards_do_not_take_exponential_time() {
-        let (text, pattern) = ("a".repeat(10_000), "%a".repeat(5_000));
+        let text = "a".repeat(10_000);
+        let pattern = "%a".repeat(5_000);
         assert_eq!(like(&text, &pattern), Ok(true));
         assert_eq!(like(&text, &format!("{pattern}b")), Ok(false));
     }

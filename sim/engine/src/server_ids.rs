@@ -35,7 +35,8 @@ pub fn random(session: SessionId, n: u64) -> u64 {
 /// Returns the `n`th version 4 (random) UUID of a session. It ends with [`UUID_NODE`], so that a
 /// replay knows that a live server will return a different value.
 pub fn random_uuid(session: SessionId, n: u64) -> String {
-    let (high, low) = (random(session, 2 * n), random(session, 2 * n + 1));
+    let high = random(session, 2 * n);
+    let low = random(session, 2 * n + 1);
     format!(
         "{:08x}-{:04x}-4{:03x}-{:04x}-{UUID_NODE}",
         high >> 32,

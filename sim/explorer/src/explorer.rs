@@ -913,7 +913,9 @@ impl ActiveExploration {
     /// Replays a violating path and records it as a counterexample.
     pub(crate) fn counterexample(&mut self, path: &[Choice]) -> Result<Violation, ExploreError> {
         // The search has run this path to its end, so no limit is needed to end the replay.
-        let (global, checks, mut path) = (&mut self.global, &mut self.checks, path.to_vec());
+        let global = &mut self.global;
+        let checks = &mut self.checks;
+        let mut path = path.to_vec();
         let replayed = interrupt::suspended(|| {
             let first = global.replay(checks, &path)?;
             match &first.violation {

@@ -823,7 +823,8 @@ impl RenameSessions for Toy {
         let client = self.clients[usize::from(session.0)];
         let mut sum = mul_add(0, client.encode(), self.client_factors[0]);
         for (job, factor) in self.jobs.iter().zip(&self.job_factors) {
-            let (owner, lock) = (u8::from(job.owner == me), u8::from(job.lock == me));
+            let owner = u8::from(job.owner == me);
+            let lock = u8::from(job.lock == me);
             if owner + lock > 0 {
                 sum = mul_add(
                     sum,

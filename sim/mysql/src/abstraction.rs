@@ -110,7 +110,8 @@ impl AbstractState for MySql {
     }
 
     fn is_inert(&self, session: SessionId) -> bool {
-        let (state, trx) = (self.store.session(session), self.store.trx(session));
+        let state = self.store.session(session);
+        let trx = self.store.trx(session);
         // Only DDL and `LOCK TABLES` wait for table locks, and they turn the projection off.
         let mut user_locks = self.store.user_locks().iter();
         state.pending.is_none()
@@ -126,7 +127,8 @@ impl AbstractState for MySql {
         let usage = store.usage.as_ref().expect("the usage is tracked");
         let now = self.now_micros();
         let pending = (store.sessions()).filter_map(|s| store.session(s).pending.as_ref());
-        let (mut earliest, mut has_suspended) = (now, false);
+        let mut earliest = now;
+        let mut has_suspended = false;
         for journal in pending.map(|pending| &pending.journal) {
             has_suspended = true;
             if !journal.ignores_clock {

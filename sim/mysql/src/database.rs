@@ -322,7 +322,8 @@ impl MySql {
             }
             [_, Err(error), ..] if self.is_attached(session) => Err(error.clone()),
             [_, Ok(second), ..] if self.is_attached(session) => {
-                let (text, tree) = (&self.texts[id.0 as usize], &second.tree);
+                let text = &self.texts[id.0 as usize];
+                let tree = &second.tree;
                 Err(syntax(self.dialect(), text, tree.offset, tree.end))
             }
             [_, second, ..] => {
@@ -789,7 +790,8 @@ impl Database for MySql {
                         continue;
                     };
                     if let Some(usage) = &self.store.usage {
-                        let (table, column) = (layout.table.id.0, *column as u32);
+                        let table = layout.table.id.0;
+                        let column = *column as u32;
                         let column = ColumnId { table, column };
                         if usage.is_dead(column, &version.row) {
                             continue;

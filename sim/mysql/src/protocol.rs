@@ -150,10 +150,12 @@ impl MySql {
         if resets {
             self.end_session(session, errors::server_gone());
             let state = self.store.session(session);
-            let (attachment, schema) = (state.attachment.clone(), Arc::clone(&state.schema));
+            let attachment = state.attachment.clone();
+            let schema = Arc::clone(&state.schema);
             self.reopen(session, attachment.as_ref().map(|known| known.isolation));
             let state = self.store.session_mut(session);
-            (state.attachment, state.schema) = (attachment, schema);
+            state.attachment = attachment;
+            state.schema = schema;
         }
         self.store.session_mut(session).reports_found_rows = counts_found_rows;
         if self.store.schema().databases.is_some() {

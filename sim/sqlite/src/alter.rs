@@ -37,7 +37,9 @@ fn is_literal(expr: &Expr) -> bool {
 fn with_entry_context(entry: &SchemaEntry, after: &str, stop: Stop) -> Stop {
     match stop {
         Stop::Error(error) if error.class != ErrorClass::Unsupported => {
-            let (kind, name, message) = (entry.kind, &entry.name, &error.message);
+            let kind = entry.kind;
+            let name = &entry.name;
+            let message = &error.message;
             sql_error(format!("error in {kind} {name}{after}: {message}"))
         }
         other => other,
@@ -147,7 +149,8 @@ impl Exec<'_> {
                 continue;
             };
             let Some(changed) = change(entry, text) else {
-                let (kind, name) = (entry.kind, &entry.name);
+                let kind = entry.kind;
+                let name = &entry.name;
                 let feature = format!("renaming an object that the {kind} {name} may reference");
                 return Err(DbError::unsupported(feature, None).into());
             };

@@ -508,7 +508,8 @@ impl Audit for Sqlite {
         if !matches!(plan.kind, PlanKind::Query(_)) {
             return Err(DbError::unsupported("a property that changes data", None));
         }
-        let (now, settings) = (self.now(), Settings::default());
+        let now = self.now();
+        let settings = Settings::default();
         // The query belongs to no session, so it uses a random stream of its own.
         let drawn = (SessionId(u8::MAX), 0);
         let counts = Counts::default();

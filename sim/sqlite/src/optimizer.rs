@@ -298,19 +298,23 @@ impl PathBuilder<'_> {
         let found = self.usable_conditions(is_rowid);
         let find_condition = |ops: &[KeyOp]| found.iter().find(|(_, c)| ops.contains(&c.op));
         let mut access = AccessPath::full_scan();
-        let (mut cost, mut rows) = (DEFAULT_ROWS * 3.0, DEFAULT_ROWS);
+        let mut cost = DEFAULT_ROWS * 3.0;
+        let mut rows = DEFAULT_ROWS;
         if let Some((position, _)) = find_condition(&[KeyOp::Eq, KeyOp::Is]) {
             access.conditions.push(*position);
-            (cost, rows) = (10.0, 1.0);
+            cost = 10.0;
+            rows = 1.0;
         } else if let Some((position, condition)) = find_condition(&[KeyOp::In]) {
             access.conditions.push(*position);
             let count = in_size(condition);
-            (cost, rows) = (10.0 * count, count);
+            cost = 10.0 * count;
+            rows = count;
         } else {
             for ops in [[KeyOp::Gt, KeyOp::Ge], [KeyOp::Lt, KeyOp::Le]] {
                 if let Some((position, _)) = find_condition(&ops) {
                     access.conditions.push(*position);
-                    (cost, rows) = (cost / 4.0, rows / 4.0);
+                    cost /= 4.0;
+                    rows /= 4.0;
                 }
             }
         }

@@ -273,7 +273,8 @@ impl Sqlite {
                 Ok(query_result)
             }
         });
-        let (mut reads, mut writes) = (exec.reads, exec.writes);
+        let mut reads = exec.reads;
+        let mut writes = exec.writes;
         let has_written = !writes.is_empty();
         reads.retain(|table| !is_temporary(*table));
         writes.retain(|table| !is_temporary(*table));

@@ -92,7 +92,10 @@ pub fn add_monitors<'a>(
     actors: impl IntoIterator<Item = (&'a str, &'a BTreeMap<Arc<str>, Value>)>,
 ) -> Explorer {
     // Both the advisory strategy and the lease strategy count every claim as an attempt.
-    let (mut lease, mut row_lock, mut guard, mut path) = (false, false, false, false);
+    let mut lease = false;
+    let mut row_lock = false;
+    let mut guard = false;
+    let mut path = false;
     let mut transaction = false;
     let mut except = Vec::new();
     for (name, params) in actors {

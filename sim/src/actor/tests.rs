@@ -139,7 +139,8 @@ fn row_is_held_until_lease_expires_or_holder_crashes() {
 
 #[test]
 fn only_last_claimer_may_settle() {
-    let (rule, mut state) = (OnlyTheHolderSettles, OnlyTheHolderSettles.initial_state());
+    let rule = OnlyTheHolderSettles;
+    let mut state = OnlyTheHolderSettles.initial_state();
     assert!(!emit(&rule, &mut state, 0, "claimed", &[7, 1]));
     assert!(!emit(&rule, &mut state, 1, "claimed", &[7, 2]));
     assert!(emit(&rule, &mut state.clone(), 0, "settled", &[7]));

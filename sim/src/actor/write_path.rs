@@ -179,7 +179,8 @@ async fn run(worker: Worker, config: Config) {
     let tasks: Vec<_> = operations
         .into_iter()
         .map(|operation| {
-            let (shared, config) = (Arc::clone(&shared), config.clone());
+            let shared = Arc::clone(&shared);
+            let config = config.clone();
             host.spawn(async move { run_operation(operation, &shared, &config).await })
         })
         .collect();
@@ -190,7 +191,8 @@ async fn run(worker: Worker, config: Config) {
 
 /// Runs one operation and emits its outcome as an event.
 async fn run_operation<H: Host>(operation: Operation, shared: &Shared<H>, config: &Config) {
-    let (store, ack) = (&shared.store, config.ack);
+    let store = &shared.store;
+    let ack = config.ack;
     let entry: [Value; 3] = [ack.channel, ack.session, ack.height].map(Value::Int);
     let host = store.host();
     match operation {

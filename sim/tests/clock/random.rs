@@ -68,7 +68,8 @@ fn lost_outcome(seed: u64) -> Option<String> {
         0 => &server.idioms[..1],
         _ => server.idioms,
     };
-    let (mut toml, mut digit) = (String::new(), 0);
+    let mut toml = String::new();
+    let mut digit = 0;
     let counts = random.pick(&[[2, 1], [3, 1], [2, 2]]);
     for (name, count) in ["p", "q"].iter().zip(counts) {
         // A process reads `:now` when its previous step ends.

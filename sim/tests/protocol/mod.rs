@@ -228,7 +228,8 @@ fn a_batch_has_one_description_per_statement() {
         FETCH c; PREPARE p AS SELECT $1 + 1; EXECUTE p('1'); SELECT missing";
     let report = server.send(a, &query(batch)).report;
     let descriptions: Vec<String> = report.descriptions.iter().map(format_description).collect();
-    let (fetched, executed) = ("() -> (runs int4 #5)", "() -> (?column? int4)");
+    let fetched = "() -> (runs int4 #5)";
+    let executed = "() -> (?column? int4)";
     assert_eq!(descriptions, ["()", "()", "()", fetched, "()", executed]);
     assert_eq!(report.status, TransactionStatus::Failed);
     assert_eq!(report.changed_settings, []);
@@ -242,7 +243,8 @@ fn notifications_wait_in_the_state_until_they_are_taken() {
     let (mut server, [a, b]) = Server::with_sessions();
     server.ok(a, &query("LISTEN jobs"));
     server.ok(b, &query("NOTIFY other; NOTIFY jobs, 'new'"));
-    let (mark, pending) = (server.0.mark(), server.0.fingerprint());
+    let mark = server.0.mark();
+    let pending = server.0.fingerprint();
     for _ in 0..2 {
         assert!(Protocol::has_notifications(&server.0, a));
         let notifications = server.0.take_report(a).notifications;

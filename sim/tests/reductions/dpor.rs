@@ -210,7 +210,8 @@ fn session_resumes_before_or_after_a_sibling_sessions_request() {
     // have sent its statement later.
     let both = |mut worker: Worker| async move {
         let host = worker.host.clone();
-        let (mut first, mut second) = (worker.session(), worker.session());
+        let mut first = worker.session();
+        let mut second = worker.session();
         let waits = host.spawn(async move {
             let text = "INSERT INTO log SELECT GET_LOCK('x', 100) FROM t";
             first.execute(text, &[]).await.map(|_| ())
@@ -265,7 +266,8 @@ fn check_faults<D: Engine + Clone>(database: impl Fn() -> D) {
         "UPDATE t SET v = v * 2 WHERE id = 2",
         "UPDATE t SET v = v * 2 WHERE id = 1",
     ];
-    let (one, none) = (1, Bounds::default());
+    let one = 1;
+    let none = Bounds::default();
     let bounds = [
         Bounds {
             cancels: one,

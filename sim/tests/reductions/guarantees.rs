@@ -159,7 +159,8 @@ fn violated<D: Engine + Clone>(
 
 fn cross_check(program: &Program) -> Result<(), String> {
     let with = |reductions| on_server!(program.dialect, |db| violated(db, program, reductions));
-    let (all, some) = (with(Reductions::NONE)?, with(Reductions::ALL)?);
+    let all = with(Reductions::NONE)?;
+    let some = with(Reductions::ALL)?;
     if all.contains(Guarantee::Serializable.name()) {
         Err("a run without a cycle has no serial order".to_owned())
     } else if program.level == Isolation::Serializable && !all.is_empty() {

@@ -238,7 +238,8 @@ fn check_reductions<S: Subject>(subject: &S) -> Result<(), String> {
         compare_exactly(&all, &memoized, "repeated statements")?;
         let size = |outcomes: &OutcomeSet| (outcomes.states, outcomes.transitions);
         if size(&memoized) != size(&all) {
-            let (memoized_size, all) = (size(&memoized), size(&all));
+            let memoized_size = size(&memoized);
+            let all = size(&all);
             return Err(format!(
                 "repeated statements: {memoized_size:?} instead of {all:?}"
             ));

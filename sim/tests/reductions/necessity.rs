@@ -53,7 +53,9 @@ fn reduced_on_sqlite(bug: InjectedBug) -> (u32, u64, u64) {
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &[13; 32]);
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     let programs = programs::sqlite::programs();
-    let (mut losses, mut without, mut with) = (0, 0, 0);
+    let mut losses = 0;
+    let mut without = 0;
+    let mut with = 0;
     for _ in 0..60 {
         let program = programs.new_tree(&mut runner).expect("a program").current();
         let Ok(all) = program.outcomes(Reductions::NONE, InjectedBug::Nothing) else {

@@ -281,7 +281,8 @@ fn an_observation_turns_a_reduction_off_with_a_note() {
                 let explorer = workers(dialect, setup, sql).reductions(reductions);
                 explorer.outcomes().expect("the exploration runs")
             };
-            let (all, reduced) = (outcomes(Reductions::NONE), outcomes(Reductions::ALL));
+            let all = outcomes(Reductions::NONE);
+            let reduced = outcomes(Reductions::ALL);
             compare(&all, &reduced, sql).unwrap_or_else(|error| panic!("{error}"));
         }
     }

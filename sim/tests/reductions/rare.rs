@@ -168,7 +168,8 @@ fn possible_results<D: Engine + Clone>(
     for (at, statements) in program.sessions.iter().cloned().enumerate() {
         let all = Rc::clone(&all);
         explorer = explorer.process(format!("p{at}"), move |mut worker: Worker| {
-            let (all, statements) = (Rc::clone(&all), statements.clone());
+            let all = Rc::clone(&all);
+            let statements = statements.clone();
             async move {
                 let mut session = worker.session();
                 let mut results = Vec::new();

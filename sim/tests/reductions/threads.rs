@@ -122,7 +122,8 @@ impl Case {
             let plans = (plans.explored, plans.warnings.clone(), plans.delayed_purge);
             Ok::<_, String>((found.verdict, found.scope, found.notes.len(), plans))
         };
-        let (one, two) = (run(self.0()), run(on_threads(2, &self.0).0));
+        let one = run(self.0());
+        let two = run(on_threads(2, &self.0).0);
         if one == two {
             Ok(())
         } else {
@@ -167,7 +168,8 @@ fn check_all_kinds(cases: u32, rng: fn() -> TestRng, test: impl Fn(&Case) -> Res
     ) {
         check(cases, rng(), &programs, |p| test(&Case::new(p, build)));
     }
-    let (tried, skipped) = (Cell::new(0), Cell::new(0));
+    let tried = Cell::new(0);
+    let skipped = Cell::new(0);
     let test = |case: &Case| {
         tried.set(tried.get() + 1);
         test(case).or_else(|error| {
@@ -309,7 +311,8 @@ fn a_property_that_the_replicas_lack_is_still_checked() {
 fn the_state_limit_has_the_same_effect_on_any_number_of_threads() {
     let build: Build = Arc::new(|| super::workers(4, 4, 1));
     let run = |explorer| with_state_limit(explorer, 100).run().unwrap();
-    let (one, three) = (run(build()), run(on_threads(3, &build).0));
+    let one = run(build());
+    let three = run(on_threads(3, &build).0);
     assert!(matches!(one.verdict, Verdict::Incomplete(_)));
     assert_eq!(one, three);
 }

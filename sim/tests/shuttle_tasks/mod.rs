@@ -177,15 +177,18 @@ fn tower(rules: TowerOptions, connections: usize, attempts: u32) {
             height: 7,
         };
         let acks = {
-            let (tower, store) = (Arc::clone(&tower), store.clone());
+            let tower = Arc::clone(&tower);
+            let store = store.clone();
             host.spawn(async move { tower.ack_update(&store, ack).await })
         };
         let closes = {
-            let (tower, store) = (Arc::clone(&tower), store.clone());
+            let tower = Arc::clone(&tower);
+            let store = store.clone();
             host.spawn(async move { tower.mark_channel_closed(&store, 1, 100).await })
         };
         let requester = {
-            let (tower, store) = (Arc::clone(&tower), store.clone());
+            let tower = Arc::clone(&tower);
+            let store = store.clone();
             host.spawn(async move { tower.is_acked(&store, (1, 1), 7).await })
         };
         let acked = acks.join().await.expect("the task is not aborted");
@@ -312,7 +315,8 @@ fn graph(is_guarded: bool, processes: usize) {
             .map(|_| Arc::new(Graph::new(1, is_guarded)))
             .collect();
         let of = |task: usize| Arc::clone(&graphs[task % processes]);
-        let (adding, pruning) = (of(0), of(1));
+        let adding = of(0);
+        let pruning = of(1);
         let adds = {
             let store = store(&host, 2, 10);
             let edge = Edge { id: 1, a: 2, b: 3 };

@@ -107,7 +107,8 @@ impl Endpoint {
 
     /// Returns the environment variables that direct common drivers to this server.
     pub fn environment(&self) -> Vec<(String, String)> {
-        let (url, port) = (self.url(), &*self.port.to_string());
+        let url = self.url();
+        let port = &*self.port.to_string();
         let jdbc = match self.protocol {
             WireProtocol::Postgres => {
                 format!("jdbc:postgresql://{HOST}:{port}/postgres?user=postgres&sslmode=disable")

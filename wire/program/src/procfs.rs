@@ -114,7 +114,8 @@ impl Probe {
     /// the system does not tell.
     pub(crate) fn usage_if_asleep(&self) -> io::Result<Option<Usage>> {
         // This holds the ID, the name in parentheses and the state, after which only numbers follow.
-        let (mut start, mut usage) = ([0; 32], [0; 64]);
+        let mut start = [0; 32];
+        let mut usage = [0; 64];
         self.0[0].read_at(&mut start, 0)?;
         let name_end = start.iter().rposition(|byte| *byte == b')');
         match name_end.and_then(|end| start.get(end + 2)) {

@@ -194,7 +194,8 @@ fn is_same_server(database: &ServiceAddress, other: &ServiceAddress) -> bool {
         }
         (Host { port: a, .. }, Host { port: b, .. }) if a != b => false,
         (Host { host: a, .. }, Host { host: b, .. }) => {
-            let (ours, theirs) = (resolve(a), resolve(b));
+            let ours = resolve(a);
+            let theirs = resolve(b);
             let has_local = |all: &[IpAddr]| all.iter().copied().any(is_local);
             a == b
                 || ours.iter().any(|ip| theirs.contains(ip))

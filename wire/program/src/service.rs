@@ -128,7 +128,8 @@ pub(crate) struct Relay {
 impl Relay {
     /// Starts to listen for those `services` that may get calls, and returns the routes to all.
     pub(crate) fn listen(services: &[Arc<Service>]) -> io::Result<(Relay, Vec<Route>)> {
-        let (mut relay, mut routes) = (Relay::default(), Vec::new());
+        let mut relay = Relay::default();
+        let mut routes = Vec::new();
         for service in services {
             let mut address = None;
             if service.is_relayed() {

@@ -107,7 +107,9 @@ impl Task {
         let (stop, stopped) = oneshot::channel();
         let (done, done_writer) = io::pipe()?;
         let body = {
-            let (function, shared, name) = (function.clone(), shared.clone(), name.clone());
+            let function = function.clone();
+            let shared = shared.clone();
+            let name = name.clone();
             move || {
                 CURRENT.with(|current| current.set(shared.clone()).ok());
                 shared.has_started.store(true, SeqCst);
@@ -193,7 +195,9 @@ impl Drop for Task {
 }
 
 fn runtime(name: &str, shared: &Arc<Shared>) -> io::Result<Runtime> {
-    let (parking, unparking, starting) = (shared.clone(), shared.clone(), shared.clone());
+    let parking = shared.clone();
+    let unparking = shared.clone();
+    let starting = shared.clone();
     Builder::new_current_thread()
         .enable_all()
         .thread_name(name)

@@ -97,7 +97,8 @@ fn a_chunked_request_is_continued_and_joined() {
 #[test]
 fn the_end_of_a_response_is_withheld_and_silent_clients_delay_nobody() {
     let fixture = Fixture::new();
-    let (_silent, _slow) = (fixture.connect(""), fixture.connect("GET /slow HT"));
+    let _silent = fixture.connect("");
+    let _slow = fixture.connect("GET /slow HT");
     let request = "GET / HTTP/1.1\r\n\r\n";
     let mut client = fixture.connect(request);
     let (exchange, mut server) = fixture.forward(request);

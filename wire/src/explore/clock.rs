@@ -136,7 +136,8 @@ impl StartTime {
         rewrite_text(text, &|token| match token {
             Token::Timestamp(micros) => self.relative(micros),
             Token::Uuid(uuid) => {
-                let (high, low) = ((uuid >> 64) as i64, uuid as u64);
+                let high = (uuid >> 64) as i64;
+                let low = uuid as u64;
                 let micros = (high >> 16) * 1_000 + (high & 0xfff);
                 let is_generated = uuid_version(uuid) == Some(7) && low == 1 << 63;
                 Some(format!(

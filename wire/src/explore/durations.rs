@@ -54,7 +54,8 @@ fn map_durations(
             .iter()
             .any(|known| known.eq_ignore_ascii_case(name))
     };
-    let (mut converts, mut changed) = (None, None::<ClientReply>);
+    let mut converts = None;
+    let mut changed = None::<ClientReply>;
     for (at, result) in results(&reply.response).iter().enumerate() {
         let mut rows = None;
         for (row, values) in result.rows.iter().enumerate() {

@@ -328,7 +328,8 @@ impl ExternalProgram for SharedRecording {
     }
 
     fn notes(&self) -> Vec<Note> {
-        let (name, recording) = (&self.name, self.recording.borrow());
+        let name = &self.name;
+        let recording = self.recording.borrow();
         let reads_clock = recording.steps().any(|step| !step.readings.is_empty());
         let has_slept = (recording.steps()).any(|step| step.behavior.slept >= SHORTEST_SLEEP);
         let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);

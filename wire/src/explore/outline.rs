@@ -40,8 +40,10 @@ pub(super) fn collect(
     dialect: Dialect,
 ) -> BTreeSet<Outline> {
     let parents: BTreeSet<NodeId> = nodes.iter().filter_map(|(parent, _)| *parent).collect();
-    let (mut numbers, mut texts) = (HashMap::new(), Vec::<Arc<str>>::new());
-    let (mut sent, mut ends) = (Vec::<Rc<BTreeSet<usize>>>::new(), BTreeSet::new());
+    let mut numbers = HashMap::new();
+    let mut texts = Vec::<Arc<str>>::new();
+    let mut sent = Vec::<Rc<BTreeSet<usize>>>::new();
+    let mut ends = BTreeSet::new();
     for (at, (parent, step)) in nodes.iter().enumerate() {
         let mut own = parent.map_or_else(Rc::default, |parent| Rc::clone(&sent[parent]));
         if let Some(Step { behavior, .. }) = step {

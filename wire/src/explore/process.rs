@@ -65,10 +65,12 @@ pub(super) async fn act(
     let mut calls = Calls::default();
     let mut listening = BTreeSet::new();
     // Its output and the errors that it has got tell whether an exit is deliberate.
-    let (mut printed, mut errors) = (String::new(), Vec::new());
+    let mut printed = String::new();
+    let mut errors = Vec::new();
     // The sessions whose outstanding request belongs to a step that was new.
     let mut new = BTreeSet::new();
-    let (is_server, mut has_timed_out) = (recording.borrow().is_server(), false);
+    let is_server = recording.borrow().is_server();
+    let mut has_timed_out = false;
     let has_virtual_time = recording.borrow().has_virtual_time();
     let (mut next, start) = waiting::start(recording, host).await;
     let mut time = start;
@@ -151,7 +153,8 @@ pub(super) async fn act(
         }
         let arrival = select_all(waits).await.0;
         let symbolic = |reply: &ClientReply| reply.map_tokens(&mut |t| bindings.placeholder_of(t));
-        let (since, now) = (time, host.peek_coarse_time());
+        let since = time;
+        let now = host.peek_coarse_time();
         time = now;
         let timeout = (step.behavior.next_timer).filter(|wait| *wait >= SHORTEST_TIMEOUT);
         if let Some(wait) = timeout.filter(|_| awaits_reply) {

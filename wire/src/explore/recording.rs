@@ -290,10 +290,8 @@ impl Recording {
         if let Some(child) = parent.children.get(&edge) {
             return Some(*child);
         }
-        let (input, time_before) = (
-            edge.0,
-            parent.time + self.recorded(node).behavior.waking.micros(),
-        );
+        let input = edge.0;
+        let time_before = parent.time + self.recorded(node).behavior.waking.micros();
         let mut sharing = owner.map_or(parent.sharing, Sharing::Seeded);
         let recorded = loop {
             if self.runs >= self.runs_max && self.suspended_at(node, time, sharing).is_none() {

@@ -444,7 +444,8 @@ impl Run {
             Some(session) => (session, String::new()),
             None => (usize::MAX, format!("{:?}", request.masked())),
         });
-        let (mut requests, mut stacks) = (Vec::new(), Vec::new());
+        let mut requests = Vec::new();
+        let mut stacks = Vec::new();
         for (request, session, id) in new {
             let session = *session.get_or_insert(self.sessions);
             self.sessions = self.sessions.max(session + 1);
@@ -515,7 +516,8 @@ fn rename_local_object(
         ClientRequest::Query(sql) => sql,
         ClientRequest::Extended(statement, _) => &mut statement.sql,
     };
-    let (mut renamed, mut end) = (String::new(), 0);
+    let mut renamed = String::new();
+    let mut end = 0;
     for range in sql_text::statements(sql, dialect) {
         renamed.push_str(&sql[end..range.start]);
         end = range.end;

@@ -98,7 +98,8 @@ fn advise(start: &str, denial: &Denial) -> Note {
 fn pending_work_note(name: &str, recording: &Recording) -> Option<Note> {
     let work = recording.rehearsals.dropped.as_ref()?;
     let minutes = work.within.unsigned_abs().div_ceil(60_000_000).max(1);
-    let (action, wait) = (&work.action, duration_text(minutes * 60_000));
+    let action = &work.action;
+    let wait = duration_text(minutes * 60_000);
     let prospect = match work.evidence {
         Evidence::SameReplies => {
             format!("if its replies stay the same, it will {action} within {wait}")

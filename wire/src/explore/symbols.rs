@@ -211,7 +211,8 @@ fn timestamp_symbol(sides: &[Side<'_>; 2], times: [i64; 2]) -> Option<Symbol> {
             // The offsets for which the reading lies within the period, in both runs.
             let bounds = [0, 1].map(|side| {
                 let active = &sides[side].active[period];
-                let (earliest, latest) = (active.start() - precision + 1, active.end());
+                let earliest = active.start() - precision + 1;
+                let latest = active.end();
                 (
                     times[side].saturating_sub(*latest),
                     times[side].saturating_sub(earliest),
@@ -265,7 +266,8 @@ mod tests {
     fn symbols_of(pairs: &[[i64; 2]]) -> Option<Vec<(usize, i64)>> {
         let periods = |at: i64| [at, at + 20_000].map(|at| START + at..=START + at + 3_000);
         let active = [periods(0), periods(10_000)];
-        let (mut first, mut second) = (Bindings::default(), Bindings::default());
+        let mut first = Bindings::default();
+        let mut second = Bindings::default();
         let mut sides = [
             Side {
                 bindings: &mut first,

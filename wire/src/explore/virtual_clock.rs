@@ -70,7 +70,8 @@ impl VirtualClock {
     /// Returns the range of all readings so far, had they been made at the current time, and the
     /// range of the current ones. An earlier reading thus counts as a negative offset from now.
     pub(super) fn periods(&self) -> Vec<RangeInclusive<i64>> {
-        let (base, width) = (self.time + self.lead, MILLISECOND - 250);
+        let base = self.time + self.lead;
+        let width = MILLISECOND - 250;
         vec![
             base..=base + self.largest_drift + width,
             self.shown()..=self.shown() + width,

@@ -103,7 +103,8 @@ pub(super) async fn timer(
         if now == due && woken.behavior.waking != Waking::NotSoon {
             return since;
         }
-        (since, is_awake) = (now, true);
+        since = now;
+        is_awake = true;
     }
     if !has_work {
         host.idle().await;

@@ -251,7 +251,8 @@ fn binary_row(row: &[Value], columns: &[ColumnDefinition]) -> Result<Vec<u8>, Db
 fn put_binary(body: &mut Vec<u8>, value: &Value, column: &ColumnDefinition) -> Option<()> {
     use ColumnType as T;
     let mut put_integer = |bytes: usize| {
-        let (number, bits) = (integer(value)?, 8 * bytes);
+        let number = integer(value)?;
+        let bits = 8 * bytes;
         let fits = match column.flags & ColumnFlags::UNSIGNED_FLAG.bits() {
             0 => matches!(number >> (bits - 1), 0 | -1),
             _ => number >> bits == 0,
@@ -268,7 +269,9 @@ fn put_binary(body: &mut Vec<u8>, value: &Value, column: &ColumnDefinition) -> O
         (T::MYSQL_TYPE_DATE | T::MYSQL_TYPE_DATETIME | T::MYSQL_TYPE_TIMESTAMP, _) => {
             let (days, hours, minutes, seconds, micros) = split_time(as_datetime(value)?, column);
             let (year, month, day) = civil::from_days(days);
-            let (year, month, day) = (year.try_into().ok()?, month as u8, day as u8);
+            let year = year.try_into().ok()?;
+            let month = month as u8;
+            let day = day as u8;
             WireValue::Date(year, month, day, hours, minutes, seconds, micros)
         }
         (T::MYSQL_TYPE_TIME, Value::Time(time)) => {
@@ -294,7 +297,8 @@ fn integer(value: &Value) -> Option<i128> {
 /// Splits microseconds into days, hours, minutes, seconds and the fraction that the column has.
 fn split_time(micros: i64, column: &ColumnDefinition) -> (i64, u8, u8, u8, u32) {
     let of_day = micros.rem_euclid(civil::DAY_MICROS);
-    let (seconds, fraction) = (of_day / 1_000_000, (of_day % 1_000_000) as u32);
+    let seconds = of_day / 1_000_000;
+    let fraction = (of_day % 1_000_000) as u32;
     let unit = 10_u32.pow(6 - u32::from(column.decimals.min(6)));
     (
         micros.div_euclid(civil::DAY_MICROS),

@@ -34,7 +34,8 @@ pub(super) fn decode(bytes: &[u8], is_utf8: bool) -> Option<Arc<str>> {
 
 /// Resolves the escape sequences of a string (MySQL manual, "String Literals").
 fn unescape(string: &[u8]) -> Vec<u8> {
-    let (mut value, mut bytes) = (Vec::new(), string.iter().copied());
+    let mut value = Vec::new();
+    let mut bytes = string.iter().copied();
     while let Some(byte) = bytes.next() {
         match (byte, b"\\'".contains(&byte).then(|| bytes.next()).flatten()) {
             (_, None) => value.push(byte),

@@ -45,7 +45,8 @@ impl Outbox {
 
     pub(super) fn notifications(&mut self, notifications: &[Notification]) {
         for each in notifications {
-            let (channel, payload) = (each.channel.to_string(), each.payload.to_string());
+            let channel = each.channel.to_string();
+            let payload = each.payload.to_string();
             self.send(NotificationResponse::new(each.pid, channel, payload));
         }
     }

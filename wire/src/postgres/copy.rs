@@ -29,7 +29,8 @@ impl Connection {
         answer: &Answer<'_>,
     ) -> Result<(), DbError> {
         let types = answer.description(0)?.parameters.clone();
-        let (format, width) = (options.is_binary(), types.len());
+        let format = options.is_binary();
+        let width = types.len();
         let formats = vec![format.into(); width];
         self.outbox
             .send(CopyInResponse::new(format.into(), width as i16, formats));
@@ -97,7 +98,8 @@ impl Connection {
             return Err(DbError::unsupported("this form of COPY", None));
         };
         let chunks = options.write(&result.rows, columns)?;
-        let (format, width) = (options.is_binary(), columns.len());
+        let format = options.is_binary();
+        let width = columns.len();
         let formats = vec![format.into(); width];
         self.outbox.notices(&result.notices);
         self.outbox

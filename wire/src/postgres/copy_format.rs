@@ -91,7 +91,10 @@ impl CopyOptions {
 
     fn new(direction: Direction, options: &[RawOption<'_>]) -> Result<CopyOptions, DbError> {
         let mut layout = Layout::Text;
-        let (mut delimiter, mut null, mut quote, mut escape) = (None, None, None, None);
+        let mut delimiter = None;
+        let mut null = None;
+        let mut quote = None;
+        let mut escape = None;
         let mut has_header = false;
         for (name, tokens) in options {
             let value = tokens.first().and_then(Token::text);
@@ -199,7 +202,9 @@ impl CopyOptions {
 
     /// Returns the length and the value of the first field in CSV format.
     fn csv_field(&self, data: &[u8]) -> Result<(usize, Vec<u8>), DbError> {
-        let (mut at, mut value, mut is_quoted) = (0, Vec::new(), false);
+        let mut at = 0;
+        let mut value = Vec::new();
+        let mut is_quoted = false;
         while let Some(&byte) = data
             .get(at)
             .filter(|byte| is_quoted || !self.is_separator(**byte))

@@ -131,7 +131,8 @@ pub(super) struct Portal {
 
 impl Portal {
     fn new(statement: &Statement, bind: &Bind) -> Result<Portal, DbError> {
-        let (count, format_count) = (bind.parameters.len(), bind.parameter_format_codes.len());
+        let count = bind.parameters.len();
+        let format_count = bind.parameter_format_codes.len();
         if format_count > 1 && format_count != count {
             return Err(protocol_violation(format!(
                 "bind message has {format_count} parameter formats but {count} parameters"
@@ -540,6 +541,7 @@ impl Connection {
 
 fn have_same_types(a: Option<&[ColumnDescription]>, b: Option<&[ColumnDescription]>) -> bool {
     let types = |column: &ColumnDescription| (column.type_info.oid, column.type_modifier);
-    let (a, b) = (a.unwrap_or_default(), b.unwrap_or_default());
+    let a = a.unwrap_or_default();
+    let b = b.unwrap_or_default();
     a.iter().map(types).eq(b.iter().map(types))
 }

@@ -116,7 +116,8 @@ impl Inbox {
         let Some(mut header) = self.bytes.get(..5) else {
             return Ok(false);
         };
-        let (kind, length) = (header.get_u8(), header.get_u32() as usize);
+        let kind = header.get_u8();
+        let length = header.get_u32() as usize;
         let limit = match kind {
             b'Q' | b'P' | b'B' | b'F' | b'd' => MAX_MESSAGE_BYTES,
             b'D' | b'E' | b'C' | b'H' | b'S' | b'X' | b'c' | b'f' => MAX_CONTROL_BYTES,

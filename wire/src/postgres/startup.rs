@@ -147,7 +147,8 @@ impl Connection {
         match body.get_u32() {
             SSL_REQUEST | GSS_REQUEST => self.outbox.bytes.put_u8(b'N'),
             CANCEL_REQUEST if body.len() == 8 => {
-                let (pid, secret) = (body.get_i32(), body.get_i32());
+                let pid = body.get_i32();
+                let secret = body.get_i32();
                 self.phase = Phase::Closed;
                 self.demands.push_back(Demand::Cancel { pid, secret });
             }
@@ -166,7 +167,8 @@ impl Connection {
     }
 
     fn start(&mut self, version: u32, mut packet: BytesMut) -> Result<(), DbError> {
-        let (major, minor) = (version >> 16, version & 0xffff);
+        let major = version >> 16;
+        let minor = version & 0xffff;
         if major != 3 {
             let message = format!("unsupported frontend protocol {major}.{minor}");
             return Err(DbError::postgres("0A000", message));

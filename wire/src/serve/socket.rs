@@ -98,7 +98,8 @@ impl Listener {
 
     /// Returns the URL with which a client connects.
     pub fn url(&self) -> String {
-        let (url, host) = (self.1.url(), Ipv4Addr::LOCALHOST.to_string());
+        let url = self.1.url();
+        let host = Ipv4Addr::LOCALHOST.to_string();
         match (&self.0, self.1.protocol) {
             (Socket::Tcp(_), _) => url,
             (Socket::Unix(_, directory), WireProtocol::Postgres) => {

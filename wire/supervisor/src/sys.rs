@@ -227,7 +227,8 @@ mod linux {
 
     /// Makes [`wait_for_tracee`] fail with `EINTR` on a thread of this process.
     pub(crate) fn wake_tracer(tid: Pid) {
-        let (process, signal) = (Pid::this().as_raw(), WAKEUP as libc::c_int);
+        let process = Pid::this().as_raw();
+        let signal = WAKEUP as libc::c_int;
         // SAFETY: The call takes integers.
         unsafe { libc::syscall(libc::SYS_tgkill, process, tid.as_raw(), signal) };
     }
@@ -258,7 +259,8 @@ mod linux {
 
     /// Returns whether `process_vm_readv` or `process_vm_writev` succeeds for no bytes.
     pub(crate) fn permits_empty_transfer(number: i64) -> bool {
-        let (pid, none) = (libc::c_long::from(Pid::this().as_raw()), 0_usize);
+        let pid = libc::c_long::from(Pid::this().as_raw());
+        let none = 0_usize;
         // SAFETY: Both lists of buffers are empty.
         unsafe { libc::syscall(number, pid, none, none, none, none, none) == 0 }
     }
@@ -266,7 +268,8 @@ mod linux {
     /// Returns whether the link in `/proc` for a descriptor leads to a UDP socket.
     pub(crate) fn is_udp_socket(link: &str) -> bool {
         let mut protocol = [0_u8; 32];
-        let (buffer, size) = (protocol.as_mut_ptr().cast(), protocol.len());
+        let buffer = protocol.as_mut_ptr().cast();
+        let size = protocol.len();
         let name = c"system.sockprotoname".as_ptr();
         // SAFETY: Both strings are terminated, and the buffer of that size outlives the call.
         let read = |link: &CStr| unsafe { libc::getxattr(link.as_ptr(), name, buffer, size) };
@@ -300,7 +303,8 @@ mod linux {
             it_interval: time(0),
             it_value: time(expires.into()),
         };
-        let (timer, flags) = (timer.as_raw_fd(), libc::TFD_TIMER_ABSTIME);
+        let timer = timer.as_raw_fd();
+        let flags = libc::TFD_TIMER_ABSTIME;
         // SAFETY: `setting` outlives the call, and the old value may be null.
         Errno::result(unsafe { libc::timerfd_settime(timer, flags, &setting, ptr::null_mut()) })?;
         if expires {

@@ -22,7 +22,8 @@ fn startup_negotiates_encryption_and_the_version() {
         client.stream.read_exact(&mut answer).unwrap();
         answer[0]
     };
-    let (gssapi, tls) = (80_877_104, 80_877_103);
+    let gssapi = 80_877_104;
+    let tls = 80_877_103;
     let mut encrypted = server.socket();
     assert_eq!([gssapi, tls].map(|code| ask(&mut encrypted, code)), *b"NS");
     let mut client = server.socket();

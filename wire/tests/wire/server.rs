@@ -14,7 +14,8 @@ use crate::support::*;
 /// Returns a server and two clients, of which the first has locked row 1.
 fn with_locked_row() -> (TestServer, Raw, Raw) {
     let server = TestServer::start();
-    let (mut holder, waiter) = (server.connect(), server.connect());
+    let mut holder = server.connect();
+    let waiter = server.connect();
     holder.run("CREATE TABLE t (id int PRIMARY KEY, n int); INSERT INTO t VALUES (1, 0), (2, 0)");
     holder.run("BEGIN; UPDATE t SET n = n + 1 WHERE id = 1");
     (server, holder, waiter)
@@ -47,10 +48,8 @@ fn a_created_database_has_its_own_tables_until_it_is_dropped() {
     let name = format!("{}_copy", server.database);
     let mut admin = server.connect();
     admin.run("CREATE TABLE t (id int); INSERT INTO t VALUES (1)");
-    let (create, drop) = (
-        format!("CREATE DATABASE {name}"),
-        format!("DROP DATABASE {name}"),
-    );
+    let create = format!("CREATE DATABASE {name}");
+    let drop = format!("DROP DATABASE {name}");
     assert_eq!(
         admin.exchange(&[statement(&create, &[]), sync()]),
         "1 2 C(CREATE DATABASE) Z(I)"
@@ -142,7 +141,8 @@ fn a_terminated_backend_tells_its_client() {
 #[test]
 fn notifications_reach_an_idle_listener() {
     let server = TestServer::start();
-    let (mut listener, mut sender) = (server.connect(), server.connect());
+    let mut listener = server.connect();
+    let mut sender = server.connect();
     assert_eq!(
         listener.query("LISTEN c; NOTIFY c"),
         "C(LISTEN) C(NOTIFY) A(c,) Z(I)"

@@ -236,7 +236,8 @@ pub(super) fn table(cases: &[Value]) -> Result<String, Box<dyn Error>> {
             "" => String::new(),
             switch => format!("`{switch}`"),
         };
-        let (correct, mutant) = (mutant.correct, mutant.mutant);
+        let correct = mutant.correct;
+        let mutant = mutant.mutant;
         writeln!(
             table,
             "| {correct} | {mutant} | {switch} | {} |",

@@ -108,7 +108,8 @@ fn rows(locks: &[&Lock], is_verbose: bool) -> Vec<Vec<String>> {
             rows.push(vec![entry.kind.clone(), object, entry.mode.clone(), covers]);
         }
         if group.len() > shown {
-            let (first, more) = (group[0], group.len() - shown);
+            let first = group[0];
+            let more = group.len() - shown;
             rows.push(vec![
                 first.entry.kind.clone(),
                 container(first),

@@ -83,7 +83,8 @@ impl Probe {
 
     /// Returns the locks that the worker holds, and the one that it waits for.
     fn locks(&mut self) -> Result<(BTreeSet<Lock>, Option<Lock>), Failed> {
-        let (mut held, mut awaited) = (BTreeSet::new(), None);
+        let mut held = BTreeSet::new();
+        let mut awaited = None;
         for row in self.side.execute(&self.query)??.rows.iter() {
             if let Some((name, _)) = self.relations.get(&text(&row[0])) {
                 let lock = (name.clone(), text(&row[1]));
@@ -173,7 +174,8 @@ impl Probe {
 /// Fails if the locks of any statement differ.
 pub(super) fn compare(server: Server) -> Result<(), Failed> {
     let pair = server.pair(SETUP)?;
-    let (mut real, mut simulated) = (Probe::new(pair.real)?, Probe::new(pair.simulated)?);
+    let mut real = Probe::new(pair.real)?;
+    let mut simulated = Probe::new(pair.simulated)?;
     let queries = QUERIES.lines().map(|sql| (sql, true));
     let mut differences = Vec::new();
     for (sql, is_query) in queries.chain(COMMANDS.lines().map(|sql| (sql, false))) {

@@ -360,7 +360,8 @@ fn may_be_race(difference: &Difference, simulated: &[String]) -> bool {
 
 /// Compares the listed scripts and `count` generated ones, or all of them if there are fewer.
 pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, Failed> {
-    let (mut real, mut simulator) = (server.real()?, server.simulated());
+    let mut real = server.real()?;
+    let mut simulator = server.simulated();
     let listed = Listed::for_server(server);
     let mut scripts = scripts(server.dialect(), seed, count);
     for entry in &listed {

@@ -247,7 +247,10 @@ impl Harnesses {
             let mut shorter = program.clone();
             shorter.steps.remove(i);
             match self.compare(&shorter)? {
-                Outcome::Different(found) => (program, smallest) = (shorter, Some(found)),
+                Outcome::Different(found) => {
+                    program = shorter;
+                    smallest = Some(found);
+                }
                 Outcome::Equal | Outcome::Unsupported => i += 1,
             }
         }

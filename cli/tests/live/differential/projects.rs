@@ -177,11 +177,13 @@ impl Side<'_> {
 
 /// Runs the programs whose names contain `only` on both sides and compares each statement.
 pub(super) fn compare(server: Server, only: &str) -> Result<Report, Failed> {
-    let (mut real, mut simulated) = (server.real()?, server.simulated());
+    let mut real = server.real()?;
+    let mut simulated = server.simulated();
     let mut report = Report::default();
     let mut not_sent = 0;
     for program in programs(server.name(), only)? {
-        let (mut real, mut simulated) = (Side::new(&mut real)?, Side::new(&mut simulated)?);
+        let mut real = Side::new(&mut real)?;
+        let mut simulated = Side::new(&mut simulated)?;
         for step in &program.steps {
             let session = simulated.session(&step.session)?;
             real.session(&step.session)?;

@@ -30,7 +30,8 @@ const CONTENTS: &str =
 
 /// Runs `count` random statements on both sides and compares the results.
 pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, Failed> {
-    let (mut pair, dialect) = (server.pair("")?, server.dialect());
+    let mut pair = server.pair("")?;
+    let dialect = server.dialect();
     let rules = Rules::for_product(match dialect {
         Dialect::Postgres => 'p',
         Dialect::MySql => 'm',
@@ -40,7 +41,8 @@ pub(super) fn compare(server: Server, seed: u64, count: u64) -> Result<Report, F
     let mut rng = Rng::new(seed);
     let mut setup = Vec::new();
     let mut report = Report::default();
-    let (mut done, mut rejected) = (0, 0);
+    let mut done = 0;
+    let mut rejected = 0;
     while done < count {
         let rule = rng.pick(&["query", "query", "sorted", "write"]);
         let shape = rules.generate(rule, 0, &mut rng);
@@ -91,7 +93,8 @@ fn shrink(
         for other in rules.shrink(&shape, &mut Rng::new(seed)) {
             let found = run_on_both(pair, setup, &other)?;
             if let Some(found) = found.filter(|found| found.server != found.simulator) {
-                (shape, smallest) = (other, Some(found));
+                shape = other;
+                smallest = Some(found);
                 continue 'simpler;
             }
         }
@@ -111,14 +114,17 @@ fn generate_tables(rules: &Rules, rng: &mut Rng) -> Vec<String> {
             _ => &["%1", "%2", "%3"],
         };
         for index in 0..table_rng.below(4) {
-            let (on, keys) = (table_rng.pick(stored), text("indexed"));
+            let on = table_rng.pick(stored);
+            let keys = text("indexed");
             statements.push(format!("CREATE INDEX %_{index} ON {on} {keys}"));
         }
         let mut ids = vec![1, 2, 3, 4, 5, 6];
         let mut rows = Vec::new();
         for _ in 0..[0, 1, 3, 4, 4, 5, 5, 5, 6, 6][table_rng.below(10)] {
             let id = ids.remove(table_rng.below(ids.len()));
-            let (k, v, s) = (text("value"), text("value"), text("word"));
+            let k = text("value");
+            let v = text("value");
+            let s = text("word");
             rows.push(format!("({id}, {k}, {v}, {s})"));
         }
         if let Some(first) = rows.first() {

@@ -595,7 +595,8 @@ impl<H: Host> Drop for LeaseDelivery<H> {
         if self.shared.slots.is_lost(self.slot) {
             return self.shared.slots.free(self.slot);
         }
-        let (shared, slot) = (Arc::clone(&self.shared), self.slot);
+        let shared = Arc::clone(&self.shared);
+        let slot = self.slot;
         let host = shared.pool.host().clone();
         trace::emit(
             &host,

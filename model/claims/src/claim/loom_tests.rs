@@ -37,7 +37,8 @@ fn extension_against_settlement(reply_lost: bool) {
         }));
         let key = slots.insert(Value::Int(1), token(10));
         let heartbeat = {
-            let (slots, row) = (Arc::clone(&slots), Arc::clone(&row));
+            let slots = Arc::clone(&slots);
+            let row = Arc::clone(&row);
             thread::spawn(move || {
                 let Some(extension) = slots.begin_extend(key, 20) else {
                     return;
@@ -167,7 +168,8 @@ fn loom_semaphore_serves_every_waiter() {
             drop(permit);
         };
         let other = {
-            let (semaphore, inside) = (Arc::clone(&semaphore), Arc::clone(&inside));
+            let semaphore = Arc::clone(&semaphore);
+            let inside = Arc::clone(&inside);
             thread::spawn(move || work(semaphore, inside))
         };
         work(semaphore, inside);
@@ -210,7 +212,9 @@ fn loom_keys_are_exclusive_and_released() {
             true
         };
         let other = {
-            let (table, key, inside) = (table.clone(), key.clone(), Arc::clone(&inside));
+            let table = table.clone();
+            let key = key.clone();
+            let inside = Arc::clone(&inside);
             thread::spawn(move || work(table, key, inside))
         };
         let mine = work(table.clone(), key, inside);
@@ -243,7 +247,8 @@ fn loom_locked_cache_is_never_ahead_of_the_store() {
         let stored = Arc::new(Mutex::new(0));
         let cache = Arc::new(AsyncMutex::new(0));
         let writer = {
-            let (stored, cache) = (Arc::clone(&stored), Arc::clone(&cache));
+            let stored = Arc::clone(&stored);
+            let cache = Arc::clone(&cache);
             thread::spawn(move || {
                 let mut cached = block_on(cache.lock());
                 // The first attempt rolls back and must leave no trace. The second commits.

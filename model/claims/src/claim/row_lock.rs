@@ -433,12 +433,14 @@ impl<H: Host> RowLockBatch<H> {
 
     /// Acknowledges distinct, unsettled jobs in one statement.
     async fn ack_together(&mut self, indexes: &[usize]) -> Result<(), ClaimError> {
-        let (shared, rows) = (&self.shared, indexes.len());
+        let shared = &self.shared;
+        let rows = indexes.len();
         let statement = ack_batch(shared.dialect, &shared.table, shared.sql_options, rows)?;
         let mut open = self.open.take().ok_or(ClaimError::RolledBack)?;
         let mut params = shared.params();
         params.batch_ids = indexes.iter().map(|i| self.jobs[*i].id().clone()).collect();
-        let (sql, args) = (statement.text(&params), statement.bind(&params));
+        let sql = statement.text(&params);
+        let args = statement.bind(&params);
         let error = match open.exec(Phase::Settle, "ack-batch", &sql, &args).await {
             Ok(result) if result.affected == rows as u64 => {
                 self.open = Some(open);

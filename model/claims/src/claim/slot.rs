@@ -207,7 +207,8 @@ impl Extension<'_> {
     }
 
     fn end(&self, to: SlotState) {
-        let (held, next) = (self.held, self.next);
+        let held = self.held;
+        let next = self.next;
         self.slots
             .transition(self.key, SlotState::Extending { held, next }, to);
         self.slots.extended.notify_all();

@@ -161,7 +161,8 @@ pub(super) struct IdListStatement {
 impl IdListStatement {
     /// Returns the SQL text for `rows` ids.
     pub(super) fn sql(&self, rows: usize) -> String {
-        let (before, after) = (&self.before.sql, &self.after.sql);
+        let before = &self.before.sql;
+        let after = &self.after.sql;
         match rows {
             1 => format!("{before} = ?{after}"),
             _ => format!("{before} IN ({}){after}", vec!["?"; rows].join(", ")),

@@ -262,7 +262,8 @@ impl<'a, H: Host> GuardedRun<'a, H> {
         plan: &Plan,
         destination: &mut impl Destination,
     ) -> Result<(), RunFailure> {
-        let (host, phase) = (self.host, RunPhase::Apply);
+        let host = self.host;
+        let phase = RunPhase::Apply;
         let mut ownership = Ownership::new(guard);
         let mut operations = plan.operations.iter();
         let mut failed = None;

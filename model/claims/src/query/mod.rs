@@ -104,7 +104,8 @@ impl<'r> RowRef<'r> {
             return Err(data_error(message));
         };
         T::decode(value).map_err(|cause| {
-            let (name, ty) = (&column.name, std::any::type_name::<T>());
+            let name = &column.name;
+            let ty = std::any::type_name::<T>();
             data_error(format!("cannot read column `{name}` as {ty}: {cause}"))
         })
     }

@@ -340,7 +340,8 @@ pub async fn transaction<H: Host, W: TransactionBody<H::Session>>(
             return Err(TransactionError::Database(last));
         }
         // The server's message is not recorded, because it can quote row values.
-        let (class, code) = (last.class, &*last.code);
+        let class = last.class;
+        let code = &*last.code;
         if attempt >= policy.attempts {
             warn!(attempt, ?class, code, "giving up on the transaction");
             return Err(TransactionError::Exhausted {

@@ -164,7 +164,8 @@ impl<DB: Driver> Session for SqlxSession<DB> {
     }
 
     async fn execute(&mut self, sql: &str, args: &[Value]) -> Result<QueryResult, DbError> {
-        let (sql, args) = (sql.to_owned(), args.to_vec());
+        let sql = sql.to_owned();
+        let args = args.to_vec();
         self.request(move |checkout| {
             let (connection, state) = checkout.parts();
             async move { driver::execute::<DB>(connection, state, &sql, &args).await }.boxed()

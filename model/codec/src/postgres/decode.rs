@@ -189,7 +189,9 @@ fn decimal(text: &str) -> Option<Value> {
 
 /// Parses an interval in `IntervalStyle = postgres`, such as `1 year 2 mons -3 days +04:05:06.7`.
 fn interval(text: &str) -> Option<Value> {
-    let (mut months, mut days, mut micros) = (0i32, 0i32, 0i64);
+    let mut months = 0i32;
+    let mut days = 0i32;
+    let mut micros = 0i64;
     let mut words = text.split(' ');
     while let Some(word) = words.next() {
         if word.contains(':') {

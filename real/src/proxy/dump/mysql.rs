@@ -86,7 +86,8 @@ pub(super) fn objects(query: Query<'_>, columns: &[Vec<String>]) -> Result<Strin
     for sql in OBJECTS {
         let mut views = Vec::new();
         for object in query(sql)? {
-            let (kind, name) = (&*object[0], quote(&object[1]));
+            let kind = &*object[0];
+            let name = quote(&object[1]);
             let shown = query(&format!("SHOW CREATE {kind} {name}"))?.concat();
             match (kind, &shown[..]) {
                 ("TABLE", [_, definition]) => {

@@ -201,7 +201,8 @@ impl Catalog {
     ) -> Result<(String, String), String> {
         let tables = Vec::from_iter(self.tables.iter().filter(|table| wanted(table)));
         let count = |table: &&CatalogTable| {
-            let (item, limit) = (self.item(table), MAX_ROWS + 1);
+            let item = self.item(table);
+            let limit = MAX_ROWS + 1;
             format!("(SELECT count(*) FROM (SELECT 1 FROM {item} LIMIT {limit}) AS t)")
         };
         let counts = evaluate(query, &Vec::from_iter(tables.iter().map(count)))?;
@@ -290,7 +291,8 @@ impl Catalog {
         } else {
             "NULL".to_owned()
         };
-        let (name, column) = (self.item(table), quote(&key[1], self.dialect));
+        let name = self.item(table);
+        let column = quote(&key[1], self.dialect);
         let sequence = format!(
             "pg_get_serial_sequence({}, {})",
             literal(&name),

@@ -22,7 +22,8 @@ impl Connection {
     pub(in crate::proxy) fn greet(&mut self, harness: &MySqlHarness) {
         let database = harness.target().database().unwrap_or_default();
         let (session, greeting) = Session::accept(harness.full_version(), database);
-        (self.mysql, self.output) = (Some(session), greeting);
+        self.mysql = Some(session);
+        self.output = greeting;
     }
 }
 
@@ -99,7 +100,8 @@ impl Execution<'_> {
         harness: &RefCell<MySqlHarness>,
         awaited: &[usize],
     ) -> Result<Vec<(i32, Vec<i32>)>, Halt> {
-        let (harness, runtime) = (&mut *harness.borrow_mut(), &self.database.runtime);
+        let harness = &mut *harness.borrow_mut();
+        let runtime = &self.database.runtime;
         let identify = |at: usize| (SessionId(at as u8), i64::from(self.connections[at].pid()));
         let busy: Vec<_> = awaited.iter().copied().map(identify).collect();
         let all: Vec<_> = (0..self.connections.len()).map(identify).collect();

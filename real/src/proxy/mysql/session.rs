@@ -252,7 +252,8 @@ impl Connection {
                 Some(_) => TransactionStatus::InTransaction,
                 None => running.result.status,
             };
-            (running.is_complete, self.is_in_pipeline) = (true, false);
+            running.is_complete = true;
+            self.is_in_pipeline = false;
         }
     }
 }

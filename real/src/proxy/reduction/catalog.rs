@@ -201,7 +201,10 @@ impl Catalog {
             "integer" => column(KeyType::Integer),
             "text" => column(KeyType::Text),
             "uuid" => column(KeyType::Uuid),
-            "table" => (entry.tables, entry.item) = (entry.tables + 1, Some(text.to_owned())),
+            "table" => {
+                entry.tables += 1;
+                entry.item = Some(text.to_owned());
+            }
             "key" | "identifier" => {
                 entry.keys.insert(text.into());
                 (entry.identifiers).extend((kind == "identifier").then(|| text.into()));
@@ -296,7 +299,8 @@ impl Catalog {
         let mut conditions = conditions(filter, name, true, args, &entry.columns).into_iter();
         let row =
             Pattern::from([conditions.find(|(column, _)| entry.identifiers.contains(column))?]);
-        let (mut effects, mut implicit) = (Effects::default(), Effects::default());
+        let mut effects = Effects::default();
+        let mut implicit = Effects::default();
         let others = tokens[3..]
             .iter()
             .filter(|token| token.name() != Some(name));
@@ -328,11 +332,9 @@ impl Catalog {
             tables.insert(Arc::clone(table));
         }
         self.add_roles(tokens, &mut effects.roles);
-        (
-            effects.takes_locks,
-            effects.may_take_snapshot,
-            effects.shows_snapshot,
-        ) = (true, true, true);
+        effects.takes_locks = true;
+        effects.may_take_snapshot = true;
+        effects.shows_snapshot = true;
         Some(effects)
     }
 
@@ -341,7 +343,8 @@ impl Catalog {
         let has = |list: &str| mentions(tokens, list);
         let is_postgres = self.is_postgres();
         if is_postgres && is_among(command, "fetch move close") {
-            (effects.fetches, effects.may_take_snapshot) = (true, true);
+            effects.fetches = true;
+            effects.may_take_snapshot = true;
         } else if is_among(command, QUERIES) || (is_postgres && command == "declare") {
             // The commit runs the rest of a cursor that outlasts it.
             effects.takes_locks |= command == "declare";

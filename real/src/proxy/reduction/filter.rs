@@ -62,7 +62,8 @@ pub(super) fn rows_read(
         return None;
     }
     let find = |word: &str| Some(top_level(tokens).find(|(_, t)| t.is(word))?.0);
-    let (from, start) = (find("from")?, find("where")?);
+    let from = find("from")?;
+    let start = find("where")?;
     let is_item = |at: &usize| {
         tokens[*at].name().is_some_and(|name| fold(name) == table)
             && tokens.get(at + 1) != Some(&Symbol('.'))
@@ -87,10 +88,8 @@ pub(super) fn rows_read(
     if tokens.get(alias + 1) == Some(&Symbol('(')) {
         return None;
     }
-    let (qualifier, is_alone) = (
-        tokens[alias].name()?,
-        item == from + 1 && alias + 1 == start,
-    );
+    let qualifier = tokens[alias].name()?;
+    let is_alone = item == from + 1 && alias + 1 == start;
     Some(conditions(
         &tokens[start + 1..],
         qualifier,

@@ -65,7 +65,9 @@ fn scan(tokens: &[Token]) -> Vec<(&str, Role)> {
     let word = |at: usize, back: usize| tokens[at.checked_sub(back)?].word();
     let mut names: Vec<(&str, Role)> = Vec::new();
     // The role of the next names, and the indexes of those that the innermost query reads.
-    let (mut role, mut queried, mut outer) = (Role::Named, Vec::<usize>::new(), Vec::new());
+    let mut role = Role::Named;
+    let mut queried = Vec::<usize>::new();
+    let mut outer = Vec::new();
     for (at, token) in tokens.iter().enumerate() {
         let next = tokens.get(at + 1);
         match (token, token.word().unwrap_or_default()) {
@@ -78,7 +80,10 @@ fn scan(tokens: &[Token]) -> Vec<(&str, Role)> {
                 };
             }
             (Symbol(')'), _) => (role, queried) = outer.pop().unwrap_or_default(),
-            (Symbol(';'), _) | (_, "select") => (role, queried) = (Role::Named, Vec::new()),
+            (Symbol(';'), _) | (_, "select") => {
+                role = Role::Named;
+                queried = Vec::new();
+            }
             (_, "update") if word(at, 1) == Some("for") || word(at, 2) == Some("no") => {
                 queried
                     .drain(..)

@@ -54,7 +54,8 @@ pub(in crate::proxy) fn is_named(name: &str, folded: &str) -> bool {
 /// Returns the tokens of `sql`, or `None` if it can hide a name in an executable comment or an escape.
 pub(super) fn tokenize(sql: &str, dialect: Dialect) -> Option<Vec<Token>> {
     let is_word = |c: char| c.is_ascii_alphanumeric() || c == '_' || !c.is_ascii();
-    let (mut tokens, mut at) = (Vec::new(), 0);
+    let mut tokens = Vec::new();
+    let mut at = 0;
     while let Some(first) = sql[at..].chars().next() {
         let rest = &sql[at..];
         let is_executable = rest.starts_with("/*!") || rest.starts_with("/*M!");

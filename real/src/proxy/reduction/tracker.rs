@@ -42,7 +42,8 @@ impl Analysis {
     /// Reads the catalog of the initial state. Returns `None` if no two steps are known to commute.
     pub(in crate::proxy) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
         let catalog = Catalog::load(session, case.database).ok()?;
-        let (mut watched, mut watches_exits) = (Footprint::default(), false);
+        let mut watched = Footprint::default();
+        let mut watches_exits = false;
         let mut checked = BTreeSet::new();
         for property in &case.properties {
             let query = match &property.test {
@@ -275,7 +276,8 @@ fn read_versions(observer: &mut Backend, catalog: &Catalog, table: &str) -> Opti
 
 /// Returns the types of the messages in a request to PostgreSQL.
 fn message_kinds(request: &Request) -> Vec<u8> {
-    let (mut reader, mut kinds) = (Reader(&request.bytes), Vec::new());
+    let mut reader = Reader(&request.bytes);
+    let mut kinds = Vec::new();
     while let [kind] = *reader.take(1) {
         let length = reader.u32() as usize;
         reader.take(length.saturating_sub(4));
@@ -295,7 +297,8 @@ impl Execution<'_> {
             connection.scan_statement(statement);
         }
         let extent = |tracker: &Tracker| tracker.saved.as_ref().map(|_| tracker.tables.len());
-        let (catalog, before) = (&tracker.analysis.catalog, extent(tracker));
+        let catalog = &tracker.analysis.catalog;
+        let before = extent(tracker);
         let is_postgres = catalog.is_postgres();
         let kinds = if is_postgres {
             message_kinds(request)
@@ -444,7 +447,8 @@ impl Execution<'_> {
         let Some(tracker) = &mut self.tracker else {
             return (Footprint::global(), Vec::new());
         };
-        let (mut step, analysis) = (std::mem::take(&mut tracker.step), &tracker.analysis);
+        let mut step = std::mem::take(&mut tracker.step);
+        let analysis = &tracker.analysis;
         let mut processes = std::mem::take(&mut tracker.processes);
         // What a timer does belongs to the previous step.
         tracker.number += usize::from(chosen.is_some() || tracker.number == 0);

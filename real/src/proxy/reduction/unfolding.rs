@@ -175,7 +175,8 @@ impl Unfolding {
         let mut next = self.traces.len() - 1;
         if self.traces.len().is_power_of_two() && self.stable_values != self.repeated_values {
             self.stable_values = self.repeated_values.clone();
-            (self.model, next) = (Model::default(), 0);
+            self.model = Model::default();
+            next = 0;
         }
         while next < self.traces.len() {
             match self.learn(next) {
@@ -183,7 +184,10 @@ impl Unfolding {
                     next += 1;
                     agrees &= is_predicted || next < self.traces.len();
                 }
-                None => (self.model, next) = (Model::default(), 0),
+                None => {
+                    self.model = Model::default();
+                    next = 0;
+                }
             }
         }
         agrees
@@ -192,13 +196,15 @@ impl Unfolding {
     /// Adds the events of a trace, and returns whether they were as predicted. Returns `None` if it
     /// has extended the footprint of an earlier step instead, which invalidates the model.
     fn learn(&mut self, trace: usize) -> Option<bool> {
-        let (mut state, mut is_predicted) = (State::new(self.twins.len()), true);
+        let mut state = State::new(self.twins.len());
+        let mut is_predicted = true;
         for at in 0..self.traces[trace].steps.len() {
             let step = &self.traces[trace].steps[at];
             let is_small = |value: &str| value.len() < 5 && value.parse::<i16>().is_ok();
             let footprint =
                 (step.footprint).with_values(|v| is_small(v) || self.stable_values.contains(v));
-            let (choice, known) = (step.choice, self.candidates(&state, step.choice));
+            let choice = step.choice;
+            let known = self.candidates(&state, step.choice);
             let event = match known.iter().find(|event| self.has_result(**event, step)) {
                 Some(&event) => {
                     let Event { origin, shape, .. } = self.model.events[event];
@@ -216,7 +222,8 @@ impl Unfolding {
                         footprint,
                     });
                     let key = (choice.1, shape, self.causes(&state, shape));
-                    let (last, model) = (state.histories[choice.0].last(), &mut self.model);
+                    let last = state.histories[choice.0].last();
+                    let model = &mut self.model;
                     let shapes = model.successors.entry((last.copied(), choice));
                     shapes.or_default().insert(shape);
                     model.index.entry(key).or_default().push(model.events.len());
@@ -236,7 +243,8 @@ impl Unfolding {
     }
 
     fn intern(&mut self, shape: Shape) -> usize {
-        let (model, twins) = (&mut self.model, &self.twins);
+        let model = &mut self.model;
+        let twins = &self.twins;
         if let Some(known) = model.shape_indexes.get(&shape) {
             return *known;
         }
@@ -250,7 +258,8 @@ impl Unfolding {
         for (at, other) in model.shapes.iter().enumerate() {
             let overlaps = shape.footprint.conflicts(&other.footprint);
             if overlaps && (has_twin || other.mover != shape.mover) {
-                (model.is_visible[at], model.is_visible[new]) = (true, true);
+                model.is_visible[at] = true;
+                model.is_visible[new] = true;
             }
             conflicts.push(overlaps || shape.processes.iter().any(|p| other.processes.contains(p)));
         }

@@ -470,7 +470,8 @@ impl<'a> Explorer<'a> {
                 self.repeat(database, baseline, &sighted.moves, interrupt)
             })?;
             let observed = self.conclude(database, &mut violation, interrupt);
-            (seen.detail, seen.step) = (violation.detail.clone(), self.surveyor.as_ref()?.step);
+            seen.step = self.surveyor.as_ref()?.step;
+            seen.detail = violation.detail.clone();
             seen.repetition = Some((violation, observed));
         }
         Some(seen)

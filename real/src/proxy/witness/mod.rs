@@ -241,7 +241,8 @@ impl Execution<'_> {
             let mut open =
                 Vec::from_iter(open.filter(|s| s.connection == *at && s.ending.is_none()));
             if let Some(sent) = open.last_mut().filter(|sent| sent.end.is_none()) {
-                (sent.end, sent.has_matched) = (Some(step), running.has_matched);
+                sent.end = Some(step);
+                sent.has_matched = running.has_matched;
                 sent.result = running.result.clone();
                 sent.snapshot = if running.has_waited { after } else { before };
             }
@@ -377,7 +378,8 @@ impl Witness {
     /// Returns whether a statement shares a table with one of another session, and either writes it.
     fn has_conflict(&self, sent: &Sent) -> bool {
         self.sent.iter().any(|other| {
-            let (own, theirs) = (&sent.reach, &other.reach);
+            let own = &sent.reach;
+            let theirs = &other.reach;
             other.connection != sent.connection
                 && !(own.read.is_disjoint(&theirs.written) && own.written.is_disjoint(&theirs.read))
         })
@@ -426,7 +428,8 @@ impl Witness {
             }
             check_interrupt(interrupt).ok()?;
             session.query("BEGIN", &[]).ok()?;
-            let (mut changes, mut locks) = (Vec::new(), Vec::new());
+            let mut changes = Vec::new();
+            let mut locks = Vec::new();
             if sent.repeat(&mut session, &sent.statement.sql).is_some() {
                 let tables = (0..).zip(&self.tables);
                 for (id, table) in tables.filter(|(_, t)| sent.reach.read.contains(&t.folded)) {
@@ -439,7 +442,8 @@ impl Witness {
                 }
             }
             session.query("ROLLBACK", &[]).ok()?;
-            (self.sent[at].alone, self.sent[at].locks) = (changes, locks);
+            self.sent[at].alone = changes;
+            self.sent[at].locks = locks;
         }
         session.close(CLOSE_TIMEOUT);
         other.close(CLOSE_TIMEOUT);

@@ -49,7 +49,8 @@ impl Watched {
         let mut changes = Vec::new();
         for old in without(before, after).cloned() {
             let at = added.iter().position(|new| self.is_same_row(&old, new));
-            let (old, new) = (Some(old), at.map(|at| added.remove(at)));
+            let old = Some(old);
+            let new = at.map(|at| added.remove(at));
             changes.push(RowChange { table, old, new });
         }
         let mut deletions = changes.iter_mut().filter(|change| change.new.is_none());
@@ -59,7 +60,8 @@ impl Watched {
             (Some(only), None, 1) if !may_insert => only.new = added.pop(),
             _ => return None,
         }
-        let (old, added) = (None, added.into_iter().map(Some));
+        let old = None;
+        let added = added.into_iter().map(Some);
         changes.extend(added.map(|new| RowChange {
             table,
             old: old.clone(),
@@ -288,7 +290,8 @@ impl Witness {
         writes: &[Write<'_>],
         unknown: &BTreeSet<u32>,
     ) -> Option<Vec<Access>> {
-        let (commit, results) = (self.seen_snapshot(sent)? as u64, sent.results.as_ref()?);
+        let commit = self.seen_snapshot(sent)? as u64;
+        let results = sent.results.as_ref()?;
         let is_read = |id: u32| sent.reach.read.contains(&self.tables[id as usize].folded);
         if unknown.iter().copied().any(is_read) {
             return None;
@@ -322,7 +325,8 @@ impl Witness {
 
     /// Returns the reads, the committed writes and the ends of the transactions, each with its step.
     pub(super) fn accesses(&self) -> Vec<(usize, Access)> {
-        let (mut writes, mut unknown) = (Vec::new(), BTreeSet::new());
+        let mut writes = Vec::new();
+        let mut unknown = BTreeSet::new();
         for (id, table) in (0..).zip(&self.tables) {
             unknown.extend((!self.add_writes(id, table, &mut writes)).then_some(id));
         }

@@ -142,7 +142,8 @@ impl TestDatabase {
         table: Table,
         name: &str,
     ) -> Result<Worker, ClaimError> {
-        let (pool, dialect) = (self.pool(name), self.dialect);
+        let pool = self.pool(name);
+        let dialect = self.dialect;
         Ok(match strategy {
             ClaimStrategy::RowLock => {
                 let options = RowLockOptions::default();
@@ -193,7 +194,8 @@ fn settled_once(db: &TestDatabase) -> TestResult {
             for i in 0..WORKERS {
                 let worker = db.worker(*strategy, table.clone(), &format!("w{i}"))?;
                 workers.push(tokio::spawn(async move {
-                    let (mut settled, mut empty) = (0, 0);
+                    let mut settled = 0;
+                    let mut empty = 0;
                     // Other workers' keys or locks may make a claim come back empty temporarily.
                     while empty < 40 {
                         match worker.round(2, Settlement::Ack).await {
@@ -263,7 +265,8 @@ fn late_holder(db: &TestDatabase) -> TestResult {
                 let table = table.clone().retry_after("due");
                 Lease::open(db.pool(name), db.dialect, table, options.clone())
             };
-            let (a, b) = (open("a")?, open("b")?);
+            let a = open("a")?;
+            let b = open("b")?;
             let mut late = a.claim(1).await?.pop().expect("a row");
             assert_eq!(late.job().attempt(), Some(1));
             assert!(b.claim(1).await?.is_empty(), "the lease has not expired");
@@ -300,7 +303,8 @@ fn batch_with_lost_leases(db: &TestDatabase) -> TestResult {
                 };
                 Lease::open(db.pool(name), db.dialect, table.clone(), options)
             };
-            let (a, b) = (open("a", 600)?, open("b", 6_000)?);
+            let a = open("a", 600)?;
+            let b = open("b", 6_000)?;
             let results = LeaseDelivery::ack_batch(&mut a.claim(3).await?).await;
             assert_eq!(results, [Ok(()), Ok(()), Ok(())]);
             let mut batch = a.claim(5).await?;
@@ -352,10 +356,12 @@ fn fifo(db: &TestDatabase) -> TestResult {
             ..LeaseOptions::default()
         };
         let open = |name| {
-            let (pool, table) = (db.pool(name), table.clone());
+            let pool = db.pool(name);
+            let table = table.clone();
             Lease::open(pool, db.dialect, table, options.clone())
         };
-        let (a, b) = (open("a")?, open("b")?);
+        let a = open("a")?;
+        let b = open("b")?;
         let mut head = a.claim(5).await?.pop().expect("the head");
         assert_eq!(head.job().id(), &Value::Int(1));
         run(&mut admin, "INSERT INTO line_job (id) VALUES (0)").await;
@@ -381,10 +387,12 @@ fn fifo(db: &TestDatabase) -> TestResult {
                 ..RowLockOptions::default()
             };
             let open = |name| {
-                let (pool, table) = (db.pool(name), table.clone());
+                let pool = db.pool(name);
+                let table = table.clone();
                 RowLock::open(pool, db.dialect, table, options.clone())
             };
-            let (a, b) = (open("a")?, open("b")?);
+            let a = open("a")?;
+            let b = open("b")?;
             let batch = a.claim(5).await?.expect("the head");
             assert_eq!(batch.jobs().len(), 1);
             assert!(
@@ -422,7 +430,8 @@ fn keys(db: &TestDatabase) -> TestResult {
             };
             Advisory::open(db.pool(name), db.dialect, table.clone(), options)
         };
-        let (a, b) = (open("a")?, open("b")?);
+        let a = open("a")?;
+        let b = open("b")?;
         let mut first = a.claim(2).await?;
         assert_eq!(first.len(), 1, "one row per key");
         assert!(b.claim(2).await?.is_empty(), "the key is held");

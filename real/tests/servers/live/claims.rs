@@ -163,13 +163,13 @@ fn row_locks_and_kills() -> TestResult {
     block_on(async {
         let mut admin = session().await;
         let table = create_job_table(&mut admin, "locked_job", ROWS).await;
-        let (totals, stop) = (
-            Arc::new(Totals::default()),
-            Arc::new(AtomicBool::new(false)),
-        );
+        let totals = Arc::new(Totals::default());
+        let stop = Arc::new(AtomicBool::new(false));
         let killer = tokio::spawn(kill_backends("locker"));
         let workers = (0..WORKERS).map(|i| {
-            let (table, totals, stop) = (table.clone(), Arc::clone(&totals), Arc::clone(&stop));
+            let table = table.clone();
+            let totals = Arc::clone(&totals);
+            let stop = Arc::clone(&stop);
             tokio::spawn(async move {
                 let host = host(&format!("locker-{i}"));
                 let pool = Pool::new(host.clone(), 1);
@@ -226,13 +226,13 @@ fn leases_and_kills() -> TestResult {
     block_on(async {
         let mut admin = session().await;
         let table = create_job_table(&mut admin, "leased_job", ROWS).await;
-        let (totals, stop) = (
-            Arc::new(Totals::default()),
-            Arc::new(AtomicBool::new(false)),
-        );
+        let totals = Arc::new(Totals::default());
+        let stop = Arc::new(AtomicBool::new(false));
         let killer = tokio::spawn(kill_backends("leaser"));
         let workers = (0..WORKERS).map(|i| {
-            let (table, totals, stop) = (table.clone(), Arc::clone(&totals), Arc::clone(&stop));
+            let table = table.clone();
+            let totals = Arc::clone(&totals);
+            let stop = Arc::clone(&stop);
             tokio::spawn(async move {
                 let name = format!("leaser-{i}");
                 let queue = open(&name, &table, one_second());
@@ -272,10 +272,8 @@ fn expired_lease() -> TestResult {
                     token,
                     ..one_second()
                 };
-                let (a, b) = (
-                    open("a", &table, options.clone()),
-                    open("b", &table, options),
-                );
+                let a = open("a", &table, options.clone());
+                let b = open("b", &table, options);
                 let mut late = a.claim(1).await?.pop().expect("a row");
                 assert!(b.claim(1).await?.is_empty(), "the lease has not expired");
                 tokio::time::sleep(Duration::from_millis(2_050)).await;
@@ -305,10 +303,8 @@ fn repeated_token() -> TestResult {
                 token,
                 ..LeaseOptions::default()
             };
-            let (a, b) = (
-                open("a", &table, options.clone()),
-                open("b", &table, options),
-            );
+            let a = open("a", &table, options.clone());
+            let b = open("b", &table, options);
             // Make both claims fall within the same second.
             let clock = host("clock");
             let rest = 1_000_000 - clock.now_micros() % 1_000_000;
@@ -360,10 +356,8 @@ fn renewed_lease() -> TestResult {
                 token,
                 ..one_second()
             };
-            let (a, b) = (
-                open("a", &table, options.clone()),
-                open("b", &table, options),
-            );
+            let a = open("a", &table, options.clone());
+            let b = open("b", &table, options);
             let mut delivery = a.claim(1).await?.pop().expect("a row");
             for _ in 0..30 {
                 tokio::time::sleep(Duration::from_millis(100)).await;

@@ -88,7 +88,8 @@ fn constraints() -> TestResult {
 
 fn contention() -> TestResult {
     block_on(async {
-        let (mut a, mut b) = (session().await, session().await);
+        let mut a = session().await;
+        let mut b = session().await;
         run(&mut a, "BEGIN").await;
         run(&mut a, "SELECT pg_advisory_xact_lock(1001)").await;
         run(&mut b, "SET lock_timeout = '20ms'").await;
@@ -115,7 +116,8 @@ fn contention() -> TestResult {
 
 fn serialization_failure() -> TestResult {
     block_on(async {
-        let (mut a, mut b) = (session().await, session().await);
+        let mut a = session().await;
+        let mut b = session().await;
         run(&mut a, "CREATE TABLE counted (n int)").await;
         run(&mut a, "INSERT INTO counted VALUES (0)").await;
         run(&mut b, "BEGIN ISOLATION LEVEL REPEATABLE READ").await;
@@ -166,9 +168,12 @@ fn canceled() -> TestResult {
 
 fn killed() -> TestResult {
     block_on(async {
-        let (mut killer, mut idle, mut busy) = (session().await, session().await, session().await);
+        let mut killer = session().await;
+        let mut idle = session().await;
+        let mut busy = session().await;
         run(&mut idle, "BEGIN").await;
-        let (idle_pid, busy_pid) = (idle.backend(), busy.backend());
+        let idle_pid = idle.backend();
+        let busy_pid = busy.backend();
         let sleeping = tokio::spawn(async move {
             let error = expect_error(&mut busy, "SELECT pg_sleep(60)").await;
             (busy, error)

@@ -69,7 +69,8 @@ fn mutual_exclusion() -> TestResult {
 
 fn ownership_checks() -> TestResult {
     block_on(async {
-        let (host, mut admin) = (host(), session().await);
+        let host = host();
+        let mut admin = session().await;
         let mut guard = Guard::acquire(&host, "proofs", options(5.0)).await?;
         for _ in 0..5 {
             guard.require_ownership(&host).await?;
@@ -92,7 +93,8 @@ fn ownership_checks() -> TestResult {
 
 fn terminated_backend() -> TestResult {
     block_on(async {
-        let (host, mut admin) = (host(), session().await);
+        let host = host();
+        let mut admin = session().await;
         let mut guard = Guard::acquire(&host, "ended", options(5.0)).await?;
         terminate_holder(&mut admin, "ended").await;
         let proof = guard.require_ownership(&host).await;
@@ -120,7 +122,8 @@ fn terminated_backend() -> TestResult {
 
 fn canceled() -> TestResult {
     block_on(async {
-        let (host, mut admin) = (host(), session().await);
+        let host = host();
+        let mut admin = session().await;
         let mut holder = Guard::acquire(&host, "cancelled", options(5.0)).await?;
         let waiter = {
             let host = host.clone();

@@ -102,10 +102,8 @@ pub(crate) fn trials(found: &[Installed]) -> Vec<Trial> {
         trials.extend(tests.map(|trial| needs(trial, dialect, found)));
     }
     for soak in soak::all() {
-        let (dialect, name) = (
-            soak.dialect,
-            format!("live::{}::{}", soak.dialect.name(), soak.name),
-        );
+        let dialect = soak.dialect;
+        let name = format!("live::{}::{}", soak.dialect.name(), soak.name);
         let deep = soak.deep;
         let trial = Trial::test(name, move || soak.run());
         trials.push(match dialect {

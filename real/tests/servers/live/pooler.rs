@@ -79,7 +79,8 @@ fn advisory() -> TestResult {
                 };
                 Advisory::open(pool, Dialect::Postgres, table.clone(), options)
             };
-            let (a, b) = (open("pool-a")?, open("pool-b")?);
+            let a = open("pool-a")?;
+            let b = open("pool-b")?;
             let first = a.claim(1).await?;
             let second = b.claim(1).await?;
             assert_eq!(first.len(), 1);
@@ -116,7 +117,8 @@ fn other_strategies() -> TestResult {
                 RowLockOptions::default(),
             )
         };
-        let (a, b) = (locks("a")?, locks("b")?);
+        let a = locks("a")?;
+        let b = locks("b")?;
         let batch = a.claim(1).await?.expect("a row");
         assert!(b.claim(1).await?.is_none(), "it is locked");
         batch.settle_all(Settlement::Retry).await?;
@@ -125,7 +127,8 @@ fn other_strategies() -> TestResult {
             let table = table.clone().locked_until("locked_until");
             Lease::open(pool, Dialect::Postgres, table, LeaseOptions::default())
         };
-        let (a, b) = (lease("a")?, lease("b")?);
+        let a = lease("a")?;
+        let b = lease("b")?;
         let mut delivery = a.claim(1).await?.pop().expect("a row");
         assert_eq!(delivery.job().attempt(), Some(2));
         assert!(b.claim(1).await?.is_empty(), "it is leased");
@@ -146,7 +149,8 @@ fn options() -> GuardOptions {
 fn shared_guard() -> TestResult {
     block_on(async {
         let pooler = pooler(1);
-        let (a, b) = (host(&pooler, "guard-a"), host(&pooler, "guard-b"));
+        let a = host(&pooler, "guard-a");
+        let b = host(&pooler, "guard-b");
         let mut first = Guard::acquire(&a, "pooled", options()).await?;
         let mut second = Guard::acquire(&b, "pooled", options()).await?;
         first.require_ownership(&a).await?;

@@ -173,9 +173,11 @@ fn outcomes(proxy: &mut Proxy, text: &str, reduces: bool) -> Result<Vec<String>,
 
 /// Checks that both searches have the same outcomes. Returns their numbers of runs.
 fn compare(proxy: &mut Proxy, text: &str) -> Result<[usize; 2], String> {
-    let (reduced, all) = (outcomes(proxy, text, true)?, outcomes(proxy, text, false)?);
+    let reduced = outcomes(proxy, text, true)?;
+    let all = outcomes(proxy, text, false)?;
     let runs = [reduced.len(), all.len()];
-    let (reduced, all) = (BTreeSet::from_iter(reduced), BTreeSet::from_iter(all));
+    let reduced = BTreeSet::from_iter(reduced);
+    let all = BTreeSet::from_iter(all);
     if let Some(outcome) = all.difference(&reduced).next() {
         return Err(format!("the reduction loses\n{outcome}\n{text}"));
     }
@@ -244,7 +246,8 @@ fn compare_random_pairs(
     seeds: std::ops::Range<u64>,
     max_statements: usize,
 ) -> TestResult {
-    let (mut proxy, mut runs) = (open(dialect), [0, 0]);
+    let mut proxy = open(dialect);
+    let mut runs = [0, 0];
     for seed in seeds {
         let text = random_pair(dialect, seed, max_statements);
         let new = compare(&mut proxy, &text).map_err(|error| format!("seed {seed}: {error}"))?;
@@ -271,7 +274,8 @@ fn skips_independent_orders(dialect: Dialect) -> TestResult {
 
 /// Covers what the random pairs lack: faults, batches, advisory locks, savepoints and DDL.
 fn keeps_special_outcomes() -> TestResult {
-    let (read, write) = ("SELECT n FROM item WHERE id = 1", "UPDATE item SET n = 5");
+    let read = "SELECT n FROM item WHERE id = 1";
+    let write = "UPDATE item SET n = 5";
     let begin = "BEGIN ISOLATION LEVEL REPEATABLE READ";
     let mut texts = Vec::new();
     for fault in ["crashes", "drops"] {
@@ -303,7 +307,8 @@ fn tells_updated_rows_apart() -> TestResult {
     let setup = "CREATE TABLE cart (id serial PRIMARY KEY, n int, tag text UNIQUE); \
         INSERT INTO cart (n) VALUES (0), (0);";
     let update = |set: &str, id: u32| format!("UPDATE cart SET {set} WHERE id = {id}");
-    let (first, second) = (update("n = 1", 1), update("n = 1", 2));
+    let first = update("n = 1", 1);
+    let second = update("n = 1", 2);
     let mut proxy = open(Dialect::Postgres);
     assert_eq!(
         compare(&mut proxy, &pair(setup, [&first, &second]))?,

@@ -40,7 +40,8 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
         ServerVersion::MariaDb(MariaDbVersion::V10_11),
         ServerVersion::MariaDb(MariaDbVersion::V11_8),
     ] {
-        let (dialect, number) = (version.dialect(), version.number());
+        let dialect = version.dialect();
+        let number = version.number();
         let name = format!("live::{}::sandbox_{number}", dialect.name());
         let trial = Trial::test(name, move || match dialect {
             Dialect::Postgres => postgres(number),
@@ -74,7 +75,8 @@ fn check(harness: &mut LiveHarness, setup: &str, script: &str) -> TestResult {
     let script = script.replace("DIR/", &format!("{}/", outside.path().display()));
     harness.reset(&[setup.to_owned()])?;
     let session = harness.connect("a", None)?;
-    let (mut failures, mut first_denied) = (Vec::new(), None);
+    let mut failures = Vec::new();
+    let mut first_denied = None;
     for line in script.lines().filter(|line| !line.is_empty()) {
         let (sql, expected) = line.rsplit_once(" => ").expect("an outcome");
         let mut results = vec![step(harness, session, sql)];
@@ -230,7 +232,8 @@ fn postgres(version: &str) -> TestResult {
     assert_eq!(superusers.rows.len(), 1);
     let admin = PostgresTarget::on_socket(server.directory(), "rowlock_admin", "postgres");
     assert_eq!(refusal(admin), "28P01");
-    let (target, second_user) = (server.target("postgres"), "a\0user\0postgres");
+    let target = server.target("postgres");
+    let second_user = "a\0user\0postgres";
     for target in [
         target.with_application_name(second_user),
         target.with_database(second_user),

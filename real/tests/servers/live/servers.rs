@@ -76,10 +76,8 @@ fn never_root() -> TestResult {
 
 fn dropped() -> TestResult {
     let server = PostgresServer::start()?;
-    let (directory, pid) = (
-        server.directory().to_owned(),
-        server_pid(server.directory()),
-    );
+    let directory = server.directory().to_owned();
+    let pid = server_pid(server.directory());
     let session = block_on(LiveHost::new("test", server.target("postgres")).connect())?;
     drop(server);
     assert!(!directory.exists());

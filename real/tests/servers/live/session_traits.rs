@@ -52,7 +52,8 @@ fn invalidated_statements() -> TestResult {
         let mut session = session().await;
         run(&mut session, "CREATE TEMP TABLE t (n int)").await;
         run(&mut session, "INSERT INTO t VALUES (1)").await;
-        let (sql, args) = ("SELECT n FROM t WHERE $1", [Value::Bool(true)]);
+        let sql = "SELECT n FROM t WHERE $1";
+        let args = [Value::Bool(true)];
         let one = session.execute(sql, &args).await?;
         assert_eq!(one.scalar(), Some(&Value::Int(1)));
         for change in [
@@ -172,7 +173,8 @@ fn tasks_and_time() -> TestResult {
 
 fn dropped_sessions() -> TestResult {
     block_on(async {
-        let (observer, dropped) = (&mut session().await, session().await);
+        let observer = &mut session().await;
+        let dropped = session().await;
         let sql = format!(
             "SELECT count(*) FROM pg_stat_activity WHERE pid = {}",
             dropped.backend()

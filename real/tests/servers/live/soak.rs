@@ -397,7 +397,8 @@ impl Fixture {
     fn soak(&self, plan: Plan) -> Result<SoakStats, String> {
         let started = Instant::now();
         let tally = Mutex::new(SoakStats::default());
-        let (stop_killing, stop) = (AtomicBool::new(false), AtomicBool::new(false));
+        let stop_killing = AtomicBool::new(false);
+        let stop = AtomicBool::new(false);
         block_on(async {
             let mut admin = self.admin().await;
             self.create(&mut admin).await;
@@ -405,7 +406,9 @@ impl Fixture {
         let rows = std::thread::scope(|scope| {
             let workers: Vec<_> = (0..self.workers)
                 .map(|index| {
-                    let (tally, stop_killing, stop) = (&tally, &stop_killing, &stop);
+                    let tally = &tally;
+                    let stop_killing = &stop_killing;
+                    let stop = &stop;
                     scope.spawn(move || self.supervise(index, tally, stop_killing, stop))
                 })
                 .collect();
@@ -421,7 +424,8 @@ impl Fixture {
             rows
         })?;
         let mut tally = tally.into_inner().unwrap_or_else(PoisonError::into_inner);
-        (tally.rows, tally.elapsed) = (rows, started.elapsed());
+        tally.rows = rows;
+        tally.elapsed = started.elapsed();
         block_on(self.verify(&tally))?;
         Ok(tally)
     }

@@ -113,7 +113,8 @@ fn errors() -> TestResult {
 
 fn rollback_journal() -> TestResult {
     let mut harness = open(Journal::Rollback)?;
-    let (a, b) = (harness.connect("a", None)?, harness.connect("b", None)?);
+    let a = harness.connect("a", None)?;
+    let b = harness.connect("b", None)?;
     exec(&mut harness, a, "BEGIN IMMEDIATE")?;
     let error = exec(&mut harness, b, "BEGIN IMMEDIATE").expect_err("one writer");
     assert_eq!((&*error.code, error.class), ("5", ErrorClass::Contention));
@@ -132,7 +133,8 @@ fn rollback_journal() -> TestResult {
 
 fn wal() -> TestResult {
     let mut harness = open(Journal::Wal)?;
-    let (a, b) = (harness.connect("a", None)?, harness.connect("b", None)?);
+    let a = harness.connect("a", None)?;
+    let b = harness.connect("b", None)?;
     exec(&mut harness, b, "BEGIN")?;
     exec(&mut harness, b, "SELECT * FROM t")?;
     exec(&mut harness, a, "UPDATE t SET n = 1 WHERE id = 1")?;
@@ -167,7 +169,8 @@ fn scripts() -> TestResult {
 
 fn killed() -> TestResult {
     let mut harness = open(Journal::Rollback)?;
-    let (a, b) = (harness.connect("a", None)?, harness.connect("b", None)?);
+    let a = harness.connect("a", None)?;
+    let b = harness.connect("b", None)?;
     exec(&mut harness, a, "BEGIN IMMEDIATE")?;
     exec(&mut harness, a, "UPDATE t SET n = 1")?;
     harness.terminate(a)?;

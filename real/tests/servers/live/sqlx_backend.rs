@@ -117,7 +117,8 @@ const NEW_JOB: &str = "INSERT INTO typed (id) VALUES ('00000000-0000-4000-8000-0
 async fn ack_in<DB: Driver>(host: SqlxHost<DB>, pool: sqlx::Pool<DB>) -> TestResult {
     scalar(&host, NEW_JOB).await;
     let table = Table::new("typed", "id").uuid_id().attempt("attempt");
-    let (table, options) = (table.locked_until("lease"), LeaseOptions::default());
+    let table = table.locked_until("lease");
+    let options = LeaseOptions::default();
     let queue = Lease::open(host.claim_pool(), host.dialect(), table, options)?;
     let stale = queue.claim(1).await?.remove(0);
     scalar(&host, "UPDATE typed SET lease = NULL").await;
@@ -148,7 +149,8 @@ async fn batch_ack<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
         scalar(host, &NEW_JOB.replace('1', last_digit)).await;
     }
     let table = Table::new("typed", "id").uuid_id().attempt("attempt");
-    let (table, options) = (table.locked_until("lease"), LeaseOptions::default());
+    let table = table.locked_until("lease");
+    let options = LeaseOptions::default();
     let queue = Lease::open(host.claim_pool(), host.dialect(), table, options)?;
     let mut deliveries = queue.claim(3).await?;
     let results = LeaseDelivery::ack_batch(&mut deliveries).await;
@@ -227,7 +229,8 @@ async fn cancellation<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
 
 async fn lock_strategies<DB: Driver>(host: &SqlxHost<DB>) -> TestResult {
     let table = Table::new("typed", "id").uuid_id().attempt("attempt");
-    let (pool, dialect) = (host.claim_pool(), host.dialect());
+    let pool = host.claim_pool();
+    let dialect = host.dialect();
     let options = RowLockOptions::default();
     let by_row = RowLock::open(pool.clone(), dialect, table.clone(), options)?;
     let table = table.advisory_lock("sqlx-{id}");

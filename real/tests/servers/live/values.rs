@@ -281,7 +281,8 @@ fn scripts() -> TestResult {
 
 fn notifications() -> TestResult {
     block_on(async {
-        let (mut listener, mut sender) = (session().await, session().await);
+        let mut listener = session().await;
+        let mut sender = session().await;
         run(&mut listener, "LISTEN values_test").await;
         run(&mut listener, "NOTIFY values_test").await;
         run(&mut sender, "NOTIFY values_test, 'from another session'").await;

@@ -217,8 +217,11 @@ pub(crate) fn run(config: &str) {
         let queue = Arc::new(queue);
         let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
         let tasks = (0..config.tasks).map(|_| {
-            let (queue, host, stop) = (Arc::clone(&queue), host.clone(), Arc::clone(&stop));
-            let (handler, batch_ack) = (config.handler_duration, config.batch_ack);
+            let queue = Arc::clone(&queue);
+            let host = host.clone();
+            let stop = Arc::clone(&stop);
+            let handler = config.handler_duration;
+            let batch_ack = config.batch_ack;
             tokio::spawn(async move {
                 let work = Work { host, handler };
                 while !stop.load(Ordering::Relaxed) {
@@ -268,7 +271,9 @@ impl Queue {
     fn open(config: &WorkerConfig, keys: KeyTable) -> Result<Queue, ClaimError> {
         let host = ReportingHost(LiveHost::new(config.name.as_str(), config.connector()));
         let pool = Pool::new(host, config.tasks * LIMIT as usize);
-        let (dialect, table, mutation) = (config.dialect, config.table(), config.mutation);
+        let dialect = config.dialect;
+        let table = config.table();
+        let mutation = config.mutation;
         Ok(match config.strategy {
             ClaimStrategy::RowLock => {
                 let options = RowLockOptions {

@@ -41,7 +41,8 @@ pub(crate) fn trials(arguments: &Arguments, found: &[Installed]) -> Vec<Trial> {
         let root = roots.iter().find(|(candidate, _)| *candidate == tree);
         let root = root.and_then(|(_, root)| root.clone());
         let is_missing = root.is_none();
-        let (harnesses, name) = (Arc::clone(&harnesses), file.to_owned());
+        let harnesses = Arc::clone(&harnesses);
+        let name = file.to_owned();
         let trial = Trial::test(title, move || {
             let root = root.ok_or("the test tree cannot be fetched: see ./provision")?;
             run_test_file(&harnesses, flavor, &root, &name)

@@ -69,7 +69,8 @@ impl Branches {
         case.processes.iter().find_map(|process| {
             let mismatches = self.mismatches.iter();
             let mismatches = Vec::from_iter(mismatches.filter(|(_, d)| *d.actor == *process.label));
-            let (first, histories) = (mismatches.first()?, outlines.get(&*process.group)?);
+            let first = mismatches.first()?;
+            let histories = outlines.get(&*process.group)?;
             let sent = self.sent.get(&process.label).map_or(&[][..], Vec::as_slice);
             let own: BTreeSet<&String> = sent.iter().filter(is_compared).collect();
             // The longest start of the run that one history explains.

@@ -35,9 +35,12 @@ impl Checker<'_> {
         elapsed: Duration,
         report: &mut CaseReport,
     ) -> Result<bool, Failure> {
-        let (case, config) = (selected.case, self.config);
-        let (mut outcome, outlines) = (attempt.outcome, attempt.outlines);
-        let (mut cross_check, mut result) = (None, Ok(true));
+        let case = selected.case;
+        let config = self.config;
+        let mut outcome = attempt.outcome;
+        let outlines = attempt.outlines;
+        let mut cross_check = None;
+        let mut result = Ok(true);
         if let CaseOutcome::Done(exploration, _) = &mut outcome
             && exploration.verdict == Verdict::Holds
             && config.real_server != RealServer::Never

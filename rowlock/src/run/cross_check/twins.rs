@@ -246,7 +246,8 @@ impl<'a> Twins<'a> {
 
     /// Sets each clock to a time that the server may have read, or that is close to one.
     fn set_clocks(&mut self, period: &RangeInclusive<i64>) {
-        let (start, end) = (*period.start(), *period.end().max(period.start()));
+        let start = *period.start();
+        let end = *period.end().max(period.start());
         self.entries += i64::from(!self.is_loading);
         for (number, twin) in self.all.iter_mut().enumerate() {
             let micros = match (number, self.is_loading) {
@@ -336,7 +337,8 @@ impl<'a> Twins<'a> {
         let mut real = exchange.result.clone();
         // The rows of a portal that is continued belong to an earlier request.
         real.replies.retain(|_| exchange.executes);
-        let (actor, real) = (&*exchange.actor, &real);
+        let actor = &*exchange.actor;
+        let real = &real;
         self.compare(
             Replies {
                 actor,
@@ -468,7 +470,8 @@ impl<'a> Twins<'a> {
     }
 
     fn compare_errors(&mut self, replies: Replies<'_>) -> Result<(), Stop> {
-        let (real, first) = (replies.real, &replies.simulated[0]);
+        let real = replies.real;
+        let first = &replies.simulated[0];
         let code = |error: &Option<DbError>| error.as_ref().map(|error| error.code.clone());
         if code(&real.error) == code(&first.error) {
             return Ok(());
@@ -553,7 +556,8 @@ pub(super) fn compare(
             loaded => loaded,
         };
         // Two twins usually explain everything, so the others are loaded only for a mismatch.
-        let (pair, mut panel) = (load(2), None);
+        let pair = load(2);
+        let mut panel = None;
         for run in group {
             let attempt = |loaded: &Result<Twins<'_>, Stop>, plans: &[PlanChoice]| match loaded {
                 Ok(loaded) => {

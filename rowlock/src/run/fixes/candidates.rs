@@ -375,7 +375,8 @@ impl<'a> Finder<'a> {
                         chosen.push(edit.clone());
                     }
                 }
-                let (change, edits) = (change.clone(), chosen);
+                let change = change.clone();
+                let edits = chosen;
                 add_once(all, Candidate { change, edits });
             }
         }
@@ -458,7 +459,8 @@ impl<'a> Finder<'a> {
     fn order(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {
         let table = &self.serial.tables()[site.table.filter(|_| site.has_contended)?];
         let id = table.columns.iter().position(|name| plain(name) == "id");
-        let (at, rows) = (id.unwrap_or(0), &table.rows);
+        let at = id.unwrap_or(0);
+        let rows = &table.rows;
         let column = table.columns.get(at)?;
         let values = std::collections::HashSet::<_>::from_iter(rows.iter().map(|row| row.get(at)));
         let is_one_row = (statement.equalities().iter()).any(|e| plain(e.column) == plain(column));

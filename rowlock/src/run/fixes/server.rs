@@ -99,7 +99,8 @@ impl<'a> Server<'a> {
         case: &Case,
         trial: &Trial<'_>,
     ) -> Option<(Exploration, Errors)> {
-        let (runs, runs_max) = (Cell::new(0), self.runs_max.min(self.runs_left));
+        let runs = Cell::new(0);
+        let runs_max = self.runs_max.min(self.runs_left);
         let interrupt = || {
             if runs.get() > runs_max {
                 ControlFlow::Break(format!("limit of {runs_max} runs"))

@@ -73,7 +73,9 @@ impl<'a> Statement<'a> {
         let [range] = &sql_text::statements(sql, dialect)[..] else {
             return None;
         };
-        let (mut tokens, mut end, mut depth) = (Vec::<Token>::new(), range.start, 0usize);
+        let mut tokens = Vec::<Token>::new();
+        let mut end = range.start;
+        let mut depth = 0usize;
         for text in sql_text::tokens(&sql[range.clone()], dialect) {
             let start = end;
             end += text.len();
@@ -241,7 +243,8 @@ impl<'a> Statement<'a> {
 
     /// Returns the text with the tokens in a range, which may be empty, replaced by `new`.
     fn splice(&self, from: usize, to: usize, new: &str) -> String {
-        let (start, end) = (self.tokens[from - 1].end, self.tokens[to - 1].end);
+        let start = self.tokens[from - 1].end;
+        let end = self.tokens[to - 1].end;
         format!("{} {new}{}", &self.sql[..start], &self.sql[end..])
     }
 
@@ -290,9 +293,11 @@ impl<'a> Statement<'a> {
         if self.has(&["LIMIT", "FETCH", "OFFSET"]) {
             return None;
         }
-        let (order, end) = (self.find(0, &["ORDER"]), self.tokens.len());
+        let order = self.find(0, &["ORDER"]);
+        let end = self.tokens.len();
         if self.starts_with(&["SELECT"]) {
-            let (lock, mut column) = (self.locking_clause()?, key.to_owned());
+            let lock = self.locking_clause()?;
+            let mut column = key.to_owned();
             if self.has(&["JOIN"]) {
                 column = format!("{}.{key}", self.alias()?);
             }
@@ -311,10 +316,12 @@ impl<'a> Statement<'a> {
     /// PostgreSQL has no `ORDER BY` in `UPDATE` and `DELETE`, so a subquery takes the locks. As an
     /// array, it runs to its end before the first row is changed, whatever the plan.
     fn with_ordered_subquery(&self, key: &str) -> Option<String> {
-        let (table, end) = (self.table_position()?, self.tokens.len());
+        let table = self.table_position()?;
+        let end = self.tokens.len();
         let until = |from: usize, keywords: &[&str]| self.find(from, keywords).unwrap_or(end);
         let target_end = until(table + 1, &["SET", "USING", "WHERE", "RETURNING"]);
-        let (from, to) = (until(0, &["WHERE", "RETURNING"]), until(0, &["RETURNING"]));
+        let from = until(0, &["WHERE", "RETURNING"]);
+        let to = until(0, &["RETURNING"]);
         let condition = self.condition().map(|(start, end)| self.span(start, end));
         let filter = condition.map_or(String::new(), |text| format!(" WHERE {text}"));
         let target = (table < target_end && table < from).then(|| self.span(table, target_end))?;
@@ -325,7 +332,8 @@ impl<'a> Statement<'a> {
                 format!("WHERE {key} = ANY (ARRAY({rows}))")
             }
             Some(at) => {
-                let (alias, others) = (self.alias()?, self.span(at + 1, from));
+                let alias = self.alias()?;
+                let others = self.span(at + 1, from);
                 let rows = format!(
                     "SELECT {alias}.{key} FROM {target}, {others}{filter} ORDER BY {alias}.{key} \
                      FOR UPDATE OF {alias}"

@@ -181,9 +181,13 @@ impl<'a, 'b> Trials<'a, 'b> {
     /// Returns whether the programs may not run anymore. The last result is then meaningless.
     pub(super) fn is_exhausted(&self) -> bool {
         #[cfg(feature = "_programs")]
-        let (runs, must_stop) = (self.seeds.runs(), self.options.programs.must_stop());
+        let runs = self.seeds.runs();
+        #[cfg(feature = "_programs")]
+        let must_stop = self.options.programs.must_stop();
         #[cfg(not(feature = "_programs"))]
-        let (runs, must_stop) = (0, false);
+        let runs = 0;
+        #[cfg(not(feature = "_programs"))]
+        let must_stop = false;
         must_stop || runs >= self.runs_max || self.server.as_ref().is_some_and(Server::is_exhausted)
     }
 
@@ -193,8 +197,10 @@ impl<'a, 'b> Trials<'a, 'b> {
         if case.has_programs() || self.selected.is_imported {
             // A history that was cut off would make every later search incomplete.
             if self.loaded.is_none() || self.seeds.is_cut_off() {
-                let (path, mut db) = (&self.selected.scenario.source.path, simulator(case)?);
-                let (is_imported, seeds) = (self.selected.is_imported, &mut self.seeds);
+                let path = &self.selected.scenario.source.path;
+                let mut db = simulator(case)?;
+                let is_imported = self.selected.is_imported;
+                let seeds = &mut self.seeds;
                 let loaded = programs::load(path, case, is_imported, &self.options, &mut db, seeds);
                 self.loaded = Some((db, loaded.ok()?.1));
             }

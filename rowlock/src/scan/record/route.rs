@@ -42,7 +42,8 @@ fn is_token(segment: &str) -> bool {
         let runs = bytes.split(move |byte| !is_member(byte));
         runs.filter(|run| !run.is_empty()).count()
     };
-    let (numbers, capitals) = (runs(u8::is_ascii_digit), runs(u8::is_ascii_uppercase));
+    let numbers = runs(u8::is_ascii_digit);
+    let capitals = runs(u8::is_ascii_uppercase);
     let is_hexadecimal = bytes.iter().all(u8::is_ascii_hexdigit);
     is_address(segment)
         || (bytes.len() >= 8 && (numbers > 1 || is_hexadecimal))

@@ -267,7 +267,8 @@ impl<'a, 'b> Session<'a, 'b> {
         patience: Patience,
         mut condition: impl FnMut(&mut Self) -> bool,
     ) -> Result<bool, Failure> {
-        let (start, mut idle) = (Instant::now(), Duration::ZERO);
+        let start = Instant::now();
+        let mut idle = Duration::ZERO;
         while start.elapsed() < patience.total && idle <= patience.idle {
             if condition(self) {
                 return Ok(true);

@@ -433,7 +433,8 @@ impl<'a> Round<'a> {
             0 => client.label.to_string(),
             n => format!("{}/{}", client.label, n + 1),
         };
-        let (isolation, script) = (client.isolation, client.connect.as_deref());
+        let isolation = client.isolation;
+        let script = client.connect.as_deref();
         let id = self.harness.connect_free(&label, isolation, script)?;
         self.slot(process, session).id = Some(id);
         Ok(id)
@@ -453,7 +454,8 @@ impl<'a> Round<'a> {
         }
         let Some(loss) = loss else {
             let slot = self.slot(process, session);
-            (slot.is_busy, slot.is_listening) = (true, is_notification_wait(&statement));
+            slot.is_busy = true;
+            slot.is_listening = is_notification_wait(&statement);
             return Ok(());
         };
         let late = (loss == Loss::StillRunning).then_some(statement);

@@ -90,7 +90,8 @@ pub fn server_options(script: &Path) -> Vec<String> {
 /// text.
 pub fn first_difference(expected: &str, actual: &str) -> Option<(usize, String, String)> {
     let mut number = 1;
-    let (mut expected, mut actual) = (expected.lines(), actual.lines());
+    let mut expected = expected.lines();
+    let mut actual = actual.lines();
     loop {
         let pair = (expected.next(), actual.next());
         if pair == (None, None) {

@@ -223,7 +223,9 @@ impl<'a> Tester<'a> {
         if let Some(arguments) = query_arguments {
             let arguments = self.expand_variables(arguments);
             let mut parts = arguments.rsplitn(3, ',');
-            let (row, column, query) = (parts.next(), parts.next(), parts.next());
+            let row = parts.next();
+            let column = parts.next();
+            let query = parts.next();
             let (Some(row), Some(column), Some(query)) = (row, column, query) else {
                 return Err(TestError::script(
                     line,
@@ -278,7 +280,8 @@ impl<'a> Tester<'a> {
     }
 
     fn run_command(&mut self, command: &Command, directory: &Path) -> Result<(), TestError> {
-        let (line, rest) = (command.line, command.rest.as_str());
+        let line = command.line;
+        let rest = command.rest.as_str();
         match command.word.as_str() {
             "" => return self.run_statement(rest, command),
             "eval" | "evalp" => return self.run_statement(&self.expand_variables(rest), command),

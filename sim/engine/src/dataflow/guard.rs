@@ -132,7 +132,8 @@ impl GuardFacts {
 
 /// Returns the timestamp columns that `uses` assign, except those that may keep their values.
 fn overwritten_timestamps(uses: &[Use]) -> BTreeSet<ColumnId> {
-    let (mut assigned, mut kept) = (BTreeSet::new(), BTreeSet::new());
+    let mut assigned = BTreeSet::new();
+    let mut kept = BTreeSet::new();
     for each in uses {
         if let Use::Assign(Origin::Timestamp { column, .. }, value) = each {
             assigned.insert(*column);

@@ -434,7 +434,8 @@ impl ColumnUsage {
     }
 
     fn resolve_deadlines(&mut self) {
-        let (facts, summary) = (&self.facts, &mut self.summary);
+        let facts = &self.facts;
+        let summary = &mut self.summary;
         let offsets = || facts.columns.values().flat_map(|column| &column.offsets);
         let is_unknown = facts.has_unknown_deadlines
             || (facts.reads_clock && (facts.observes_everything || facts.observes_timestamps));

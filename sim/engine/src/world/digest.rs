@@ -77,7 +77,8 @@ impl Renaming {
     /// Runs `digest` without the active renaming, and with absolute timestamps.
     #[inline]
     pub(crate) fn suspend(digest: impl FnOnce()) {
-        let (was_renaming, origin) = (IS_RENAMING.replace(false), ORIGIN.replace(0));
+        let was_renaming = IS_RENAMING.replace(false);
+        let origin = ORIGIN.replace(0);
         digest();
         IS_RENAMING.set(was_renaming);
         ORIGIN.set(origin);

@@ -178,7 +178,8 @@ impl Coverage<'_> {
             } else {
                 (Setting::SleepBound, bounds.sleeps)
             };
-            let (process, timer) = (&self.spec.name, entry.name());
+            let process = &self.spec.name;
+            let timer = entry.name();
             Note::coverage(format!(
                 "`{process}` always cancels {timer} before it ends; "
             ))
@@ -196,7 +197,8 @@ impl Coverage<'_> {
             };
             let is_idle = self.declared(statement).is_some_and(|s| s.may_wait_forever);
             if is_idle && !statement.succeeded && statement.error.is_none() {
-                let (step, process) = (statement.name(), &self.spec.name);
+                let step = statement.name();
+                let process = &self.spec.name;
                 return Some(format!("`{process}` never wakes up from `{step}`"));
             }
             let (verb, error) = if statement.succeeded {
@@ -205,7 +207,8 @@ impl Coverage<'_> {
                 let error = statement.invalid.as_ref().or(statement.error.as_ref());
                 ("never succeeds", error.filter(is_notable)?)
             };
-            let (step, process) = (statement.name(), &self.spec.name);
+            let step = statement.name();
+            let process = &self.spec.name;
             Some(format!("`{step}` of `{process}` {verb}: {error}"))
         };
         self.statements.iter().filter_map(note).collect()
@@ -229,7 +232,8 @@ impl Coverage<'_> {
                 }
                 (None, Some(entry)) => !entry.ended && !entry.canceled,
                 (None, None) => {
-                    let (condition, name) = (step.condition.as_deref(), format!("`{}`", step.name));
+                    let condition = step.condition.as_deref();
+                    let name = format!("`{}`", step.name);
                     match skipped.last_mut().filter(|(last, _)| *last == condition) {
                         Some((_, names)) => names.push(name),
                         None => skipped.push((condition, vec![name])),
@@ -342,7 +346,8 @@ pub fn abbreviate(sql: &str) -> String {
 impl SleepCoverage {
     /// Returns the name of the step, or its place in the source code if it has none.
     fn name(&self) -> String {
-        let (file, line) = (self.sleep.caller.file(), self.sleep.caller.line());
+        let file = self.sleep.caller.file();
+        let line = self.sleep.caller.line();
         match (&self.label, self.sleep.is_timeout) {
             (Some(label), _) => format!("`{label}`"),
             (None, true) => format!("the timer at {file}:{line}"),

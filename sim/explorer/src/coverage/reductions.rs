@@ -39,7 +39,8 @@ impl ActiveExploration {
 
     /// Returns the names, as in `--reduce`, of the reductions that these observations rule out.
     fn disabled_reductions(&self, observed: &[Observed]) -> Vec<&'static str> {
-        let (on, db) = (self.reductions, &self.global.db);
+        let on = self.reductions;
+        let db = &self.global.db;
         let has = |kind: Observed| observed.contains(&kind);
         let is_postgres = db.dialect() == Dialect::Postgres;
         let is_direct = db.dialect() != Dialect::Sqlite && db.pool_size() == 0;

@@ -383,7 +383,8 @@ impl<'a> LivenessChecker<'a> {
         let cycle = found.shortest_cycle(&self.states, entry);
         let name = |process: usize| &*self.global.config.actors[process].name;
         let others: Vec<&str> = found.others.iter().map(|other| name(*other)).collect();
-        let (first, last) = (path.len() + 1, path.len() + cycle.len());
+        let first = path.len() + 1;
+        let last = path.len() + cycle.len();
         let detail = format!(
             "events {first} to {last} can repeat forever: {} {} while {} commits",
             name(found.victim),

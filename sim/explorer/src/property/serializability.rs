@@ -548,7 +548,8 @@ impl GlobalState {
             Ok(false) => orders.search(&mut vec![0; logs.len()]),
             found => found,
         };
-        let (row_mismatch, last) = (orders.row_mismatch.take(), orders.response_mismatch.take());
+        let row_mismatch = orders.row_mismatch.take();
+        let last = orders.response_mismatch.take();
         serial.initial_db.undo_to(mark);
         ExploreError::check_interrupt()?;
         let found = found?;

@@ -163,7 +163,8 @@ impl Starvation {
     pub(crate) fn shortest_cycle(&self, states: &[Node], entry: u32) -> Vec<Choice> {
         // One bit per condition: each process runs or is disabled, another process commits, and the
         // starving process is rejected.
-        let (commits, rejected) = (1u128 << 126, 1u128 << 127);
+        let commits = 1u128 << 126;
+        let rejected = 1u128 << 127;
         let bit = |process: usize| 1u128 << (process % 126);
         let required = if self.kind == StarvationKind::Waits {
             0
@@ -236,9 +237,12 @@ fn trace_path(
 fn strongly_connected_components(states: &[Node], allows: &dyn Fn(&Edge) -> bool) -> Vec<Vec<u32>> {
     const NEW: u32 = u32::MAX;
     let count = states.len();
-    let (mut index, mut low) = (vec![NEW; count], vec![0u32; count]);
+    let mut index = vec![NEW; count];
+    let mut low = vec![0u32; count];
     let mut on_stack = vec![false; count];
-    let (mut stack, mut components, mut next) = (Vec::new(), Vec::new(), 0u32);
+    let mut stack = Vec::new();
+    let mut components = Vec::new();
+    let mut next = 0u32;
     for root in 0..count {
         if index[root] != NEW {
             continue;

@@ -29,7 +29,8 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     }
     let alone = observed.alone.iter();
     let alone = alone.map(|(step, changes)| (*step, changes.iter().map(write).collect()));
-    let (alone, tables) = (alone.collect(), Tables::numbered(&observed.tables));
+    let alone = alone.collect();
+    let tables = Tables::numbered(&observed.tables);
     // Only an advance of the clock makes the times matter, and a real server has none.
     let times = vec![0; events.len() + 1];
     let server = Server::Observed(&alone);
@@ -66,7 +67,8 @@ fn trace_event(access: &Access) -> TraceEvent {
             versions,
             commit,
         } => {
-            let (description, versions) = (format!("{versions:?}"), versions.clone());
+            let description = format!("{versions:?}");
+            let versions = versions.clone();
             let evaluate = move |row: &Row| {
                 let at = versions.iter().position(|v| is_same_version(v, row))?;
                 Some(vec![Value::Int(at as i64)])

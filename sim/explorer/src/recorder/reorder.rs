@@ -58,7 +58,8 @@ impl Rerun<'_> {
     /// Holds back the session of the last of `effects`, but not at the `local` steps. This leaves the
     /// explorer in some other state.
     pub(super) fn reorder(&mut self, effects: &BTreeSet<usize>, local: &[usize]) -> Reordering {
-        let (events, mut found) = (self.events, Reordering::default());
+        let events = self.events;
+        let mut found = Reordering::default();
         let Some(&last) = effects.last() else {
             return found;
         };

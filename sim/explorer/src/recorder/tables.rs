@@ -166,8 +166,10 @@ pub(super) fn trace_and_commit(
     db: &mut BoxedEngine,
     statement: &Statement,
 ) -> Option<(QueryResult, Vec<TraceEvent>)> {
-    let (sql, args) = (&*statement.sql, &statement.args[..]);
-    let (prepared, mark) = (db.prepare(sql), db.mark());
+    let sql = &*statement.sql;
+    let args = &statement.args[..];
+    let prepared = db.prepare(sql);
+    let mark = db.mark();
     if let Some(traced) = trace_request(db, &Request::Exec(prepared, args.into())) {
         return Some(traced);
     }

@@ -192,10 +192,8 @@ impl StateAbstraction {
 
     /// Makes sure that the history of a process has a digest, if its identifiers are renamed.
     fn digest_history(&mut self, global: &mut GlobalState, process: usize) {
-        let (trie, node) = (
-            global.config.actors[process].trie,
-            global.state.processes[process].node,
-        );
+        let trie = global.config.actors[process].trie;
+        let node = global.state.processes[process].node;
         if !self.rules.renames_identifiers || self.history(global, process).is_some() {
             return;
         }
@@ -445,7 +443,8 @@ impl GlobalState {
             return false;
         }
         self.connection_range(process).all(|at| {
-            let (conn, session) = (self.state.connections[at], self.server_id(at));
+            let conn = self.state.connections[at];
+            let session = self.server_id(at);
             // A disconnect that the server has yet to detect is an enabled step.
             let is_settled = conn.late.is_none()
                 && !self.db.has_transaction(session)

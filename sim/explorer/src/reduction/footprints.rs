@@ -234,7 +234,9 @@ mod tests {
                 writes: writes.to_vec(),
             })
         };
-        let (reader, writer, other) = (number(&[11], &[]), number(&[], &[11]), number(&[], &[12]));
+        let reader = number(&[11], &[]);
+        let writer = number(&[], &[11]);
+        let other = number(&[], &[12]);
         assert_eq!(reader, number(&[11], &[]));
         assert!(all.conflict(reader, writer));
         assert!(all.conflict(writer, writer));

@@ -359,7 +359,8 @@ impl Reducer {
     /// Takes a step, and keeps it if it is invisible. The state before it then needs no fingerprint
     /// (statement merging; Holzmann, "The engineering of a model checker", 1999).
     fn try_merging(&mut self, global: &mut GlobalState, choice: Choice) -> Result<bool, PathAbort> {
-        let (mark, counts) = (global.mark(), global.counters);
+        let mark = global.mark();
+        let counts = global.counters;
         let effects = std::mem::take(&mut global.effects);
         let applied = global.apply(choice);
         global.take_footprint_into(&mut self.last);
@@ -581,7 +582,8 @@ impl Reducer {
         if self.covers(before, now) || self.injected_bug == InjectedBug::ReExpansion {
             return None;
         }
-        let (before, now) = (self.sets.get(before), self.sets.get(now));
+        let before = self.sets.get(before);
+        let now = self.sets.get(now);
         let (both, awake): (Vec<PackedChoice>, Vec<PackedChoice>) =
             (before.iter().copied()).partition(|choice| now.binary_search(choice).is_ok());
         let awake = (awake.into_iter())
@@ -605,7 +607,8 @@ impl Reducer {
         if before == SleepSetId::EMPTY || before == now {
             return true;
         }
-        let (before, now) = (self.sets.get(before), self.sets.get(now));
+        let before = self.sets.get(before);
+        let now = self.sets.get(now);
         (before.iter()).all(|choice| now.binary_search(choice).is_ok())
     }
 

@@ -488,7 +488,8 @@ impl GlobalState {
             let server = self.server_id(at);
             let single = single.get(self, process, server);
             let server = self.session_color(server, single);
-            let (low, high) = (server as u64, (server >> 64) as u64);
+            let low = server as u64;
+            let high = (server >> 64) as u64;
             sum = sum.wrapping_add(mix(OWN_LINE + local, low, high));
         }
         sum

@@ -92,7 +92,8 @@ impl SimSession {
 
     /// Runs whatever must precede a statement. Its failure counts as that of the statement.
     async fn prepare(&mut self, sql: &str, args: &[Value]) -> Result<Outgoing, DbError> {
-        let (rewrite, dialect) = (self.rewrite_of(sql, args).unwrap_or_default(), self.dialect);
+        let rewrite = self.rewrite_of(sql, args).unwrap_or_default();
+        let dialect = self.dialect;
         let plan = self.link().transaction.plan(sql, rewrite, dialect);
         if let Some(end) = plan.end {
             let _ = self.run_added(end).await;

@@ -362,7 +362,8 @@ impl<'a> Search<'a> {
         let fingerprint = self.fingerprint()?;
         let frame = self.stack.last_mut().expect("a choice is taken in a state");
         let committed = frame.committed;
-        let (mut asleep, mut from) = (None, 0);
+        let mut asleep = None;
+        let mut from = 0;
         if let (Some(reducer), Some(footprint)) = (&mut self.reducer, footprint) {
             from = reducer.sleep_stack.len();
             asleep = Some(reducer.next_sleep_set(frame.sleep_start, footprint));
@@ -373,7 +374,8 @@ impl<'a> Search<'a> {
                 });
             }
         }
-        let (is_rebuilt, next) = (frame.state == NO_STATE, frame.next);
+        let is_rebuilt = frame.state == NO_STATE;
+        let next = frame.next;
         let subsuming = asleep.and_then(|asleep| self.find_subsuming(fingerprint, asleep));
         let arrival = subsuming.unwrap_or_else(|| {
             let key = state_key(fingerprint, self.global.state.budget.preemptions);

@@ -148,7 +148,8 @@ impl ActiveExploration {
         };
         let outer: Vec<u64> = self.programs().map(limit).collect();
         let lengths: Vec<usize> = self.global.tries.iter().map(|trie| trie.len()).collect();
-        let (refusals, left_asleep) = (self.refusals(), self.checks.left_asleep.clone());
+        let refusals = self.refusals();
+        let left_asleep = self.checks.left_asleep.clone();
         let result = body(self);
         for (program, limit) in self.programs().zip(outer) {
             program.limit_runs(limit);
@@ -249,7 +250,8 @@ impl ActiveExploration {
         let omits_pauses = self.are_pauses_speculative();
         self.global.config.omits_speculative_pauses = omits_pauses;
         for level in 0.. {
-            let (last, new_runs) = (found.as_mut(), self.program_runs() - runs);
+            let last = found.as_mut();
+            let new_runs = self.program_runs() - runs;
             match &mut last.verdict {
                 Verdict::Holds | Verdict::Vacuous(_) => {}
                 Verdict::Incomplete(reason) if level > 0 => {

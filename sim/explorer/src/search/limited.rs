@@ -22,7 +22,8 @@ impl Explorer {
         self,
         search: impl FnOnce(&mut ActiveExploration, &Limits) -> Result<T, ExploreError>,
     ) -> Result<T, ExploreError> {
-        let (limits, scope) = (self.limits.clone(), self.scope());
+        let limits = self.limits.clone();
+        let scope = self.scope();
         let _limits = limits::enforce(&limits);
         let result = self.start().and_then(|started| match started {
             Ok(mut run) => run.describing_panics(|run| {

@@ -26,7 +26,8 @@ impl ActiveExploration {
         if !self.global.config.has_programs {
             return Ok(None);
         }
-        let (mark, observed) = (self.global.mark(), self.global.observation_count());
+        let mark = self.global.mark();
+        let observed = self.global.observation_count();
         let mut taken = Vec::new();
         self.global.config.tracks_footprints = true;
         let result = self.run_lockstep(&mut taken);
@@ -49,13 +50,15 @@ impl ActiveExploration {
             path = taken.iter().map(|(choice, ..)| *choice).collect();
         }
         let mut counts = self.counts();
-        (counts.states, counts.transitions) = (path.len() as u64 + 1, path.len() as u64);
+        counts.states = path.len() as u64 + 1;
+        counts.transitions = path.len() as u64;
         let verdict = Verdict::Violated(Box::new(self.counterexample(&path)?));
         Ok(Some(self.exploration(verdict, counts)))
     }
 
     fn run_lockstep(&mut self, taken: &mut Vec<Taken>) -> Result<(), PathAbort> {
-        let (global, checks) = (&mut self.global, &mut self.checks);
+        let global = &mut self.global;
+        let checks = &mut self.checks;
         checks.check_state(global)?;
         while taken.len() < STEPS_MAX {
             let mut enabled = Vec::new();
@@ -75,7 +78,8 @@ impl ActiveExploration {
             let Some(choice) = enabled.into_iter().min_by_key(last_turn) else {
                 break;
             };
-            let (process, committed) = (global.process_of(choice), global.db.committed_version());
+            let process = global.process_of(choice);
+            let committed = global.db.committed_version();
             let applied = global.apply(choice);
             taken.push((choice, process, global.take_footprint()));
             applied?;
@@ -93,11 +97,13 @@ fn group_by_process(taken: &[Taken]) -> Vec<Choice> {
         own.copied().collect()
     };
     let reduce = |(choice, process, footprint): &Taken| {
-        let (reads, writes) = (own(&footprint.reads), own(&footprint.writes));
+        let reads = own(&footprint.reads);
+        let writes = own(&footprint.writes);
         (*choice, *process, Footprint { reads, writes })
     };
     let mut remaining: Vec<Taken> = taken.iter().map(reduce).collect();
-    let (mut path, mut current) = (Vec::new(), None);
+    let mut path = Vec::new();
+    let mut current = None;
     while !remaining.is_empty() {
         let next = remaining.iter().position(|(_, p, _)| *p == current);
         let is_free = |at: &usize| {

@@ -63,7 +63,8 @@ impl GlobalState {
     /// Calls `inspect` on the server with row order and absolute time abstracted away, unless they
     /// have been observed.
     pub(crate) fn with_abstraction<R>(&mut self, inspect: impl FnOnce(&mut BoxedEngine) -> R) -> R {
-        let (order, clock) = (self.db.row_order(), self.db.clock_abstraction());
+        let order = self.db.row_order();
+        let clock = self.db.clock_abstraction();
         if order == Abstraction::ExactTracked {
             self.db.set_row_order(Abstraction::UntilObserved);
         }

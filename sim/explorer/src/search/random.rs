@@ -169,7 +169,8 @@ impl<'a> Sampler<'a> {
     ) -> Result<SampleResult, ExploreError> {
         self.checks.occurred.fill(false);
         let mark = self.global.mark();
-        let (mut path, mut choices) = (Vec::new(), Vec::new());
+        let mut path = Vec::new();
+        let mut choices = Vec::new();
         self.global.config.tracks_footprints = self.scheduler.needs_footprints();
         self.global.config.is_hashed = self.visited.is_some();
         while self.result.executions < executions {

@@ -26,7 +26,8 @@ impl GlobalState {
         if !self.config.has_clock_budget || self.config.has_programs {
             return false;
         }
-        let (original, counters) = (path.clone(), self.counters);
+        let original = path.clone();
+        let counters = self.counters;
         let mut fails = |path: &Vec<Choice>| {
             self.replay(checks, path).is_ok_and(|replayed| {
                 replayed.schedule.events.len() == path.len()
@@ -47,7 +48,8 @@ impl GlobalState {
                     .find(|path| fails(path))
                     .map(std::mem::take)
             };
-            let (mut too_short, mut shortest) = (0, by);
+            let mut too_short = 0;
+            let mut shortest = by;
             while shortest - too_short > MARGIN_MICROS.max((by - shortest) / 100) {
                 let middle = too_short.midpoint(shortest);
                 match attempt(middle) {

@@ -199,7 +199,8 @@ impl Scheduler {
             self.last_footprints.insert(site, footprint);
         }
         self.step_priorities.remove(&choice.into());
-        let (last_footprints, footprints) = (&self.last_footprints, &mut self.footprints);
+        let last_footprints = &self.last_footprints;
+        let footprints = &mut self.footprints;
         self.step_priorities.retain(|other, _| {
             // A step that was never seen, or is not a statement, may access anything.
             let site = global.request_site((*other).into());
@@ -244,7 +245,8 @@ impl std::fmt::Display for Coverage {
     /// Always shows both estimates. The unseen mass can be small although most states are unseen,
     /// if those states are rare, like the ones after a late fault.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (distinct, at_least) = (self.distinct, self.chao1());
+        let distinct = self.distinct;
+        let at_least = self.chao1();
         if self.limit_reached {
             return write!(
                 f,

@@ -434,7 +434,8 @@ impl<'a> DporSearch<'a> {
     /// Returns whether the last event is a server event that was not yet enabled when its process
     /// acted in another session. Had it been enabled earlier, either could have come first.
     fn was_enabled_later(&self, at: usize, last: usize) -> bool {
-        let (earlier, last) = (&self.frames[at], &self.frames[last]);
+        let earlier = &self.frames[at];
+        let last = &self.frames[last];
         self.test_options.injected_bug != InjectedBug::Sessions
             && is_work(last.taken)
             && !matches!(last.taken, Choice::Step(..))
@@ -463,7 +464,8 @@ impl<'a> DporSearch<'a> {
                 first.push(process);
             }
         }
-        let (global, frame) = (&*self.global, &mut self.frames[at]);
+        let global = &*self.global;
+        let frame = &mut self.frames[at];
         if first
             .iter()
             .any(|process| frame.backtrack.contains(process))
@@ -503,7 +505,8 @@ impl<'a> DporSearch<'a> {
         } else if self.test_options.injected_bug == InjectedBug::EarlyEnd {
             return;
         }
-        let (global, frame) = (&*self.global, &mut self.frames[depth]);
+        let global = &*self.global;
+        let frame = &mut self.frames[depth];
         for choice in &frame.enabled {
             let theirs = global.process_of(*choice);
             let is_disabled = !continues || (is_work(*choice) && !now.contains(choice));

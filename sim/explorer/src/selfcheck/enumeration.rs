@@ -118,7 +118,8 @@ impl Enumeration<'_> {
             self.outcomes.states += 1;
             let (hash, exact) = self.hasher.hashes(self.global);
             self.outcomes.exact.insert(exact);
-            let (global, path) = (&*self.global, &self.path);
+            let global = &*self.global;
+            let path = &self.path;
             let entry = self.outcomes.terminal.entry(hash);
             entry.or_insert_with(|| global.describe_path(path));
             self.record_violation(|this| {
@@ -155,7 +156,8 @@ impl Enumeration<'_> {
         match step(self) {
             Ok(()) => Ok(true),
             Err(PathAbort::Violation { property, .. }) => {
-                let (global, path) = (&*self.global, &self.path);
+                let global = &*self.global;
+                let path = &self.path;
                 let entry = self.outcomes.violated.entry(property);
                 entry.or_insert_with(|| global.describe_path(path));
                 Ok(false)

@@ -100,7 +100,8 @@ impl IndependenceChecker<'_> {
         self.global.choices(&mut choices);
         let mut alone = Vec::new();
         for choice in &choices {
-            let (choice, mark) = (*choice, self.global.mark());
+            let choice = *choice;
+            let mark = self.global.mark();
             if let Some(footprint) = self.apply(choice)? {
                 // A clock advance is dependent on every step.
                 if !matches!(choice, Choice::Advance(_)) {
@@ -158,7 +159,8 @@ impl IndependenceChecker<'_> {
 
     /// Returns the reason why two steps do not commute, or `None` if they do.
     fn compare(&mut self, a: &SingleStep, b: &SingleStep) -> Result<Option<String>, PathAbort> {
-        let (first, second) = (a.choice, b.choice);
+        let first = a.choice;
+        let second = b.choice;
         let ab =
             self.with_pair_applied(first, second, |this, footprint| this.outcome(footprint))?;
         let ba =
@@ -170,8 +172,10 @@ impl IndependenceChecker<'_> {
         if self.compares_states && ab.fingerprint != ba.fingerprint {
             let ab = self.with_pair_applied(first, second, |this, _| this.global.parts())?;
             let ba = self.with_pair_applied(second, first, |this, _| this.global.parts())?;
-            let (ab, ba) = (ab.unwrap_or_default(), ba.unwrap_or_default());
-            let (one, other) = (missing_parts(&ab, &ba), missing_parts(&ba, &ab));
+            let ab = ab.unwrap_or_default();
+            let ba = ba.unwrap_or_default();
+            let one = missing_parts(&ab, &ba);
+            let other = missing_parts(&ba, &ab);
             return Ok(Some(format!(
                 "the two orders result in {}",
                 format_difference(&one, &other)
@@ -296,7 +300,8 @@ pub(crate) fn missing_parts(here: &Parts, there: &Parts) -> Vec<String> {
 
 /// Formats two descriptions, starting shortly before their first difference.
 pub(crate) fn format_difference(one: &[String], other: &[String]) -> String {
-    let (one, other) = (one.join("; "), other.join("; "));
+    let one = one.join("; ");
+    let other = other.join("; ");
     let same = one.bytes().zip(other.bytes()).take_while(|(a, b)| a == b);
     let from = same.count().saturating_sub(150);
     let cut = |text: &str| -> String { text.chars().skip(from).take(500).collect() };

@@ -97,8 +97,9 @@ impl Explorer {
         query: Option<&str>,
         ticks: Option<(i64, i64)>,
     ) -> Result<OutcomeSet, ExploreError> {
-        let (limits, reductions, injected_bug) =
-            (self.limits.clone(), self.reductions, self.injected_bug);
+        let limits = self.limits.clone();
+        let reductions = self.reductions;
+        let injected_bug = self.injected_bug;
         let shuffled = self.shuffled;
         let mut run = self.memoized().start_without_verdict()?;
         run.track_outcomes(query);

@@ -182,7 +182,8 @@ impl GlobalState {
         if !self.config.has_programs || !work().all(|choice| is_within(self, choice)) {
             return false;
         }
-        let (effects, counters) = (std::mem::take(&mut self.effects), self.counters);
+        let effects = std::mem::take(&mut self.effects);
+        let counters = self.counters;
         let tracks_footprints = std::mem::take(&mut self.config.tracks_footprints);
         let mark = self.mark();
         let stays_within = work().all(|choice| {
@@ -191,7 +192,8 @@ impl GlobalState {
             self.undo_to(mark);
             is_within
         });
-        (self.effects, self.counters) = (effects, counters);
+        self.effects = effects;
+        self.counters = counters;
         self.config.tracks_footprints = tracks_footprints;
         stays_within
     }
@@ -257,7 +259,8 @@ impl GlobalState {
         let Some(process) = self.process_of(choice).filter(running) else {
             return true;
         };
-        let (pause, is_repeating) = (self.pause(process), self.is_repeating(process));
+        let pause = self.pause(process);
+        let is_repeating = self.is_repeating(process);
         match choice {
             Choice::Step(..) if pause.is_held() => false,
             // Only a program that measures its time can tell a slow first step from a late start.
@@ -400,7 +403,8 @@ impl GlobalState {
             return None;
         }
         let timers = self.timers(pausing);
-        let (first, has_idle) = (timers.first, timers.has_idle);
+        let first = timers.first;
+        let has_idle = timers.has_idle;
         let timer = first.map(|(wait, _)| wait);
         let horizon = timer.into_iter().chain(limit).min();
         let is_polled = has_idle || first.is_some_and(|(_, is_repeating)| is_repeating);
@@ -464,7 +468,8 @@ impl GlobalState {
         if self.race.is_some() {
             return None;
         }
-        let (now, mut deadlines) = (self.db.now_micros(), Vec::new());
+        let now = self.db.now_micros();
+        let mut deadlines = Vec::new();
         self.db.deadlines(&mut deadlines);
         let earlier = self.deadline_sets.get(&self.state.budget.earlier_deadlines);
         deadlines.retain(|at| !has_upkeep || earlier.is_some_and(|set| set.contains(at)));
@@ -526,7 +531,8 @@ impl GlobalState {
     /// deadlines that cannot be derived more cheaply than a probe does.
     /// `limit` is the time that the longest pause has left.
     fn stops(&mut self, horizon: i64, limit: Option<i64>, is_polled: bool) -> Vec<i64> {
-        let (now, has_pause) = (self.db.now_micros(), limit.is_some());
+        let now = self.db.now_micros();
+        let has_pause = limit.is_some();
         let mut stops = Vec::new();
         if has_pause || self.state.connections.iter().any(|c| c.in_flight.is_some()) {
             self.db.deadlines(&mut stops);
@@ -578,7 +584,8 @@ impl GlobalState {
             .as_ref()
             .and_then(|pausing| self.next_target(pausing));
         let mut pausing = pausing.unwrap_or_default();
-        let (cost, mut budget) = (self.cost_of_pausing(&pausing), self.state.budget);
+        let cost = self.cost_of_pausing(&pausing);
+        let mut budget = self.state.budget;
         // A schedule that is replayed may have any advance.
         let is_own = (next.is_some_and(|(next, _)| next == by) && cost <= budget.delays)
             || (budget.clock == 0 && !self.ends_sleep(Choice::Advance(by)));

@@ -46,7 +46,9 @@ impl GlobalState {
     /// its clock ticks.
     pub(super) fn record_observations(&mut self, trie: usize, node: NodeId) {
         let node = self.tries[trie].node(node);
-        let (clock, name, ticks) = (node.reads_clock(), node.reads_identity(), node.ticks());
+        let clock = node.reads_clock();
+        let name = node.reads_identity();
+        let ticks = node.ticks();
         if name {
             self.learned.learn(Fact::NameObserved);
         }

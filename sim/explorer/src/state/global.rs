@@ -694,7 +694,8 @@ impl GlobalState {
             .enumerate()
             .filter(|(at, _)| moved(*at))
         {
-            let (owner, new) = (process[usize::from(state.process)], usize::from(conn[at]));
+            let owner = process[usize::from(state.process)];
+            let new = usize::from(conn[at]);
             let renamed = Connection {
                 process: owner,
                 ..*state
@@ -789,7 +790,8 @@ impl GlobalState {
 
     #[inline(always)]
     pub(crate) fn set_connection(&mut self, at: usize, new: Connection) {
-        let (old, before) = (self.state.connections[at], self.state.connection_hashes[at]);
+        let old = self.state.connections[at];
+        let before = self.state.connection_hashes[at];
         if old != new {
             let hash = new.hash(at);
             self.state.connections[at] = new;

@@ -60,7 +60,8 @@ impl From<Choice> for PackedChoice {
 impl From<PackedChoice> for Choice {
     fn from(PackedChoice(word): PackedChoice) -> Choice {
         let actor = (word >> ACTOR_SHIFT) as u8;
-        let (process, session) = (ProcessId(actor), SessionId(actor));
+        let process = ProcessId(actor);
+        let session = SessionId(actor);
         let request = RequestId(word as u32);
         let loss = match word >> LOSS_SHIFT & 0xf {
             0 => Loss::NotArrived,
@@ -302,7 +303,8 @@ impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
             }
         }
         let mut path = Vec::new();
-        let (mut state, mut last) = (0, no_process);
+        let mut state = 0;
+        let mut last = no_process;
         while best[node_index(state, last)] > 0 {
             let here = best[node_index(state, last)];
             let step = self
@@ -323,7 +325,8 @@ impl<F: Fn(Choice) -> Option<usize>> PathSearch<'_, F> {
                 break;
             };
             path.push(choice);
-            (state, last) = (to, next);
+            state = to;
+            last = next;
         }
         path
     }
@@ -373,7 +376,9 @@ mod tests {
 
     #[test]
     fn packing_round_trips() {
-        let (p, r, s) = (ProcessId(3), RequestId(70_000), SessionId(200));
+        let p = ProcessId(3);
+        let r = RequestId(70_000);
+        let s = SessionId(200);
         let choices = [
             Choice::Step(p, r),
             Choice::Resume(s),

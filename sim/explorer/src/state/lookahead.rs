@@ -217,7 +217,8 @@ impl Lookahead<'_> {
 
     /// Runs a process until it ends, blocks, starts a sleep, or returns to an earlier state.
     fn run_process(&mut self, db: &mut BoxedEngine, process: usize) -> Option<()> {
-        let (actor, state) = (&self.config.actors[process], self.state.processes[process]);
+        let actor = &self.config.actors[process];
+        let state = self.state.processes[process];
         let mut sessions = self.sessions(process);
         let trie = &mut self.tries[actor.trie];
         let (mut running, mut polled) = trie.fork(state.node, process, &actor.name).ok()?;

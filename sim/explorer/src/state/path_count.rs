@@ -74,7 +74,8 @@ mod tests {
         // A chain of 60 diamonds has 2^60 paths. One of 130 diamonds overflows the counter.
         let chain = |n: u32| -> Vec<(u32, u32)> {
             let link = |at: u32| {
-                let (here, next) = (3 * at, 3 * at + 3);
+                let here = 3 * at;
+                let next = 3 * at + 3;
                 [
                     (here, here + 1),
                     (here, here + 2),

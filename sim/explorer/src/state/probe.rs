@@ -92,7 +92,9 @@ fn find_changes(run: &mut dyn FnMut(i64) -> Comparisons) -> Changes {
     let mut current = run(0).outcomes;
     let mut seen = vec![current];
     // The times start close together again after each change, which may be the first of a series.
-    let (mut origin, mut low, mut next) = (0, 0, SECOND_MS);
+    let mut origin = 0;
+    let mut low = 0;
+    let mut next = SECOND_MS;
     while low < HORIZON_MS && !interrupt::is_pending() {
         let is_new = |outcomes: u64| {
             if changes.list.len() < REPEATS_AFTER {

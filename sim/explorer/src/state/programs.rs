@@ -148,7 +148,8 @@ impl GlobalState {
             && is_scarce
             && let Some(conn) = self.oldest_closed_connection(process)
         {
-            let (session, actor) = (self.server_id(conn), &self.config.actors[process]);
+            let session = self.server_id(conn);
+            let actor = &self.config.actors[process];
             reopen_session(&mut self.db, actor, local, session)?;
             self.touch(ExplorerObject::Sessions);
             self.set_connection(conn, reserved(process));

@@ -151,7 +151,8 @@ impl StateTable {
         asleep: Option<SleepSetId>,
         wake: impl FnOnce(SleepSetId) -> Woken,
     ) -> Arrival {
-        let (mut was_open, mut visit) = (false, Visit::Skip);
+        let mut was_open = false;
+        let mut visit = Visit::Skip;
         let state = self.ids.find(key).unwrap_or_else(|| {
             visit = Visit::First;
             self.ids.add(key)

@@ -333,7 +333,8 @@ impl Handler<'_> {
 
     fn scan_live(&mut self, number: usize, confirm: bool) -> Result<JournalEntry, Stop> {
         let scan = &mut self.journal.scans[number];
-        let (plan, cursor) = (&mut scan.plan, &mut scan.cursor);
+        let plan = &mut scan.plan;
+        let cursor = &mut scan.cursor;
         let found = match &mut scan.merge {
             Some(merge) => self.store.merge_next(self.session, merge, plan, cursor),
             None if confirm => self.store.scan_confirm(self.session, plan, cursor),

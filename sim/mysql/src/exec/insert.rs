@@ -349,7 +349,8 @@ impl Handler<'_> {
         } else {
             LockKind::Record
         };
-        let (session, wait) = (self.session, LockWaitPolicy::Wait);
+        let session = self.session;
+        let wait = LockWaitPolicy::Wait;
         let locked = self
             .store
             .lock_record(session, layout, index, &pos, Mode::X, kind, wait);
@@ -457,7 +458,8 @@ impl Handler<'_> {
     ) -> Result<Option<Record>, Stop> {
         let clustered = layout.clustered();
         let pos = Pos::Record(key.clone());
-        let (mode, kind) = (Mode::X, LockKind::Record);
+        let mode = Mode::X;
+        let kind = LockKind::Record;
         let locked = self.store.lock_record(
             self.session,
             layout,

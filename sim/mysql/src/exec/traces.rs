@@ -114,7 +114,8 @@ impl Handler<'_> {
             _ => ScanVisibility::Committed,
         };
         for condition in conditions {
-            let (from, to) = (from.clone(), Rc::clone(&to));
+            let from = from.clone();
+            let to = Rc::clone(&to);
             let search = TracedScan {
                 table,
                 predicate: condition.restrict(&format!("{stretch:?}"), move |row| {
@@ -154,7 +155,8 @@ impl Store {
         };
         let mut versions = record.committed().into_iter().chain(Some(&record.newest));
         if let Some(version) = versions.find(|version| !version.deleted) {
-            let (table, row) = (plan.layout.table.id.0, Row::clone(&version.row));
+            let table = plan.layout.table.id.0;
+            let row = Row::clone(&version.row);
             self.world
                 .trace
                 .push(session, TraceEvent::Skipped { table, row });

@@ -140,7 +140,8 @@ impl Store {
         pos: &Pos,
     ) -> Result<(), LockError> {
         if self.has_lock_conflict(session, index, pos, Mode::X, LockKind::InsertIntention) {
-            let (mode, kind) = (Mode::X, LockKind::InsertIntention);
+            let mode = Mode::X;
+            let kind = LockKind::InsertIntention;
             let table = layout.table.id;
             self.enqueue(session, table, index, pos, mode, kind, LockWaitPolicy::Wait)?;
         }
@@ -170,7 +171,8 @@ impl Store {
             return Ok(());
         }
         if self.has_lock_conflict(session, index, pos, Mode::X, LockKind::Record) {
-            let (mode, kind) = (Mode::X, LockKind::Record);
+            let mode = Mode::X;
+            let kind = LockKind::Record;
             let table = layout.table.id;
             self.enqueue(session, table, index, pos, mode, kind, LockWaitPolicy::Wait)?;
         }

@@ -30,12 +30,15 @@ impl Store {
         if !self.flavor.uses_auto_inc_lock() || layout.table.temporary {
             return Ok(());
         }
-        let (index, pos) = (layout.clustered(), queue_position());
+        let index = layout.clustered();
+        let pos = queue_position();
         let queue = self.locks(index.id, &pos);
         if queue.iter().any(|lock| lock.owner == session) || (queue.is_empty() && !is_bulk) {
             return Ok(());
         }
-        let (table, kind, wait) = (layout.table.id, LockKind::AutoInc, LockWaitPolicy::Wait);
+        let table = layout.table.id;
+        let kind = LockKind::AutoInc;
+        let wait = LockWaitPolicy::Wait;
         self.enqueue(session, table, index, &pos, Mode::X, kind, wait)?;
         Ok(())
     }

@@ -183,7 +183,8 @@ impl Store {
 
     /// Formats an index position for display, such as `job.PRIMARY (2)`.
     fn position_name(&self, layout: &TableLayout, index: &IndexLayout, pos: &Pos) -> String {
-        let (table, name) = (&layout.table.name, &index.name);
+        let table = &layout.table.name;
+        let name = &index.name;
         let data = match pos {
             Pos::Supremum => "supremum".to_owned(),
             Pos::Record(_) => self.lock_data(layout, index, pos).0,

@@ -147,7 +147,9 @@ impl Store {
         self.record_wakeup(session);
         self.add_lock_struct(session, (index, request.mode, request.kind));
         if let Some(wait) = &mut self.trx_mut(session).wait {
-            (wait.granted, wait.blocker, wait.cycle_rank) = (true, None, 0);
+            wait.granted = true;
+            wait.blocker = None;
+            wait.cycle_rank = 0;
         }
     }
 

@@ -230,7 +230,8 @@ pub(crate) struct IndexShape {
 
 /// Returns the cost of reading the first `rows` records of an index, net of the sort that it saves.
 pub(crate) fn ordered_scan_cost(server: Server, index: IndexShape, rows: u64, sorted: u64) -> f64 {
-    let (rows, sorted) = (rows as f64, sorted as f64);
+    let rows = rows as f64;
+    let sorted = sorted as f64;
     match server {
         // A run of equal keys touches no more pages than the table has.
         Server::MySql97 => 250.0 * rows / index.rows_per_key,

@@ -57,7 +57,8 @@ impl Handler<'_> {
         entry: &RangeEntry,
         chosen: &AccessPlan,
     ) {
-        let (server, info) = (self.store.flavor.server, self.info);
+        let server = self.store.flavor.server;
+        let info = self.info;
         let level = self.store.session(self.session).level;
         let differences = &mut self.store.differences;
         if let Some((at, _, select)) = simple_subquery(plan.source)

@@ -141,7 +141,8 @@ fn straight_join(
     let [left, right] = range else {
         return None;
     };
-    let (start, end) = (left.position, right.end?);
+    let start = left.position;
+    let end = right.end?;
     let texts = [sql.get(start..left.end?)?, sql.get(right.position..end)?];
     let operator = sql.get(left.end?..right.position)?.to_ascii_uppercase();
     let words: Vec<&str> = operator.split_whitespace().collect();

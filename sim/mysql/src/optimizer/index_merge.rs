@@ -55,7 +55,8 @@ impl PathChooser<'_> {
 
     /// Returns the access path for a union, if there is one and it is forced or cheap enough.
     pub(super) fn union_access(&self, is_forced: bool) -> Option<AccessPath> {
-        let (layout, range) = (self.layout, self.range);
+        let layout = self.layout;
+        let range = self.range;
         let scan_of_condition = |(at, condition): (usize, &KeyCondition)| {
             let values = self.plan.constants.get(self.entry)?.get(at)?.clone()?;
             let mut merged = Vec::new();

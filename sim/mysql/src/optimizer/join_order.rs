@@ -159,7 +159,8 @@ fn table_side(chooser: &PathChooser<'_>, join_columns: &[usize]) -> Option<Side>
     if paths.iter().any(|path| path.unique) {
         return None;
     }
-    let (server, all) = (chooser.server, chooser.row_count.max(1) as u64);
+    let server = chooser.server;
+    let all = chooser.row_count.max(1) as u64;
     let rows = chooser.passing_rows(&paths);
     let best = chooser.cheapest(&paths);
     let read = match best.map(|path| (path, path.estimate)) {
@@ -271,7 +272,8 @@ pub(super) fn choose_pair(
         estimate
     };
     let tried = first_tried(server, &sides);
-    let (one, other) = (&sides[tried], &sides[1 - tried]);
+    let one = &sides[tried];
+    let other = &sides[1 - tried];
     // The second order is not costed if it starts with a table that is neither smaller nor cheaper
     // (`optimizer_prune_level`), unless the first table could be looked up instead of read.
     let is_pruned = (one.lookup.is_none() || one.rows < 2.0)

@@ -433,7 +433,8 @@ fn column_range<'b>(
     let mut high: Option<(KeyField, bool)> = None;
     for bound in bounds {
         if bound.op == KeyOp::IsNull {
-            (low, high) = (Some((KeyField::Null, true)), Some((KeyField::Null, true)));
+            low = Some((KeyField::Null, true));
+            high = Some((KeyField::Null, true));
             continue;
         }
         let value = bound.values.as_deref().and_then(|v| v.first());

@@ -63,7 +63,8 @@ impl PlanRegistry {
 
     /// Returns the name of the plan that the current request must use.
     pub(crate) fn in_use(&self) -> Option<&str> {
-        let (search, sql) = (self.search.as_ref()?, self.request.as_ref()?);
+        let search = self.search.as_ref()?;
+        let sql = self.request.as_ref()?;
         let mut plans = search.in_use.iter();
         plans
             .find(|plan| plan.sql() == Some(&**sql))

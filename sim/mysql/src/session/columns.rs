@@ -208,7 +208,8 @@ fn add_origin(definition: &mut ColumnDefinition, select: &Select, at: usize) {
     else {
         return;
     };
-    let (entry, position) = (entry as usize, column as usize);
+    let entry = entry as usize;
+    let position = column as usize;
     let source = &select.source.range[entry];
     definition.table = Arc::clone(&source.alias);
     let RangeKind::Table(table) = &source.kind else {

@@ -555,7 +555,8 @@ impl MySql {
         }
         let state = self.store.session_mut(session);
         let found = outcome.rows.len() as i64;
-        (state.row_count, state.found_rows) = (found, found);
+        state.row_count = found;
+        state.found_rows = found;
         match outcome.rows.first() {
             Some(row) => {
                 for (to, value) in into.iter().zip(row.iter()) {

@@ -131,8 +131,8 @@ impl MySql {
         journal: &mut StatementJournal,
     ) -> Result<QueryResult, Interrupt> {
         let settings = &self.store.session(session).settings;
-        let (limit_micros, records_notes) =
-            (settings.statement_timeout_micros, settings.records_notes);
+        let limit_micros = settings.statement_timeout_micros;
+        let records_notes = settings.records_notes;
         self.check_request(session, parsed, args)?;
         let mut result = self.execute_statement(session, parsed, args, journal);
         self.check_outcome(session, parsed, &result)?;

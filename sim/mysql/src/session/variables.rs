@@ -701,7 +701,8 @@ fn parse_time_zone(flavor: Flavor, value: &Value) -> Result<(i16, String), DbErr
         let message = format!("Unknown or incorrect time zone: '{text}'");
         return Err(errors::mysql(1298, "HY000", message));
     };
-    let (sign, size) = (if minutes < 0 { '-' } else { '+' }, minutes.abs());
+    let sign = if minutes < 0 { '-' } else { '+' };
+    let size = minutes.abs();
     Ok((minutes, format!("{sign}{:02}:{:02}", size / 60, size % 60)))
 }
 
@@ -713,7 +714,8 @@ fn set_encoding(
     variable: &VariableDef,
     value: &Value,
 ) -> Result<(), DbError> {
-    let (name, dialect) = (variable.name, flavor.dialect());
+    let name = variable.name;
+    let dialect = flavor.dialect();
     let (collation, feature) = match (name, value.as_str()) {
         ("collation_connection", text) => (
             text.and_then(|text| Collation::from_name(text, dialect)),

@@ -69,7 +69,8 @@ impl Schema {
 
     /// Adds a temporary table for a session.
     pub fn put_temporary(&mut self, session: SessionId, layout: TableLayout, stamp: u64) {
-        let (name, id) = (Arc::clone(&layout.table.name), layout.table.id);
+        let name = Arc::clone(&layout.table.name);
+        let id = layout.table.id;
         self.temporaries.insert((session, name), id);
         self.layouts.insert(id, Rc::new(layout));
         self.stamp = stamp;

@@ -392,7 +392,8 @@ impl Store {
         self.lock_table(session, child.table.id, TableMode::IntentionExclusive);
         let clustered = child.clustered();
         let pos = Pos::Record(row_key.clone());
-        let (mode, kind) = (Mode::X, LockKind::Record);
+        let mode = Mode::X;
+        let kind = LockKind::Record;
         self.lock_record(
             session,
             child,

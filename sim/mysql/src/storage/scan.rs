@@ -447,7 +447,8 @@ impl Store {
         let Some(mode) = plan.lock else {
             return Ok(self.read_consistent(session, plan, range, pos));
         };
-        let (layout, index) = (&plan.layout, plan.index_layout());
+        let layout = &plan.layout;
+        let index = plan.index_layout();
         self.record_newest_read(index.id, pos);
         let gaps = self.locks_gaps(session);
         let Pos::Record(key) = pos else {
@@ -564,7 +565,8 @@ impl Store {
         pos: &Pos,
         mode: Mode,
     ) -> Result<LockGrant, LockError> {
-        let (layout, index) = (&plan.layout, plan.index_layout());
+        let layout = &plan.layout;
+        let index = plan.index_layout();
         self.lock_record(
             session,
             layout,

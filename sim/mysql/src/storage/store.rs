@@ -133,7 +133,8 @@ impl Store {
     /// Opens a session.
     pub fn open_session(&mut self, state: SessionState) -> SessionId {
         let id = SessionId(u8::try_from(self.session_count()).expect("fewer than 256 sessions"));
-        let (key, trx) = (Key::Session(id), Key::Trx(id));
+        let key = Key::Session(id);
+        let trx = Key::Trx(id);
         self.world.footprint.write(name::SESSIONS);
         self.world
             .create(Some(key), Object::Session(id, Box::new(state)));
@@ -202,10 +203,8 @@ impl Store {
     /// Returns the digest of a session and its transaction with session IDs renamed.
     pub(crate) fn session_digest(&mut self, session: SessionId, renaming: &Renaming) -> u128 {
         self.fingerprint();
-        let (state, trx) = (
-            self.slot(Key::Session(session)),
-            self.slot(Key::Trx(session)),
-        );
+        let state = self.slot(Key::Session(session));
+        let trx = self.slot(Key::Trx(session));
         let state = self.world.digest_renamed(state, renaming);
         state.wrapping_add(self.world.digest_renamed(trx, renaming))
     }

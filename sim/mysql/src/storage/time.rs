@@ -15,8 +15,12 @@ pub(crate) fn stored_time(value: &Value) -> String {
         .split(['-', ' ', ':', '.'])
         .map(|f| f.parse::<i64>().unwrap_or(0));
     let mut next = || fields.next().unwrap_or(0);
-    let (year, month, day) = (next(), next(), next());
-    let (hour, minute, second) = (next(), next(), next());
+    let year = next();
+    let month = next();
+    let day = next();
+    let hour = next();
+    let minute = next();
+    let second = next();
     let date = ((year * 13 + month) << 5) | day;
     let time = (hour << 12) | (minute << 6) | second;
     let packed = ((date << 17) | time) + 0x80_0000_0000;

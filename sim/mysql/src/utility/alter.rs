@@ -72,7 +72,8 @@ fn assign_row_ids(rows: &mut [(Row, u64)], new: &Table) {
 
 /// Renames the constraints whose names look generated from `old_name`, the former name of the table.
 fn rename_constraints(table: &mut Table, old_name: &str, is_mariadb: bool) {
-    let (old, new) = (unqualified(old_name), unqualified(&table.name));
+    let old = unqualified(old_name);
+    let new = unqualified(&table.name);
     let rename = |name: &mut Arc<str>, marker: &str| {
         if let Some(rest) = name
             .strip_prefix(old)

@@ -249,7 +249,8 @@ impl MySql {
         }
         self.store.release_metadata(session, false);
         let state = self.store.session_mut(session);
-        let (level, read_only) = (state.level, state.read_only);
+        let level = state.level;
+        let read_only = state.read_only;
         state.in_transaction = false;
         state.savepoints.clear();
         state.row_count = 0;

@@ -171,7 +171,8 @@ impl MySql {
         change(&mut databases);
         let stamp = stamp::fresh();
         let schema = self.store.schema_mut();
-        (schema.databases, schema.stamp) = (Some(databases), stamp);
+        schema.databases = Some(databases);
+        schema.stamp = stamp;
     }
 
     /// Checks the databases of a statement, and chooses the primary one if there is no object yet.

@@ -415,7 +415,8 @@ impl MySql {
         self.check_defaults(&table.columns)?;
         let mut table = table.clone();
         table.id = self.next_table_id();
-        let (id, first) = (table.id, table.first_auto_increment);
+        let id = table.id;
+        let first = table.first_auto_increment;
         if table.temporary {
             self.put_temporary(session, &Arc::new(table))?;
         } else {

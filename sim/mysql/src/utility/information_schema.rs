@@ -462,7 +462,9 @@ pub(crate) fn show_index(store: &Store, layout: &Rc<TableLayout>) -> Result<Quer
         else {
             unreachable!("statistics has twelve columns");
         };
-        let (cardinality, packed, comment) = (&number(0), &Value::Null, &text(""));
+        let cardinality = &number(0);
+        let packed = &Value::Null;
+        let comment = &text("");
         let values = [
             table,
             non_unique,

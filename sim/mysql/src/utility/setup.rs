@@ -29,7 +29,8 @@ impl<'s> Words<'s> {
     /// Splits a statement into keywords and names, leaving out comments, strings and qualifiers.
     fn new(sql: &'s str) -> Words<'s> {
         let is_word = |c: char| c.is_alphanumeric() || c == '_' || c == '$';
-        let (mut words, mut at) = (Vec::new(), 0);
+        let mut words = Vec::new();
+        let mut at = 0;
         while let Some(c) = sql[at..].chars().next() {
             let rest = &sql[at..];
             if let Some(body) = rest.strip_prefix("/*!").or(rest.strip_prefix("/*M!")) {
@@ -162,7 +163,8 @@ impl MySql {
         loader: &mut Loader<'s>,
     ) -> Result<(), DbError> {
         let words = Words::new(sql);
-        let (creates, drops) = (words.is(0, "CREATE"), words.is(0, "DROP"));
+        let creates = words.is(0, "CREATE");
+        let drops = words.is(0, "DROP");
         match (words.kind(), words.subject()) {
             (Some(("EVENT", at)), _) if creates || drops => {
                 let name = words.name_after(at).unwrap_or_default();
@@ -290,7 +292,8 @@ impl MySql {
     /// because the event can change them at any time.
     fn record_events(&mut self, loader: &Loader<'_>) {
         for (event, words) in &loader.events {
-            let (mut pending, mut seen) = (words.clone(), BTreeSet::new());
+            let mut pending = words.clone();
+            let mut seen = BTreeSet::new();
             while let Some(word) = pending.pop() {
                 if seen.insert(word) {
                     pending.extend(

@@ -330,7 +330,8 @@ impl MySql {
             return Ok(text_result(&columns, rows));
         }
         let layout = self.table_for_show(session, name)?;
-        let (flavor, table) = (self.store.flavor, &layout.table);
+        let flavor = self.store.flavor;
+        let table = &layout.table;
         let mut rows = Vec::new();
         for (position, column) in table.columns.iter().enumerate() {
             let mut row = vec![
@@ -672,7 +673,8 @@ fn create_table_text(store: &Store, table: &Table, next: i64) -> Result<String, 
 /// Returns the character set and name of a collation, and whether it is the default for that
 /// character set.
 fn collation_info(collation: Collation) -> (&'static str, &'static str, bool) {
-    let (charset, name) = (collation.charset(), collation.name());
+    let charset = collation.charset();
+    let name = collation.name();
     let default = Collation::default_for_charset(charset, rowlock_model::Dialect::MySql);
     (charset, name, default == Some(collation))
 }

@@ -99,7 +99,8 @@ pub(super) fn rows(store: &Store, name: &str) -> Option<Vec<Vec<Value>>> {
         .collect();
     programs.sort_by_key(|(program, _)| (program.kind().name(), program.name.to_lowercase()));
     let routine = |(program, mode): &(&Program, String)| {
-        let (name, kind) = (&*program.name, program.kind());
+        let name = &*program.name;
+        let kind = program.kind();
         let deterministic = if program.is_deterministic() {
             "YES"
         } else {
@@ -109,7 +110,8 @@ pub(super) fn rows(store: &Store, name: &str) -> Option<Vec<Vec<Value>>> {
             .then(|| row(&[name, name, kind.name(), "SQL", deterministic, mode]))
     };
     let trigger = |(program, mode): &(&Program, String)| {
-        let (timing, (_, table)) = (program.timing()?, store.split_name(program.table.as_ref()?));
+        let timing = program.timing()?;
+        let (_, table) = store.split_name(program.table.as_ref()?);
         let event = match timing.event {
             Event::Insert => "INSERT",
             Event::Update => "UPDATE",

@@ -105,7 +105,8 @@ impl AbstractState for Postgres {
         let store = &self.store;
         let usage = store.usage.as_ref().expect("the usage is tracked");
         let now = self.now_micros();
-        let (mut earliest, mut has_suspended) = (now, false);
+        let mut earliest = now;
+        let mut has_suspended = false;
         for session in self.sessions() {
             let state = store.session(session);
             let starts = [

@@ -588,7 +588,8 @@ impl Database for Postgres {
                         continue;
                     };
                     if let Some(usage) = &self.store.usage {
-                        let (table, column) = (table.id.0, *column as u32);
+                        let table = table.id.0;
+                        let column = *column as u32;
                         let column = ColumnId { table, column };
                         if usage.is_dead(column, row) {
                             continue;

@@ -153,7 +153,8 @@ impl Exec<'_> {
             );
             paths.estimate(&sizes, &ScanRequirements::default(), 0)
         };
-        let (outer, found) = (estimate(&rerun.outer), estimate(&rerun.lookup));
+        let outer = estimate(&rerun.outer);
+        let found = estimate(&rerun.lookup);
         let settings = input.settings;
         if !settings.nestloop {
             return SemiJoinStrategy::Join;

@@ -259,7 +259,8 @@ impl Exec<'_> {
         let result = self.ordered_source(source, outer, None, usage, &mut |exec, bound| {
             if let Some(previous) = previous.replace(BoundRows::from(&*bound)) {
                 for &entry in &leaders {
-                    let (row, before) = (&bound[entry], &previous[entry]);
+                    let row = &bound[entry];
+                    let before = &previous[entry];
                     // The order in which a subquery or function produces its rows is not tracked.
                     let is_reordered = match row.version {
                         Some(_) => exec.is_stored_before(row, before),

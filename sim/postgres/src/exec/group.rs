@@ -448,8 +448,10 @@ fn ntile(groups: &Value, i: usize, count: usize) -> Result<Value, DbError> {
         let message = "argument of ntile must be greater than zero";
         return Err(DbError::postgres("22014", message));
     }
-    let (i, count) = (i as i64, count as i64);
-    let (size, larger) = (count / groups, count % groups);
+    let i = i as i64;
+    let count = count as i64;
+    let size = count / groups;
+    let larger = count % groups;
     let in_larger = larger * (size + 1);
     Ok(Value::Int(if i < in_larger {
         i / (size + 1) + 1

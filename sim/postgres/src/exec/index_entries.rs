@@ -26,7 +26,8 @@ pub(super) enum Constraint {
 
 /// Returns the indexes and exclusion constraints of a table in the order of their creation.
 pub(super) fn constraints(table: &Table) -> impl Iterator<Item = Constraint> + Clone {
-    let (mut index, mut exclusion) = (0, 0);
+    let mut index = 0;
+    let mut exclusion = 0;
     std::iter::from_fn(move || {
         let has_index = index < table.indexes.len();
         let next = table.exclusions.get(exclusion);
@@ -205,8 +206,8 @@ impl Exec<'_> {
                         self.may_violate_exclusion(table, at, row, version, outer)?
                     } else {
                         if write.is_contested(table, row, constraint) {
-                            let (kind, name) =
-                                (PointKind::ExclusionCheck, &table.exclusions[at].name);
+                            let kind = PointKind::ExclusionCheck;
+                            let name = &table.exclusions[at].name;
                             self.store.preemption_point(self.run, kind, name)?;
                         }
                         self.check_exclusion(table, at, row, version, outer)?;

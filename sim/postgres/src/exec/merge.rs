@@ -181,7 +181,8 @@ impl Exec<'_> {
                         let passed =
                             self.recheck_write_predicate(&merge.source, &mut again, outer)?;
                         if !passed || again[0].version.is_none() || !has_source(&again) {
-                            (kind, rest) = (MatchKind::TargetOnly, MatchOutcome::NotMatched);
+                            kind = MatchKind::TargetOnly;
+                            rest = MatchOutcome::NotMatched;
                         }
                     }
                 }

@@ -60,7 +60,8 @@ fn merge_key(source: &Source) -> Option<&Expr> {
             sides,
             ..
         } if !c.volatile => {
-            let (left, right) = (entries_used(&sides.0), entries_used(&sides.1));
+            let left = entries_used(&sides.0);
+            let right = entries_used(&sides.1);
             (left != 0 && right != 0 && left & right == 0).then_some(&sides.0)
         }
         _ => None,

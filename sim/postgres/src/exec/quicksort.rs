@@ -46,7 +46,9 @@ fn pivot<T>(items: &[T], compare: &impl Fn(&T, &T) -> Ordering) -> usize {
             _ => a,
         }
     };
-    let (middle, last, step) = (items.len() / 2, items.len() - 1, items.len() / 8);
+    let middle = items.len() / 2;
+    let last = items.len() - 1;
+    let step = items.len() / 8;
     match items.len() {
         ..=7 => middle,
         8..=40 => median(0, middle, last),
@@ -64,7 +66,10 @@ fn partition<T>(items: &mut [T], compare: &impl Fn(&T, &T) -> Ordering) -> (usiz
     let count = items.len();
     // Items that equal the pivot collect before `front` and from `back` on. Those from `low` to
     // `high` have not been examined.
-    let (mut front, mut low, mut high, mut back) = (1, 1, count, count);
+    let mut front = 1;
+    let mut low = 1;
+    let mut high = count;
+    let mut back = count;
     loop {
         while low < high {
             match compare(&items[low], &items[0]) {
@@ -92,9 +97,11 @@ fn partition<T>(items: &mut [T], compare: &impl Fn(&T, &T) -> Ordering) -> (usiz
             break;
         }
         items.swap(low, high - 1);
-        (low, high) = (low + 1, high - 1);
+        low += 1;
+        high -= 1;
     }
-    let (less, greater) = (low - front, back - high);
+    let less = low - front;
+    let greater = back - high;
     let moved = front.min(less);
     (0..moved).for_each(|i| items.swap(i, low - moved + i));
     let moved = greater.min(count - back);

@@ -211,7 +211,8 @@ impl Exec<'_> {
         let captured = Rc::new(self.capture_predicate(source, search, cutoff, outer));
         let debug_text = format!("{captured:?}");
         let condition = |map: Option<&[usize]>| {
-            let (captured, map) = (Rc::clone(&captured), map.map(<[usize]>::to_vec));
+            let captured = Rc::clone(&captured);
+            let map = map.map(<[usize]>::to_vec);
             ScanPredicate::new(&debug_text, move |row| {
                 captured.observe(&to_ancestor_row(map.as_deref(), row))
             })

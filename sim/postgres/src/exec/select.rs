@@ -257,7 +257,8 @@ impl Exec<'_> {
             tuple_fraction: limit_state.tuple_fraction,
             locks_rows: !query.locks.is_empty(),
         };
-        let (offset, limit) = (limit_state.skip, limit_state.remaining);
+        let offset = limit_state.skip;
+        let limit = limit_state.remaining;
         if (limit.is_some() || offset > 0) && limit_state.tuple_fraction < ANY_ONE_ROW {
             self.record_limit_differences((query, select), outer, offset, limit);
         }

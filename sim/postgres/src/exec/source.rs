@@ -230,7 +230,8 @@ impl Exec<'_> {
         let mut inner: MaterializedRows = std::mem::take(materialized);
         let mut swapped_rows: MaterializedRows = vec![None; input.source.range.len()];
         std::mem::swap(&mut swapped_rows, &mut inner);
-        let (swapped_rows, inner) = (&mut swapped_rows, &mut inner);
+        let swapped_rows = &mut swapped_rows;
+        let inner = &mut inner;
         let result = self.scan_join_node(
             input.restricted(level.node, level.checks.iter().copied(), bound),
             level.node,

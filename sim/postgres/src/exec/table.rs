@@ -121,7 +121,8 @@ impl Exec<'_> {
             let items = found.items.iter().copied();
             return self.visible_rows(items, map, bound, entry, sink);
         }
-        let (mut items, mut ssi_reads) = (&found.items[..], &found.ssi_reads[..]);
+        let mut items = &found.items[..];
+        let mut ssi_reads = &found.ssi_reads[..];
         while let Some(first) = items.first() {
             let page = self.store.tuple_location(*first).0;
             let same = items.iter();
@@ -138,7 +139,8 @@ impl Exec<'_> {
             if self.visible_rows(here, map, bound, entry, sink)? == Flow::Done {
                 return Ok(Flow::Done);
             }
-            (items, ssi_reads) = (later, &ssi_reads[count..]);
+            items = later;
+            ssi_reads = &ssi_reads[count..];
         }
         Ok(Flow::Continue)
     }

@@ -107,7 +107,8 @@ impl Store {
         }
         let mut digest = Digest::new(0);
         schema.time_zone.hash(&mut digest);
-        let (key, zone) = (CacheKey::TimeZone(key.into()), digest.finish128());
+        let key = CacheKey::TimeZone(key.into());
+        let zone = digest.finish128();
         let is_same = self
             .session(session)
             .cache
@@ -236,7 +237,8 @@ impl Exec<'_> {
         if self.routed.constraints.contains(&table.id) {
             return Ok(());
         }
-        let (session, parent) = (self.session, self.table(parent));
+        let session = self.session;
+        let parent = self.table(parent);
         let key = CacheKey::PartitionConstraint(table.id);
         // The constraint of a default partition depends on the other partitions.
         let others = (table.partition == Some(Bound::Default)).then_some(&*parent);

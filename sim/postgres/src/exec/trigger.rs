@@ -219,7 +219,8 @@ impl Exec<'_> {
         let key = (table.id, action);
         let at = self.changed.iter().position(|changed| changed.key == key);
         let at = at.unwrap_or_else(|| {
-            let (old, new) = (Vec::new(), Vec::new());
+            let old = Vec::new();
+            let new = Vec::new();
             self.changed.push(TransitionRows { key, old, new });
             self.changed.len() - 1
         });

@@ -110,7 +110,8 @@ impl<'a> Partition<'a> {
         offset: &Value,
         is_end: bool,
     ) -> Result<usize, DbError> {
-        let (frame, count) = (&self.window.frame, self.keys.len());
+        let frame = &self.window.frame;
+        let count = self.keys.len();
         let (distance, precedes) = match if is_end { &frame.end } else { &frame.start } {
             FrameBound::Unbounded => return Ok(if is_end { count } else { 0 }),
             FrameBound::CurrentRow => (0, false),

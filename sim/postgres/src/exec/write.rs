@@ -229,7 +229,8 @@ impl Exec<'_> {
                 };
                 let leaf = exec.leaf_of(&update.table, target, version);
                 let row = exec.updated_row(update, &leaf, version, &mut bound, outer)?;
-                let (table, set) = (&update.table, &update.set);
+                let table = &update.table;
+                let set = &update.set;
                 let outcome = exec.write_updated(table, set, &leaf, version, row, outer)?;
                 exec.trace_target(&update.source, version, &outcome);
                 match outcome {

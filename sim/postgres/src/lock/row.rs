@@ -39,7 +39,8 @@ pub enum RowLock {
 impl RowLock {
     /// Returns whether the two strengths conflict when held by different transactions.
     pub fn conflicts(self, other: RowLock) -> bool {
-        let (weak, strong) = (self.min(other), self.max(other));
+        let weak = self.min(other);
+        let strong = self.max(other);
         match strong {
             RowLock::KeyShare | RowLock::Share => false,
             RowLock::NoKeyUpdate => weak != RowLock::KeyShare,

@@ -93,10 +93,17 @@ impl Alternative {
     pub(crate) fn restrict(&self, settings: &mut PlannerSettings) {
         match self {
             Alternative::SeqScan(_) | Alternative::SubqueryPerRow => {
-                (settings.indexscan, settings.bitmapscan) = (false, false);
+                settings.indexscan = false;
+                settings.bitmapscan = false;
             }
-            Alternative::IndexScan(_) => (settings.seqscan, settings.bitmapscan) = (false, false),
-            Alternative::BitmapScan(_) => (settings.seqscan, settings.indexscan) = (false, false),
+            Alternative::IndexScan(_) => {
+                settings.seqscan = false;
+                settings.bitmapscan = false;
+            }
+            Alternative::BitmapScan(_) => {
+                settings.seqscan = false;
+                settings.indexscan = false;
+            }
             Alternative::SubqueryOnce => settings.nestloop = false,
             Alternative::SortedGroups => settings.hashagg = false,
             Alternative::JoinOrder(_) | Alternative::Reversed => {}

@@ -55,7 +55,8 @@ impl PlanChoices {
     #[inline]
     pub(crate) fn begin_request(&mut self, sql: &Arc<str>) {
         if !self.is_enabled {
-            (self.sql, self.in_use) = (None, None);
+            self.sql = None;
+            self.in_use = None;
             return;
         }
         self.in_use = self.chosen.iter().position(|(text, _)| text == sql);

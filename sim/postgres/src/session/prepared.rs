@@ -51,7 +51,8 @@ pub(crate) fn convert_arguments(
         error: Box::new(error),
         locks: analysis_locks(plan).to_vec(),
     };
-    let (sent, required) = (values.len(), plan.params.len());
+    let sent = values.len();
+    let required = plan.params.len();
     if sent != required {
         let message = format!(
             "bind message supplies {sent} parameters, but prepared statement \"\" requires {required}"

@@ -144,7 +144,11 @@ impl Attempt {
         *uncommitted = None;
         run.reset(session);
         opened.clear();
-        (*fresh, *slept, *start_micros, *stamp, *sent) = (true, false, micros, 0, 0);
+        *fresh = true;
+        *slept = false;
+        *start_micros = micros;
+        *stamp = 0;
+        *sent = 0;
     }
 }
 
@@ -481,8 +485,10 @@ impl Postgres {
     ) -> Result<(), Interrupt> {
         self.first_snapshot(session, self.modes(session))?;
         for lock in locks {
-            let (table, mode) = (Tag::Relation(lock.table.id), control::lock_mode(lock.mode));
-            let (scope, policy) = (LockScope::Transaction, WaitPolicy::Block);
+            let table = Tag::Relation(lock.table.id);
+            let mode = control::lock_mode(lock.mode);
+            let scope = LockScope::Transaction;
+            let policy = WaitPolicy::Block;
             let locked = self
                 .store
                 .lock(&mut attempt.journal, table, mode, scope, policy);

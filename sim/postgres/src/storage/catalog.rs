@@ -350,7 +350,8 @@ impl Schema {
             let feature = "SET CONSTRAINTS for a name that several schemas use";
             return Err(DbError::unsupported(feature, None));
         }
-        let (mut names, mut ids) = (vec![Arc::clone(name)], Vec::new());
+        let mut names = vec![Arc::clone(name)];
+        let mut ids = Vec::new();
         for index in members.iter().flat_map(|member| &member.indexes) {
             if index.name == *name || index.parent.is_some_and(|id| ids.contains(&id)) {
                 ids.push(index.id);

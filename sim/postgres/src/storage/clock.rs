@@ -51,7 +51,8 @@ impl Store {
         self.world.footprint.write(name::CLOCK);
         let server = self.server_mut();
         server.time_ordered_uuids += 1;
-        let (ms, count) = (server.now_micros / 1_000, server.time_ordered_uuids);
+        let ms = server.now_micros / 1_000;
+        let count = server.time_ordered_uuids;
         format!(
             "{:08x}-{:04x}-7{:03x}-{:04x}-{UUID_NODE}",
             ms >> 16,

@@ -206,7 +206,8 @@ impl Store {
             let Object::Heap(heap) = self.world.read(slot) else {
                 panic!("{rel:?} is not a table")
             };
-            let (items, indexes) = (heap.items.clone(), heap.indexes.clone());
+            let items = heap.items.clone();
+            let indexes = heap.indexes.clone();
             for item in items {
                 self.world.remove(item);
             }
@@ -459,9 +460,12 @@ impl Store {
     pub(crate) fn remove_version(&mut self, id: VersionId) {
         let version = self.version(id);
         let rel = version.table;
-        let (prev, next, death) = (version.prev, version.next, version.deletion);
-        let (holders, speculative, xmin) =
-            (version.holders.len(), version.speculative, version.xmin);
+        let prev = version.prev;
+        let next = version.next;
+        let death = version.deletion;
+        let holders = version.holders.len();
+        let speculative = version.speculative;
+        let xmin = version.xmin;
         if speculative {
             self.release_awaited(Tag::Speculative(xmin));
         }

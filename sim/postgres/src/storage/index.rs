@@ -101,7 +101,8 @@ impl Store {
     /// Panics if the OID is in use, the table does not exist or no transaction is open.
     pub fn create_index(&mut self, session: SessionId, spec: IndexSpec) {
         self.world.footprint.write(name::CATALOG);
-        let (rel, table) = (spec.rel, spec.table);
+        let rel = spec.rel;
+        let table = spec.table;
         let index = Index {
             spec,
             entries: Vec::new(),

@@ -133,7 +133,11 @@ impl StatementJournal {
             failed,
         } = self;
         entries.clear();
-        (*owner, *cursor, *scans, *scan, *blocks) = (session, 0, 0, 0, 0);
+        *owner = session;
+        *cursor = 0;
+        *scans = 0;
+        *scan = 0;
+        *blocks = 0;
         *suspended = None;
         *failed = None;
     }

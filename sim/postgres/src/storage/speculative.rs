@@ -68,7 +68,8 @@ impl Store {
         for name in self.key_names(version) {
             self.world.footprint.write(name);
         }
-        let (table, position) = (self.version(version).table, self.version(version).position);
+        let table = self.version(version).table;
+        let position = self.version(version).position;
         // An exclusion check scans the table, so the positions in such a table are not hidden.
         if !self.world.hides_order_of(table.0) {
             self.world.footprint.write(name::row_lock(table, position));

@@ -383,7 +383,8 @@ impl Store {
     /// Returns the digest of a session and its transaction.
     pub(crate) fn session_digest(&mut self, session: SessionId, renaming: &Renaming) -> u128 {
         self.fingerprint();
-        let (state, xact) = (self.session_slot(session), self.xact_slot(session));
+        let state = self.session_slot(session);
+        let xact = self.xact_slot(session);
         let state = self.world.digest_renamed(state, renaming);
         let own = state.wrapping_add(self.world.digest_renamed(xact, renaming));
         if self.ssi_in_use() {

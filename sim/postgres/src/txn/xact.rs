@@ -475,7 +475,8 @@ impl Store {
         let at = usize::from(depth);
         let levels: SmallVec<[Level; 1]> = self.xact_mut(session).levels.drain(at..).collect();
         for (version, row) in relation_changes(&levels).flat_map(|r| &r.rewritten).rev() {
-            let (version, row) = (*version, row.clone());
+            let version = *version;
+            let row = row.clone();
             if self.world.is_present(version) {
                 self.set_row(version, row);
             }
@@ -793,7 +794,8 @@ impl Store {
         }
         for id in held {
             let version = self.version(*id);
-            let (rel, position) = (version.table, version.position);
+            let rel = version.table;
+            let position = version.position;
             self.world.footprint.write(name::row_lock(rel, position));
             if !self.is_written_by(*id, session) {
                 continue;

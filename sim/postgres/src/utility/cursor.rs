@@ -72,7 +72,8 @@ impl Postgres {
         else {
             unreachable!("the statement is a DECLARE")
         };
-        let (scroll, hold) = (*scroll, *hold);
+        let scroll = *scroll;
+        let hold = *hold;
         if !hold && self.store.session(session).block == BlockState::Idle {
             return Err(errors::only_in_transaction_block("DECLARE CURSOR").into());
         }

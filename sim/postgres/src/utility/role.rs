@@ -290,7 +290,8 @@ impl Postgres {
                 schema.relation(table.schema.as_deref(), &table.name)
                 && view.view.is_some()
             {
-                let (kind, reason) = (ObjectKind::Privileges, "privileges on views");
+                let kind = ObjectKind::Privileges;
+                let reason = "privileges on views";
                 let object = Unmodeled::new(kind, "", &format!("view {}", view.name), reason);
                 edits.push(Edit::Unmodeled(Arc::new(object), true));
                 continue;
@@ -306,7 +307,8 @@ impl Postgres {
             }
         }
         if self.store.server_version >= PostgresVersion::V18 {
-            let (mode, policy) = (TableLockMode::AccessShare, WaitPolicy::Block);
+            let mode = TableLockMode::AccessShare;
+            let policy = WaitPolicy::Block;
             let mut stored = tables.to_vec();
             stored.retain(|name| matches!(schema.relation(name.schema.as_deref(), &name.name), Some(Relation::Table(table)) if table.view.is_none()));
             self.lock_tables(session, &stored, &stored, mode, policy, attempt)?;

@@ -46,7 +46,9 @@ fn apply_changes(
         }
     }
     let mut new = old.clone();
-    let (mut min, mut max, mut restart) = (None, None, None);
+    let mut min = None;
+    let mut max = None;
+    let mut restart = None;
     for change in changes {
         match change {
             SequenceChange::Type(bytes) => {
@@ -92,7 +94,8 @@ fn apply_changes(
         }
     }
     if new.min >= new.max {
-        let (min, max) = (new.min, new.max);
+        let min = new.min;
+        let max = new.max;
         let message = format!("MINVALUE ({min}) must be less than MAXVALUE ({max})");
         return Err(invalid_parameter(message));
     }
@@ -103,7 +106,8 @@ fn apply_changes(
 
 /// Checks that a value is within the bounds of a sequence.
 fn check_in_bounds(option: &str, value: i64, sequence: &Sequence) -> Result<(), DbError> {
-    let (min, max) = (sequence.min, sequence.max);
+    let min = sequence.min;
+    let max = sequence.max;
     if value < min {
         let message = format!("{option} value ({value}) cannot be less than MINVALUE ({min})");
         return Err(invalid_parameter(message));

@@ -17,7 +17,8 @@ impl Postgres {
     ) -> Result<(), DbError> {
         let schema = self.schema(session);
         for table in schema.tables.values().filter(|table| table.view.is_none()) {
-            let (tag, scope) = (Tag::Relation(table.id), LockScope::Transaction);
+            let tag = Tag::Relation(table.id);
+            let scope = LockScope::Transaction;
             let granted =
                 self.store
                     .lock(&mut attempt.journal, tag, mode, scope, WaitPolicy::Error);

@@ -71,7 +71,8 @@ fn only_the_head_of_the_queue_waits_for_the_transaction() {
     fixture
         .lock(&mut statement(A), 1, RowLock::Update, BLOCK)
         .expect("free");
-    let (mut b, mut c) = (statement(B), statement(C));
+    let mut b = statement(B);
+    let mut c = statement(C);
     assert_eq!(
         fixture.lock(&mut b, 1, RowLock::Update, BLOCK),
         Err(Stop::Wait)
@@ -388,9 +389,13 @@ fn soft_deadlock_is_resolved_by_reordering_the_queue() {
     // ACCESS EXCLUSIVE on a1, and e2 on a2. Then d1 requests a2 and d2 requests a1, both in ACCESS
     // SHARE mode.
     let mut fixture = Fixture::new(4, 0);
-    let (d1, d2, e1, e2) = (A, B, C, D);
+    let d1 = A;
+    let d2 = B;
+    let e1 = C;
+    let e2 = D;
     begin(&mut fixture, &[d1, d2, e1, e2]);
-    let (a1, a2) = (advisory(1), advisory(2));
+    let a1 = advisory(1);
+    let a2 = advisory(2);
     assert_eq!(take(&mut fixture, d1, a1, LockMode::AccessShare), Ok(true));
     assert_eq!(take(&mut fixture, d2, a2, LockMode::AccessShare), Ok(true));
     assert_eq!(

@@ -25,15 +25,18 @@ pub(super) fn compare(collation: Collation, a: &str, b: &str) -> Ordering {
             a.as_bytes()[..cut(a)].cmp(&b.as_bytes()[..cut(b)])
         }
         CollationOrder::General => {
-            let (a, b) = (a.chars().map(general_weight), b.chars().map(general_weight));
+            let a = a.chars().map(general_weight);
+            let b = b.chars().map(general_weight);
             compare_padded(a, b, general_weight(' '))
         }
         CollationOrder::CodePoints => {
-            let (a, b) = (a.chars().map(u32::from), b.chars().map(u32::from));
+            let a = a.chars().map(u32::from);
+            let b = b.chars().map(u32::from);
             compare_padded(a, b, u32::from(' '))
         }
         CollationOrder::Unicode { old, padded } => {
-            let (a, b) = (unicode_weights(a, old), unicode_weights(b, old));
+            let a = unicode_weights(a, old);
+            let b = unicode_weights(b, old);
             if padded {
                 compare_padded(a, b, SPACE)
             } else {
@@ -146,7 +149,8 @@ pub fn like(collation: Collation, text: &str, pattern: &str, escape: Option<char
 /// Returns whether `text` matches a SQLite `GLOB` pattern: `*`, `?`, `[a-z]`, `[^a-z]`.
 pub(super) fn glob(text: &str, pattern: &str) -> Result<bool, DbError> {
     let pattern: Vec<char> = pattern.chars().collect();
-    let (mut text, mut pattern) = (text.chars(), &pattern[..]);
+    let mut text = text.chars();
+    let mut pattern = &pattern[..];
     // Only the last `*` needs to be retried: it can absorb whatever an earlier one could.
     let mut retry = None;
     loop {
@@ -167,7 +171,8 @@ pub(super) fn glob(text: &str, pattern: &str) -> Result<bool, DbError> {
             (Some(rest), _) => pattern = rest,
             (None, Some((start, rest))) => {
                 start.next();
-                (text, pattern) = (start.clone(), *rest);
+                text = start.clone();
+                pattern = *rest;
             }
             (None, None) => return Ok(false),
         }

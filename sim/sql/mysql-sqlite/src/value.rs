@@ -353,7 +353,8 @@ pub(crate) fn compare_unrecorded(by: Comparison, left: &Value, right: &Value) ->
                 (Value::Int(_) | Value::Float(_) | Value::Bytes(_), None) => value.clone(),
                 (_, affinity) => apply_affinity(value.clone(), affinity.unwrap_or(Affinity::Blob)),
             };
-            let (left, right) = (apply(left, l), apply(right, r));
+            let left = apply(left, l);
+            let right = apply(right, r);
             compare_classes(&left, &right, collation)
         }
         Comparison::Exact => match (left, right) {
@@ -444,7 +445,9 @@ fn datetime_from_number(number: i64) -> Option<i64> {
     };
     let date_text = format!("{date:08}");
     let days = temporal::parse_date(&date_text)?;
-    let (h, m, s) = (time / 10_000, time / 100 % 100, time % 100);
+    let h = time / 10_000;
+    let m = time / 100 % 100;
+    let s = time % 100;
     if h > 23 || m > 59 || s > 59 {
         return None;
     }

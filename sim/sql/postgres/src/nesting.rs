@@ -153,7 +153,8 @@ pub(crate) fn levels_of(expr: &Expr) -> u32 {
 }
 
 fn set_operation_depth(body: &SetExpr) -> u32 {
-    let (mut pending, mut deepest) = (vec![(body, 0)], 0);
+    let mut pending = vec![(body, 0)];
+    let mut deepest = 0;
     while let Some((node, depth)) = pending.pop() {
         deepest = deepest.max(depth);
         if let SetExpr::SetOperation { left, right, .. } = node {

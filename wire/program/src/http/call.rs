@@ -208,7 +208,9 @@ impl Call {
         stream.set_write_timeout(Some(timeout))?;
         let first_line = format!("{} {} HTTP/1.1", self.method, self.target);
         stream.write_all(&self.message.encode(&first_line))?;
-        let (start, mut bytes, mut buffer) = (Instant::now(), Vec::new(), vec![0; 64 << 10]);
+        let start = Instant::now();
+        let mut bytes = Vec::new();
+        let mut buffer = vec![0; 64 << 10];
         while start.elapsed() < timeout {
             let count = stream.read(&mut buffer)?;
             bytes.extend(&buffer[..count]);

@@ -105,7 +105,8 @@ impl HttpProxy {
             let clients = std::iter::repeat_with(|| listener.accept());
             let clients = clients.take_while(|_| !is_closed.load(Ordering::SeqCst));
             for (client, _) in clients.flatten() {
-                let (server, sender) = (Arc::clone(&server), sender.clone());
+                let server = Arc::clone(&server);
+                let sender = sender.clone();
                 // After an error, the client finds its connection closed.
                 let _ = thread().spawn(move || serve(client, &server, &sender));
             }
@@ -173,7 +174,8 @@ fn service_at(address: SocketAddr) -> Arc<Service> {
 /// Reads the destination of a connection if it is a detour.
 fn read_detour(client: &TcpStream) -> io::Result<Option<Arc<Service>>> {
     const LINE_BYTES_MAX: u64 = 64;
-    let (mut first, mut line) = ([0], String::new());
+    let mut first = [0];
+    let mut line = String::new();
     if client.peek(&mut first)? == 0 || first != [0] {
         return Ok(None);
     }
@@ -187,7 +189,8 @@ fn read_detour(client: &TcpStream) -> io::Result<Option<Arc<Service>>> {
 
 /// Appends the next bytes of `stream`, and returns them. There are none at its end.
 fn read_more<'a>(mut stream: &TcpStream, bytes: &'a mut Vec<u8>) -> io::Result<&'a [u8]> {
-    let (start, mut buffer) = (bytes.len(), [0; 64 << 10]);
+    let start = bytes.len();
+    let mut buffer = [0; 64 << 10];
     let count = loop {
         match stream.read(&mut buffer) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -238,7 +241,8 @@ fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) 
     let server = detour.as_ref().unwrap_or(server);
     let mut bytes = Vec::new();
     let call = read_request(&client, server, &mut bytes)?;
-    let ((permit, permits), (report, ending)) = (channel(), channel());
+    let (permit, permits) = channel();
+    let (report, ending) = channel();
     let Some(outline) = outline(&bytes) else {
         let mut upstream = server.connect()?;
         upstream.write_all(&bytes)?;
@@ -283,7 +287,8 @@ fn serve(client: TcpStream, server: &Arc<Service>, arrivals: &Sender<Exchange>) 
 
 /// Returns the head of a final response that closes the connection.
 fn closing(head: &httparse::Response<'_, '_>) -> Vec<u8> {
-    let (version, status) = (head.version.unwrap_or(1), head.code.unwrap_or_default());
+    let version = head.version.unwrap_or(1);
+    let status = head.code.unwrap_or_default();
     let reason = head.reason.unwrap_or_default();
     let mut bytes = format!("HTTP/1.{version} {status} {reason}\r\n").into_bytes();
     for header in head.headers.iter() {

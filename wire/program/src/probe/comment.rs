@@ -23,7 +23,8 @@ pub(crate) fn stack_in_comment(sql: &str, dialect: Dialect, directory: &Path) ->
         let value = value.filter(|_| KEYS.contains(&key))?.replace("\\'", "'");
         let value = percent_decode_str(&value).decode_utf8().ok()?;
         let mut fields = value.split(':');
-        let (path, line) = (fields.next()?, fields.next()?.parse().ok()?);
+        let path = fields.next()?;
+        let line = fields.next()?.parse().ok()?;
         file_frame(&directory.join(path), line, None).filter(|frame| !frame.excerpt.is_empty())
     }));
     frames.dedup();

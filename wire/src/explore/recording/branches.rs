@@ -160,7 +160,8 @@ impl Recording {
     /// Returns a note if most steps of the program only wait for it to count as idle.
     fn polling_note(&self) -> Option<Note> {
         let polls = self.steps().filter(|step| step.repetition.is_polling());
-        let (polls, total) = (polls.count(), self.steps().count());
+        let polls = polls.count();
+        let total = self.steps().count();
         let text = format!(
             "{polls} of the {total} steps of `{}` only repeated earlier ones; if it never waits {:?} \
              for a retry or a job, ",

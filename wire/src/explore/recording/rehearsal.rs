@@ -130,7 +130,8 @@ impl<'a> Answers<'a> {
             trends: HashMap::new(),
             responses: HashMap::new(),
         };
-        let (mut calls, mut series) = (HashMap::new(), HashMap::<_, Vec<_>>::new());
+        let mut calls = HashMap::new();
+        let mut series = HashMap::<_, Vec<_>>::new();
         for id in path {
             match &recording.nodes[*id].parent {
                 Some((parent, Input::Reply(session, reply))) => {
@@ -221,9 +222,11 @@ fn differ_in_values(a: &Behavior, b: &Behavior) -> bool {
 impl Recording {
     /// Starts a run that has no effect on the verdict, for the history `path`.
     pub(super) fn start_apart(&self, program: &Program, path: &[NodeId]) -> Option<Run> {
-        let (first, last) = (&self.nodes[*path.first()?], &self.nodes[*path.last()?]);
+        let first = &self.nodes[*path.first()?];
+        let last = &self.nodes[*path.last()?];
         let virtuality = self.virtuality(0, first.time, last.sharing);
-        let (greeting, denials) = (&self.greeting, Denials::default());
+        let greeting = &self.greeting;
+        let denials = Denials::default();
         Run::start(program, greeting, virtuality, self.supervision, denials).ok()
     }
 
@@ -237,7 +240,8 @@ impl Recording {
         let mut run = self.start_apart(program, path)?;
         let is_concrete = matches!(self.nodes[*path.last()?].sharing, Sharing::Concrete(_));
         let take = |id: &NodeId| {
-            let (node, step) = (&self.nodes[*id], self.recorded(*id));
+            let node = &self.nodes[*id];
+            let step = self.recorded(*id);
             let (_, input) = node.parent.as_ref()?;
             let mut behavior = Driver { limits }.deliver(&mut run, input, node.time).ok()?;
             if is_concrete {
@@ -279,7 +283,8 @@ impl Recording {
         if slept(parent) >= idle_after {
             return self.nodes[parent].busy_for;
         }
-        let (path, so_far) = (self.path_to(node), slept(node));
+        let path = self.path_to(node);
+        let so_far = slept(node);
         let ends_idling = |pair: &&[NodeId]| slept(pair[0]) >= idle_after && slept(pair[1]) == 0;
         let extensions = path.windows(2).filter(ends_idling).count();
         // Whoever shortens `idle_after` wants to leave out the background tasks that come later.
@@ -307,7 +312,8 @@ impl Recording {
     /// polling belong to a heartbeat, which always has a next one.
     fn numeric_deadline(&self, path: &[NodeId]) -> Option<PendingWork> {
         let time = |id: &NodeId| self.nodes[*id].time + self.recorded(*id).behavior.waking.micros();
-        let (now, mut deadlines) = (time(path.last()?), Vec::new());
+        let now = time(path.last()?);
+        let mut deadlines = Vec::new();
         for step in path.iter().map(|id| self.recorded(*id)) {
             let requests = step.behavior.requests.iter();
             for (_, request) in requests.filter(|_| !step.repetition.is_polling()) {
@@ -326,7 +332,8 @@ impl Recording {
 
     /// Returns what a rehearsal finds after this history, or has found after a similar one.
     fn pending_work(&mut self, path: &[NodeId]) -> Option<PendingWork> {
-        let (mut key, answers) = (self.distinct_actions(path), Answers::of(self, &path[1..]));
+        let mut key = self.distinct_actions(path);
+        let answers = Answers::of(self, &path[1..]);
         let period = (self.supervision.idle_after.as_micros() as u64).max(1);
         key.extend((answers.trends.iter()).map(|(key, trend)| (key.0, trend.age() / period)));
         if let Some(known) = self.rehearsals.pending.get(&key) {
@@ -341,7 +348,8 @@ impl Recording {
     /// Continues a history with the answers that it has had, until the program does something else.
     fn find_pending_work(&self, path: &[NodeId], answers: &Answers<'_>) -> Option<PendingWork> {
         let (mut run, behaviors) = self.repeat_apart(&self.program, path, &self.limits)?;
-        let (last, mut awaited) = (*path.last()?, VecDeque::new());
+        let last = *path.last()?;
+        let mut awaited = VecDeque::new();
         for (id, behavior) in path.iter().zip(&behaviors) {
             track(&mut awaited, &self.nodes[*id].parent.as_ref()?.1, behavior);
         }
@@ -354,7 +362,8 @@ impl Recording {
         let mean = self.recorded(last).repetition.slept_micros / sleeps;
         let mut skip = (mean / TIME_GRID).max(1) * TIME_GRID;
         let start = self.nodes[last].time + self.recorded(last).behavior.waking.micros();
-        let (mut within, mut has_read_clock) = (0, false);
+        let mut within = 0;
+        let mut has_read_clock = false;
         for count in 0..INPUTS_MAX {
             let input = match awaited.front() {
                 Some(first) => answers.input_for(first, start + within)?,

@@ -251,7 +251,8 @@ impl Recording {
         actions.extend(reactions(behavior, &self.measurements));
         let path = self.path_to(parent);
         let earlier = || path.iter().rev().map(|node| self.recorded(*node));
-        let (mut is_new, mut is_repeated) = (false, true);
+        let mut is_new = false;
+        let mut is_repeated = true;
         let mut has_effect = shows_change(input)
             || !behavior.events.is_empty()
             || behavior.calls.iter().any(|call| call.request.is_event());
@@ -270,7 +271,8 @@ impl Recording {
                 Role::Exact => last(true),
                 Role::Empty | Role::Preparation => last(false),
                 Role::Request => {
-                    let (similar, equal) = (last(false), last(true));
+                    let similar = last(false);
+                    let equal = last(true);
                     has_effect |= equal.is_none();
                     let mut round = earlier().take(similar.unwrap_or(0));
                     let ignores_values = self.nodes[parent].sharing != Sharing::All

@@ -225,7 +225,8 @@ impl Recording {
             .filter(is_last)
             .map(|last| self.path_to(last).split_off(1))
             .collect();
-        let (mut paths, mut covered) = (Vec::new(), HashSet::new());
+        let mut paths = Vec::new();
+        let mut covered = HashSet::new();
         while paths.len() < HISTORIES_MAX {
             let gain = |path: &Vec<NodeId>| {
                 let kinds = path.iter().map(|id| &kinds[*id]);
@@ -244,9 +245,12 @@ impl Recording {
     }
 
     fn begin_survey(&self, path: Vec<NodeId>) -> Survey {
-        let (mut offered, mut sent) = (HashSet::new(), HashSet::new());
-        let (mut outlines, mut echo) = (Vec::new(), usize::MAX);
-        let (mut owner, mut witness) = (1, 2);
+        let mut offered = HashSet::new();
+        let mut sent = HashSet::new();
+        let mut outlines = Vec::new();
+        let mut echo = usize::MAX;
+        let mut owner = 1;
+        let mut witness = 2;
         for (at, id) in path.iter().enumerate() {
             let node = &self.nodes[*id];
             let (parent, input) = node.parent.as_ref().expect("only the root has no parent");
@@ -318,7 +322,8 @@ impl Recording {
 /// Binds the symbols of a step to the tokens of a run with another seed, so that replies can refer
 /// to them. Returns whether the run has a counterpart for each.
 pub(super) fn bind_symbols(run: &mut Run, actual: &Behavior, step: &Step) -> bool {
-    let (sent, recorded) = (super::tokens_of(actual), super::tokens_of(&step.behavior));
+    let sent = super::tokens_of(actual);
+    let recorded = super::tokens_of(&step.behavior);
     let are_aligned = (sent.iter().map(discriminant)).eq(recorded.iter().map(discriminant));
     if are_aligned {
         let mut upcoming = step.symbols.iter().copied();

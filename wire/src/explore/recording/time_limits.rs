@@ -103,7 +103,8 @@ impl Recording {
             // A pool replaces the connections that it has not used for long.
             let mut sessions = HashMap::new();
             for (at, id) in path.iter().enumerate() {
-                let (node, step) = (&self.nodes[*id], self.recorded(*id));
+                let node = &self.nodes[*id];
+                let step = self.recorded(*id);
                 let (parent, input) = node.parent.as_ref()?;
                 let input = match input {
                     Input::Reply(session, reply) => {
@@ -244,7 +245,8 @@ impl Recording {
         let mut last = self.sample(&trial, longest)?;
         // It sends the time that it has taken, which the database may compare with anything.
         if trial.compares_values && last != self.sample(&trial, longest * 99 / 100)? {
-            (trial.compares_values, self.time_limits.has_more) = (false, true);
+            trial.compares_values = false;
+            self.time_limits.has_more = true;
             (low.1, last) = (self.sample(&trial, 0)?, self.sample(&trial, longest)?);
         }
         // The samples that are still ahead, the longest first.

@@ -49,7 +49,8 @@ impl Run {
             .values()
             .filter_map(|link| link.session)
             .collect();
-        let (mut closed, mut slept) = (Vec::new(), 0);
+        let mut closed = Vec::new();
+        let mut slept = 0;
         let work = loop {
             let mut next = self.expire_timers(limits)?;
             closed.append(&mut next.closed);

@@ -124,8 +124,10 @@ impl Run {
         let (Some(clock), Some(supervisor)) = (&self.clock, self.instance.supervisor()) else {
             unreachable!("only a supervised program sleeps");
         };
-        let (start, start_time) = (supervisor.elapsed(), clock.time);
-        let (mut previous_delay, mut fast_ticks) = (0, 0);
+        let start = supervisor.elapsed();
+        let start_time = clock.time;
+        let mut previous_delay = 0;
+        let mut fast_ticks = 0;
         let server = self.instance.server_state();
         let real_start = Instant::now();
         for expired in 0..SILENT_TIMERS.1 {

@@ -176,10 +176,8 @@ fn range(mut bytes: &[u8], element: &TypeInfo) -> Result<Value, DbError> {
             take_value(&mut bytes, element).map(|value| format!("\"{}\"", text(&value, element)))
         }
     };
-    let (lower, upper) = (
-        bound(range_flags::LOWER_INFINITE)?,
-        bound(range_flags::UPPER_INFINITE)?,
-    );
+    let lower = bound(range_flags::LOWER_INFINITE)?;
+    let upper = bound(range_flags::UPPER_INFINITE)?;
     exactly(bytes, 0).ok_or_else(invalid)?;
     let open = if has(range_flags::LOWER_INCLUSIVE) {
         '['

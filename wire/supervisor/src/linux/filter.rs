@@ -74,7 +74,8 @@ pub(super) fn compile(
             rules.insert(number, vec![rule]);
         }
     }
-    let (otherwise, on_match) = (SeccompAction::Allow, SeccompAction::Trace(0));
+    let otherwise = SeccompAction::Allow;
+    let on_match = SeccompAction::Trace(0);
     SeccompFilter::new(rules, otherwise, on_match, TargetArch::x86_64)?.try_into()
 }
 

@@ -85,7 +85,8 @@ impl State {
     pub(super) fn translate_result(&self, call: &Call, result: i64) -> i64 {
         match call.number {
             libc::SYS_waitid => {
-                let (memory, address) = (call.memory(), call.args[2].wrapping_add(SI_PID_OFFSET));
+                let memory = call.memory();
+                let address = call.args[2].wrapping_add(SI_PID_OFFSET);
                 if let Ok(real) = memory.read(address).map(i32::from_ne_bytes) {
                     let pid = self.virtual_pid(real.into()) as i32;
                     let _ = memory.write(address, &pid.to_ne_bytes());

@@ -28,14 +28,16 @@ impl Memory {
     }
 
     pub(super) fn read_into(self, address: u64, bytes: &mut [u8]) -> nix::Result<()> {
-        let (base, len) = (address as usize, bytes.len());
+        let base = address as usize;
+        let len = bytes.len();
         let remote = [RemoteIoVec { base, len }];
         let count = process_vm_readv(self.0, &mut [IoSliceMut::new(bytes)], &remote)?;
         (count == len).then_some(()).ok_or(Errno::EFAULT)
     }
 
     pub(super) fn write(self, address: u64, bytes: &[u8]) -> nix::Result<()> {
-        let (base, len) = (address as usize, bytes.len());
+        let base = address as usize;
+        let len = bytes.len();
         let remote = [RemoteIoVec { base, len }];
         let count = process_vm_writev(self.0, &[IoSlice::new(bytes)], &remote)?;
         (count == len).then_some(()).ok_or(Errno::EFAULT)
@@ -66,7 +68,8 @@ impl Memory {
     /// Reads a `timespec` or a `timeval`.
     pub(super) fn read_time(self, address: u64, unit: u32) -> nix::Result<Duration> {
         let both = u128::from_le_bytes(self.read(address)?);
-        let (seconds, fraction) = (both as u64, (both >> 64) as u64);
+        let seconds = both as u64;
+        let fraction = (both >> 64) as u64;
         if seconds > i64::MAX as u64 || fraction >= u64::from(1_000_000_000 / unit) {
             return Err(Errno::EINVAL);
         }

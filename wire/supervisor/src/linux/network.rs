@@ -21,7 +21,8 @@ use crate::{Address, DNS_PORT, Network, Target, sys};
 /// Returns the address that a call names, unless it has none or one of another family. A call whose
 /// address cannot be read fails.
 fn destination(call: &Call) -> nix::Result<Option<Address>> {
-    let (memory, args) = (call.memory(), call.args);
+    let memory = call.memory();
+    let args = call.args;
     let (pointer, length) = match call.number {
         libc::SYS_connect | libc::SYS_bind => (args[1], args[2]),
         libc::SYS_sendto => (args[4], args[5]),
@@ -76,7 +77,8 @@ fn redirect(call: &Call, to: SocketAddr) -> nix::Result<Answer> {
         return Err(Errno::EAFNOSUPPORT);
     };
     let is_ipv6 = i32::from(u16::from_ne_bytes(memory.read(pointer)?)) == libc::AF_INET6;
-    let (mut original, length) = ([0; 24], if is_ipv6 { 24 } else { 8 });
+    let mut original = [0; 24];
+    let length = if is_ipv6 { 24 } else { 8 };
     memory.read_into(pointer, &mut original[..length])?;
     let mut changed = original;
     changed[2..4].copy_from_slice(&to.port().to_be_bytes());

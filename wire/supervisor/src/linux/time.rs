@@ -173,7 +173,8 @@ impl Clock {
 impl State {
     /// Answers `clock_gettime`, `gettimeofday` and `time`.
     pub(super) fn read_clock(&mut self, call: &Call, streak: u32) -> nix::Result<Answer> {
-        let (memory, [first, second, ..]) = (call.memory(), call.args);
+        let memory = call.memory();
+        let [first, second, ..] = call.args;
         self.thread(call.tid).clock_streak = streak.saturating_add(1);
         match (call.number, first as i32) {
             (libc::SYS_time, _) => {
@@ -218,7 +219,8 @@ impl State {
             },
             _ => false,
         };
-        let (memory, mut endless) = (call.memory(), *call);
+        let memory = call.memory();
+        let mut endless = *call;
         let mut take = |at: usize, never: u64| std::mem::replace(&mut endless.args[at], never);
         let time = match timeout {
             Timeout::Millis(at) => match u64::try_from(take(at, u64::MAX) as i32) {
@@ -265,7 +267,8 @@ impl State {
             .deadline
             .saturating_sub(self.clock.elapsed)
             .min(FOREVER);
-        let (memory, args) = (call.memory(), call.args);
+        let memory = call.memory();
+        let args = call.args;
         let is_select = matches!(call.number, libc::SYS_select | libc::SYS_pselect6);
         let reports_remainder = is_select || call.number == libc::SYS_ppoll;
         // The kernel also ignores a bad address for the remainder.
@@ -298,12 +301,11 @@ impl State {
 
     /// Answers `alarm`, and the calls that set or get an interval timer or a timerfd.
     pub(super) fn use_timer(&mut self, call: &Call) -> nix::Result<Answer> {
-        let (memory, [first, second, third, fourth, ..]) = (call.memory(), call.args);
+        let memory = call.memory();
+        let [first, second, third, fourth, ..] = call.args;
         let process = self.threads[&call.tid].process;
-        let (alarm, descriptor) = (
-            Timer::Alarm(process),
-            Timer::Descriptor(process, first as i32),
-        );
+        let alarm = Timer::Alarm(process);
+        let descriptor = Timer::Descriptor(process, first as i32);
         let (timer, unit, new, old) = match call.number {
             libc::SYS_alarm => {
                 let (remaining, _) = self.clock.remaining(alarm);

@@ -331,7 +331,8 @@ impl State {
         let is_released = self.releases_children && self.processes.first() == Some(&tid);
         let creator = self.thread(tid);
         let random = ChaCha8Rng::from_rng(&mut creator.random);
-        let (process, parent) = (creator.process, creator.parent);
+        let process = creator.process;
+        let parent = creator.parent;
         if Path::new(&format!("/proc/{process}/task/{child}")).exists() {
             self.add_thread(child, process, parent, random);
             self.schedule_new_thread(tid, child);
@@ -358,7 +359,10 @@ impl State {
         let answer = self.answer(&call);
         match answer.unwrap_or_else(|errno| Answer::Return(-(errno as i64))) {
             Answer::Proceed => return Ok(()),
-            Answer::Return(result) => (registers.orig_rax, registers.rax) = (!0, result as u64),
+            Answer::Return(result) => {
+                registers.orig_rax = !0;
+                registers.rax = result as u64;
+            }
             Answer::Change(changed, on_exit) => {
                 changed.store(&mut registers);
                 self.thread(tid).pending = Some((call, on_exit));
@@ -369,7 +373,8 @@ impl State {
 
     fn answer(&mut self, call: &Call) -> nix::Result<Answer> {
         let thread = self.thread(call.tid);
-        let (process, streak) = (thread.process, std::mem::take(&mut thread.clock_streak));
+        let process = thread.process;
+        let streak = std::mem::take(&mut thread.clock_streak);
         thread.interrupted.take_if(|(earlier, _)| earlier != call);
         self.check_signal(call)?;
         match call.number {

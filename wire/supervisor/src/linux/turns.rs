@@ -96,7 +96,8 @@ impl State {
         let last = self.turn.number;
         let next = (self.held()).min_by_key(|(number, ..)| (*number <= last, *number));
         if let Some((number, tid, signal)) = next {
-            (self.turn.number, self.turn.is_vacant) = (number, false);
+            self.turn.number = number;
+            self.turn.is_vacant = false;
             self.thread(tid).scheduling = Scheduling::Resumed;
             sys::resume(tid, true, signal);
         }

@@ -99,7 +99,8 @@ impl<'a> Human<'a> {
         report: &CaseReport,
         label_width: usize,
     ) -> Result<(), Failure> {
-        let (drawing, options) = (self.drawing(earlier, report), &self.output.render_options);
+        let drawing = self.drawing(earlier, report);
+        let options = &self.output.render_options;
         let text = detail::case(report, label_width, drawing, options);
         // An error in the search for fixes changes the status, and the case is then printed again.
         let rest = (self.printed.take()).and_then(|start| text.strip_prefix(&start));
@@ -112,7 +113,8 @@ impl<'a> Human<'a> {
 impl Reporter for Human<'_> {
     /// Prints the header. It always includes the seed, so that the run can be reproduced.
     fn start(&mut self) -> Result<(), Failure> {
-        let (version, seed) = (env!("CARGO_PKG_VERSION"), self.config.seed);
+        let version = env!("CARGO_PKG_VERSION");
+        let seed = self.config.seed;
         self.write(&format!("rowlock {version}, seed {seed}\n\n"))
     }
 
@@ -126,7 +128,8 @@ impl Reporter for Human<'_> {
             return Ok(());
         }
         let label_width = self.start_case(file, earlier)?;
-        let (drawing, options) = (self.drawing(earlier, report), &self.output.render_options);
+        let drawing = self.drawing(earlier, report);
+        let options = &self.output.render_options;
         let text = detail::before_fixes(report, label_width, drawing, options);
         self.write(&text)?;
         self.printed = Some(text);

@@ -24,7 +24,8 @@ impl Json<'_> {
         let warnings = (warnings.flat_map(|e| &e.plans.warnings).zip(1..))
             .map(|(warning, number)| (format!("plan-dependent warning {number}"), warning));
         for (name, violation) in violation.into_iter().chain(warnings) {
-            let (events, relevant) = (&violation.schedule.events, &violation.relevant_events);
+            let events = &violation.schedule.events;
+            let relevant = &violation.relevant_events;
             let steps = json::steps(
                 Some(&report.case),
                 &name,

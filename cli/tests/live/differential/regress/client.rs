@@ -168,7 +168,8 @@ impl Client {
                         let found = body.fields().find(|field| Ok(field.type_() == kind));
                         found.map(|field| field.map(|f| text(f.value_bytes())).unwrap_or_default())
                     };
-                    let (code, message) = (field(b'C')?, field(b'M')?);
+                    let code = field(b'C')?;
+                    let message = field(b'M')?;
                     reply.error = Some(Error { code, message });
                 }
                 Message::ReadyForQuery(body) => {

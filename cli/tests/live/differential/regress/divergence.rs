@@ -109,7 +109,8 @@ impl Divergence {
             object.versions.insert(field(1).to_owned());
             object.uses.extend(names(field(2)));
         }
-        let (old, new) = (std::mem::replace(&mut self.objects, objects), &self.objects);
+        let old = std::mem::replace(&mut self.objects, objects);
+        let new = &self.objects;
         let differs = |name: &&String| {
             old.get(*name).map(|o| &o.versions) != new.get(*name).map(|o| &o.versions)
         };
@@ -139,7 +140,8 @@ impl Divergence {
         origin: Option<Origin>,
         is_equal: bool,
     ) -> Result<(), Failed> {
-        let (tag, mentioned) = (real.tag(), names(sql));
+        let tag = real.tag();
+        let mentioned = names(sql);
         let is_constant = has_verb(tag, "SELECT EXPLAIN")
             && !mentioned.contains("into")
             && !mentioned.contains("create")

@@ -227,7 +227,8 @@ impl Comparison {
         );
         self.log += &heading;
         if outcome != Outcome::Equal {
-            let (one, other) = (describe(&real, &simulated), describe(&simulated, &real));
+            let one = describe(&real, &simulated);
+            let other = describe(&simulated, &real);
             let entry = Difference::new(&query.sql, &one, &other).entry("  statement");
             self.log += &entry;
             if matches!(
@@ -238,7 +239,8 @@ impl Comparison {
             }
         }
         if real.status != Status::Disconnected {
-            let (replies, is_equal) = ((&real, &simulated), outcome == Outcome::Equal);
+            let replies = (&real, &simulated);
+            let is_equal = outcome == Outcome::Equal;
             self.divergence
                 .record(&mut self.real, &query.sql, replies, origin, is_equal)?;
         }
@@ -283,7 +285,8 @@ fn compare(suite: &Path, name: &str) -> Result<Counts, Failed> {
     for query in setup_for(suite, &text)? {
         comparison.run("test_setup", &query)?;
     }
-    let (mut counts, mut script) = (Counts::default(), Script::new(&text, suite));
+    let mut counts = Counts::default();
+    let mut script = Script::new(&text, suite);
     while let Some(query) = script.next() {
         let located = |error: Failed| format!("{name}:{}: {error:?}", query.line);
         let (outcome, reply) = comparison.run(name, &query).map_err(located)?;
@@ -312,7 +315,8 @@ fn publish(table: &str) -> Result<(), Failed> {
 
 fn run(suite: &Path) -> Result<(), Failed> {
     let requested = std::env::var("ROWLOCK_REGRESS_FILES").ok();
-    let (mut table, mut total) = (HEADER.to_owned(), Counts::default());
+    let mut table = HEADER.to_owned();
+    let mut total = Counts::default();
     for name in requested.as_deref().unwrap_or(FILES).split_whitespace() {
         let counts = compare(suite, name)?;
         table += &table_row(&format!("`{name}`"), counts);

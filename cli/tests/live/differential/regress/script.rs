@@ -52,7 +52,9 @@ pub(super) fn names(sql: &str) -> BTreeSet<String> {
 
 /// Returns the lowercase words outside of parentheses and strings, with their offsets.
 pub(super) fn outer_words(sql: &str) -> Vec<(usize, String)> {
-    let (mut words, mut at, mut depth) = (Vec::new(), 0, 0);
+    let mut words = Vec::new();
+    let mut at = 0;
+    let mut depth = 0;
     while let Some(first) = sql[at..].chars().next() {
         let name = leading_name(&sql[at..]);
         let quoted = skip_quoted_or_comment(sql, at, Dialect::Postgres);

@@ -71,7 +71,8 @@ fn batch_len<H: Host>(deliveries: &[LeaseDelivery<H>]) -> usize {
 async fn ack_together<H: Host>(batch: &mut [LeaseDelivery<H>]) -> Vec<Result<(), ClaimError>> {
     let shared = Arc::clone(&batch[0].shared);
     let mut results = vec![Err(ClaimError::LeaseLost); batch.len()];
-    let (mut indexes, mut held) = (Vec::new(), Vec::new());
+    let mut indexes = Vec::new();
+    let mut held = Vec::new();
     for (index, delivery) in batch.iter().enumerate() {
         if delivery.unsettled
             && let Ok(settling) = shared.slots.begin_settle(delivery.slot).await
@@ -173,7 +174,8 @@ async fn send_counting<H: Host>(
     statement: &Statement,
     params: &Params,
 ) -> Result<BatchOutcome, ClaimError> {
-    let (host, jobs) = (shared.pool.host(), params.batch_ids.len());
+    let host = shared.pool.host();
+    let jobs = params.batch_ids.len();
     host.name_step("begin");
     // At REPEATABLE READ, the statement would also lock gaps and keep the rows that do not match.
     let begin = Begin::new(shared.dialect, Some(Isolation::ReadCommitted));

@@ -68,7 +68,8 @@ impl SqlBuilder<'_> {
     /// Builds the claim for PostgreSQL. The locking `SELECT` is in a CTE, which runs once. As an
     /// `IN` subquery it could be re-run for each row, applying the limit each time.
     fn claim_with_cte(&self, locked_until: &str) -> Statement {
-        let (id, columns) = (&self.table.id, self.columns());
+        let id = &self.table.id;
+        let columns = self.columns();
         let mut w = self.writer();
         w.raw("WITH candidate AS (");
         self.select_claimable(&mut w, &columns, true);

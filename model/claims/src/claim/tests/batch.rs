@@ -27,10 +27,8 @@ fn ack(
     });
     host.set_dialect(dialect);
     host.run(async {
-        let (pool, table) = (
-            Pool::new(host.clone(), 1),
-            small_table().locked_until("until"),
-        );
+        let pool = Pool::new(host.clone(), 1);
+        let table = small_table().locked_until("until");
         let queue = Lease::open(pool, dialect, table, LeaseOptions::default()).unwrap();
         let mut deliveries = queue.claim(1_000).await.unwrap();
         host.take_log();

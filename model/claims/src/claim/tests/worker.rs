@@ -36,15 +36,14 @@ fn work(claims: Vec<Result<QueryResult, DbError>>) -> (Result<WorkerStats, Claim
         }
     });
     let shutdown = Shutdown::new();
-    let (timer, signal) = (host.clone(), shutdown.clone());
+    let timer = host.clone();
+    let signal = shutdown.clone();
     host.spawn(async move {
         timer.sleep(Duration::from_secs(150)).await;
         signal.request();
     });
-    let (pool, table) = (
-        Pool::new(host.clone(), 1),
-        small_table().locked_until("until"),
-    );
+    let pool = Pool::new(host.clone(), 1);
+    let table = small_table().locked_until("until");
     let queue = Lease::open(pool, Dialect::Postgres, table, LeaseOptions::default()).unwrap();
     let options = WorkerOptions {
         poll_interval: Duration::from_secs(60),

@@ -141,7 +141,8 @@ fn options() -> GuardOptions {
 
 fn run_apply(env: &FakeEnvironment, confirmation: &Confirmation) -> Report {
     let host = env.host();
-    let (mut destination, mut journal) = (env.clone(), env.clone());
+    let mut destination = env.clone();
+    let mut journal = env.clone();
     let report = host.run(apply(
         &host,
         &plan(),
@@ -156,7 +157,9 @@ fn run_apply(env: &FakeEnvironment, confirmation: &Confirmation) -> Report {
 
 fn run_sync(env: &FakeEnvironment, confirmation: &Confirmation) -> Report {
     let host = env.host();
-    let (mut workspace, mut destination, mut journal) = (env.clone(), env.clone(), env.clone());
+    let mut workspace = env.clone();
+    let mut destination = env.clone();
+    let mut journal = env.clone();
     let report = host.run(sync(
         &host,
         "alpha",

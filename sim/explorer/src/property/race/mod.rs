@@ -115,7 +115,8 @@ impl GlobalState {
             return Arc::clone(names);
         }
         let mark = self.db.mark();
-        let (session, query) = (self.db.connect(None), format!("{sql} LIMIT 0"));
+        let session = self.db.connect(None);
+        let query = format!("{sql} LIMIT 0");
         let request = Request::Exec(self.db.prepare(&query), [].into());
         let names: Arc<[Arc<str>]> = match self.db.submit(session, &request) {
             Progress::Done(Response::Exec(Ok(result))) if result.columns.len() >= count => {
@@ -150,7 +151,8 @@ impl GlobalState {
 
     /// Returns the outcome of the current state.
     fn current_run(&mut self) -> Result<Run, PathAbort> {
-        let (mut events, mut processes) = (Vec::new(), Vec::new());
+        let mut events = Vec::new();
+        let mut processes = Vec::new();
         for process in 0..self.state.processes.len() {
             let mut tally = self.tally(process);
             if tally.answers.is_empty() && self.state.processes[process].phase == Phase::Done {
@@ -180,10 +182,14 @@ impl GlobalState {
         if self.race.is_none() {
             return Ok(());
         }
-        let (initial, now) = (self.read_tables(|_| true)?, self.db.now_micros());
+        let initial = self.read_tables(|_| true)?;
+        let now = self.db.now_micros();
         let race = self.race();
-        (race.initial, race.start_micros) = (initial.into(), now);
-        (race.oracle, race.shortfall, race.unprobed) = (None, None, None);
+        race.initial = initial.into();
+        race.start_micros = now;
+        race.oracle = None;
+        race.shortfall = None;
+        race.unprobed = None;
         race.plans.get_or_insert_default();
         let found = SerialRuns::collect(self)?;
         // A random value can equal the one that it replaces, so even the number of changes varies.
@@ -239,7 +245,8 @@ impl GlobalState {
             // The search meets the same error.
             let reason = "the serial runs fail with this plan".to_owned();
             let race = self.race();
-            (race.oracle, race.shortfall) = (None, Some(VacuousReason::NotExercised(reason)));
+            race.oracle = None;
+            race.shortfall = Some(VacuousReason::NotExercised(reason));
         }
     }
 

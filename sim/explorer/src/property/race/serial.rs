@@ -82,7 +82,8 @@ pub(super) struct SerialRuns {
 impl SerialRuns {
     /// Collects the runs from the current state, which is restored afterward.
     pub(super) fn collect(global: &mut GlobalState) -> Result<SerialRuns, PathAbort> {
-        let (mark, counters) = (global.mark(), global.counters);
+        let mark = global.mark();
+        let counters = global.counters;
         let was_recording = std::mem::replace(&mut global.config.recording, true);
         let result = loop {
             let observed = global.observation_count();
@@ -98,7 +99,8 @@ impl SerialRuns {
                 break result.map(|()| found);
             }
         };
-        (global.config.recording, global.counters) = (was_recording, counters);
+        global.config.recording = was_recording;
+        global.counters = counters;
         result
     }
 
@@ -164,7 +166,8 @@ impl SerialRuns {
         turn: Turn,
         first: Option<Choice>,
     ) -> Result<(), PathAbort> {
-        let (mark, length) = (global.mark(), self.path.len());
+        let mark = global.mark();
+        let length = self.path.len();
         self.branches += 1;
         let result = self.follow(global, turn, first);
         self.branches -= 1;

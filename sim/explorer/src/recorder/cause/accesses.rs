@@ -193,7 +193,8 @@ impl<'a> Accesses<'a> {
     /// locks that remain, or `None` unless all of them succeed.
     pub(super) fn run_in_session(&self, steps: &[usize]) -> Option<(QueryResult, Vec<LockEntry>)> {
         let mut db = self.simulators()?[0].clone();
-        let (session, mut last) = (db.connect(None), None);
+        let session = db.connect(None);
+        let mut last = None;
         for step in steps {
             let statement = self.statement(*step)?;
             let request = Request::Exec(db.prepare(&statement.sql), statement.args[..].into());
@@ -233,11 +234,13 @@ impl<'a> Accesses<'a> {
     }
 
     fn try_reflects(&self, step: usize, write: &Write<'_>) -> Option<bool> {
-        let (replaced, changed) = (write.old?, write.changed_columns());
+        let replaced = write.old?;
+        let changed = write.changed_columns();
         if changed.is_empty() || !self.is_query(step) {
             return None;
         }
-        let (query, db) = (self.statement(step)?, &mut self.simulators()?[0].clone());
+        let query = self.statement(step)?;
+        let db = &mut self.simulators()?[0].clone();
         let (before, _) = trace_and_commit(db, query)?;
         let (_, events) = trace_and_commit(db, self.statement(write.step)?)?;
         let (old, new) = self.update_of(write, &events)?;

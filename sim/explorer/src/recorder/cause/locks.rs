@@ -55,10 +55,12 @@ impl Run<'_> {
 
     /// Explains a statement that timed out by the chain of waits in front of it.
     pub(super) fn timeout(&self) -> Found {
-        let (step, events) = (self.effects.failure?, self.log.events);
+        let step = self.effects.failure?;
+        let events = self.log.events;
         let is_timeout = matches!(events[step].choice, Choice::Expire(_));
         let state = self.trace.states.get(step).filter(|_| is_timeout)?;
-        let (mut facts, mut waiters) = (Vec::new(), BTreeSet::new());
+        let mut facts = Vec::new();
+        let mut waiters = BTreeSet::new();
         let mut waiter = self.session(step)?;
         while let Some(edge) = state.waits.iter().find(|edge| edge.waiter == waiter)
             && waiters.insert(waiter)
@@ -86,7 +88,8 @@ impl Run<'_> {
             }
             _ => None,
         });
-        let (table, own) = (self.log.tables.name(table?)?, self.session(read));
+        let table = self.log.tables.name(table?)?;
+        let own = self.session(read);
         let is_on_table = |lock: &LockEntry| match &lock.range {
             Some(range) => range.table == table,
             None => (lock.object.rsplit_once(' ')).is_some_and(|(name, _)| name == table),
@@ -106,8 +109,10 @@ impl Run<'_> {
     /// Explains a request, without a wait, for an advisory lock or for a lock on a whole database.
     pub(super) fn lock_request(&self) -> Found {
         let step = self.decisive()?;
-        let (own, states) = (Some(self.session(step)?), &self.trace.states);
-        let (before, after) = (states.get(step)?, states.get(step + 1)?);
+        let own = Some(self.session(step)?);
+        let states = &self.trace.states;
+        let before = states.get(step)?;
+        let after = states.get(step + 1)?;
         let refused = |lock| {
             let fact = self.held(step, lock, LockFate::Refused(step))?;
             Some((Pattern::LockNotAvailable, vec![fact]))
@@ -142,7 +147,8 @@ impl Run<'_> {
     /// Finds that a lock of the state with index `at` outlasted a release because it was taken twice.
     /// Returns the steps that took it, took it again and released it, and the fact.
     fn stacked(&self, at: usize, lock: &LockEntry) -> Option<([usize; 3], Fact)> {
-        let (log, taken) = (self.log, self.taken(at, lock)?);
+        let log = self.log;
+        let taken = self.taken(at, lock)?;
         let holds = |steps: &[usize]| {
             let (_, locks) = log.run_in_session(steps)?;
             Some((locks.iter()).any(|l| (&l.kind, &l.object) == (&lock.kind, &lock.object)))
@@ -164,7 +170,8 @@ impl Run<'_> {
     /// Explains a query whose result would differ if its session had taken an advisory lock only once.
     pub(super) fn stacked_lock(&self) -> Found {
         let step = self.decisive().filter(|step| self.log.is_query(*step))?;
-        let (own, rows) = (self.session(step), &self.result(step)?.rows);
+        let own = self.session(step);
+        let rows = &self.result(step)?.rows;
         let is_same = |steps: &[usize]| Some(self.log.run_in_session(steps)?.0.rows == *rows);
         let mut locks = granted(self.trace.states.get(step)?)
             .filter(|(_, lock)| is_advisory(lock) && lock.session == own);
@@ -179,11 +186,13 @@ impl Run<'_> {
     /// Finds a lock that the server took from a session, before an effect that the lock should have
     /// protected or kept out.
     pub(super) fn lost_lock(&self) -> Found {
-        let (events, states) = (self.log.events, &self.trace.states);
+        let events = self.log.events;
+        let states = &self.trace.states;
         let is_fault =
             |at: &usize| matches!(events[*at].choice, Choice::Kill(_) | Choice::Expire(_));
         let fact = (0..events.len()).filter(is_fault).find_map(|step| {
-            let (own, after) = (Some(self.session(step)?), states.get(step + 1)?);
+            let own = Some(self.session(step)?);
+            let after = states.get(step + 1)?;
             let is_holder = |at: &usize| process(&events[*at]) == process(&events[step]);
             let mut locks = granted(&states[step]).filter(|(_, lock)| {
                 lock.session == own && on_object(after, lock).all(|(_, kept)| kept.session != own)
@@ -211,7 +220,8 @@ impl Run<'_> {
 
     /// Finds an advisory lock from `step` that remains at the end, if the violation ends with the sessions.
     pub(super) fn leaked_lock(&self, step: usize) -> Option<Fact> {
-        let (last, own) = (self.trace.states.len().checked_sub(1)?, self.session(step));
+        let last = self.trace.states.len().checked_sub(1)?;
+        let own = self.session(step);
         let state = &self.trace.states[last];
         let (index, lock) = granted(state).find(|(_, lock)| {
             let start = super::start_of(self.log.events, step);

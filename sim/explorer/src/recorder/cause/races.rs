@@ -422,7 +422,8 @@ impl<'a> Search<'a, '_> {
     /// Returns whether a read left nothing behind for `effect`: its statement returned no rows, its
     /// transaction was rolled back, and its session has since gone on to another one.
     fn is_abandoned(&self, read: &Read<'_>, effect: usize) -> bool {
-        let (log, events) = (self.log, self.log.events);
+        let log = self.log;
+        let events = self.log.events;
         let is_own = |step: usize| events[step].actor == events[read.step].actor;
         let mut outcomes = (read.step..events.len()).filter(|step| is_own(*step));
         let returns_rows = outcomes.find_map(|step| match &events[step].outcome {
@@ -465,7 +466,8 @@ impl<'a> Search<'a, '_> {
     /// Returns the first dependency of each kind that puts the writer before the reader.
     fn closing_links(&self, read: &Read<'a>, missed: &'a Write<'a>) -> Vec<Link<'a>> {
         let log = self.log;
-        let (reader, writer) = (self.party(read.step), self.party(missed.step));
+        let reader = self.party(read.step);
+        let writer = self.party(missed.step);
         let writes_of = |party| (log.writes.iter()).filter(move |w| self.party(w.step) == party);
         let reads_of = |party| (log.reads.iter()).filter(move |r| self.party(r.step) == party);
         let mut own = writes_of(reader).filter(|own| own.step >= read.step);

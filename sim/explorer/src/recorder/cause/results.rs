@@ -34,7 +34,8 @@ impl Run<'_> {
                 .chain(self.counted_writes())
                 .find_map(|write| self.reused_key(write))
         {
-            (cause.pattern, cause.anomaly) = (Some(Pattern::ReusedId), None);
+            cause.pattern = Some(Pattern::ReusedId);
+            cause.anomaly = None;
             cause.facts.retain(|fact| matches!(fact, Fact::Failed(_)));
             cause.facts.insert(0, fact);
         }
@@ -42,7 +43,8 @@ impl Run<'_> {
             && let [Fact::Missed { read, change, .. }] = &cause.facts[..]
         {
             let commit = self.end_of_transaction(change.step).filter(|at| at < read);
-            let (read, overtaking) = (*read, self.overtaking_insert(*read, change));
+            let read = *read;
+            let overtaking = self.overtaking_insert(read, change);
             cause.facts.push(Fact::Invisible { read, commit });
             cause.facts.extend(overtaking);
         }
@@ -64,7 +66,8 @@ impl Run<'_> {
         } else if let Some((pattern, facts)) = (derivations.iter().find_map(|derive| derive(self)))
             .or_else(|| Some((Pattern::Cascade, vec![cascade?])))
         {
-            (cause.pattern, cause.is_partial) = (Some(pattern), true);
+            cause.pattern = Some(pattern);
+            cause.is_partial = true;
             cause.facts.splice(..0, facts);
         }
     }
@@ -182,7 +185,8 @@ impl Run<'_> {
 
     /// Finds the action of a foreign key that changed a row which the property looked at.
     fn cascade(&self) -> Option<Fact> {
-        let (log, cascades) = (self.log, &self.side_effects.cascades);
+        let log = self.log;
+        let cascades = &self.side_effects.cascades;
         // After a change of the schema, the writes of a run are unknown.
         let checked = match self.subject {
             Subject::Query(sql) if log.writes.is_empty() && !cascades.is_empty() => {
@@ -360,7 +364,8 @@ impl Run<'_> {
 
     /// Finds two counted writes to one row, of which the decisive one took no notice of the other.
     fn blind_write(&self) -> Found {
-        let (log, step) = (self.log, self.decisive()?);
+        let log = self.log;
+        let step = self.decisive()?;
         let is_own = |at: usize| process(&log.events[at]) == process(&log.events[step]);
         let later = self.counted_writes().find(|write| write.step == step)?;
         let earlier = (self.counted_writes())

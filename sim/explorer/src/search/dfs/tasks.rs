@@ -207,7 +207,8 @@ impl Search<'_> {
         else {
             return;
         };
-        let (frame, above) = (&self.stack[at], &self.stack[at + 1]);
+        let frame = &self.stack[at];
+        let above = &self.stack[at + 1];
         let asleep = self.reducer.iter().flat_map(|reducer| {
             let entries = &reducer.sleep_stack[frame.sleep_start..above.sleep_start];
             (entries.iter().chain(&frame.explored)).map(|entry| reducer.export(*entry))
@@ -301,7 +302,8 @@ impl Search<'_> {
             let committed = self.global.db.committed_version();
             self.push(NO_STATE, self.global.mark(), 0, committed, 0);
             let frame = self.stack.last_mut().expect("a frame was pushed");
-            (frame.taken, frame.merged) = (Some(step.choice), step.merged.clone());
+            frame.taken = Some(step.choice);
+            frame.merged = step.merged.clone();
             if !self.apply_if_listed(step.choice)? {
                 return Ok(Replayed::Diverged);
             }

@@ -174,7 +174,8 @@ impl ActiveExploration {
                     && found.unsupported.is_none()
                     && interrupt::suspended(|| search.is_violated_by(&path))
                 {
-                    (found.violations, found.witness) = (vec![0], path);
+                    found.violations = vec![0];
+                    found.witness = path;
                 }
                 "a violation".to_owned()
             }
@@ -242,7 +243,8 @@ impl ActiveExploration {
 impl Job<'_> {
     /// Runs rounds until one ends for another reason than a wrong assumption.
     fn run(&self, progress: &mut OnProgress<'_>) -> Attempt {
-        let (mut round, scout) = (Arc::new(Round::new(Vec::new())), Once::new());
+        let mut round = Arc::new(Round::new(Vec::new()));
+        let scout = Once::new();
         self.run_threads(&round, progress, &|| {
             let mut is_first = false;
             scout.call_once(|| is_first = true);
@@ -252,7 +254,8 @@ impl Job<'_> {
                 Ok(())
             }
         });
-        let (mut reports, mut previous) = (Vec::new(), None);
+        let mut reports = Vec::new();
+        let mut previous = None;
         loop {
             let discoveries = [round.earlier.clone(), round.discoveries_except(None)].concat();
             let knowledge = round.knowledge.get().copied();
@@ -272,7 +275,8 @@ impl Job<'_> {
                     }),
                 };
             }
-            (round, previous) = (Arc::new(Round::new(discoveries)), knowledge);
+            round = Arc::new(Round::new(discoveries));
+            previous = knowledge;
             let collected = Mutex::new(Vec::new());
             self.run_threads(&round, progress, &|| {
                 let report = self.work(&round)?;

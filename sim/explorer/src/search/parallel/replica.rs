@@ -58,7 +58,8 @@ impl Job<'_> {
             ..self.limits.clone()
         };
         let reducer = run.reducer(self.reductions, self.injected_bug);
-        let (global, checks) = (&mut run.global, &mut run.checks);
+        let global = &mut run.global;
+        let checks = &mut run.checks;
         Search::new(global, checks, &limits, self.until, reducer).scout(round);
         Ok(())
     }
@@ -69,7 +70,8 @@ impl Job<'_> {
         let discoveries = discovery::count();
         let mut run = self.replica()?;
         let reducer = run.reducer(self.reductions, self.injected_bug);
-        let (global, checks) = (&mut run.global, &mut run.checks);
+        let global = &mut run.global;
+        let checks = &mut run.checks;
         let search = Search::new(global, checks, self.limits, self.until, reducer);
         let Some(result) = search.work(round, discoveries)? else {
             return Ok(None);
@@ -132,7 +134,8 @@ impl Job<'_> {
 impl ActiveExploration {
     /// Returns the flags that record whether something has happened in any execution.
     pub(super) fn flags(&mut self) -> impl Iterator<Item = &mut bool> {
-        let (global, checks) = (&mut self.global, &mut self.checks);
+        let global = &mut self.global;
+        let checks = &mut self.checks;
         (global.findings.flags())
             .chain([&mut checks.left_to_server_timer])
             .chain(&mut checks.occurred)
@@ -162,7 +165,8 @@ impl Watcher for RoundWatcher {
         if self.round.has_ended() {
             return Some("the end of the round".to_owned());
         }
-        let (total, own) = (&self.round.memory_bytes, limits::used_bytes());
+        let total = &self.round.memory_bytes;
+        let own = limits::used_bytes();
         let change = own.wrapping_sub(self.own_bytes.replace(own));
         if change != 0 {
             total.fetch_add(change, Relaxed);

@@ -259,7 +259,8 @@ impl MySql {
         stored: &StoredProgram,
         prelocks: &mut PrelockSet,
     ) {
-        let (kind, name) = (stored.program.kind(), &stored.program.name);
+        let kind = stored.program.kind();
+        let name = &stored.program.name;
         if kind != ProgramKind::Trigger {
             prelocks.lock(&lock_name(kind, name), MdlMode::SharedRead);
         }

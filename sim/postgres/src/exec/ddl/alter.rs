@@ -215,7 +215,8 @@ impl Exec<'_> {
     fn retype_keys(&mut self, table: &mut Table, column: usize, ty: Type) -> Result<(), Stop> {
         let keys = table.indexes.iter_mut().flat_map(|index| &mut index.keys);
         for key in keys.filter(|key| key.column == Some(column)) {
-            (key.ty, key.expr) = (ty, IndexKey::column_expr(column, ty));
+            key.ty = ty;
+            key.expr = IndexKey::column_expr(column, ty);
         }
         // Values that were distinct can be equal in the new type.
         for index in &table.indexes {

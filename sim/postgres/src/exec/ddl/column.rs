@@ -90,8 +90,10 @@ impl Exec<'_> {
             self.edit(Edit::Drop(sequence.id));
         }
         let definition = &mut table.columns[column];
-        (definition.dropped, definition.not_null) = (true, false);
-        (definition.default, definition.generated) = (None, None);
+        definition.dropped = true;
+        definition.not_null = false;
+        definition.default = None;
+        definition.generated = None;
         definition.name = format!("........pg.dropped.{}........", column + 1).into();
         derived
             .into_iter()

@@ -483,7 +483,8 @@ impl Exec<'_> {
                     return errors::unique_without_key(index);
                 };
                 let numbers: Vec<String> = numbers.iter().map(u32::to_string).collect();
-                let (name, schema) = (&new.name, number(&new.schema));
+                let name = &new.name;
+                let schema = number(&new.schema);
                 (
                     index,
                     "proname, proargtypes, pronamespace",

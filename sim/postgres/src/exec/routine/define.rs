@@ -34,7 +34,8 @@ fn redirect_calls<'e>(exprs: impl Iterator<Item = &'e mut Expr>, new: &Arc<Routi
             if let Expr::Routine { routine, .. } = e
                 && routine.id == new.id
             {
-                (*routine, found) = (Arc::clone(new), true);
+                *routine = Arc::clone(new);
+                found = true;
             }
             true
         });
@@ -161,7 +162,8 @@ impl Exec<'_> {
 
     /// Updates the functions whose signature uses the row type of a table that has been altered.
     pub(in crate::exec) fn follow_row_type(&mut self, old: &Table) -> Result<(), Stop> {
-        let (new, row) = (self.table(old.id), Type::Row(old.row_type()));
+        let new = self.table(old.id);
+        let row = Type::Row(old.row_type());
         if Type::Row(new.row_type()) == row {
             return Ok(());
         }

@@ -133,7 +133,8 @@ impl<'r> Frame<'r> {
             let mut slot = Slot::value(name, declared.ty, Value::Null);
             slot.qualifier = Some(Arc::clone(&routine.name));
             if let Type::Row(ty) = declared.ty {
-                (slot.shape, slot.value) = (SlotType::Row(columns_of(ty)), Datum::Record(None));
+                slot.shape = SlotType::Row(columns_of(ty));
+                slot.value = Datum::Record(None);
             }
             frame.state.slots.push(slot);
         }
@@ -230,7 +231,8 @@ impl<'r> Frame<'r> {
             columns_first: false,
             numbered: self.arg_count,
         };
-        let (mut types, mut values) = (Vec::new(), Vec::new());
+        let mut types = Vec::new();
+        let mut values = Vec::new();
         let mut kinds: Vec<VariableKind> = Vec::with_capacity(self.state.slots.len());
         for slot in &self.state.slots {
             let mut add = |value: Value, ty: Type| {

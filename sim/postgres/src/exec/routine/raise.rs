@@ -38,7 +38,8 @@ impl Exec<'_> {
             }
             RaiseKind::Options => {}
         }
-        let (mut detail, mut constraint) = (None::<String>, None::<String>);
+        let mut detail = None::<String>;
+        let mut constraint = None::<String>;
         for (option, value) in &raise.options {
             let Some(text) = self.text_or_null(frame, value)? else {
                 return Err(

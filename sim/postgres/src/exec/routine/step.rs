@@ -644,7 +644,8 @@ impl Exec<'_> {
         }
         interrupt::reserve(2 * interrupt::size_of_value(&value))?;
         let text: Arc<str> = output::text(&value, ty).into();
-        let (mut types, mut values) = (Vec::new(), Vec::new());
+        let mut types = Vec::new();
+        let mut values = Vec::new();
         for value in using {
             let computed = self.eval_fragment(frame, value)?;
             types.push(computed.ty);

@@ -49,7 +49,10 @@ fn heavyweight_lock_row(store: &Store, lock: &HeldLock) -> Value {
                 row[6] = int(xid.0);
                 row[8] = int(1);
             } else {
-                (row[1], row[7], row[8], row[9]) = (int(xid.0), int(1), int(0), int(0));
+                row[1] = int(xid.0);
+                row[7] = int(1);
+                row[8] = int(0);
+                row[9] = int(0);
             }
             "spectoken"
         }

@@ -48,7 +48,8 @@ impl Store {
     /// Returns whether the new conflict `reader -> writer` completes a dangerous structure.
     fn is_dangerous(&self, reader: SxactId, writer: SxactId) -> bool {
         let ssi = self.ssi();
-        let (r, w) = (ssi.find(reader), ssi.find(writer));
+        let r = ssi.find(reader);
+        let w = ssi.find(writer);
         // The writer is a pivot whose Tout committed first and has since been removed.
         if w.is_committed() && w.conflict_out {
             return true;

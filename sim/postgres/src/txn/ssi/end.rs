@@ -164,10 +164,8 @@ impl Ssi {
             self.possibly_unsafe.retain(|(reader, _)| *reader != me);
             return;
         }
-        let (makes_unsafe, earliest) = (
-            commits && own_xact.wrote && own_xact.conflict_out,
-            own_xact.earliest_out,
-        );
+        let makes_unsafe = commits && own_xact.wrote && own_xact.conflict_out;
+        let earliest = own_xact.earliest_out;
         let readers: Vec<SxactId> = self
             .possibly_unsafe
             .iter()

@@ -78,7 +78,8 @@ fn hash(value: &Value) -> Result<u32, DbError> {
         Value::Bool(b) => hash_text(&u32::from(*b).to_le_bytes()),
         Value::Int(n) => {
             // An eight-byte integer hashes like a four-byte integer of the same value.
-            let (low, high) = (*n as u32, (*n >> 32) as u32);
+            let low = *n as u32;
+            let high = (*n >> 32) as u32;
             let folded = low ^ if *n >= 0 { high } else { !high };
             hash_text(&folded.to_le_bytes())
         }
@@ -249,7 +250,8 @@ impl Store {
             return;
         };
         let rows = self.index(index).entries.len();
-        let (before, now) = (buckets(first, rows), buckets(first, rows + 1));
+        let before = buckets(first, rows);
+        let now = buckets(first, rows + 1);
         if before == now {
             return;
         }

@@ -86,11 +86,15 @@ impl Store {
         &'s self,
         heap: &'s Heap,
     ) -> impl Iterator<Item = (VersionId, (u32, u32))> + 's {
-        let (mut page, mut item, mut used) = (0, 0, PAGE_HEADER);
+        let mut page = 0;
+        let mut item = 0;
+        let mut used = PAGE_HEADER;
         heap.items.iter().map(move |id| {
             let size = self.version(*id).size;
             if used + size > PAGE && item > 0 {
-                (page, item, used) = (page + 1, 0, PAGE_HEADER);
+                page += 1;
+                item = 0;
+                used = PAGE_HEADER;
             }
             used += size;
             item += 1;

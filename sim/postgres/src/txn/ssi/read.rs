@@ -145,7 +145,8 @@ impl Store {
         if reader.doomed {
             return Err(errors::serialization_pivot("conflict out checking"));
         }
-        let (session, csn) = (reader.session, reader.csn);
+        let session = reader.session;
+        let csn = reader.csn;
         let visible = self.visible(session, snapshot, version);
         let version = self.version(version);
         let writer = if visible {
@@ -179,7 +180,8 @@ impl Store {
 
     /// Handles a reader that did not see the write of a concurrent transaction.
     fn handle_conflict_out(&mut self, me: SxactId, writer: SxactId) -> Result<(), DbError> {
-        let (reader_xact, writer_xact) = (self.ssi().find(me), self.ssi().find(writer));
+        let reader_xact = self.ssi().find(me);
+        let writer_xact = self.ssi().find(writer);
         if writer_xact.doomed {
             return Ok(());
         }

@@ -100,7 +100,8 @@ impl Binder<'_> {
 
     fn calls_in(&mut self, expr: &mut Expr) -> Calls {
         let level = self.level();
-        let (mut calls, mut windows) = (Calls::default(), Vec::new());
+        let mut calls = Calls::default();
+        let mut windows = Vec::new();
         let names = &level.aggregate_names;
         let aggregate = |part: &Expr, depth| match *part {
             Expr::Group { index, .. } if depth == 0 => Some(Arc::clone(&names[index as usize])),

@@ -60,7 +60,8 @@ impl Binder<'_> {
             return errors::unsupported("comparing a row with a subquery", at);
         }
         if matches!(left.kind, NodeKind::Row(_)) || matches!(right.kind, NodeKind::Row(_)) {
-            let (left, right) = (self.row_fields(left)?, self.row_fields(right)?);
+            let left = self.row_fields(left)?;
+            let right = self.row_fields(right)?;
             if left.len() != right.len() {
                 return Err(self.wrong_column_count(left.len(), at));
             }
@@ -74,7 +75,8 @@ impl Binder<'_> {
                 .collect();
             return Ok(self.predicate(Expr::CompareRows { op, fields }, at));
         }
-        let (left, right) = (self.expr(left)?, self.expr(right)?);
+        let left = self.expr(left)?;
+        let right = self.expr(right)?;
         self.check_date(&left, &right)?;
         self.check_date(&right, &left)?;
         Ok(self.predicate(self.comparison_expr(op, left, right), at))

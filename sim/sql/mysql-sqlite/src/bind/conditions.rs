@@ -227,7 +227,8 @@ fn collect_from_conjunct(
     };
     match &conjunct.expr {
         Expr::Compare { op, by, sides } => {
-            let (left, right) = (&sides.0, &sides.1);
+            let left = &sides.0;
+            let right = &sides.1;
             let found = builder.condition(left, key_op(*op), vec![right.clone()], *by);
             if !matches!(op, Compare::IsNot) {
                 out.extend(found);
@@ -253,7 +254,9 @@ fn collect_from_conjunct(
             by,
             negated: false,
         } => {
-            let (expr, low, high) = (&parts.0, &parts.1, &parts.2);
+            let expr = &parts.0;
+            let low = &parts.1;
+            let high = &parts.2;
             out.extend(builder.condition(expr, KeyOp::Ge, vec![low.clone()], by.0));
             out.extend(builder.condition(expr, KeyOp::Le, vec![high.clone()], by.1));
         }
@@ -398,7 +401,8 @@ fn exists_to_in(plan: &SubPlan, number: usize) -> Option<(Expr, Comparison, SubP
     plan.query.body = Body::Select(Box::new(select));
     plan.query.sort.clear();
     plan.query.columns.truncate(1);
-    (plan.uncorrelated, plan.kind) = (true, SubqueryKind::Rows);
+    plan.uncorrelated = true;
+    plan.kind = SubqueryKind::Rows;
     Some((outer, by, plan))
 }
 
@@ -445,7 +449,8 @@ fn in_to_exists(left: &Expr, by: Comparison, plan: &SubPlan) -> Option<Expr> {
     let mut plan = plan.clone();
     plan.query.body = Body::Select(Box::new(select));
     plan.query.sort.clear();
-    (plan.uncorrelated, plan.kind) = (false, SubqueryKind::Exists);
+    plan.uncorrelated = false;
+    plan.kind = SubqueryKind::Exists;
     Some(Expr::Exists(Box::new(plan)))
 }
 
@@ -503,7 +508,8 @@ fn or_to_ranges(builder: &ConditionBuilder<'_>, items: &[Expr]) -> Option<KeyCon
                 if !same || comparison.is_some_and(|comparison| comparison != by) {
                     return None;
                 }
-                (column, comparison) = (Some(expr), Some(by));
+                column = Some(expr);
+                comparison = Some(by);
                 arm.push((op, operands.len()));
                 operands.push(value.clone());
             }

@@ -444,7 +444,8 @@ impl Binder<'_> {
         name: &ast::Ident,
         is_check: bool,
     ) -> Result<Alter, DbError> {
-        let (at, name) = (name.at, &name.name);
+        let at = name.at;
+        let name = &name.name;
         if let Some(check) = table.check(name) {
             return Ok(Alter::DropCheck(check));
         }

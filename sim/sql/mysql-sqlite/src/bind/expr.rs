@@ -207,7 +207,9 @@ impl Binder<'_> {
         negated: bool,
         at: usize,
     ) -> Result<TypedExpr, DbError> {
-        let (expr, low, high) = (self.expr(expr)?, self.expr(low)?, self.expr(high)?);
+        let expr = self.expr(expr)?;
+        let low = self.expr(low)?;
+        let high = self.expr(high)?;
         let by = (self.comparison(&expr, &low), self.comparison(&expr, &high));
         let between = Expr::Between {
             parts: Box::new((expr.expr, low.expr, high.expr)),
@@ -294,7 +296,8 @@ impl Binder<'_> {
         negated: bool,
         at: usize,
     ) -> Result<TypedExpr, DbError> {
-        let (expr, pattern) = (self.expr(expr)?, self.expr(pattern)?);
+        let expr = self.expr(expr)?;
+        let pattern = self.expr(pattern)?;
         if kind == Match::Regexp && self.is_sqlite() {
             return Err(errors::sqlite(1, "no such function: REGEXP").at(at));
         }
@@ -357,7 +360,8 @@ impl Binder<'_> {
         subtract: bool,
         at: usize,
     ) -> Result<TypedExpr, DbError> {
-        let (expr, amount) = (self.expr(expr)?, self.expr(amount)?);
+        let expr = self.expr(expr)?;
+        let amount = self.expr(amount)?;
         let ty = rules::date_add(&expr.ty, &amount.ty, unit, self.dialect);
         if matches!((expr.ty.kind, ty.kind), (Kind::Time(_), Kind::DateTime(_))) {
             return errors::unsupported("converting a TIME value to a date or datetime", at);
@@ -379,7 +383,8 @@ impl Binder<'_> {
         at: usize,
     ) -> Result<TypedExpr, DbError> {
         let unit = Expr::Const(Value::Int(unit as i64));
-        let (from, to) = (self.expr(from)?, self.expr(to)?);
+        let from = self.expr(from)?;
+        let to = self.expr(to)?;
         if matches!(from.ty.kind, Kind::Time(_)) || matches!(to.ty.kind, Kind::Time(_)) {
             return errors::unsupported("converting a TIME value to a date or datetime", at);
         }
@@ -549,12 +554,11 @@ impl Binder<'_> {
         right: &Node,
         at: usize,
     ) -> Result<TypedExpr, DbError> {
-        let (mut left, mut right) = (self.expr(left)?, self.expr(right)?);
+        let mut left = self.expr(left)?;
+        let mut right = self.expr(right)?;
         if op != Binary::Concat {
-            (left, right) = (
-                self.in_numeric_context(left),
-                self.in_numeric_context(right),
-            );
+            left = self.in_numeric_context(left);
+            right = self.in_numeric_context(right);
         }
         let (arithmetic, ty) = match op {
             Binary::Concat => (

@@ -493,7 +493,8 @@ impl Binder<'_> {
         self.ctes = ctes;
         let bound = bound.map_err(|error| match &*error.code {
             "1146" | "1054" => {
-                let (database, name) = (self.catalog.database(), &view.name);
+                let database = self.catalog.database();
+                let name = &view.name;
                 let message = format!(
                     "View '{database}.{name}' references invalid table(s) or column(s) or function(s) or \
                      definer/invoker of view lack rights to use them"

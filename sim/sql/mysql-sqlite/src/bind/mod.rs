@@ -381,7 +381,8 @@ impl<'c> Binder<'c> {
         let clause = std::mem::take(&mut self.clause);
         let fields = std::mem::replace(&mut self.field_list_name, "SELECT");
         let result = body(self);
-        (self.clause, self.field_list_name) = (clause, fields);
+        self.clause = clause;
+        self.field_list_name = fields;
         self.levels.pop();
         result
     }

@@ -504,7 +504,8 @@ pub(crate) fn arithmetic(
     ) {
         return (Arithmetic::Unsigned, default_type(Kind::Unsigned, dialect));
     }
-    let (l, r) = (numeric_kind(left.kind), numeric_kind(right.kind));
+    let l = numeric_kind(left.kind);
+    let r = numeric_kind(right.kind);
     let unsigned = match op {
         Binary::Modulo => l == Kind::Unsigned,
         _ => l == Kind::Unsigned || r == Kind::Unsigned,
@@ -526,11 +527,10 @@ pub(crate) fn arithmetic(
     if l == Kind::Double || r == Kind::Double {
         return (Arithmetic::Double, default_type(Kind::Double, dialect));
     }
-    let (ls, rs) = (u32::from(scale_of(l)), u32::from(scale_of(r)));
-    let (lw, rw) = (
-        left.width.digits.saturating_sub(ls),
-        right.width.digits.saturating_sub(rs),
-    );
+    let ls = u32::from(scale_of(l));
+    let rs = u32::from(scale_of(r));
+    let lw = left.width.digits.saturating_sub(ls);
+    let rw = right.width.digits.saturating_sub(rs);
     let exact =
         op == Binary::Divide || matches!((l, r), (Kind::Decimal(_), _) | (_, Kind::Decimal(_)));
     if exact {
@@ -661,7 +661,8 @@ fn mixed_signs(signed: &Ty, unsigned: &Ty, dialect: Dialect) -> (Kind, u8) {
     if dialect == Dialect::MariaDb {
         return (Kind::Decimal(0), 0);
     }
-    let (s, u) = (signed.width.bytes, unsigned.width.bytes);
+    let s = signed.width.bytes;
+    let u = unsigned.width.bytes;
     let bytes = match u {
         _ if s > u => s,
         1..=3 => u + 1,

@@ -609,7 +609,8 @@ fn matches<E: Env>(
             mysql_text(value)
         }
     };
-    let (text, pattern) = (as_text(&text), as_text(&pattern));
+    let text = as_text(&text);
+    let pattern = as_text(&pattern);
     if sqlite && pattern.len() > SQLITE_MAX_PATTERN_BYTES {
         return Err(errors::sqlite(1, "LIKE or GLOB pattern too complex").into());
     }

@@ -138,7 +138,8 @@ fn sift_up(heap: &mut [usize], compare: impl Fn(usize, usize) -> Ordering) {
 fn sift_down(heap: &mut [usize], compare: impl Fn(usize, usize) -> Ordering) {
     let mut at = 0;
     loop {
-        let (left, right) = (2 * at + 1, 2 * at + 2);
+        let left = 2 * at + 1;
+        let right = 2 * at + 2;
         let Some(child) = heap.get(left) else { return };
         let larger = match heap.get(right) {
             Some(other) if compare(*other, *child).is_gt() => right,

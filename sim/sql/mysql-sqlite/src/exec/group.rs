@@ -386,7 +386,9 @@ fn average(arithmetic: Arithmetic, inputs: &[AggregateInput]) -> Result<Value, D
 
 /// Computes the variance with Welford's algorithm, as the servers do.
 fn variance(inputs: &[AggregateInput], of_sample: bool) -> Option<f64> {
-    let (mut count, mut mean, mut squares) = (0.0, 0.0, 0.0);
+    let mut count = 0.0;
+    let mut mean = 0.0;
+    let mut squares = 0.0;
     for sample in inputs {
         let value = as_float(&sample.args[0]);
         count += 1.0;

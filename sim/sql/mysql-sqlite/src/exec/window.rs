@@ -177,7 +177,8 @@ impl Partition<'_> {
     /// Returns the range of a row's peers: the rows with equal sort keys, including itself.
     fn peers(&self, row: usize) -> Range<usize> {
         let is_peer = |other: &usize| {
-            let (a, b) = (&self.keys[self.rows[row]].1, &self.keys[*other].1);
+            let a = &self.keys[self.rows[row]].1;
+            let b = &self.keys[*other].1;
             let mut pairs = a.iter().zip(b).zip(self.order);
             pairs.all(|((a, b), key)| compare_key(key, a, b).is_eq())
         };
@@ -253,7 +254,8 @@ fn distance(bound: FrameBound) -> Decimal {
 
 /// Returns a row's 1-based `NTILE` bucket. The first buckets get one extra row if needed.
 fn ntile_bucket(at: usize, count: usize, parts: usize) -> i64 {
-    let (size, larger) = (count / parts, count % parts);
+    let size = count / parts;
+    let larger = count % parts;
     let in_larger = larger * (size + 1);
     let tile = if at < in_larger {
         at / (size + 1)

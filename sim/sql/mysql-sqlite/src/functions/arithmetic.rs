@@ -129,7 +129,8 @@ fn sqlite_binary(op: Binary, left: &Value, right: &Value) -> Value {
         }
         _ => {}
     }
-    let (l, r) = (to_numeric(left), to_numeric(right));
+    let l = to_numeric(left);
+    let r = to_numeric(right);
     if let (Value::Int(a), Value::Int(b)) = (&l, &r) {
         let whole = match op {
             Binary::Add => a.checked_add(*b),
@@ -145,7 +146,8 @@ fn sqlite_binary(op: Binary, left: &Value, right: &Value) -> Value {
             return Value::Int(whole);
         }
     }
-    let (a, b) = (as_float(&l), as_float(&r));
+    let a = as_float(&l);
+    let b = as_float(&r);
     let result = match op {
         Binary::Add => a + b,
         Binary::Subtract => a - b,
@@ -153,7 +155,8 @@ fn sqlite_binary(op: Binary, left: &Value, right: &Value) -> Value {
         Binary::Divide if b == 0.0 => return Value::Null,
         Binary::Divide => a / b,
         Binary::Modulo => {
-            let (a, b) = (a as i64, b as i64);
+            let a = a as i64;
+            let b = b as i64;
             if b == 0 {
                 return Value::Null;
             }
@@ -181,7 +184,8 @@ fn sqlite_shift(value: i64, by: i64) -> i64 {
 /// Applies an operator in MySQL's `BIGINT` or `BIGINT UNSIGNED` arithmetic.
 fn integer_binary(op: Binary, left: &Value, right: &Value, unsigned: bool) -> Result<Value, Stop> {
     let whole = |value: &Value| round_decimal(as_decimal(value), 0).to_i128().unwrap_or(0);
-    let (a, b) = (whole(left), whole(right));
+    let a = whole(left);
+    let b = whole(right);
     let result = match op {
         Binary::Add => a + b,
         Binary::Subtract => a - b,
@@ -209,7 +213,8 @@ fn integer_binary(op: Binary, left: &Value, right: &Value, unsigned: bool) -> Re
 }
 
 fn decimal_binary(op: Binary, left: &Value, right: &Value, scale: u8) -> Result<Value, Stop> {
-    let (a, b) = (as_decimal(left), as_decimal(right));
+    let a = as_decimal(left);
+    let b = as_decimal(right);
     let result = match op {
         Binary::Add => a.checked_add(b),
         Binary::Subtract => a.checked_sub(b),

@@ -570,7 +570,8 @@ fn call_string(function: Function, args: &[Value], dialect: Dialect) -> Value {
             if dialect != Dialect::Sqlite && args.len() == 2 && !text(1).is_empty() =>
         {
             // MySQL strips repeated occurrences of the whole string, not individual characters.
-            let (all, cut) = (text(0), text(1));
+            let all = text(0);
+            let cut = text(1);
             let mut rest = &*all;
             if function != Function::TrimRight {
                 rest = rest.trim_start_matches(&*cut);
@@ -694,7 +695,8 @@ fn float_function(function: Function, args: &[Value]) -> Result<Value, Stop> {
 
 /// Implements `LOCATE(x, y, from)`, case-insensitively.
 fn locate(needle: &str, haystack: &str, from: i64) -> Value {
-    let (needle, haystack) = (needle.to_lowercase(), haystack.to_lowercase());
+    let needle = needle.to_lowercase();
+    let haystack = haystack.to_lowercase();
     let chars: Vec<char> = haystack.chars().collect();
     let Some(skipped) = usize::try_from(from.saturating_sub(1))
         .ok()

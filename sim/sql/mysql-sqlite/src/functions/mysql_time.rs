@@ -59,7 +59,9 @@ fn format(micros: i64, format: &str) -> Result<Value, Stop> {
     let (year, month, day) = civil::from_days(days);
     let rest = micros.rem_euclid(civil::DAY_MICROS);
     let seconds = rest / 1_000_000;
-    let (hour, minute, second) = (seconds / 3600, seconds / 60 % 60, seconds % 60);
+    let hour = seconds / 3600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     let twelve = (hour + 11) % 12 + 1;
     let half = if hour < 12 { "AM" } else { "PM" };
     let weekday = (days + 3).rem_euclid(7);

@@ -128,7 +128,9 @@ fn inspect(pattern: &str, ignores_case: bool) -> Option<Classes> {
         return None;
     }
     let mut classes = Classes::default();
-    let (mut rest, mut is_in_bracket, mut is_repeatable) = (pattern, false, false);
+    let mut rest = pattern;
+    let mut is_in_bracket = false;
+    let mut is_repeatable = false;
     while let Some(first) = rest.chars().next() {
         let second = rest.chars().nth(1);
         let mut length = first.len_utf8();
@@ -141,7 +143,8 @@ fn inspect(pattern: &str, ignores_case: bool) -> Option<Classes> {
                     return None;
                 }
                 classes.has_escaped |= !is_literal;
-                (length, is_repeatable) = (2, !is_boundary);
+                length = 2;
+                is_repeatable = !is_boundary;
             }
             '[' if is_in_bracket => {
                 let cased = CASED_CLASSES.iter().filter(|_| !ignores_case);
@@ -149,7 +152,10 @@ fn inspect(pattern: &str, ignores_case: bool) -> Option<Classes> {
                 length = named.find(|class| rest.starts_with(**class))?.len();
                 classes.has_named = true;
             }
-            ']' if is_in_bracket => (is_in_bracket, is_repeatable) = (false, true),
+            ']' if is_in_bracket => {
+                is_in_bracket = false;
+                is_repeatable = true;
+            }
             // These are operators on sets in some of the libraries.
             '&' | '~' | '-' if is_in_bracket && second == Some(first) => return None,
             _ if is_in_bracket => {}
@@ -179,7 +185,10 @@ fn inspect(pattern: &str, ignores_case: bool) -> Option<Classes> {
                     return None;
                 }
             }
-            '(' if rest.starts_with("(?:") => (length, is_repeatable) = (3, false),
+            '(' if rest.starts_with("(?:") => {
+                length = 3;
+                is_repeatable = false;
+            }
             '(' | '|' | '^' | '$' => is_repeatable = false,
             '}' => return None,
             _ => is_repeatable = true,

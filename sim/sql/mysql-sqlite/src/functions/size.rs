@@ -99,7 +99,9 @@ fn result_length(
         Function::PadLeft => ("lpad", count(1).saturating_mul(4)),
         Function::PadRight => ("rpad", count(1).saturating_mul(4)),
         Function::Replace => {
-            let (all, from, to) = (text(0), text(1), text(2));
+            let all = text(0);
+            let from = text(1);
+            let to = text(2);
             if from.is_empty() || to.len() <= from.len() {
                 return None;
             }

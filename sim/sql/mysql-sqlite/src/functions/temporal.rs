@@ -18,11 +18,14 @@ pub fn parse_date(text: &str) -> Option<i32> {
         return None;
     };
     let number = |part: &str| part.parse::<i64>().ok();
-    let (mut year, month, day) = (number(year)?, number(month)?, number(day)?);
+    let mut year = number(year)?;
+    let month = number(month)?;
+    let day = number(day)?;
     if parts[0].len() <= 2 {
         year += if year < 70 { 2000 } else { 1900 };
     }
-    let (m, d) = (u32::try_from(month).ok()?, u32::try_from(day).ok()?);
+    let m = u32::try_from(month).ok()?;
+    let d = u32::try_from(day).ok()?;
     if year > 9_999 || m > 12 {
         return None;
     }
@@ -70,9 +73,13 @@ pub fn time_from_number(number: Decimal) -> Option<i64> {
         .checked_mul(Decimal::from(1_000_000))?
         .trunc()
         .to_i64()?;
-    let (sign, micros) = (micros.signum(), micros.checked_abs()?);
-    let (whole, fraction) = (micros / 1_000_000, micros % 1_000_000);
-    let (hours, minutes, seconds) = (whole / 10_000, whole / 100 % 100, whole % 100);
+    let sign = micros.signum();
+    let micros = micros.checked_abs()?;
+    let whole = micros / 1_000_000;
+    let fraction = micros % 1_000_000;
+    let hours = whole / 10_000;
+    let minutes = whole / 100 % 100;
+    let seconds = whole % 100;
     if minutes > 59 || seconds > 59 || hours > 838 {
         return None;
     }
@@ -132,7 +139,8 @@ pub fn add_months(micros: i64, months: i64) -> i64 {
     let time = micros.rem_euclid(civil::DAY_MICROS);
     let (year, month, dom) = civil::from_days(day);
     let total = year * 12 + i64::from(month) - 1 + months;
-    let (year, month) = (total.div_euclid(12), total.rem_euclid(12) as u32 + 1);
+    let year = total.div_euclid(12);
+    let month = total.rem_euclid(12) as u32 + 1;
     let (next_year, next_month) = match month {
         12 => (year + 1, 1),
         _ => (year, month + 1),
@@ -153,7 +161,8 @@ pub fn months_between(a: i64, b: i64) -> i64 {
         let rest = (day, micros.rem_euclid(civil::DAY_MICROS));
         (year * 12 + i64::from(month), rest)
     };
-    let ((begin, begin_rest), (end, end_rest)) = (parts(a), parts(b));
+    let (begin, begin_rest) = parts(a);
+    let (end, end_rest) = parts(b);
     if end_rest < begin_rest {
         end - begin - 1
     } else {

@@ -31,7 +31,8 @@ pub(crate) fn timestamp_range(dialect: Dialect, is_wide: bool) -> RangeInclusive
 /// Parses `+HH:MM` or `-HH:MM` as minutes, if the server accepts that offset as a time zone.
 pub fn parse_offset(text: &str, dialect: Dialect) -> Option<i16> {
     let (hours, minutes) = text.strip_prefix(['+', '-'])?.split_once(':')?;
-    let (hours, minutes): (u8, u8) = (hours.parse().ok()?, minutes.parse().ok()?);
+    let hours: u8 = hours.parse().ok()?;
+    let minutes: u8 = minutes.parse().ok()?;
     let size = i16::from(hours) * 60 + i16::from(minutes);
     let offset = if text.starts_with('-') { -size } else { size };
     let range = match dialect {

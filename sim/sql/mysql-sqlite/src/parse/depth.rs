@@ -51,7 +51,8 @@ impl Parser<'_> {
         end: usize,
     ) -> Result<Node, DbError> {
         limits::work(1)?;
-        let (mut depth, mut height) = (subquery(&kind).map_or(0, |query| query.depth), 0);
+        let mut depth = subquery(&kind).map_or(0, |query| query.depth);
+        let mut height = 0;
         for_each_child(&kind, &mut |child| {
             depth = depth.max(child.depth);
             height = height.max(child.height);
@@ -88,7 +89,8 @@ impl Parser<'_> {
         if !eat_operator(self) {
             return Ok(first);
         }
-        let (at, mut height) = (first.at, first.height);
+        let at = first.at;
+        let mut height = first.height;
         let mut terms = vec![first];
         loop {
             let next = term(self)?;
@@ -101,7 +103,8 @@ impl Parser<'_> {
             }
         }
         let node = balance(terms, &mut |left, right| {
-            let (at, end) = (left.at, right.end);
+            let at = left.at;
+            let end = right.end;
             let left = Box::new(Node { height: 0, ..left });
             self.spanning(make(left, Box::new(Node { height: 0, ..right })), at, end)
         })?;

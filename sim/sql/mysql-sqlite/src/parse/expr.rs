@@ -28,7 +28,8 @@ impl Parser<'_> {
         left: Node,
         right: Node,
     ) -> Result<Node, DbError> {
-        let (at, end) = (left.at, right.end);
+        let at = left.at;
+        let end = right.end;
         self.spanning(make(Box::new(left), Box::new(right)), at, end)
     }
 
@@ -241,7 +242,8 @@ impl Parser<'_> {
         if self.starts_query() {
             // `IN ((SELECT 1), 2)` starts like a parenthesized query but is a list, so backtrack if
             // needed.
-            let (begin, params) = (self.pos, self.params);
+            let begin = self.pos;
+            let params = self.params;
             let nested = self.is_symbol("(");
             match self.query() {
                 Ok(query) if !nested || self.is_symbol(")") => select = Some(Box::new(query)),

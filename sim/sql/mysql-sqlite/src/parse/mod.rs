@@ -227,7 +227,8 @@ impl Parser<'_> {
 
     /// Returns to the token `pos`, before which there were `params` parameters.
     fn backtrack(&mut self, pos: usize, params: usize) -> Result<(), DbError> {
-        (self.pos, self.params) = (pos, params);
+        self.pos = pos;
+        self.params = params;
         // Building the discarded error took a pass over the text.
         limits::work(self.text.len() / 64)
     }

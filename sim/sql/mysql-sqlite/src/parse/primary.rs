@@ -148,7 +148,8 @@ impl Parser<'_> {
         if self.starts_query() {
             // `((SELECT 1) + 2)` starts like a parenthesized query but is an expression, so
             // backtrack if needed.
-            let (begin, params) = (self.pos, self.params);
+            let begin = self.pos;
+            let params = self.params;
             let nested = self.is_symbol("(");
             match self.query() {
                 Ok(query) if !nested || self.is_symbol(")") => {

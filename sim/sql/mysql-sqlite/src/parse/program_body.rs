@@ -154,7 +154,8 @@ impl Parser<'_> {
     /// Parses an ordinary SQL statement. An unsupported statement fails only when execution reaches
     /// it.
     fn sql_statement(&mut self) -> Result<(), DbError> {
-        let (offset, before) = (self.at(), self.pos);
+        let offset = self.at();
+        let before = self.pos;
         let tree = match self.top_level_statement() {
             Err(error) if error.class == ErrorClass::Unsupported => {
                 self.pos = before;
@@ -297,7 +298,8 @@ impl Parser<'_> {
     }
 
     fn if_statement(&mut self) -> Result<(), DbError> {
-        let (mut tests, mut ends) = (Vec::new(), Vec::new());
+        let mut tests = Vec::new();
+        let mut ends = Vec::new();
         let mut offset = self.at();
         self.expect_word("IF")?;
         loop {
@@ -337,12 +339,14 @@ impl Parser<'_> {
             }
             Some(operand)
         };
-        let (mut tests, mut ends) = (Vec::new(), Vec::new());
+        let mut tests = Vec::new();
+        let mut ends = Vec::new();
         while self.eat_word("WHEN") {
             let when = self.expr()?;
             let condition = match &operand {
                 Some(operand) => {
-                    let (at, end) = (when.at, when.end);
+                    let at = when.at;
+                    let end = when.end;
                     interrupt::reserve((operand.end - operand.at) * size_of::<Node>())?;
                     let sides = (Box::new(operand.clone()), Box::new(when));
                     self.spanning(NodeKind::Compare(Compare::Eq, sides.0, sides.1), at, end)?

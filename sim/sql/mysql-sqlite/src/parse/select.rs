@@ -573,7 +573,8 @@ impl Parser<'_> {
         if !self.symbol_ahead(open + 1, "(") {
             return self.starts_query();
         }
-        let (mut after, mut depth) = (open + 2, 1);
+        let mut after = open + 2;
+        let mut depth = 1;
         while depth > 0 && self.token_ahead(after).kind != TokenKind::End && limits::work(0).is_ok()
         {
             depth += i32::from(self.symbol_ahead(after, "("));

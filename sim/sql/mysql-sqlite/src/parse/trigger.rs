@@ -112,7 +112,8 @@ impl Parser<'_> {
 
 /// Wraps an expression as `SELECT expr`.
 fn select_expr(expr: Node) -> Statement {
-    let (at, end) = (expr.at, expr.end);
+    let at = expr.at;
+    let end = expr.end;
     let depth = expr.depth + limits::QUERY_DEPTH;
     let select = Select {
         items: vec![SelectItem::Expr(expr, None)],

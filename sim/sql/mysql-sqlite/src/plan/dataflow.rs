@@ -502,7 +502,8 @@ impl<'a> Analyzer<'a> {
                 self.flow.test_null(value);
             }
             Expr::Compare { op, by, sides } => {
-                let (left, right) = (self.expr(&mut sides.0), self.expr(&mut sides.1));
+                let left = self.expr(&mut sides.0);
+                let right = self.expr(&mut sides.1);
                 self.compare(left, right, *op, by);
             }
             Expr::InList { expr, items, .. } => {

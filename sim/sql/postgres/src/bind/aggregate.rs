@@ -146,7 +146,8 @@ impl Binder<'_> {
         inputs: impl Iterator<Item = &'e Expr>,
         at: usize,
     ) -> Result<(), DbError> {
-        let (mut uses_own_level, mut outer) = (false, false);
+        let mut uses_own_level = false;
+        let mut outer = false;
         for input in inputs {
             walk::expr(&mut input.clone(), 0, &mut |e, depth| {
                 if let Expr::Column { level, .. } = e {
@@ -299,7 +300,8 @@ impl Binder<'_> {
         value: Typed,
         binary: bool,
     ) -> Result<(AggregateFunction, Vec<Typed>, Type), DbError> {
-        let (name, value) = (self.resolve_unknown(name)?, self.resolve_unknown(value)?);
+        let name = self.resolve_unknown(name)?;
+        let value = self.resolve_unknown(value)?;
         let at = name.at;
         let name = Expr::Call {
             function: Function::JsonKey(name.ty),
@@ -451,7 +453,8 @@ impl Binder<'_> {
                     entry,
                     column,
                 } if *l == depth => {
-                    let (entry, column) = (*entry, *column);
+                    let entry = *entry;
+                    let column = *column;
                     let dependent = level.is_some_and(|l| {
                         is_functionally_dependent(
                             l.range.get(entry as usize).map(|e| &e.kind),

@@ -55,7 +55,8 @@ fn validate_constraint(table: &Table, name: &ast::Ident) -> Result<AlterTable, D
             ),
         ))
     } else if table.checks.iter().any(|c| *c.name == *name) {
-        let (name, parent) = (name.into(), None);
+        let name = name.into();
+        let parent = None;
         Ok(AlterTable::Validate { name, parent })
     } else {
         Err(DbError::postgres(
@@ -126,7 +127,8 @@ fn rename_constraint(
     old_name: &ast::Ident,
     new_name: &ast::Ident,
 ) -> Result<AlterTable, DbError> {
-    let (from, to) = (ident(old_name), ident(new_name));
+    let from = ident(old_name);
+    let to = ident(new_name);
     let has_constraint = |name: &str| {
         let mut indexes = table.indexes.iter().filter(|i| i.constraint);
         indexes.any(|i| *i.name == *name)
@@ -146,7 +148,8 @@ fn rename_constraint(
         let message = message(&to, "already exists").replace(" table ", " relation ");
         return Err(DbError::postgres("42710", message));
     }
-    let (from, to) = (from.into(), to.into());
+    let from = from.into();
+    let to = to.into();
     Ok(AlterTable::RenameConstraint { from, to })
 }
 
@@ -518,7 +521,8 @@ impl Binder<'_> {
             _ => None,
         };
         if let Some(problem) = problem {
-            let (name, table) = (&definition.name, &new.table.name);
+            let name = &definition.name;
+            let table = &new.table.name;
             let message = format!("column \"{name}\" of relation \"{table}\" {problem}");
             return Err(DbError::postgres("55000", message));
         }

@@ -461,8 +461,10 @@ impl Binder<'_> {
         let [a, b] = call.args.as_slice() else {
             return error("42601", "syntax error at or near \")\"", call.at);
         };
-        let (left, right) = (self.expr(a)?, self.expr(b)?);
-        let (left_type, right_type) = (left.ty, right.ty);
+        let left = self.expr(a)?;
+        let right = self.expr(b)?;
+        let left_type = left.ty;
+        let right_type = right.ty;
         self.call_arg_types.clear();
         let (by, left, right) = self.compare(Compare::Eq, left, right, call.at)?;
         // The result is the first argument as the operator receives it, which may be converted.

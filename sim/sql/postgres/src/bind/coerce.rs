@@ -275,7 +275,8 @@ impl Binder<'_> {
         target: Type,
         construct: &str,
     ) -> Result<Typed, DbError> {
-        let (ty, at) = (typed.ty, typed.at);
+        let ty = typed.ty;
+        let at = typed.at;
         match self.coerce(typed, target, Context::Implicit)? {
             Some(typed) => Ok(typed),
             None => error(
@@ -307,7 +308,8 @@ impl Binder<'_> {
         typed: Typed,
         column: &crate::plan::catalog::Column,
     ) -> Result<Typed, DbError> {
-        let (ty, at) = (typed.ty, typed.at);
+        let ty = typed.ty;
+        let at = typed.at;
         match self.coerce(typed, column.declared, Context::Assignment)? {
             Some(typed) => Ok(typed),
             None => error(

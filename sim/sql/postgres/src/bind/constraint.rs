@@ -285,7 +285,8 @@ impl Binder<'_> {
             return Err(DbError::postgres("55000", message));
         }
         for (child, parent) in own_constraints.iter().zip(&parent_columns) {
-            let (a, b) = (&new.table.columns[*child], &target.columns[*parent]);
+            let a = &new.table.columns[*child];
+            let b = &target.columns[*parent];
             self.depend_on_column(&new.table, a);
             self.depend_on_column(target, b);
             let is_caseless = [a, b].iter().any(|c| citext::is_caseless(c.declared.ty));
@@ -347,7 +348,8 @@ impl Binder<'_> {
     /// Returns 42804 if the foreign key `name` certainly cannot compare these columns. The types
     /// must share an operator family, or the referencing one must convert implicitly.
     fn check_comparable(&self, name: &str, child: &Column, parent: &Column) -> Result<(), DbError> {
-        let (a, b) = (child.declared.ty, parent.declared.ty);
+        let a = child.declared.ty;
+        let b = parent.declared.ty;
         let is_isolated = |c: &Column| {
             c.unmodeled_type
                 .as_deref()

@@ -168,7 +168,8 @@ impl Binder<'_> {
             .map_or(Some(0), |c| Some(table.column(c)? + 1));
         let Some(number) = number else {
             if table.is_unmodeled() {
-                let (relation, mode) = (table.id, TableLockMode::ShareUpdateExclusive);
+                let relation = table.id;
+                let mode = TableLockMode::ShareUpdateExclusive;
                 return Ok(bound_ddl(Ddl::Lock { relation, mode }, "COMMENT"));
             }
             let column = column.unwrap_or_default();
@@ -216,7 +217,11 @@ impl Binder<'_> {
         options: &[ast::SequenceOptions],
     ) -> Result<Sequence, DbError> {
         let at = self.begin;
-        let (mut increment, mut start, mut min, mut max, mut cycle) = (1, None, None, None, false);
+        let mut increment = 1;
+        let mut start = None;
+        let mut min = None;
+        let mut max = None;
+        let mut cycle = false;
         let mut cache = 1;
         for option in options {
             match option {
@@ -407,7 +412,8 @@ impl Binder<'_> {
         cascade: bool,
     ) -> Result<BoundStatement, DbError> {
         let at = self.begin;
-        let (mut found, mut missing) = (Vec::new(), Vec::new());
+        let mut found = Vec::new();
+        let mut missing = Vec::new();
         for name in names {
             let (_, name) = self.split_name(name, at)?;
             reject_if(name == qualified::PUBLIC, "DROP SCHEMA public", at)?;

@@ -295,7 +295,8 @@ impl Printer<'_, '_> {
                 right,
                 ..
             } => {
-                let (left, right) = (self.node(left)?, self.node(right)?);
+                let left = self.node(left)?;
+                let right = self.node(right)?;
                 self.quantified(left, symbol(compare_op)?, "ANY", right)
             }
             E::AllOp {
@@ -303,7 +304,8 @@ impl Printer<'_, '_> {
                 compare_op,
                 right,
             } => {
-                let (left, right) = (self.node(left)?, self.node(right)?);
+                let left = self.node(left)?;
+                let right = self.node(right)?;
                 self.quantified(left, symbol(compare_op)?, "ALL", right)
             }
             _ => None,
@@ -361,7 +363,8 @@ impl Printer<'_, '_> {
         symbol: &str,
         right: &ast::Expr,
     ) -> Option<(Node, Node)> {
-        let (left, right) = (self.node(left)?, self.node(right)?);
+        let left = self.node(left)?;
+        let right = self.node(right)?;
         let [a, b] = self.operand_types(&left.typed, symbol, &right.typed)?;
         Some((self.coerce(left, a)?, self.coerce(right, b)?))
     }
@@ -378,7 +381,8 @@ impl Printer<'_, '_> {
             "*" | "/" | "%" => Some(2),
             _ => None,
         });
-        let (left, right) = (left.operand(shape, true), right.operand(shape, false));
+        let left = left.operand(shape, true);
+        let right = right.operand(shape, false);
         let pieces = [left, vec![text(format!(" {symbol} "))], right].concat();
         Some((pieces, shape))
     }

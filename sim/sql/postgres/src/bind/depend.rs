@@ -56,7 +56,8 @@ fn uses_whole_row(source: &str) -> bool {
         .match_indices("old")
         .chain(source.match_indices("new"));
     uses.any(|(at, name)| {
-        let (before, after) = (&source[..at], &source[at + name.len()..]);
+        let before = &source[..at];
+        let after = &source[at + name.len()..];
         let is_field = after.starts_with('.') && !after[1..].trim_start().starts_with('*');
         let is_returned = before.trim_end().ends_with("return");
         !(before.ends_with(is_word) || after.starts_with(is_word) || is_field || is_returned)
@@ -363,7 +364,8 @@ impl Binder<'_> {
     /// Records the unmodeled objects that may be the cause of an error. The server would find the
     /// function, type or constraint that the simulator reports as missing.
     fn depend_on_causes(&self, error: &DbError) {
-        let (code, message) = (&*error.code, &*error.message);
+        let code = &*error.code;
+        let message = &*error.message;
         let is_missing = matches!(code, "42704" | "42883" | "42P01");
         let names = |object: &Unmodeled| {
             let name = &object.name;

@@ -34,7 +34,8 @@ impl Binder<'_> {
             "EXCLUDE with an index method other than gist",
             at,
         )?;
-        let (mut keys, mut conditions) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut conditions = Vec::new();
         for element in elements {
             let ast::OrderByExpr { expr, .. } = &element.column.column;
             reject_if(

@@ -178,7 +178,8 @@ impl Binder<'_> {
                 self.unary_call(name, expr, at)
             }
             ast::Expr::Position { expr, r#in } => {
-                let (part, whole) = (self.expr(expr)?, self.expr(r#in)?);
+                let part = self.expr(expr)?;
+                let whole = self.expr(r#in)?;
                 self.call("position", vec![whole, part], at)
             }
             ast::Expr::Substring {
@@ -246,7 +247,8 @@ impl Binder<'_> {
         typed: Typed,
         target: DeclaredType,
     ) -> Result<Typed, DbError> {
-        let (ty, at) = (typed.ty, typed.at);
+        let ty = typed.ty;
+        let at = typed.at;
         match self.coerce(typed, target, Context::Explicit)? {
             Some(typed) => Ok(typed),
             None => error(
@@ -401,7 +403,8 @@ impl Binder<'_> {
         }
         if let BinaryOperator::Custom(symbol) = op {
             let error_at = self.operator_offset(&[symbol], left, right);
-            let (left, right) = (self.expr(left)?, self.expr(right)?);
+            let left = self.expr(left)?;
+            let right = self.expr(right)?;
             return self.operator(symbol, left, right, error_at);
         }
         if let BinaryOperator::PGCustomBinaryOperator(name) = op
@@ -409,7 +412,8 @@ impl Binder<'_> {
             && schema.iter().all(|s| s.eq_ignore_ascii_case("pg_catalog"))
         {
             let symbol = if symbol == "!=" { "<>" } else { symbol };
-            let (left, right) = (self.expr(left)?, self.expr(right)?);
+            let left = self.expr(left)?;
+            let right = self.expr(right)?;
             // The server would choose the case-sensitive operator of `text`.
             if !schema.is_empty() && (left.ty == Type::Citext || right.ty == Type::Citext) {
                 return unsupported("an operator of pg_catalog on a citext value", at);
@@ -425,7 +429,8 @@ impl Binder<'_> {
         {
             return self.compare_rows(left, compare, right, error_at);
         }
-        let (left, right) = (self.expr(left)?, self.expr(right)?);
+        let left = self.expr(left)?;
+        let right = self.expr(right)?;
         self.operator(symbol, left, right, error_at)
     }
 

@@ -177,7 +177,8 @@ fn range_functions(name: &str) -> Vec<Candidate> {
             let Some((_, element)) = each.clone().find(|(of, _)| *of == name) else {
                 return Vec::new();
             };
-            let (range, function) = (Type::Range(element), F::MakeRange(*element));
+            let range = Type::Range(element);
+            let function = F::MakeRange(*element);
             vec![
                 pure(&[*element, *element], range, function),
                 pure(&[*element, *element, Text], range, function),

@@ -183,7 +183,8 @@ impl Binder<'_> {
         method: &mut IndexMethod,
         at: usize,
     ) -> Result<(Vec<IndexKey>, Vec<String>), DbError> {
-        let (mut keys, mut parts) = (Vec::new(), Vec::new());
+        let mut keys = Vec::new();
+        let mut parts = Vec::new();
         let declared = *method;
         for column in &create.columns {
             check_method(declared, create, column)?;
@@ -340,7 +341,8 @@ fn index_method(
     for parameter in with {
         let text = parameter.to_string();
         let (name, value) = text.split_once('=').unwrap_or((&text, "on"));
-        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+        let name = name.trim().to_ascii_lowercase();
+        let value = value.trim();
         match (&mut method, &*name) {
             (IndexMethod::Gin { fast_update }, "fastupdate") => {
                 *fast_update = crate::parse::control::boolean_parameter(&name, value)?;

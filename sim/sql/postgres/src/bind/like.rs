@@ -58,7 +58,8 @@ impl Binder<'_> {
             }
             column.sequence = None;
             if !includes("GENERATED") {
-                (column.generated, column.is_virtual) = (None, false);
+                column.generated = None;
+                column.is_virtual = false;
             }
             map[at] = new.table.columns.len();
             new.table.columns.push(column);

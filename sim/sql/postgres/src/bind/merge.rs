@@ -224,7 +224,8 @@ impl Binder<'_> {
 
 /// Joins the source with the target, keeping the unmatched rows that have an action.
 fn merge_join(source: From, on: Vec<Conjunct>, kinds: &[MatchKind]) -> Result<From, DbError> {
-    let (source, target) = (Box::new(source), Box::new(From::Entry(0)));
+    let source = Box::new(source);
+    let target = Box::new(From::Entry(0));
     let keeps_source = kinds.contains(&MatchKind::SourceOnly);
     let (kind, left, right) = match (keeps_source, kinds.contains(&MatchKind::TargetOnly)) {
         (false, false) => (Join::Inner, source, target),

@@ -144,7 +144,8 @@ pub fn bind_with_values(
         Source::Client,
     )?;
     if plan.params.len() > values.len() && !values.is_empty() {
-        let (sent, required) = (values.len(), plan.params.len());
+        let sent = values.len();
+        let required = plan.params.len();
         return Err(DbError::postgres(
             "08P01",
             format!(

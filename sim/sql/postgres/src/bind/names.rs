@@ -257,7 +257,8 @@ impl Binder<'_> {
             [label, table, column] => (Some(ident(label)), table, column),
             _ => return unsupported("a column reference with more than three parts", at),
         };
-        let (table, column) = (ident(table), ident(column));
+        let table = ident(table);
+        let column = ident(column);
         let Some((index, distance, entry)) = self.find_table(&table) else {
             if let Some(typed) = self.qualified_variable(label.as_deref(), &table, &column, at)? {
                 return Ok(typed);

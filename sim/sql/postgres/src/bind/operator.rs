@@ -560,7 +560,8 @@ impl Binder<'_> {
         match resolve_overload(&candidates, &[left.ty, right.ty]) {
             Ok(chosen) => self.build_call(&chosen, vec![left, right], at),
             Err(ambiguous) => {
-                let (a, b) = (self.type_name(left.ty), self.type_name(right.ty));
+                let a = self.type_name(left.ty);
+                let b = self.type_name(right.ty);
                 if ambiguous {
                     return error(
                         "42725",
@@ -687,7 +688,8 @@ impl Binder<'_> {
         }
         let mut texts = Vec::with_capacity(2);
         for typed in args() {
-            let (ty, offset) = (typed.ty, typed.at);
+            let ty = typed.ty;
+            let offset = typed.at;
             match self.coerce(typed, Type::Text, Context::Explicit)? {
                 Some(text) => texts.push(text.expr),
                 None => return unsupported(format!("{} as text", ty.name()), offset),

@@ -89,7 +89,9 @@ fn argument_plan(
         );
         return Err(DbError::postgres("42804", message));
     };
-    (select.targets[0], select.target_types[0], column.ty) = (argument.expr, ty, ty);
+    select.targets[0] = argument.expr;
+    select.target_types[0] = ty;
+    column.ty = ty;
     let columns = client_columns(&query.columns);
     binder.finish(PlanKind::Query(Box::new(query)), columns, "SELECT")
 }

@@ -62,7 +62,8 @@ impl Binder<'_> {
                 }
                 let mut column = column.clone();
                 if column.identity.take().is_some() {
-                    (column.default, column.sequence) = (None, None);
+                    column.default = None;
+                    column.sequence = None;
                 }
                 new.table.columns.push(column);
             }
@@ -482,7 +483,8 @@ impl Binder<'_> {
         let typed = self.in_level(Level::new(ExprContext::Clause("partition bound")), |this| {
             this.expr(tree)
         })?;
-        let (ty, modifier) = (key.ty, key.modifier);
+        let ty = key.ty;
+        let modifier = key.modifier;
         let Some(typed) = self.coerce(typed, DeclaredType { ty, modifier }, Context::Assignment)?
         else {
             return error(

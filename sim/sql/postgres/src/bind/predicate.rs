@@ -213,7 +213,9 @@ impl Binder<'_> {
         let (low_op, high_op) = if negated { ("<", ">") } else { (">=", "<=") };
         let words: &[&str] = if negated { &["not"] } else { &["between"] };
         let error_at = self.operator_offset(words, value, low);
-        let (value, low, high) = (self.expr(value)?, self.expr(low)?, self.expr(high)?);
+        let value = self.expr(value)?;
+        let low = self.expr(low)?;
+        let high = self.expr(high)?;
         let first = self.operator(low_op, value.clone(), low, error_at)?.expr;
         let second = self.operator(high_op, value, high, error_at)?.expr;
         let expr = if negated {
@@ -244,7 +246,8 @@ impl Binder<'_> {
             &["like", "ilike"]
         };
         let error_at = self.operator_offset(words, value, pattern);
-        let (value, pattern) = (self.expr(value)?, self.expr(pattern)?);
+        let value = self.expr(value)?;
+        let pattern = self.expr(pattern)?;
         let mut typed = self.operator(symbol, value, pattern, error_at)?;
         if let Some(escape) = escape {
             let escape = self.expr(escape)?;
@@ -486,7 +489,8 @@ impl Binder<'_> {
         }
         let mut fields: Vec<(Expr, Expr, Comparison)> = Vec::with_capacity(left.len());
         for (a, b) in left.into_iter().zip(right) {
-            let (a, b) = (self.expr(a)?, self.expr(b)?);
+            let a = self.expr(a)?;
+            let b = self.expr(b)?;
             let (by, a, b) = self.compare(op, a, b, at)?;
             fields.push((a, b, by));
         }

@@ -127,7 +127,8 @@ impl Binder<'_> {
         let keys = select.grouping.as_ref().map_or(&[][..], |g| &g.keys);
         let mut inner = Vec::new();
         for condition in conditions {
-            let (mut condition, mut is_valid) = (condition.clone(), true);
+            let mut condition = condition.clone();
+            let mut is_valid = true;
             walk::expr(&mut condition, 0, &mut |e, _| {
                 if let Expr::Column { column, .. } = e {
                     is_valid &= is_independent(&select.targets[*column as usize]);
@@ -227,7 +228,8 @@ impl Binder<'_> {
     /// Evaluates an expression over constants and known parameter values. Returns `None` for any
     /// other expression.
     fn constant_value(&mut self, e: &Expr, plan: PlanType) -> Option<Value> {
-        let (mut is_constant, mut params) = (is_local(e), Vec::new());
+        let mut is_constant = is_local(e);
+        let mut params = Vec::new();
         walk::expr(&mut e.clone(), 0, &mut |e, _| {
             match e {
                 Expr::Param(index) => params.push(*index),
@@ -379,7 +381,8 @@ fn with_implied_equalities(source: &Source, at: usize) -> Vec<Conjunct> {
     };
     let mut all = access::conditions(source, at);
     for own in (0..source.range[at].columns.len()).map(|column| (at, column)) {
-        let (mut equal, mut next) = (vec![own], 0);
+        let mut equal = vec![own];
+        let mut next = 0;
         while let Some(&known) = equal.get(next) {
             next += 1;
             for condition in source.split_conditions(known.0).0 {

@@ -402,7 +402,8 @@ impl<'c> Binder<'c> {
             );
         }
         for i in 0..left_query.columns.len() {
-            let (a, b) = (left_query.columns[i].ty, right_query.columns[i].ty);
+            let a = left_query.columns[i].ty;
+            let b = right_query.columns[i].ty;
             let ty = match common_type(&[a, b]) {
                 Ok(ty) => ty,
                 Err((a, b)) => {

@@ -156,7 +156,8 @@ impl Binder<'_> {
 
     /// Returns whether a modeled function or type has the name of the outline's object.
     fn has_modeled(&self, outline: &Outline) -> bool {
-        let (schema, name) = (outline.name.schema.as_deref(), &*outline.name.name);
+        let schema = outline.name.schema.as_deref();
+        let name = &*outline.name.name;
         match outline.kind {
             ObjectKind::Function => !self.catalog.routines(schema, name).is_empty(),
             ObjectKind::Type => {
@@ -331,5 +332,6 @@ pub(super) fn record_generated(table: &mut Table, column: usize, tree: &ast::Exp
     table.unmodeled.push(Arc::new(object));
     let column = &mut table.columns[column];
     make_opaque(column, reason);
-    (column.default, column.is_virtual) = (Some(opaque_value()), false);
+    column.default = Some(opaque_value());
+    column.is_virtual = false;
 }

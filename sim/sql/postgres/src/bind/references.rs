@@ -212,7 +212,8 @@ impl References {
 
     /// Starts the block of a subquery, and returns the block to [`close`](Self::close) it with.
     fn open(&mut self) -> usize {
-        let (outer, inner) = (self.current, self.blocks.len());
+        let outer = self.current;
+        let inner = self.blocks.len();
         self.blocks.push(Block::default());
         let Block { clause, references } = &mut self.blocks[outer];
         references.push(Reference {
@@ -237,7 +238,8 @@ impl References {
         self.blocks.push(Block::default());
         // An `INSERT` into a view does not expand it.
         if let Some(view) = self.last_to(view).filter(|r| r.planning != Planning::Never) {
-            (view.block, view.planning) = (Some(inner), Planning::Merged);
+            view.block = Some(inner);
+            view.planning = Planning::Merged;
         }
         std::mem::replace(&mut self.current, inner)
     }
@@ -250,7 +252,8 @@ impl References {
     /// Returns the positions of the `FROM` items of a block that `is_selected` accepts, and of all
     /// those nested in them.
     fn items(&self, block: usize, is_selected: impl Fn(&Reference) -> bool) -> Vec<(usize, usize)> {
-        let (mut found, mut pending) = (Vec::new(), vec![block]);
+        let mut found = Vec::new();
+        let mut pending = vec![block];
         while let Some(next) = pending.pop() {
             for (at, item) in self.blocks[next].references.iter().enumerate() {
                 if item.clause == Clause::From && (next != block || is_selected(item)) {

@@ -44,7 +44,8 @@ impl Binder<'_> {
         }
         let at = self.begin;
         let level = self.level();
-        let (first, outside) = (level.range.len(), level.names.clone());
+        let first = level.range.len();
+        let outside = level.names.clone();
         for name in &names {
             let target = &level.range[0];
             let alias = name.as_deref().unwrap_or_default();
@@ -60,7 +61,8 @@ impl Binder<'_> {
         let level = self.level();
         level.range.truncate(first);
         level.declared.truncate(first);
-        (level.names, level.returning) = (outside, None);
+        level.names = outside;
+        level.returning = None;
         Ok(Returning {
             exprs,
             columns,
@@ -97,7 +99,8 @@ impl Binder<'_> {
                     at,
                 );
             }
-            (names[row], items) = (Some(name), rest);
+            names[row] = Some(name);
+            items = rest;
         }
         if self.is_at_least(PostgresVersion::V18) {
             for (row, name) in ROW_NAMES.into_iter().enumerate() {

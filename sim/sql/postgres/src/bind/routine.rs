@@ -566,7 +566,8 @@ impl Binder<'_> {
         let mut columns: Vec<OutputColumn> = Vec::with_capacity(definitions.len());
         for ast::TableAliasColumnDef { name, data_type } in definitions {
             let Some(ty) = data_type else { break };
-            let (name, declared) = (ident(name), self.data_type(ty, at)?);
+            let name = ident(name);
+            let declared = self.data_type(ty, at)?;
             reject_if(
                 declared.modifier.is_some(),
                 "a type modifier in a column definition list",

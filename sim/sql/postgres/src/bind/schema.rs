@@ -66,7 +66,8 @@ impl Binder<'_> {
                 to,
             } => match self.find_index(name)? {
                 Some((table, at)) => {
-                    let (from, to) = (Arc::clone(&table.indexes[at].name), Arc::clone(to));
+                    let from = Arc::clone(&table.indexes[at].name);
+                    let to = Arc::clone(to);
                     (Ddl::RenameIndex { table, from, to }, "ALTER INDEX")
                 }
                 None if *if_exists => (skipped(name), "ALTER INDEX"),
@@ -290,10 +291,12 @@ impl Binder<'_> {
             None if if_exists => return Ok(skipped(name)),
             None => return Err(missing(name)),
         };
-        let (index, position) = (&table.indexes[at], usize::from(column) - 1);
+        let index = &table.indexes[at];
+        let position = usize::from(column) - 1;
         let (kind, at) = match index.keys.get(position).map(|key| key.column) {
             Some(None) => {
-                let (relation, mode) = (index.id, TableLockMode::ShareUpdateExclusive);
+                let relation = index.id;
+                let mode = TableLockMode::ShareUpdateExclusive;
                 return Ok(Ddl::Lock { relation, mode });
             }
             Some(Some(at)) => ("non-expression", at),
@@ -324,7 +327,8 @@ impl Binder<'_> {
         if owner.partitioned.is_none() {
             return Err(not_a(parent, "a partitioned table or index"));
         }
-        let (index, parent_index) = (&table.indexes[at], &owner.indexes[parent_at]);
+        let index = &table.indexes[at];
+        let parent_index = &owner.indexes[parent_at];
         let is_rival =
             |other: &Index| other.parent == Some(parent_index.id) && other.id != index.id;
         let (code, detail) = if index.parent.is_some_and(|id| id != parent_index.id) {

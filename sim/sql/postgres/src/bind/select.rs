@@ -465,7 +465,8 @@ impl Binder<'_> {
 
     /// Rejects a key that refers to a target with an aggregate or a window function.
     fn check_group_key(&mut self, key: &Expr, at: usize) -> Result<(), DbError> {
-        let (mut has_aggregate, mut windows) = (false, Vec::new());
+        let mut has_aggregate = false;
+        let mut windows = Vec::new();
         let is_aggregate =
             |e: &Expr, depth| matches!(e, Expr::Group { level, .. } if *level == depth);
         walk::expr(&mut key.clone(), 0, &mut |e, depth| {

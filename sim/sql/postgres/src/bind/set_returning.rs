@@ -85,7 +85,8 @@ pub(super) fn move_srf_into_from(
 /// NULL, just like the arguments of a multi-argument `unnest`.
 fn move_unnests_into_from(select: &ast::Select) -> Option<ast::Select> {
     let mut moved = select.clone();
-    let (mut arrays, mut columns) = (Vec::new(), Vec::new());
+    let mut arrays = Vec::new();
+    let mut columns = Vec::new();
     let mut conditional = false;
     for item in &mut moved.projection {
         let named = match item {

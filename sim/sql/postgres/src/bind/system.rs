@@ -197,7 +197,9 @@ pub(super) fn restrict_catalogs(query: &mut Query) {
 /// Returns `None` unless it depends only on the row, the parameters and the catalogs.
 fn row_condition(condition: &Expr) -> Option<(Expr, u64)> {
     use HostFunction::{Catalog, CurrentSchema, RelationName, RelationOid, ToRegclass};
-    let (mut condition, mut columns, mut is_simple) = (condition.clone(), 0, true);
+    let mut condition = condition.clone();
+    let mut columns = 0;
+    let mut is_simple = true;
     walk::expr(&mut condition, 0, &mut |e, _| {
         match e {
             Expr::Column {
@@ -373,13 +375,15 @@ impl Binder<'_> {
                 let Some(subscripts) = self.subscripts_of(array, dimension)? else {
                     return Ok(None);
                 };
-                let (function, args) = (SetFunction::Unnest, vec![subscripts]);
+                let function = SetFunction::Unnest;
+                let args = vec![subscripts];
                 self.set_item(name, function, args, Type::Int4, ordinality, alias, at)
             }
             ("pg_partition_ancestors", [relation]) => {
                 let args = vec![self.relation_argument(relation, name)?];
                 let args = vec![call(CatalogFunction::PartitionAncestors, args)];
-                let (function, columns) = (SetFunction::Unnest, vec![("relid", Type::RegClass)]);
+                let function = SetFunction::Unnest;
+                let columns = vec![("relid", Type::RegClass)];
                 self.rows_item(name, function, args, columns, ordinality, alias, at)
             }
             ("pg_get_keywords", []) => {

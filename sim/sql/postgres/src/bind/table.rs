@@ -255,7 +255,8 @@ impl Binder<'_> {
                 let message = format!("column \"{}\" specified more than once", column.name);
                 return Err(DbError::postgres("42701", message));
             }
-            let (ty, modifier) = (column.ty, query.column_modifier(i));
+            let ty = column.ty;
+            let modifier = query.column_modifier(i);
             let declared = DeclaredType { ty, modifier };
             new.table.columns.push(bare_column(&column.name, declared));
         }
@@ -349,7 +350,8 @@ impl Binder<'_> {
         def: &'a ast::ColumnDef,
         pending: &mut Vec<PendingConstraint<'a>>,
     ) -> Result<(), DbError> {
-        let (options, at) = (&def.options, start_of(def.name.span));
+        let options = &def.options;
+        let at = start_of(def.name.span);
         let declared = new.table.columns[index].declared;
         for ast::ColumnOptionDef { name, option } in options {
             let name = name.as_ref().map(ident);
@@ -523,7 +525,8 @@ impl Binder<'_> {
         new: &mut NewTable,
         pending: &PendingConstraint<'_>,
     ) -> Result<(), DbError> {
-        let (name, column) = (pending.name.clone(), pending.column);
+        let name = pending.name.clone();
+        let column = pending.column;
         match pending.option {
             ColumnOption::PrimaryKey(key) => {
                 let spec = KeySpec::primary(key, self.begin)?;
@@ -690,8 +693,11 @@ fn check_option_conflicts(
     is_serial: bool,
     table: &str,
 ) -> Result<(), DbError> {
-    let (mut defaults, mut identities, mut expressions) = (u32::from(is_serial), 0_u32, 0_u32);
-    let (mut null, mut not_null) = (false, is_serial);
+    let mut defaults = u32::from(is_serial);
+    let mut identities = 0_u32;
+    let mut expressions = 0_u32;
+    let mut null = false;
+    let mut not_null = is_serial;
     for each in &def.options {
         match &each.option {
             ColumnOption::Null => null = true,

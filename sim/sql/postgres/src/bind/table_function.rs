@@ -90,7 +90,8 @@ impl Binder<'_> {
                 }
                 let typed = self.call_in(schema, &function, bound, at)?;
                 let named = Self::output_alias(&typed.expr, alias);
-                let (args, alias) = (vec![typed.expr], named.as_ref().or(alias));
+                let args = vec![typed.expr];
+                let alias = named.as_ref().or(alias);
                 self.set_item(
                     &function,
                     SetFunction::Scalar,
@@ -222,7 +223,8 @@ impl Binder<'_> {
         let is_in_from = !self.level().binds_target_sets;
         match elements[..] {
             [Type::Row(row)] if is_in_from => {
-                let (function, columns) = (SetFunction::UnnestRows(row), row.fields().collect());
+                let function = SetFunction::UnnestRows(row);
+                let columns = row.fields().collect();
                 self.rows_item("unnest", function, args, columns, ordinality, alias, at)
             }
             _ if is_in_from && elements.iter().any(|ty| matches!(ty, Type::Row(_))) => {
@@ -284,7 +286,8 @@ impl Binder<'_> {
             _ => return unsupported(format!("this call of {name}"), at),
         };
         if self.level().binds_target_sets {
-            let (function, args) = (SetFunction::JsonComposites(row), vec![value.expr]);
+            let function = SetFunction::JsonComposites(row);
+            let args = vec![value.expr];
             return self.set_item(name, function, args, Type::Row(row), ordinality, alias, at);
         }
         let columns = row.fields().collect();

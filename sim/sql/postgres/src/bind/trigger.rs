@@ -362,7 +362,8 @@ impl Binder<'_> {
                 Ok(expr)
             },
         )?;
-        let (mut reads_new_system_column, mut reads_new_generated_column) = (false, false);
+        let mut reads_new_system_column = false;
+        let mut reads_new_generated_column = false;
         crate::plan::walk::expr(&mut expr, 0, &mut |e, _| {
             reads_new_system_column |= matches!(e, Expr::System { entry: 1, .. });
             reads_new_generated_column |= matches!(e, Expr::Column { entry: 1, column, .. }

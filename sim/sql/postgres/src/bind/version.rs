@@ -115,7 +115,8 @@ impl Binder<'_> {
         let Expr::Column { column, .. } = expr else {
             return unsupported("this NOT NULL constraint", at);
         };
-        let (table, column) = (&new.table, column as usize);
+        let table = &new.table;
+        let column = column as usize;
         let mut existing = table.checks.iter().filter_map(Check::not_null_column);
         let is_second = table.columns[column].not_null || existing.any(|other| other == column);
         reject_if(is_second, "a second NOT NULL constraint on a column", at)?;

@@ -182,7 +182,8 @@ impl Binder<'_> {
         inner.subplans = self.subplans;
         inner.cte_count = self.cte_count;
         inner.needs_rows = self.needs_rows;
-        (inner.depth, inner.has_room) = (self.depth, true);
+        inner.depth = self.depth;
+        inner.has_room = true;
         inner.views.clone_from(&self.views);
         inner.view_names = &view.names;
         let _zone = view.time_zone.select();

@@ -21,7 +21,8 @@ impl Binder<'_> {
         clause: &[ast::NamedWindowDefinition],
     ) -> Result<(), DbError> {
         for ast::NamedWindowDefinition(name, definition) in clause {
-            let (name, at) = (ident(name), start_of(name.span));
+            let at = start_of(name.span);
+            let name = ident(name);
             let ast::NamedWindowExpr::WindowSpec(spec) = definition else {
                 return unsupported("a window definition without parentheses", at);
             };
@@ -50,7 +51,8 @@ impl Binder<'_> {
     }
 
     fn named_window(&mut self, name: &ast::Ident) -> Result<ast::WindowSpec, DbError> {
-        let (name, at) = (ident(name), start_of(name.span));
+        let at = start_of(name.span);
+        let name = ident(name);
         match self
             .level()
             .named_windows
@@ -68,7 +70,8 @@ impl Binder<'_> {
             return Ok(spec.clone());
         };
         let mut base = self.named_window(name)?;
-        let (name, at) = (ident(name), start_of(name.span));
+        let at = start_of(name.span);
+        let name = ident(name);
         let message = if !spec.partition_by.is_empty() {
             format!("cannot override PARTITION BY clause of window \"{name}\"")
         } else if !spec.order_by.is_empty() && !base.order_by.is_empty() {

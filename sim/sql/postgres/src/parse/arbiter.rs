@@ -43,7 +43,8 @@ fn encode_list(part: &mut Vec<TokenWithSpan>, mut at: usize) {
             let Some(closing) = matching_paren(part, opening) else {
                 return;
             };
-            let (start, end) = (start_of(part[at].span), end_of(part[closing].span));
+            let start = start_of(part[at].span);
+            let end = end_of(part[closing].span);
             let name = placeholder_token(format!("{MARK}{start}:{end}"), part[at].span);
             part.splice(at..=closing, [name]);
         }
@@ -73,7 +74,8 @@ fn matching_paren(part: &[TokenWithSpan], opening: usize) -> Option<usize> {
 /// name. `text` is the full SQL string.
 pub fn decode(name: &Ident, text: &str) -> Option<Expr> {
     let (start, end) = name.value.strip_prefix(MARK)?.split_once(':')?;
-    let (start, end): (usize, usize) = (start.parse().ok()?, end.parse().ok()?);
+    let start: usize = start.parse().ok()?;
+    let end: usize = end.parse().ok()?;
     let mut tokens = tokens::tokenize(text).ok()?;
     tokens.retain(|t| start <= start_of(t.span) && end_of(t.span) <= end);
     let parsed = with_parser(tokens, |parser| {

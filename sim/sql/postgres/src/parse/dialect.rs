@@ -37,23 +37,33 @@ const OPERANDS_PER_TOKEN: usize = 32;
 /// Returns `unsupported` for nesting that `sqlparser` must not see: it has no limit for joins without
 /// parentheses or for array types.
 pub(super) fn bracket_depth(tokens: &[TokenWithSpan]) -> Result<u32, DbError> {
-    let (mut depth, mut deepest, mut joins, mut subscripts) = (0_u32, 0, 0, 0);
+    let mut depth = 0_u32;
+    let mut deepest = 0;
+    let mut joins = 0;
+    let mut subscripts = 0;
     let mut previous = &Token::EOF;
     for each in tokens {
         match &each.token {
             Token::Whitespace(_) => continue,
             Token::LParen => depth += 1,
-            Token::LBracket => (depth, subscripts) = (depth + 1, subscripts + 1),
+            Token::LBracket => {
+                depth += 1;
+                subscripts += 1;
+            }
             Token::RParen | Token::RBracket => depth = depth.saturating_sub(1),
             Token::Number(..) => {}
             // The type syntax of other dialects.
             Token::Lt if is_keyword(previous, "ARRAY") => depth += 1,
-            other => (joins, subscripts) = (joins + u32::from(is_keyword(other, "JOIN")), 0),
+            other => {
+                joins += u32::from(is_keyword(other, "JOIN"));
+                subscripts = 0;
+            }
         }
         if depth > MAX_BRACKETS || joins > MAX_DEPTH || subscripts > MAX_SUBSCRIPTS {
             return Err(too_deep(start_of(each.span)));
         }
-        (deepest, previous) = (deepest.max(depth), &each.token);
+        deepest = deepest.max(depth);
+        previous = &each.token;
     }
     Ok(deepest)
 }
@@ -114,7 +124,8 @@ impl Dialect for Guarded {
         if self.is_checked.take() {
             return None;
         }
-        let (depth, left) = (self.depth.get(), self.operands_left.get());
+        let depth = self.depth.get();
+        let left = self.operands_left.get();
         if depth > MAX_BRACKETS || left == 0 || interrupt::check().is_err() {
             let at = start_of(parser.peek_token_ref().span);
             self.stopped_at.set(self.stopped_at.get().or(Some(at)));

@@ -81,7 +81,8 @@ fn is_malformed(statement: &[TokenWithSpan]) -> bool {
         words.iter().any(|word| is_keyword(first, word))
     });
     let count = |token: Token| statement.iter().filter(|t| t.token == token).count();
-    let (last, before) = (tokens.next_back(), tokens.next_back());
+    let last = tokens.next_back();
+    let before = tokens.next_back();
     let is_name = before.is_some_and(|t| *t == Token::Period || is_keyword(t, "AS"));
     let stops = last.is_some_and(|last| match last {
         Token::Comma | Token::Eq | Token::Plus | Token::Minus | Token::StringConcat => true,

@@ -93,11 +93,13 @@ fn name_offsets(sql: &str) -> Option<Vec<usize>> {
 /// Returns a text with the same grammatical structure in which all constants are trivial, and the
 /// offset of each token in it. The scanner of the grammar panics on some constants and characters.
 fn skeleton(text: &str, statement: &[TokenWithSpan]) -> Option<(String, Vec<usize>)> {
-    let (mut sql, mut offsets) = (String::new(), Vec::new());
+    let mut sql = String::new();
+    let mut offsets = Vec::new();
     // The end of the preceding token, if that is a string.
     let mut string_end = None;
     for token in statement {
-        let (start, end) = (start_of(token.span), end_of(token.span));
+        let start = start_of(token.span);
+        let end = end_of(token.span);
         let source = text.get(start..end)?;
         let gap = string_end.and_then(|string_end| text.get(string_end..start));
         offsets.push(sql.len());

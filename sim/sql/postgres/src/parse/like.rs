@@ -31,7 +31,8 @@ pub(super) fn encode(tokens: &mut Vec<TokenWithSpan>) {
     if !is_create_table(tokens) {
         return;
     }
-    let (mut at, mut depth) = (1, 0);
+    let mut at = 1;
+    let mut depth = 0;
     while at < tokens.len() {
         let token = &tokens[at].token;
         depth += i32::from(*token == Token::LParen) - i32::from(*token == Token::RParen);

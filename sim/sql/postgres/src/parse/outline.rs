@@ -207,7 +207,9 @@ impl Outline {
     }
 
     fn fill(&mut self, tokens: &mut Tokens<'_>, tag: &'static str) -> Option<()> {
-        (self.verb, self.kind, self.tag) = (Verb::Fill, ObjectKind::Relation, tag);
+        self.verb = Verb::Fill;
+        self.kind = ObjectKind::Relation;
+        self.tag = tag;
         self.name = relation(tokens).ok()?;
         Some(())
     }
@@ -311,11 +313,13 @@ impl Outline {
             .any(|w| tokens.word_at(1).as_deref() == Some(*w));
         let table = Some(self.name.clone());
         if tokens.eat_words(&["ENABLE", "ROW"]) || tokens.eat_words(&["FORCE", "ROW"]) {
-            (self.verb, self.kind) = (Verb::Create, ObjectKind::Policy);
+            self.verb = Verb::Create;
+            self.kind = ObjectKind::Policy;
             self.noun = "row security".to_owned();
             self.name.name = "".into();
         } else if adds_constraint && tokens.eat_word("ADD") {
-            (self.verb, self.kind) = (Verb::Create, ObjectKind::Constraint);
+            self.verb = Verb::Create;
+            self.kind = ObjectKind::Constraint;
             self.noun = "constraint".to_owned();
             self.events = Events::STORES;
             self.name.name = if tokens.eat_word("CONSTRAINT") {
@@ -324,7 +328,8 @@ impl Outline {
                 "".into()
             };
         } else if tokens.eat_words(&["DROP", "CONSTRAINT"]) {
-            (self.verb, self.kind) = (Verb::Drop, ObjectKind::Constraint);
+            self.verb = Verb::Drop;
+            self.kind = ObjectKind::Constraint;
             tokens.eat_words(&["IF", "EXISTS"]);
             self.is_conditional = false;
             self.name.name = tokens.name().ok()?.into();

@@ -350,7 +350,8 @@ fn alter_index(
             to,
         })
     } else if tokens.eat_words(&["ATTACH", "PARTITION"]) {
-        let (parent, child) = (name, relation(tokens)?);
+        let parent = name;
+        let child = relation(tokens)?;
         Some(SchemaStatement::AttachIndex { parent, child })
     } else if tokens.eat_word("ALTER") {
         tokens.eat_word("COLUMN");
@@ -464,7 +465,9 @@ pub(super) fn rewrite_clauses(tokens: &mut Vec<TokenWithSpan>) {
 pub fn sequence_name(text: &str, column: &str) -> Option<Arc<str>> {
     let all = tokens::tokenize(text).ok()?;
     let mut tokens = Tokens::new(text, &all, None);
-    let (mut depth, mut name_follows, mut is_own) = (0, false, false);
+    let mut depth = 0;
+    let mut name_follows = false;
+    let mut is_own = false;
     while !(is_own && tokens.eat_words(&["SEQUENCE", "NAME"])) {
         let token = tokens.peek()?;
         match token {
@@ -491,7 +494,10 @@ pub fn sequence_name(text: &str, column: &str) -> Option<Arc<str>> {
 /// semicolon. Those in a `BEGIN ATOMIC` body or in the actions of a rule do not count.
 pub(super) fn split(all: &[TokenWithSpan]) -> Vec<(&[TokenWithSpan], Option<&TokenWithSpan>)> {
     let mut parts = Vec::new();
-    let (mut start, mut blocks, mut parentheses, mut is_rule) = (0, 0, 0, false);
+    let mut start = 0;
+    let mut blocks = 0;
+    let mut parentheses = 0;
+    let mut is_rule = false;
     let mut previous = &Token::EOF;
     for (at, each) in all.iter().enumerate() {
         let is = |word| is_keyword(&each.token, word);
@@ -499,7 +505,9 @@ pub(super) fn split(all: &[TokenWithSpan]) -> Vec<(&[TokenWithSpan], Option<&Tok
             Token::Whitespace(_) => continue,
             Token::SemiColon if blocks == 0 && (!is_rule || parentheses == 0) => {
                 parts.push((&all[start..at], Some(each)));
-                (start, parentheses, is_rule) = (at + 1, 0, false);
+                start = at + 1;
+                parentheses = 0;
+                is_rule = false;
             }
             Token::LParen => parentheses += 1,
             Token::RParen => parentheses -= 1,

@@ -62,7 +62,8 @@ fn column_list(tokens: &mut Tokens<'_>) -> Option<Vec<String>> {
 
 /// Consumes the clauses after a query with these columns, and describes their first mistake.
 fn mistake(tokens: &mut Tokens<'_>, columns: &[String], has_nested_union: bool) -> Option<String> {
-    let (mut keys, mut added) = (Vec::new(), Vec::new());
+    let mut keys = Vec::new();
+    let mut added = Vec::new();
     if tokens.eat_words(&["SEARCH", "DEPTH", "FIRST", "BY"])
         || tokens.eat_words(&["SEARCH", "BREADTH", "FIRST", "BY"])
     {

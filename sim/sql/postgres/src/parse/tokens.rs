@@ -34,7 +34,8 @@ pub fn offset_in_message(message: &str) -> Option<usize> {
 
 /// Returns a syntax error (42601) at a token.
 pub fn syntax_error_near(text: &str, token: &TokenWithSpan) -> DbError {
-    let (start, end) = (start_of(token.span), end_of(token.span));
+    let start = start_of(token.span);
+    let end = end_of(token.span);
     let token_text = text.get(start..end).unwrap_or_default();
     DbError::postgres("42601", format!("syntax error at or near \"{token_text}\"")).at(start)
 }

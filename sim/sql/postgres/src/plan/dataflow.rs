@@ -549,12 +549,14 @@ impl<'a> Analyzer<'a> {
             Expr::Compare { op, by, sides } if *by == Comparison::Plain => {
                 let (left, right) = &mut **sides;
                 if !self.age_comparison(left, right) && !self.age_comparison(right, left) {
-                    let (left, right) = (self.expr(left), self.expr(right));
+                    let left = self.expr(left);
+                    let right = self.expr(right);
                     self.flow.compare(&left, &right, is_equality(*op));
                 }
             }
             Expr::Distinct { by, sides, .. } if *by == Comparison::Plain => {
-                let (left, right) = (self.expr(&mut sides.0), self.expr(&mut sides.1));
+                let left = self.expr(&mut sides.0);
+                let right = self.expr(&mut sides.1);
                 self.flow.compare(&left, &right, true);
             }
             Expr::AnyOfArray { op, by, sides, .. } if *by == Comparison::Plain => {
@@ -599,7 +601,8 @@ impl<'a> Analyzer<'a> {
             return false;
         };
         self.observe(duration);
-        let (later, earlier) = (self.expr(later), self.expr(earlier));
+        let later = self.expr(later);
+        let earlier = self.expr(earlier);
         let earlier = self.flow.shift(earlier, micros);
         self.flow.compare(&later, &earlier, false);
         true

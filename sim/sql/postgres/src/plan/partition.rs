@@ -89,7 +89,8 @@ fn hash(value: &Value, ty: Type) -> u64 {
         Value::Null => return 0,
         Value::Int(n) => {
             // An eight-byte integer hashes like a four-byte integer of the same value.
-            let (low, high) = (*n as u32, (*n >> 32) as u32);
+            let low = *n as u32;
+            let high = (*n >> 32) as u32;
             let folded = match (ty, *n >= 0) {
                 (Type::Int8, true) => low ^ high,
                 (Type::Int8, false) => low ^ !high,

@@ -26,7 +26,8 @@ pub(crate) fn generated_name(table: &str, columns: &str, label: &str) -> String 
     let of_columns = columns
         .len()
         .min(room.saturating_sub(table.len()).max(room / 2));
-    let (table, columns) = (clip(table, room - of_columns), clip(columns, of_columns));
+    let table = clip(table, room - of_columns);
+    let columns = clip(columns, of_columns);
     format!("{table}{separator}{columns}_{label}")
 }
 

@@ -74,7 +74,8 @@ impl Query {
                 entry,
                 column: at,
             } => {
-                let (entry, at) = (&select.source.range[*entry as usize], *at as usize);
+                let entry = &select.source.range[*entry as usize];
+                let at = *at as usize;
                 match &entry.kind {
                     // A cast that changes no value leaves no trace in the plan.
                     _ if entry.columns[at].ty != self.columns[column].ty => None,

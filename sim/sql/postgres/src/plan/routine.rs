@@ -130,7 +130,8 @@ impl Routine {
     /// Returns the function with the row type of `new` in place of that of `old`, which is the same
     /// table before it was altered. Returns `None` if the signature does not use the type.
     pub fn with_altered_type(&self, old: &Table, new: &Table) -> Option<Routine> {
-        let (from, to) = (Type::Row(old.row_type()), Type::Row(new.row_type()));
+        let from = Type::Row(old.row_type());
+        let to = Type::Row(new.row_type());
         let replace = |ty: &mut Type| match *ty {
             Type::Array(element) if *element == from => {
                 *ty = crate::bind::array_of(to).unwrap_or(*ty);

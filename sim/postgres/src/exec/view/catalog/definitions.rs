@@ -214,7 +214,8 @@ pub(super) fn index_definition(
     entry: IndexEntry<'_>,
     pretty: bool,
 ) -> Result<String, DbError> {
-    let (index, table) = (entry.definition()?, entry.table);
+    let index = entry.definition()?;
+    let table = entry.table;
     let mut keys = Vec::with_capacity(index.keys.len());
     for key in &index.keys {
         let mut text = key_text(schema, table, key, pretty)?;

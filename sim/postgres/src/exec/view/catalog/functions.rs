@@ -382,7 +382,8 @@ fn is_visible(schema: &Schema, class: ObjectClass, oid: u32) -> Option<bool> {
         ObjectClass::Collation => COLLATIONS.iter().any(|c| c.0 == oid).then_some(true),
         _ => {
             let relation = objects::relation(schema, oid)?;
-            let (own, name) = (relation.namespace(), relation.name());
+            let own = relation.namespace();
+            let name = relation.name();
             let mut path = current_schemas(schema, true).into_iter();
             let first = path.find(|other| *other == own || schema.id(Some(other), name).is_some());
             Some(first == Some(own))

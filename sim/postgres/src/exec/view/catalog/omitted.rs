@@ -214,7 +214,8 @@ impl Exec<'_> {
             let (_, operand) = selections.find(|(at, _)| *at == column)?;
             self.eval_on_row(operand, &Row::from([]), outer).ok()
         };
-        let (table, column) = (selected(2)?, selected(3)?);
+        let table = selected(2)?;
+        let column = selected(3)?;
         let version = self.schema.server_version;
         let mut columns = definition(table.as_str()?)?.columns.iter();
         columns.find(|(name, _, since)| Some(*name) == column.as_str() && *since <= version)?;
@@ -241,7 +242,8 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
     ) -> Result<(), Stop> {
         for (at, operand) in view.filter.iter().filter_map(|(c, _)| selection(c)) {
-            let (catalog, column) = (&*view.name, &*view.columns[at].0);
+            let catalog = &*view.name;
+            let column = &*view.columns[at].0;
             // An error in the operand is raised only if a generated row needs its value.
             let values: Arc<[Value]> = match self.eval_on_row(operand, &Row::from([]), outer) {
                 Ok(Value::Array(values)) => values,

@@ -11,7 +11,8 @@ use super::{normalize, parse};
 
 /// Compares two documents by value. Returns `None` unless both are valid JSON text.
 pub(crate) fn compare_documents(left: &Value, right: &Value) -> Option<Ordering> {
-    let (left, right) = (left.as_str()?, right.as_str()?);
+    let left = left.as_str()?;
+    let right = right.as_str()?;
     if left == right {
         return Some(Ordering::Equal);
     }

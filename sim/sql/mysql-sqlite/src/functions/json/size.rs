@@ -19,7 +19,10 @@ pub(super) fn max_depth(dialect: Dialect) -> usize {
 
 /// Returns the depth of the brackets in `text` and roughly the number of values.
 pub(super) fn nesting(text: &str) -> (usize, usize) {
-    let (mut depth, mut deepest, mut values, mut in_string) = (0_usize, 0, 1, false);
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut values = 1;
+    let mut in_string = false;
     let mut bytes = text.bytes();
     while let Some(byte) = bytes.next() {
         match byte {

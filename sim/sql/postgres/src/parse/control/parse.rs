@@ -520,7 +520,8 @@ fn maintain(tokens: &mut Tokens<'_>, begin: usize) -> Result<Control, DbError> {
             if tokens.is_end() {
                 return Err(tokens.syntax_error());
             }
-            let (option, at) = (tokens.peek_word(), tokens.position());
+            let option = tokens.peek_word();
+            let at = tokens.position();
             tokens.advance();
             let is_on = !matches!(tokens.peek_word().as_deref(), Some("FALSE" | "OFF"));
             match option.as_deref() {

@@ -195,7 +195,8 @@ impl SelectivityEstimator<'_> {
     /// Returns the selectivity of a comparison, which uses column statistics if there are any.
     fn compare(&self, op: Compare, by: &Comparison, sides: &(Expr, Expr)) -> Selectivity {
         let default = self.default_for_comparison(op, sides);
-        let (left, right) = (without_casts(&sides.0), without_casts(&sides.1));
+        let left = without_casts(&sides.0);
+        let right = without_casts(&sides.1);
         let (column, op, operand) = match (self.column(left), self.column(right)) {
             _ if default == Selectivity::UniqueEq => return default,
             (Some(column), None) => (column, op, right),

@@ -77,7 +77,8 @@ fn order_unrecorded(a: &Value, b: &Value, by: &Comparison) -> Ordering {
                 Comparison::Range(element) => range::order(x, y, *element),
                 Comparison::Network => network::order(x, y),
                 Comparison::Tid => {
-                    let (x, y) = (x.split(','), y.split(','));
+                    let x = x.split(',');
+                    let y = y.split(',');
                     x.map(|n| (n.len(), n)).cmp(y.map(|n| (n.len(), n)))
                 }
                 Comparison::Jsonb if x == y => Ordering::Equal,
@@ -135,7 +136,8 @@ fn order_unrecorded(a: &Value, b: &Value, by: &Comparison) -> Ordering {
 #[cold]
 fn order_rows(a: &str, b: &str, fields: &[(Type, Comparison)]) -> Ordering {
     let values = |row| composite::values(row, fields.iter().map(|(ty, _)| *ty));
-    let (a, b) = (values(a), values(b));
+    let a = values(a);
+    let b = values(b);
     let pairs = a.iter().zip(&b).zip(fields);
     pairs
         .map(|((a, b), (_, by))| sort_order(a, b, by, false, false))

@@ -492,7 +492,8 @@ impl Function {
         use Function as F;
         Ok(match self {
             F::Concat => {
-                let (a, b) = (string(args[0]), string(args[1]));
+                let a = string(args[0]);
+                let b = string(args[1]);
                 Value::text([a, b].concat())
             }
             F::ConcatAll => Value::text(join_non_null("", args)),
@@ -521,7 +522,8 @@ impl Function {
                 Value::text(text::trim(string(args[0]), set, end))
             }
             F::Replace => {
-                let (from, to) = (string(args[1]), string(args[2]));
+                let from = string(args[1]);
+                let to = string(args[2]);
                 if from.is_empty() {
                     args[0].clone()
                 } else {
@@ -534,7 +536,8 @@ impl Function {
                 string(args[2]),
             )),
             F::Position => {
-                let (whole, part) = (string(args[0]), string(args[1]));
+                let whole = string(args[0]);
+                let part = string(args[1]);
                 let at = whole.find(part);
                 Value::Int(at.map_or(0, |i| whole[..i].chars().count() as i64 + 1))
             }
@@ -684,7 +687,8 @@ impl Function {
             F::ArraySlice => {
                 let items = items(args[0]);
                 let end = |n: i64| n.clamp(0, items.len() as i64) as usize;
-                let (from, to) = (end(int(args[1]) - 1), end(int(args[2])));
+                let from = end(int(args[1]) - 1);
+                let to = end(int(args[2]));
                 Value::Array(items.get(from..to).unwrap_or_default().into())
             }
             F::ArrayElement => usize::try_from(int(args[1]) - 1)

@@ -22,7 +22,8 @@ const MAX_STEPS: usize = 1 << 26;
 /// # Errors
 /// Returns `unsupported` for a pattern that is not modeled.
 pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError> {
-    let (text, pattern) = (string(args[0]), string(args[1]));
+    let text = string(args[0]);
+    let pattern = string(args[1]);
     // A match cannot be interrupted.
     if expanded_length(pattern).saturating_mul(text.len()) > MAX_STEPS {
         return Err(DbError::unsupported(
@@ -42,7 +43,8 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             let regex = regex(pattern, options.contains('i'))?;
             let limit = if options.contains('g') { usize::MAX } else { 1 };
             let replacement = string(args[2]);
-            let (mut replaced, mut copied) = (String::new(), 0);
+            let mut replaced = String::new();
+            let mut copied = 0;
             let mut total = interrupt::RunningTotal::default();
             let references = replacement.matches('\\').count();
             for found in regex.captures_iter(text).take(limit) {

@@ -112,7 +112,8 @@ pub(super) fn call(function: Function, args: &[&Value]) -> Result<Value, DbError
             zone_of(t).add_interval(timestamp_micros(t)?, negate_interval(interval_parts(i))?)?,
         ),
         (F::TimestampMinusTimestamp, [a, b]) => {
-            let (a, b) = (timestamp_micros(a)?, timestamp_micros(b)?);
+            let a = timestamp_micros(a)?;
+            let b = timestamp_micros(b)?;
             if [a, b].iter().any(|t| *t == INFINITY || *t == i64::MIN) {
                 return Err(DbError::postgres(
                     "22008",
@@ -323,7 +324,8 @@ fn extract(field: &str, value: &Value, ty: Type) -> Result<Decimal, DbError> {
     }
     let is_date = matches!(value, Value::Date(_));
     let zone = zone_of(value);
-    let (offset, local) = (zone.offset_at(t), zone.to_local(t));
+    let offset = zone.offset_at(t);
+    let local = zone.to_local(t);
     let day = local.div_euclid(DAY);
     let (y, m, d) = civil::from_days(day);
     let whole = |n: i64| Decimal::from(n);

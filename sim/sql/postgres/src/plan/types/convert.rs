@@ -55,7 +55,8 @@ fn is_text(ty: Type) -> bool {
 }
 
 fn change_type(value: &Value, conversion: Conversion<'_>) -> Result<Value, DbError> {
-    let (from, to) = (conversion.from, conversion.to);
+    let from = conversion.from;
+    let to = conversion.to;
     Ok(match (value, to) {
         (Value::Text(s), _) if is_text(from) && !is_text(to) => from_text(s, conversion)?,
         (Value::Text(s), _)

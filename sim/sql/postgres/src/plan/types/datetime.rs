@@ -214,7 +214,9 @@ fn read_date(s: &str) -> Option<(Option<i64>, &str)> {
     if year.len() < 4 {
         return None;
     }
-    let (y, m, d) = (year.parse().ok()?, month.parse().ok()?, day.parse().ok()?);
+    let y = year.parse().ok()?;
+    let m = month.parse().ok()?;
+    let d = day.parse().ok()?;
     let number =
         if (1..=i64::from(i32::MAX)).contains(&y) && (1..=12).contains(&m) && (1..=31).contains(&d)
         {
@@ -242,7 +244,8 @@ fn read_time(s: &str) -> Option<(Option<i64>, &str)> {
             rest = after;
         }
     }
-    let (h, m): (i64, i64) = (hour.parse().ok()?, minute.parse().ok()?);
+    let h: i64 = hour.parse().ok()?;
+    let m: i64 = minute.parse().ok()?;
     let total =
         (h <= 24 && m < 60 && second <= 60).then(|| ((h * 60 + m) * 60 + second) * SECOND + micros);
     Some((total.filter(|total| *total <= DAY), rest))
@@ -441,8 +444,9 @@ pub fn parse_interval(text: &str, field: &str) -> Result<Value, DbError> {
         Some((0, 0, micros)) if micros > SECOND => sum.micros -= sum.micros % i128::from(micros),
         Some((0, 1, _)) => sum.micros = 0,
         Some((months @ 1.., ..)) => {
-            (sum.months, sum.days, sum.micros) =
-                (sum.months - sum.months % i128::from(months), 0, 0);
+            sum.months -= sum.months % i128::from(months);
+            sum.days = 0;
+            sum.micros = 0;
         }
         _ => {}
     }
@@ -462,7 +466,8 @@ fn parse_iso_interval(mut rest: &str) -> Option<IntervalBuilder> {
     let mut in_time = false;
     loop {
         if let Some(time) = rest.strip_prefix('t') {
-            (rest, in_time) = (time, true);
+            rest = time;
+            in_time = true;
         }
         let (number, tail) = rest.split_at(rest.find(|c: char| c.is_ascii_alphabetic())?);
         let name = match (tail.split_at(1).0, in_time) {
@@ -550,7 +555,8 @@ pub fn add_interval(
         clock::mark_observed();
         let (y, m, d) = civil::from_days(result.div_euclid(DAY));
         let index = y * 12 + i64::from(m) - 1 + i64::from(months);
-        let (year, month) = (index.div_euclid(12), index.rem_euclid(12) as u32 + 1);
+        let year = index.div_euclid(12);
+        let month = index.rem_euclid(12) as u32 + 1;
         let last = days_in_month(year, month);
         let day = civil::days(year, month, d.min(last));
         result = checked_timestamp(day, result.rem_euclid(DAY).into())?;
@@ -695,7 +701,8 @@ pub fn scale_interval(
     {
         return Err(overflow());
     }
-    let (whole_months, whole_days) = (m.trunc(), d.trunc());
+    let whole_months = m.trunc();
+    let whole_days = d.trunc();
     let month_days = round_micro(m.fract() * 30.0);
     let mut seconds = (d.fract() + month_days.fract()) * 86_400.0;
     seconds = (seconds * 1e6).round_ties_even() / 1e6;

@@ -288,7 +288,8 @@ fn array(text: &str, ty: Type, element: Type) -> Result<Value, DbError> {
             Value::Array(items) => items.len(),
             _ => 0,
         };
-        let (lower, upper) = (lower.parse::<i64>(), upper.parse::<i64>());
+        let lower = lower.parse::<i64>();
+        let upper = upper.parse::<i64>();
         let length = lower
             .ok()
             .zip(upper.ok())

@@ -113,8 +113,8 @@ fn order_numbers(a: &str, b: &str) -> Ordering {
         let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
         (negative, whole, fraction.trim_end_matches('0'))
     }
-    let ((a_negative, a_whole, a_fraction), (b_negative, b_whole, b_fraction)) =
-        (parts(a), parts(b));
+    let (a_negative, a_whole, a_fraction) = parts(a);
+    let (b_negative, b_whole, b_fraction) = parts(b);
     let size = a_whole.len().cmp(&b_whole.len());
     let size = size.then_with(|| (a_whole, a_fraction).cmp(&(b_whole, b_fraction)));
     match (a_negative, b_negative) {
@@ -297,7 +297,9 @@ pub fn admit(text: &str) -> Result<(), DbError> {
         return Err(DbError::unsupported("JSON nested this deeply", None));
     }
     let mut bytes = 3 * text.len();
-    let (mut rest, mut in_string, mut previous) = (text.as_bytes().iter(), false, b' ');
+    let mut rest = text.as_bytes().iter();
+    let mut in_string = false;
+    let mut previous = b' ';
     while let Some(&byte) = rest.next() {
         match byte {
             b'"' => in_string = !in_string,

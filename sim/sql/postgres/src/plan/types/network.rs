@@ -40,7 +40,8 @@ impl Network {
             None => (text, None),
         };
         if let Ok(address) = address.parse::<Ipv6Addr>() {
-            let (bits, length) = (address.to_bits(), length.unwrap_or(128));
+            let bits = address.to_bits();
+            let length = length.unwrap_or(128);
             return (length <= 128).then_some(Network {
                 is_v6: true,
                 bits,
@@ -185,7 +186,8 @@ pub fn cast(text: &str, to: Type) -> Value {
 
 /// Orders two values by their network parts, then by their netmasks, and then by their whole addresses.
 pub fn order(a: &str, b: &str) -> Ordering {
-    let (a, b) = (Network::of(a), Network::of(b));
+    let a = Network::of(a);
+    let b = Network::of(b);
     a.order_prefixes(b)
         .then((a.length, a.bits).cmp(&(b.length, b.bits)))
 }

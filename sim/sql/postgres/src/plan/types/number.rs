@@ -143,7 +143,8 @@ fn leading_digit(value: &Decimal) -> (i32, u32) {
 /// Long division, one decimal digit at a time, rounded half away from zero at `scale`.
 fn quotient(a: &Decimal, b: &Decimal, scale: i32) -> Result<Decimal, DbError> {
     let scale = scale.min(28);
-    let (ma, mb) = (a.mantissa().unsigned_abs(), b.mantissa().unsigned_abs());
+    let ma = a.mantissa().unsigned_abs();
+    let mb = b.mantissa().unsigned_abs();
     // a / b = (ma / mb) * 10^(sb - sa); we want floor(that * 10^(scale + 1)).
     let shift = scale + 1 + b.scale() as i32 - a.scale() as i32;
     let mut whole = ma / mb;

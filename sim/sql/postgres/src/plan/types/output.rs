@@ -155,7 +155,8 @@ pub fn interval(months: i32, days: i32, micros: i64) -> String {
             out.push('+');
         }
         // Split first, because the smallest value has no positive counterpart.
-        let (hours, rest) = (micros / 3_600_000_000, micros % 3_600_000_000);
+        let hours = micros / 3_600_000_000;
+        let rest = micros % 3_600_000_000;
         out.push_str(&format!(
             "{:02}{}",
             hours.abs(),
@@ -172,7 +173,8 @@ pub fn iso_interval(months: i32, days: i32, micros: i64) -> String {
         0 => String::new(),
         n => format!("{n}{unit}"),
     };
-    let (months, days) = (i64::from(months), i64::from(days));
+    let months = i64::from(months);
+    let days = i64::from(days);
     let mut out = String::from("P");
     out.extend([
         field(months / 12, 'Y'),

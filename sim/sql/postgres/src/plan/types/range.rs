@@ -45,10 +45,12 @@ impl Span {
         includes = (includes.0 && lower.is_some(), includes.1 && upper.is_some());
         if matches!(element, Type::Int4 | Type::Int8 | Type::Date) {
             if let Some(at) = lower.filter(|_| !includes.0) {
-                (lower, includes.0) = (Some(at.saturating_add(1)), true);
+                lower = Some(at.saturating_add(1));
+                includes.0 = true;
             }
             if let Some(at) = upper.filter(|_| includes.1) {
-                (upper, includes.1) = (Some(at.saturating_add(1)), false);
+                upper = Some(at.saturating_add(1));
+                includes.1 = false;
             }
         }
         if let (Some(from), Some(to)) = (lower, upper)
@@ -135,10 +137,8 @@ fn text(range: Range, element: Type) -> String {
             }
         }
     };
-    let (open, close) = (
-        if span.inclusive.0 { '[' } else { '(' },
-        if span.inclusive.1 { ']' } else { ')' },
-    );
+    let open = if span.inclusive.0 { '[' } else { '(' };
+    let close = if span.inclusive.1 { ']' } else { ')' };
     format!("{open}{},{}{close}", bound(span.lower), bound(span.upper))
 }
 
@@ -154,7 +154,8 @@ pub fn make(lower: &Value, upper: &Value, bounds: &str, element: Type) -> Result
         "()" => (false, false),
         _ => return Err(DbError::postgres("42601", "invalid range bound flags")),
     };
-    let (lower, upper) = (number(lower), number(upper));
+    let lower = number(lower);
+    let upper = number(upper);
     if let (Some(from), Some(to)) = (lower, upper)
         && from > to
     {
