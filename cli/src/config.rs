@@ -56,7 +56,11 @@ impl Check {
                 let version = Target::Live(real.clone()).version();
                 vec![DatabaseName::new(real.dialect(), version)]
             }
-            None => (args.on.iter().map(|on| parse_simulated(on))).collect::<Result<_, _>>()?,
+            None => args
+                .on
+                .iter()
+                .map(|on| parse_simulated(on))
+                .collect::<Result<_, _>>()?,
         };
         let limits = parse_limits(&args.limits)?;
         let programs = parse_program_limits(&args.limits)?;
@@ -88,7 +92,10 @@ impl Check {
             seeds: args.seeds,
             swarm: args.swarm,
             // Each case may use the whole memory limit.
-            jobs: (args.jobs.map(usize::from)).or(args.limits.resources.max_memory.map(|_| 1)),
+            jobs: args
+                .jobs
+                .map(usize::from)
+                .or(args.limits.resources.max_memory.map(|_| 1)),
             write_schedules: args.write_schedules,
             html: HtmlReport::new(args.report.html.clone()),
             replay_hints: match args.report.format {
@@ -149,7 +156,9 @@ fn parse_search(args: &args::CheckOptions) -> Result<SearchMode, Failure> {
 impl args::CaseFilter {
     /// Builds the filter, which matches every database.
     pub(crate) fn parse(&self) -> Result<CaseFilter, Failure> {
-        let isolations = (self.isolation.iter())
+        let isolations = self
+            .isolation
+            .iter()
             .map(|level| level.to_lowercase().parse())
             .collect::<Result<Vec<Isolation>, _>>()
             .map_err(|e| Failure::Usage(format!("--isolation: {e}")))?;
@@ -176,7 +185,9 @@ impl args::Target {
 
 /// Returns whether a value of `--on` names a real server that programs can connect to.
 pub(crate) fn is_real_server(on: &str) -> bool {
-    (["postgres", "mysql", "mariadb"].iter()).any(|name| on.starts_with(name))
+    ["postgres", "mysql", "mariadb"]
+        .iter()
+        .any(|name| on.starts_with(name))
 }
 
 /// Returns the real server that `check` or `run` is to explore on, if `--on` names one.

@@ -53,7 +53,9 @@ pub(crate) fn parse_args() -> Args {
 /// Moves the examples of a command, which are its `after_help`, before its usage.
 fn put_examples_first(command: Command) -> Command {
     let template = "{about}{after-help}\n\n{usage-heading} {usage}\n\n{all-args}";
-    (command.help_template(template)).mut_subcommands(put_examples_first)
+    command
+        .help_template(template)
+        .mut_subcommands(put_examples_first)
 }
 
 /// Hides the values of environment variables that contain a password, which the help could wrap.
@@ -103,10 +105,12 @@ fn template(root: &Command, is_short: bool) -> String {
 fn members<'a>(root: &'a Command, names: &[&str]) -> Vec<&'a Command> {
     let has_section = |c: &Command| SECTIONS.iter().any(|(_, all)| all.contains(&c.get_name()));
     match names {
-        [] => (root.get_subcommands())
+        [] => root
+            .get_subcommands()
             .filter(|command| !has_section(command) && !command.is_hide_set())
             .collect(),
-        _ => (names.iter())
+        _ => names
+            .iter()
             .filter_map(|name| root.find_subcommand(name))
             .collect(),
     }

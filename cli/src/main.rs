@@ -28,7 +28,9 @@ fn main() -> ExitCode {
     }
     let has_verdict = args.command.is_pass_fail();
     let words = std::env::args_os().skip(1);
-    let words: Vec<_> = (words.map(|word| shell_word(&word.to_string_lossy()))).collect();
+    let words: Vec<_> = words
+        .map(|word| shell_word(&word.to_string_lossy()))
+        .collect();
     supervise::set_reproducer(format!("rowlock {}", words.join(" ")));
     // `supervise` reports the panics of the threads that it covers. This hook gets the others.
     let hook_output = output;

@@ -182,7 +182,9 @@ pub(crate) fn status_line(text: &str) -> String {
 
 fn write_stdout(sanitized: &str) -> Result<(), Failure> {
     let mut stdout = io::stdout().lock();
-    let written = (stdout.write_all(sanitized.as_bytes())).and_then(|()| stdout.flush());
+    let written = stdout
+        .write_all(sanitized.as_bytes())
+        .and_then(|()| stdout.flush());
     written.map_err(|error| match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::BrokenPipe,
         _ => Failure::Io(format!("standard output: {error}")),

@@ -68,7 +68,8 @@ pub(crate) fn improve(mut error: clap::Error, root: &Command, words: &[OsString]
     let name = option.trim_start_matches('-');
     let advice = KEYS.iter().find(|(options, _)| options.contains(&name));
     let advice = advice.map(|(_, advice)| advice.replace("KEY", &name.replace('-', "_")));
-    let tip = (advice.filter(|_| command.get_name() == "check"))
+    let tip = advice
+        .filter(|_| command.get_name() == "check")
         .map(|advice| format!("this belongs in the scenario file: {advice}"));
     // clap advises writing `-- --option`, which would make it a path or the program.
     error.remove(ContextKind::Suggested);

@@ -18,7 +18,9 @@ pub(crate) fn options(command: &str) -> BTreeSet<String> {
     let entries = list
         .lines()
         .filter_map(|line| line.strip_prefix("      --"));
-    (entries.map(|entry| format!("--{}", entry.split(' ').next().unwrap()))).collect()
+    entries
+        .map(|entry| format!("--{}", entry.split(' ').next().unwrap()))
+        .collect()
 }
 
 #[test]

@@ -212,7 +212,9 @@ fn each_case_stays_within_the_memory_limit() {
         "incomplete: {} bytes of memory, in step `s`",
         MEMORY_MIB << 20
     );
-    (inputs.run("check a.toml")).expect(3, &[&limit, "1 passed, 5 inconclusive"]);
+    inputs
+        .run("check a.toml")
+        .expect(3, &[&limit, "1 passed, 5 inconclusive"]);
 }
 
 #[test]
@@ -361,7 +363,9 @@ fn searches_of_many_short_statements_stop_at_the_time_limit() {
     };
     inputs.add("a.spec", &numbered(3, steps));
     for arguments in ["check a.toml", "spec a.spec --on sim"] {
-        (inputs.run(&format!("{arguments} {TIME}"))).expect(3, &[OUT_OF_TIME]);
+        inputs
+            .run(&format!("{arguments} {TIME}"))
+            .expect(3, &[OUT_OF_TIME]);
     }
 }
 
@@ -444,7 +448,9 @@ fn links_must_be_in_the_project() {
         assert!(!text.contains("hunter2"), "{text}");
     }
     if cfg!(target_os = "linux") {
-        (inputs.run("check app/environment.toml")).expect(2, &["under /proc"]);
+        inputs
+            .run("check app/environment.toml")
+            .expect(2, &["under /proc"]);
     }
 }
 

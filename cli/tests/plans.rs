@@ -82,7 +82,9 @@ impl Workspace {
     /// Like [`run`](Self::run), but returns the JSON object of the first case or replay.
     fn json(&self, mode: &str, arguments: &str) -> (Value, i32) {
         let (text, code) = self.run(mode, &format!("{arguments} --format json"));
-        let mut objects = (text.lines()).map(|line| serde_json::from_str::<Value>(line).unwrap());
+        let mut objects = text
+            .lines()
+            .map(|line| serde_json::from_str::<Value>(line).unwrap());
         let found = objects.find(|object| object["type"] != "start");
         (found.expect("a result"), code)
     }

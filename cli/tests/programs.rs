@@ -65,15 +65,18 @@ async fn program() {
             process::id(),
             now.subsec_nanos()
         );
-        let sql = (statement.replace(":last", &last))
+        let sql = statement
+            .replace(":last", &last)
             .replace(":wall", &seconds(now.saturating_sub(wall_start)))
             .replace(":monotonic", &seconds(start.elapsed()))
             .replace(":due", &format!("'{due}+00'"))
             .replace(":uuid", &format!("'{uuid}'"));
-        let sql = (sql.replace(":epoch", &now.as_secs_f64().to_string())).replace(
-            ":random",
-            &(RandomState::new().hash_one(0) >> 34).to_string(),
-        );
+        let sql = sql
+            .replace(":epoch", &now.as_secs_f64().to_string())
+            .replace(
+                ":random",
+                &(RandomState::new().hash_one(0) >> 34).to_string(),
+            );
         let mut sql = sql;
         while let Some((before, after)) = sql.split_once(":seconds+") {
             let (offset, rest) = after.split_once(' ').unwrap();
@@ -161,7 +164,9 @@ async fn connect() -> (Client, UnboundedReceiver<AsyncMessage>) {
 /// Sends the HTTP request `ADDRESS METHOD PATH [KEY]`, and returns the body of the response.
 fn call(request: &str) -> String {
     let words: Vec<&str> = request.split_whitespace().collect();
-    let key = (words.get(3)).map_or(String::new(), |key| format!("Idempotency-Key: {key}\r\n"));
+    let key = words
+        .get(3)
+        .map_or(String::new(), |key| format!("Idempotency-Key: {key}\r\n"));
     let head = format!("{} {} HTTP/1.1\r\n{key}\r\n", words[1], words[2]);
     let mut stream = std::net::TcpStream::connect(words[0]).unwrap();
     std::io::Write::write_all(&mut stream, head.as_bytes()).unwrap();

@@ -225,7 +225,9 @@ fn a_scan_that_has_raced_nothing_or_has_not_finished_does_not_pass() {
     let mut cut_short = clean();
     cut_short.races[0].coverage = Coverage::CutShort("time is up".to_owned());
     let mut mostly_skipped = clean();
-    (mostly_skipped.races).extend([skipped.clone(), skipped.clone()]);
+    mostly_skipped
+        .races
+        .extend([skipped.clone(), skipped.clone()]);
     for (scan, is_interrupted, expected) in [
         (mostly_skipped, false, "most requests were skipped"),
         (cut_short, false, "no race ran to its end"),

@@ -39,7 +39,10 @@ async fn handle(mut stream: TcpStream) {
     let mut reader = BufReader::new(&stream);
     let lines = reader.by_ref().lines().map_while(Result::ok);
     let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-    let Some(length) = (head.iter()).find_map(|line| line.strip_prefix("Content-Length: ")) else {
+    let Some(length) = head
+        .iter()
+        .find_map(|line| line.strip_prefix("Content-Length: "))
+    else {
         return;
     };
     let mut body = vec![0; length.parse().unwrap()];

@@ -45,7 +45,8 @@ impl ClientAction {
         match text {
             "wait for a notification" => Some(ClientAction::WaitForNotification),
             "poll for a notification" => Some(ClientAction::PollNotification),
-            _ => (after("signal ").map(ClientAction::Signal))
+            _ => after("signal ")
+                .map(ClientAction::Signal)
                 .or_else(|| after("report ").map(ClientAction::Report))
                 .or_else(|| after("wait for signal ").map(ClientAction::WaitForSignal))
                 .or_else(|| after("choose ").map(ClientAction::Choose))
@@ -77,7 +78,8 @@ impl ClientAction {
             name: name.into(),
             type_name: "text".into(),
         };
-        let rows: Arc<[Row]> = (notification.into_iter())
+        let rows: Arc<[Row]> = notification
+            .into_iter()
             .map(|(channel, payload)| Row::from([Value::Text(channel), Value::Text(payload)]))
             .collect();
         QueryResult {

@@ -41,9 +41,14 @@ impl Request {
             ("Content-Length", &length),
         ];
         headers.extend((!self.body.is_empty()).then_some(("Content-Type", content_type)));
-        let own = (self.headers.iter()).map(|(name, value)| (name.as_str(), value.as_str()));
+        let own = self
+            .headers
+            .iter()
+            .map(|(name, value)| (name.as_str(), value.as_str()));
         headers.retain(|(name, _)| !own.clone().any(|(own, _)| own.eq_ignore_ascii_case(name)));
-        let lines: String = (headers.into_iter().chain(own))
+        let lines: String = headers
+            .into_iter()
+            .chain(own)
             .flat_map(|(name, value)| [name, ": ", value, "\r\n"])
             .collect();
         let method = &self.method;

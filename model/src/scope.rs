@@ -103,7 +103,8 @@ impl Scope {
             (bounds.drops, ("lost connection", "lost connections")),
             (bounds.cancels, ("cancellation", "cancellations")),
         ];
-        let mut allowed: Vec<String> = (kinds.into_iter())
+        let mut allowed: Vec<String> = kinds
+            .into_iter()
             .filter(|(count, _)| *count > 0)
             .map(|(count, (singular, plural))| counted(count, singular, plural))
             .collect();

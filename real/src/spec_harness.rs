@@ -163,8 +163,9 @@ impl SpecHarness for LiveSpecHarness {
             if let Some(isolation) = self.isolation {
                 target = target.with_isolation(isolation);
             }
-            let link =
-                (target.log_in()).and_then(|mut link| link.query(SETTINGS, &[]).map(|_| link));
+            let link = target
+                .log_in()
+                .and_then(|mut link| link.query(SETTINGS, &[]).map(|_| link));
             let link = link.map_err(with_context(&format!("`{name}` cannot connect")))?;
             self.connections.push(ConnectionState {
                 link,
@@ -195,7 +196,9 @@ impl SpecHarness for LiveSpecHarness {
         state.done = false;
         state.results = Results::default();
         state.columns = None;
-        (state.link).send(&frontend::query(&self.harness.target().adapt(sql)));
+        state
+            .link
+            .send(&frontend::query(&self.harness.target().adapt(sql)));
         Ok(())
     }
 

@@ -218,7 +218,10 @@ fn settings(events: &[Event], steps: &BTreeSet<usize>) -> BTreeSet<usize> {
         if steps.contains(&at) {
             found.extend(default.iter().chain(&*current));
         }
-        let words = (event.statement.as_ref()).map_or_else(Vec::new, |s| keywords(&s.sql));
+        let words = event
+            .statement
+            .as_ref()
+            .map_or_else(Vec::new, |s| keywords(&s.sql));
         let has = |names: &[&str]| words.iter().any(|word| names.contains(&word.as_str()));
         let sets_level = has(&["ISOLATION", "TRANSACTION_ISOLATION", "TX_ISOLATION"]);
         match words.first().map(String::as_str) {
@@ -333,11 +336,19 @@ fn decisive_columns(trace: &Trace, at: usize) -> Vec<&str> {
         return named.into_iter().flatten().map(String::as_str).collect();
     };
     let mut columns = Vec::new();
-    for (old, new) in (before.tables.iter().zip(&after.tables)).filter(|(old, new)| old != new) {
+    for (old, new) in before
+        .tables
+        .iter()
+        .zip(&after.tables)
+        .filter(|(old, new)| old != new)
+    {
         let previous = |row: &RowVersion| old.versions.iter().rfind(|v| v.row == row.row);
         let is_new = |row: &&RowVersion| !old.versions.iter().any(|v| is_same_version(v, row));
-        let Some((from, to)) =
-            (new.versions.iter().find(is_new)).and_then(|to| Some((previous(to)?, to)))
+        let Some((from, to)) = new
+            .versions
+            .iter()
+            .find(is_new)
+            .and_then(|to| Some((previous(to)?, to)))
         else {
             continue;
         };
@@ -355,14 +366,19 @@ fn decisive_columns(trace: &Trace, at: usize) -> Vec<&str> {
 /// one, it returns the lines in the packages that this one calls, which tell them apart.
 fn locations(frames: &[Frame], shown: &BTreeSet<usize>) -> BTreeMap<usize, String> {
     let mut lines: BTreeMap<&str, BTreeSet<(&str, u32)>> = BTreeMap::new();
-    let located = (shown.iter()).filter_map(|&at| Some((at, frames[at].stack.first()?)));
+    let located = shown
+        .iter()
+        .filter_map(|&at| Some((at, frames[at].stack.first()?)));
     for (at, call) in located.clone() {
         let own = lines.entry(process(&frames[at].actor)).or_default();
         own.insert((&call.path, call.line));
     }
     let location = |(at, call): (usize, &StackFrame)| {
         let own = lines.get(process(&frames[at].actor));
-        let library = (call.library.clone()).filter(|_| own.is_some_and(|own| own.len() == 1));
+        let library = call
+            .library
+            .clone()
+            .filter(|_| own.is_some_and(|own| own.len() == 1));
         let text = library.unwrap_or_else(|| call.to_string());
         // The heading names a scenario file, so the end of its path is not worth the room.
         let is_scenario = Path::new(&call.path)
@@ -444,7 +460,11 @@ impl<'a> Listing<'a> {
         let palette = self.options.palette;
         let digits = self.frames.len().to_string().len().max(2);
         let indent = 2 + digits + 2 + self.location_width + self.actor_width;
-        let room = (self.options.width.saturating_sub(indent)).max(STATEMENT_MIN_WIDTH);
+        let room = self
+            .options
+            .width
+            .saturating_sub(indent)
+            .max(STATEMENT_MIN_WIDTH);
         let location = self.locations.get(&at).map_or("", String::as_str);
         let start = format!(
             "{} {}  {location}{}",
@@ -457,7 +477,10 @@ impl<'a> Listing<'a> {
             padding(location, self.location_width)
         );
         if let Some(text) = full_width_text(frame) {
-            let sql = (frame.statement.iter()).map(|s| format!(": {}", one_line(&s.sql)));
+            let sql = frame
+                .statement
+                .iter()
+                .map(|s| format!(": {}", one_line(&s.sql)));
             let text = text + &sql.collect::<String>();
             let room = room + self.actor_width;
             let lines = match form {
@@ -485,7 +508,9 @@ impl<'a> Listing<'a> {
         let style = tone_style(outcome.tone, self.options.palette);
         let result = format!("→ {}", outcome.text);
         let is_error = outcome.tone == Tone::Failed;
-        let columns = (self.trace).map_or_else(Vec::new, |trace| decisive_columns(trace, at));
+        let columns = self
+            .trace
+            .map_or_else(Vec::new, |trace| decisive_columns(trace, at));
         let short = truncate(&result, room / 2);
         let is_nested = sent_sql(frame, room).is_some_and(|(sql, _)| has_subquery(&sql));
         let update = match form {
@@ -537,7 +562,10 @@ fn wrap_within(text: &str, room: usize, count: usize) -> Vec<String> {
 /// Returns the SQL that a step sends, on one line, and its arguments.
 fn sent_sql(frame: &Frame, room: usize) -> Option<(String, String)> {
     let is_sent = matches!(frame.kind, EventKind::Step | EventKind::Late);
-    let statement = (frame.statement.as_ref()).filter(|s| is_sent && s.action().is_none())?;
+    let statement = frame
+        .statement
+        .as_ref()
+        .filter(|s| is_sent && s.action().is_none())?;
     let sql = without_qualifiers(&one_line(&statement.sql));
     Some((sql, arguments(statement, room / 4)))
 }

@@ -199,8 +199,12 @@ pub fn case(result: &CaseResult) -> String {
         plan_coverage: exploration.and_then(|e| CoverageKeys::new(&e.plans, &result.warning_files)),
         bounds: exploration.map(|e| &e.bounds),
         scope: result.scope(),
-        program_runs: (exploration.map(|e| e.counts.program_runs)).filter(|runs| *runs > 0),
-        output: (violation.iter().flat_map(|v| &v.output))
+        program_runs: exploration
+            .map(|e| e.counts.program_runs)
+            .filter(|runs| *runs > 0),
+        output: violation
+            .iter()
+            .flat_map(|v| &v.output)
             .map(|(process, text)| (process.as_str(), text.as_str()))
             .collect(),
         counts: exploration.map(|e| CountsObject {

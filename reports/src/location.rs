@@ -11,7 +11,10 @@ use crate::terminal::highlighted_events;
 pub(crate) fn located_events(violation: &Violation) -> Vec<(&Event, &StackFrame)> {
     let (highlighted, _) = highlighted_events(violation);
     let located = |is_wanted: &dyn Fn(&usize) -> bool| -> Vec<_> {
-        (violation.stacks.iter().filter(|(at, _)| is_wanted(at)))
+        violation
+            .stacks
+            .iter()
+            .filter(|(at, _)| is_wanted(at))
             .filter_map(|(at, stack)| violation.schedule.events.get(*at).zip(stack.first()))
             .collect()
     };

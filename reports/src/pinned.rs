@@ -128,7 +128,9 @@ fn outcome_text(expected: &Expected) -> Option<OutcomeText> {
             OutcomeDetail::BlockedBy(labels.iter().map(ToString::to_string).collect())
         }
         Expected::Pauses(_) => OutcomeDetail::Paused,
-        _ => (expected.error_code()).map_or(OutcomeDetail::None, OutcomeDetail::from_error_code),
+        _ => expected
+            .error_code()
+            .map_or(OutcomeDetail::None, OutcomeDetail::from_error_code),
     };
     Some(OutcomeText { text, tone, detail })
 }

@@ -207,7 +207,10 @@ impl NoViolationReport {
             ),
         };
         let server = &self.server;
-        let deployment = (self.deployment.as_ref()).map_or(String::new(), |d| format!("; {d}"));
+        let deployment = self
+            .deployment
+            .as_ref()
+            .map_or(String::new(), |d| format!("; {d}"));
         let rounds = match self.bounds.rounds {
             0 => String::new(),
             count => format!("; {} per process", pluralize(count.into(), "round")),

@@ -213,7 +213,9 @@ fn html_report(
         status: Status::Fail,
         verdict: format!("violated: {}", violation.property),
         scope: exploration.map(|e| e.scope.to_string()),
-        notes: (exploration.iter().flat_map(|e| &e.notes))
+        notes: exploration
+            .iter()
+            .flat_map(|e| &e.notes)
             .map(ToString::to_string)
             .collect(),
         counts: exploration.map(|e| e.counts.clone()),

@@ -84,7 +84,8 @@ impl Project {
     #[must_use]
     pub fn including(mut self, directory: &Path) -> Project {
         let root = fs::canonicalize(directory).ok();
-        (self.roots).extend(root.filter(|root| !directory.is_symlink() && !is_shared(root)));
+        self.roots
+            .extend(root.filter(|root| !directory.is_symlink() && !is_shared(root)));
         self
     }
 
@@ -122,7 +123,9 @@ impl Project {
     /// Returns whether a file is of the kind in which projects keep secrets, such as `.env` and
     /// `.git/config`.
     fn is_hidden(&self, real: &Path) -> bool {
-        let mut beyond_origin = (real.ancestors()).take_while(|top| !self.origin.starts_with(top));
+        let mut beyond_origin = real
+            .ancestors()
+            .take_while(|top| !self.origin.starts_with(top));
         let starts_with_dot = |path: &Path| {
             let name = path.file_name().unwrap_or_default();
             name.as_encoded_bytes().starts_with(b".")
@@ -155,7 +158,9 @@ impl Project {
 /// one such as `/tmp`, which has the sticky bit.
 fn is_shared(directory: &Path) -> bool {
     #[cfg(unix)]
-    if (directory.metadata()).is_ok_and(|m| std::os::unix::fs::MetadataExt::mode(&m) & 0o1000 != 0)
+    if directory
+        .metadata()
+        .is_ok_and(|m| std::os::unix::fs::MetadataExt::mode(&m) & 0o1000 != 0)
     {
         return true;
     }

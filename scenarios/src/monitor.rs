@@ -203,7 +203,9 @@ impl EventState {
     /// Records the idempotency key of a call. Returns whether it is new, so that the call counts.
     pub fn insert_key(&mut self, key: &Arc<str>) -> bool {
         let missing = self.keys.binary_search(key).err();
-        (missing.map(|at| self.keys.insert(at, Arc::clone(key)))).is_some()
+        missing
+            .map(|at| self.keys.insert(at, Arc::clone(key)))
+            .is_some()
     }
 
     /// Returns the counter for `value`, inserting it if needed. Entries are sorted by their `Debug`

@@ -76,7 +76,9 @@ pub fn events_of_report(
 ) -> Result<Vec<PropertyEvent>, EvalError> {
     let readings = report.readings().into_iter();
     let results: Vec<_> = readings.map(|row| ActionResult::Exec(Ok(row))).collect();
-    let named = (events.iter()).filter(|event| event.steps.iter().any(|s| **s == *REPORT_STEP));
+    let named = events
+        .iter()
+        .filter(|event| event.steps.iter().any(|s| **s == *REPORT_STEP));
     named
         .filter_map(|event| {
             let eval = |result| event.eval_for_actor(process, REPORT_STEP, result);

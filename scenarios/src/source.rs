@@ -196,7 +196,8 @@ pub fn source_frame(
     // The name that identifies a secret can be outside the excerpt.
     redact::remember(|secrets| secrets.add_code(text));
     let text = redact::mask(text);
-    let excerpt: Vec<(u32, String)> = ((1..).zip(text.lines()))
+    let excerpt: Vec<(u32, String)> = (1..)
+        .zip(text.lines())
         .filter(|(number, _)| line.abs_diff(*number) <= CONTEXT_LINES)
         .map(|(number, text)| (number, text.chars().take(LINE_CHARS_MAX).collect()))
         .collect();
@@ -217,7 +218,10 @@ pub fn file_frame(path: &Path, line: u32, function: Option<String>) -> Option<St
     // Opening a named pipe would block.
     let path = path.canonicalize().ok().filter(|path| path.is_file())?;
     let directory = std::env::current_dir().and_then(fs::canonicalize);
-    let relative = (directory.as_ref().ok()).and_then(|known| path.strip_prefix(known).ok());
+    let relative = directory
+        .as_ref()
+        .ok()
+        .and_then(|known| path.strip_prefix(known).ok());
     let shown = relative.unwrap_or(&path).display().to_string();
     match Project::of(Path::new(".")).read(&path) {
         Ok(bytes) => source_frame(shown, &String::from_utf8_lossy(&bytes), line, function),
@@ -236,11 +240,17 @@ pub fn file_frame(path: &Path, line: u32, function: Option<String>) -> Option<St
 /// dependency. `path` is as the compiler names it, so a relative one starts at the workspace.
 pub fn rust_frame(path: &str, line: u32) -> Option<StackFrame> {
     let working = fs::canonicalize(".").ok()?;
-    let workspace = (working.ancestors()).find(|top| top.join("Cargo.lock").is_file())?;
+    let workspace = working
+        .ancestors()
+        .find(|top| top.join("Cargo.lock").is_file())?;
     let path = workspace.join(path).canonicalize().ok()?;
     // Cargo's home and vendored packages can be inside the workspace. Cargo marks their directories.
     let marks = [".cargo-ok", ".cargo-checksum.json"];
     let is_dependency = |top: &Path| marks.iter().any(|m| workspace.join(top).join(m).exists());
-    let is_own = !(path.strip_prefix(workspace).ok()?.ancestors()).any(is_dependency);
+    let is_own = !path
+        .strip_prefix(workspace)
+        .ok()?
+        .ancestors()
+        .any(is_dependency);
     is_own.then(|| file_frame(&path, line, None))?
 }

@@ -126,7 +126,8 @@ fn check_key(root: &Value, document: &Value, pointer: &str, key: &str, schema: &
         let errors = with(sample);
         let unknown = format!("does not accept the key `{key}`");
         assert!(!errors.contains(&unknown), "{pointer}: {errors}");
-        let is_rejected = (errors.lines())
+        let is_rejected = errors
+            .lines()
             .any(|line| line.contains(&format!("`{key}` must be ")) && line.contains(", not "));
         let is_allowed = schemas.iter().any(|schema| schema["type"] == kind);
         assert_ne!(

@@ -107,7 +107,9 @@ fn identical_count(processes: &[Process]) -> usize {
         let is_actor = matches!(process.body, Body::Actor { .. });
         !is_actor && process.group == *group && *process.label == *format!("{group}-{}", at + 1)
     };
-    let count = (processes.iter().enumerate())
+    let count = processes
+        .iter()
+        .enumerate()
         .take_while(|found| is_next(*found))
         .count();
     count.max(1)
@@ -188,7 +190,10 @@ fn script_process(
         }),
         Some((rewriter, dialect)) => {
             let mut connected = TransactionState::default();
-            (process.connect.iter()).for_each(|sql| connected.advance(&sql.text, dialect));
+            process
+                .connect
+                .iter()
+                .for_each(|sql| connected.advance(&sql.text, dialect));
             let start = (start, vec![connected; usize::from(process.sessions)]);
             let group = Arc::clone(&process.group);
             ProcessSpec::steps(label, start, move |worker, state| {
@@ -385,7 +390,7 @@ impl MonitorAdapter {
         if all.is_empty() || report.key().is_some_and(|key| !state.insert_key(key)) {
             return MonitorResult::Ok;
         }
-        (all.iter())
+        all.iter()
             .map(|emitted| self.observe_event(state, process, emitted, db))
             .find(|result| *result != MonitorResult::Ok)
             .unwrap_or(MonitorResult::Ok)

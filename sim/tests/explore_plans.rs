@@ -46,7 +46,9 @@ fn in_every_mode(explorer: impl Fn() -> Explorer) -> Vec<Exploration> {
     let unreduced = explorer().reductions(Reductions::NONE);
     let results = [
         explorer().run(),
-        (unreduced.run_detailed(&mut keep_going)).map(|found| found.exploration),
+        unreduced
+            .run_detailed(&mut keep_going)
+            .map(|found| found.exploration),
         explorer().run_dpor(&mut keep_going),
     ];
     results.map(|found| found.expect("explored")).to_vec()

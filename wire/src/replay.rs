@@ -116,7 +116,9 @@ impl fmt::Debug for Replayer {
 }
 
 fn protocol(engine: &mut BoxedEngine) -> Result<&mut dyn Protocol, DbError> {
-    (engine.protocol()).ok_or_else(|| DbError::unsupported("a wire protocol", None))
+    engine
+        .protocol()
+        .ok_or_else(|| DbError::unsupported("a wire protocol", None))
 }
 
 impl Replayer {

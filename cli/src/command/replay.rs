@@ -224,12 +224,12 @@ impl<'a> Printer<'a> {
         match self.report.format {
             Format::Human => {
                 let unforced = unforced::summary(self.reproduced, self.not_reproduced);
-                (self.output)
+                self.output
                     .line(&(report::summary(self.selected, self.same, verb) + &unforced))?;
             }
             Format::Json => {
                 let same = self.same + self.reproduced;
-                (self.output).json(&json::replay_summary(
+                self.output.json(&json::replay_summary(
                     self.selected,
                     same,
                     self.exit.number(),

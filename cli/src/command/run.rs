@@ -212,7 +212,9 @@ fn program_scenario(args: &Args) -> Result<ProgramScenario, Failure> {
         setup_command: args.setup_command.iter().flat_map(shell).collect(),
         process: process_name(&args.command),
         command: args.command.clone(),
-        count: (args.count).unwrap_or(if args.request.len() > 1 { 1 } else { 2 }),
+        count: args
+            .count
+            .unwrap_or(if args.request.len() > 1 { 1 } else { 2 }),
         may_fail: args.may_fail,
         supervision,
         services: Services {
@@ -264,7 +266,10 @@ fn requests(args: &Args) -> Result<Vec<HttpRequest>, Failure> {
         let Some((name, value)) = header.split_once(':') else {
             return Err(usage("--header must have the form 'NAME: VALUE'"));
         };
-        if (headers.insert(name.to_owned(), value.trim().to_owned())).is_some() {
+        if headers
+            .insert(name.to_owned(), value.trim().to_owned())
+            .is_some()
+        {
             return Err(usage("--header names the same header twice"));
         }
     }
@@ -291,7 +296,9 @@ fn process_name(command: &[String]) -> String {
     let stem = Path::new(script.unwrap_or(&command[0])).file_stem();
     let name = stem.unwrap_or_default().to_string_lossy();
     let is_valid = name.starts_with(|c: char| c.is_ascii_alphabetic())
-        && (name.chars()).all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
+        && name
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "_-".contains(c));
     if is_valid {
         name.into_owned()
     } else {

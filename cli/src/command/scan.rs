@@ -153,7 +153,7 @@ struct Report {
 pub(crate) fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     let report = &args.report;
     let settings = Settings::read(Path::new(""))?;
-    let path = (report.baseline.clone()).or(settings.baseline.clone());
+    let path = report.baseline.clone().or(settings.baseline.clone());
     if let Some(path) = path
         .as_ref()
         .filter(|p| !p.exists() && !report.update_baseline)
@@ -250,8 +250,12 @@ fn options(
         check.filter.databases.push(name);
     }
     let mut services = settings.services;
-    (services.allowed).extend(addresses("--allow-service", &args.allow_service)?);
-    (services.ignored).extend(addresses("--ignore-service", &args.ignore_service)?);
+    services
+        .allowed
+        .extend(addresses("--allow-service", &args.allow_service)?);
+    services
+        .ignored
+        .extend(addresses("--ignore-service", &args.ignore_service)?);
     let accepts_all = args.report.update_baseline;
     Ok(ScanOptions {
         database,

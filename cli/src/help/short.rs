@@ -65,7 +65,9 @@ const SHARED: &[Entry] = &[
 pub(super) fn shorten(root: Command) -> Command {
     root.mut_args(|arg| {
         if arg.get_id() == "verbose" {
-            (arg.help("Show all details").help_heading(None)).display_order(100)
+            arg.help("Show all details")
+                .help_heading(None)
+                .display_order(100)
         } else {
             arg.hide_short_help(true)
         }
@@ -82,7 +84,9 @@ pub(super) fn shorten(root: Command) -> Command {
 fn summarize(arg: Arg, own: &[Entry]) -> Arg {
     let mut entries = own.iter().chain(SHARED).enumerate();
     match entries.find(|(_, (id, _))| arg.get_id() == id) {
-        Some((position, (_, summary))) => (arg.help(*summary).help_heading(None))
+        Some((position, (_, summary))) => arg
+            .help(*summary)
+            .help_heading(None)
             .display_order(position)
             .hide_env(true),
         None => arg.hide_short_help(true),

@@ -117,7 +117,9 @@ pub(crate) fn play_role() {
     let address = format!("127.0.0.1:{}", env::var("PORT").unwrap_or_default());
     match arguments.first().map(String::as_str) {
         Some("--racing-application") => {
-            (arguments[1..].iter()).for_each(|sql| assert_eq!(execute(sql), 200));
+            arguments[1..]
+                .iter()
+                .for_each(|sql| assert_eq!(execute(sql), 200));
             let starts = fs::File::options().append(true).create(true).open("starts");
             starts.unwrap().write_all(b".").unwrap();
             let mut is_warm = false;

@@ -66,7 +66,7 @@ fn opt_out() -> TestResult {
 /// Returns the entries of `directory`, and the processes that work in it or name it.
 fn leftovers(directory: &Path) -> Vec<String> {
     let entries = |path: &Path| std::fs::read_dir(path).into_iter().flatten().flatten();
-    let mut found: Vec<String> = (entries(directory))
+    let mut found: Vec<String> = entries(directory)
         .map(|entry| entry.path().display().to_string())
         .collect();
     for process in entries(Path::new("/proc")).map(|entry| entry.path()) {

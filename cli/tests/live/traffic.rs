@@ -84,7 +84,9 @@ fn handle(mut stream: TcpStream) {
     if path == "/poll" {
         thread::sleep(Duration::MAX);
     }
-    (stream.write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")).unwrap();
+    stream
+        .write_all(b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n")
+        .unwrap();
     if path == "/late" {
         execute(INSERT);
     }

@@ -139,7 +139,9 @@ fn run(input: &[u8], dialects: &[Dialect], schema: &str) {
 pub(super) fn next_event(db: &BoxedEngine) -> Option<ServerEvent> {
     let mut events = Vec::new();
     db.pending(&mut events);
-    (events.into_iter()).find(|event| !matches!(event, ServerEvent::Continue(_)))
+    events
+        .into_iter()
+        .find(|event| !matches!(event, ServerEvent::Continue(_)))
 }
 
 fn advance_clock(db: &mut BoxedEngine) {

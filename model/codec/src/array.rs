@@ -50,7 +50,11 @@ pub fn split(mut bytes: &[u8]) -> Result<Elements<'_>, ArrayError> {
     for _ in 0..length {
         items.push(match take_word(&mut bytes)? {
             u32::MAX => None,
-            size => Some((bytes.split_off(..size as usize)).ok_or(ArrayError::Invalid)?),
+            size => Some(
+                bytes
+                    .split_off(..size as usize)
+                    .ok_or(ArrayError::Invalid)?,
+            ),
         });
     }
     if bytes.is_empty() {

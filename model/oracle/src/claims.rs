@@ -42,8 +42,13 @@ fn updated_cells<'a>(new: &'a Line, lines: &[Line]) -> Vec<&'a Cell> {
         let pairs = new.cells.iter().zip(&old.cells);
         Vec::from_iter(pairs.filter(|(a, b)| a.value != b.value).map(|(a, _)| a))
     };
-    let removed = (lines.iter()).filter(|old| old.sign < 0 && old.table == new.table);
-    (removed.map(changed).min_by_key(Vec::len)).unwrap_or_default()
+    let removed = lines
+        .iter()
+        .filter(|old| old.sign < 0 && old.table == new.table);
+    removed
+        .map(changed)
+        .min_by_key(Vec::len)
+        .unwrap_or_default()
 }
 
 impl DoubleClaim {

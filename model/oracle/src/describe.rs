@@ -130,11 +130,15 @@ pub(crate) fn parts<'a>(
         if !table.is_empty() {
             parts.tables.push(table.into());
             let surplus = ours.len() as isize - theirs.len() as isize;
-            (parts.surplus).extend((surplus != 0).then(|| (table.into(), surplus)));
+            parts
+                .surplus
+                .extend((surplus != 0).then(|| (table.into(), surplus)));
             continue;
         }
         let excess = Vec::from_iter(ours.iter().map(|line| forms.erased_line(line)));
-        let events = (concurrent.iter()).filter(|line| excess.contains(&forms.erased_line(line)));
+        let events = concurrent
+            .iter()
+            .filter(|line| excess.contains(&forms.erased_line(line)));
         let texts = events.filter_map(|line| line.cells.first()?.value.as_str());
         parts.events.extend(texts.map(Arc::from));
     }

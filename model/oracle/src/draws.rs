@@ -53,7 +53,9 @@ impl Drawn {
             Atom::Time(micros) => Some(*micros),
             _ => None,
         }));
-        let has_times = (times.first().zip(times.last()))
+        let has_times = times
+            .first()
+            .zip(times.last())
             .is_some_and(|(first, last)| first.abs_diff(*last) > TIME_SPREAD_MIN_MICROS);
         // UUIDs and close times have their own rules.
         varying.retain(|atom| !matches!(atom, Atom::Time(_) | Atom::Uuid(_)));
@@ -101,14 +103,18 @@ fn picks_rows(runs: &[&[Line]], table: &str) -> bool {
         removed.push(old.map(|line| line.atoms().collect()).collect());
     }
     removed.retain(|rows| !rows.is_empty());
-    (removed.iter()).any(|rows| removed.iter().any(|other| rows.is_disjoint(other)))
+    removed
+        .iter()
+        .any(|rows| removed.iter().any(|other| rows.is_disjoint(other)))
 }
 
 /// Returns the places at which the changes of some runs differ.
 pub(crate) fn find(runs: &[&[Line]]) -> BTreeMap<Place, Drawn> {
     let mut places: BTreeMap<&Place, Vec<Balance<'_>>> = BTreeMap::new();
     for (at, lines) in runs.iter().enumerate() {
-        let signed = (lines.iter()).flat_map(|l| l.atoms().map(move |placed| (placed, l.sign)));
+        let signed = lines
+            .iter()
+            .flat_map(|l| l.atoms().map(move |placed| (placed, l.sign)));
         for ((place, atom), sum) in count(signed) {
             let empty = || vec![Balance::new(); runs.len()];
             places.entry(place).or_insert_with(empty)[at].insert(atom, sum);

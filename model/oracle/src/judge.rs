@@ -70,7 +70,10 @@ type Class<'a> = (&'a str, Option<&'a str>);
 
 fn answers(processes: &[Participant]) -> impl Iterator<Item = (Class<'_>, &Participant, &Answer)> {
     processes.iter().flat_map(|process| {
-        (process.answers.iter()).map(move |a| ((&*process.group, a.request.as_deref()), process, a))
+        process
+            .answers
+            .iter()
+            .map(move |a| ((&*process.group, a.request.as_deref()), process, a))
     })
 }
 
@@ -142,17 +145,26 @@ impl Oracle {
         let mut starts: Vec<&Run> = runs().collect();
         starts.dedup_by(|a, b| Arc::ptr_eq(&a.initial, &b.initial) || a.initial == b.initial);
         let atoms = |run: &Run| -> BTreeSet<_> {
-            let lines = (run.initial.iter()).flat_map(|t| splitter(run).lines(t, t.rows.iter(), 1));
+            let lines = run
+                .initial
+                .iter()
+                .flat_map(|t| splitter(run).lines(t, t.rows.iter(), 1));
             lines.flat_map(|l| l.cells).flat_map(|c| c.atoms).collect()
         };
         let initial = starts.into_iter().map(atoms).reduce(|a, b| &a & &b);
         let mut repeated = Vec::from_iter(repetitions.iter().map(|run| splitter(run).changes(run)));
         let shifts = Shifts::learn(&samples, repeated.first().map(Vec::as_slice));
-        for lines in (samples.iter_mut().map(|s| &mut s.lines)).chain(&mut repeated) {
+        for lines in samples
+            .iter_mut()
+            .map(|s| &mut s.lines)
+            .chain(&mut repeated)
+        {
             shifts.append_to(lines);
         }
         let base = samples.iter().find(|sample| sample.is_complete);
-        let pair = (base.zip(repeated.first())).map(|(base, lines)| [&base.lines[..], &lines[..]]);
+        let pair = base
+            .zip(repeated.first())
+            .map(|(base, lines)| [&base.lines[..], &lines[..]]);
         let mut volatility = Volatility::learn(initial.unwrap_or_default(), &samples, pair);
         if let Some(base) = base.filter(|_| repetitions.len() > 1) {
             volatility.widen_tolerances(&base.lines, &repeated);
@@ -245,7 +257,10 @@ impl Oracle {
             runs.extend(others.iter().map(Vec::as_slice));
             self.volatility.compare_draws(&runs, keep);
             self.forms = self.serial_forms();
-            self.instability = (self.instability.as_ref()).and_then(|_| self.find_instability());
+            self.instability = self
+                .instability
+                .as_ref()
+                .and_then(|_| self.find_instability());
             self.watched.take();
         }
         self
@@ -309,7 +324,9 @@ impl Oracle {
         let found = self.watched().iter().filter_map(|watched| {
             let is_stale =
                 || stale::is_overwritten(&watched.column, &run.initial, accesses, dialect);
-            (watched.judge(&lines, &self.volatility, shares_seed)).filter(|_| is_stale())
+            watched
+                .judge(&lines, &self.volatility, shares_seed)
+                .filter(|_| is_stale())
         });
         found.min_by_key(|overwrite| matches!(overwrite, Overwrite::Undecided(_)))
     }
@@ -322,7 +339,9 @@ impl Oracle {
     /// Returns the least distance, in seconds, up to which two times count as equal, unless the serial
     /// runs have changed no row that holds a time.
     pub fn time_tolerance_seconds(&self) -> Option<f64> {
-        (self.anchors.has_times()).then(|| time_tolerance(self.period) / 1e6)
+        self.anchors
+            .has_times()
+            .then(|| time_tolerance(self.period) / 1e6)
     }
 
     fn canonicalizer(&self, (start, end): (i64, i64)) -> Canonicalizer<'_> {
@@ -371,7 +390,9 @@ impl Oracle {
             {
                 return Judgment::Race(race);
             }
-            let warning = (self.compare_answers(run, &complete)).or_else(|| claim?.warning());
+            let warning = self
+                .compare_answers(run, &complete)
+                .or_else(|| claim?.warning());
             return warning.map_or(Judgment::Serial, Judgment::AcceptedTwice);
         }
         if partial.iter().any(|at| self.others_drop_out(run, *at)) {
@@ -386,7 +407,10 @@ impl Oracle {
     /// serial runs in which all processes succeed.
     pub fn only_records_refusal(&self, run: &Run, is_inserted: impl Fn(&str) -> bool) -> bool {
         let (mut lines, forms) = self.changes(run);
-        let successful = (self.samples.iter().zip(&self.processes))
+        let successful = self
+            .samples
+            .iter()
+            .zip(&self.processes)
             .filter(|(_, all)| answers(all).all(|(.., a)| a.kind == AnswerKind::Accepted));
         let normal = successful.flat_map(|(sample, _)| &sample.lines);
         let normal = BTreeSet::from_iter(normal.map(|line| forms.erased_line(line)));
@@ -462,7 +486,11 @@ impl Oracle {
 
     /// Returns whether a process of this class can give `answer` when it runs alone.
     fn answers_alone(&self, class: Class<'_>, answer: &Answer) -> bool {
-        let alone = (self.samples.iter().zip(&self.processes)).filter(|(s, _)| s.order.len() == 1);
+        let alone = self
+            .samples
+            .iter()
+            .zip(&self.processes)
+            .filter(|(s, _)| s.order.len() == 1);
         let mut all = alone.flat_map(|(_, processes)| answers(processes));
         all.any(|(other, _, own)| other == class && own == answer)
     }

@@ -135,7 +135,10 @@ impl Splitter<'_> {
             table: Arc::clone(&table.name),
             sign,
             is_call: false,
-            cells: (table.columns.iter().zip(row.iter()))
+            cells: table
+                .columns
+                .iter()
+                .zip(row.iter())
                 .filter(|(column, _)| !self.ignored.has_column(table, column))
                 .map(|(column, value)| self.cell(&table.name, column, value))
                 .collect(),
@@ -166,7 +169,10 @@ impl Splitter<'_> {
         Cell {
             column: Arc::clone(column),
             value: value.clone(),
-            atoms: (atoms.into_iter().map(|(path, atom)| (place(path), atom))).collect(),
+            atoms: atoms
+                .into_iter()
+                .map(|(path, atom)| (place(path), atom))
+                .collect(),
         }
     }
 
@@ -225,7 +231,9 @@ impl Splitter<'_> {
                 return;
             }
             Json::Array(items) => {
-                return (items.iter()).for_each(|item| self.split_json(item, path, atoms));
+                return items
+                    .iter()
+                    .for_each(|item| self.split_json(item, path, atoms));
             }
             Json::String(text) => return self.split_text(text, path, atoms),
             Json::Number(number) => self.number(&number.to_string(), number.is_f64()),

@@ -57,9 +57,13 @@ fn opaque_cells<'a>(lines: &'a [Line], column: &Column, volatility: &Volatility)
                 Treatment::Erased | Treatment::Renamed(_)
             )
     };
-    let rows = (lines.iter()).filter(|line| line.sign > 0 && line.table == column.table);
+    let rows = lines
+        .iter()
+        .filter(|line| line.sign > 0 && line.table == column.table);
     let cells = rows.flat_map(|line| &line.cells);
-    (cells.filter(|cell| cell.column == column.name && cell.atoms.iter().any(is_opaque))).collect()
+    cells
+        .filter(|cell| cell.column == column.name && cell.atoms.iter().any(is_opaque))
+        .collect()
 }
 
 impl Watched {
@@ -100,7 +104,10 @@ impl Watched {
         // Short values can be equal by chance.
         let is_token =
             |(_, atom): &(Place, Atom)| matches!(atom, Atom::Word(w) if looks_generated(w));
-        if (cells.iter()).any(|cell| is_partial(cell) && cell.atoms.iter().any(is_token)) {
+        if cells
+            .iter()
+            .any(|cell| is_partial(cell) && cell.atoms.iter().any(is_token))
+        {
             return Some(Overwrite::Lost {
                 table: Arc::clone(&self.column.table),
                 detail: format!(
@@ -126,7 +133,10 @@ pub(crate) fn undecided(watched: &[Watched]) -> String {
 
 /// Returns the cells of the rows that a run has added or updated, each with its row.
 fn new_cells(sample: &Sample) -> impl Iterator<Item = (&Line, &Cell)> {
-    let rows = (sample.lines.iter()).filter(|line| line.sign > 0 && !line.table.is_empty());
+    let rows = sample
+        .lines
+        .iter()
+        .filter(|line| line.sign > 0 && !line.table.is_empty());
     rows.flat_map(|line| line.cells.iter().map(move |cell| (line, cell)))
 }
 

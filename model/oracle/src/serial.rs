@@ -39,7 +39,8 @@ impl SerialOutcomes {
             return self.is_endless && other.is_endless;
         };
         let accepts = |oracle: &Oracle, runs: &[Run]| {
-            (runs.iter()).all(|run| !matches!(oracle.judge(run), Judgment::Race(_)))
+            runs.iter()
+                .all(|run| !matches!(oracle.judge(run), Judgment::Race(_)))
         };
         accepts(&own.1, &other.0)
             && accepts(&other.1, &own.0)

@@ -54,7 +54,7 @@ fn shortest_shift(samples: &[Sample], place: &Place) -> Option<i64> {
         let parts = sample.order.iter().map(|name| alone.get(name).copied());
         let parts: Vec<i64> = parts.collect::<Option<_>>()?;
         let sum = shift(&sample.lines, place)?;
-        let expected = (parts.iter()).try_fold(0, |a: i64, b| a.checked_add(*b))?;
+        let expected = parts.iter().try_fold(0, |a: i64, b| a.checked_add(*b))?;
         if expected.abs_diff(sum) > TRUNCATION_MICROS * parts.len() as u64 {
             return None;
         }
@@ -78,7 +78,9 @@ impl Shifts {
             return Shifts::default();
         };
         let removed = base.lines.iter().filter(|line| line.sign < 0);
-        let times = (removed.flat_map(Line::atoms)).filter(|a| matches!(a.1, Atom::Time(_)));
+        let times = removed
+            .flat_map(Line::atoms)
+            .filter(|a| matches!(a.1, Atom::Time(_)));
         let places: BTreeSet<&Place> = times.map(|(place, _)| place).collect();
         let shifted = places.into_iter().filter_map(|place| {
             let own = shift(&base.lines, place)?;

@@ -114,7 +114,10 @@ pub(crate) fn is_overwritten(
                     let is_old = |v: &Value| returns(results, column, v) && !current.contains(v);
                     let missed = changes.iter().position(|c| c.removed.iter().any(is_old));
                     let seen = missed.unwrap_or(changes.len());
-                    (reads.entry(*client).or_default()).push(Read { seen, results });
+                    reads
+                        .entry(*client)
+                        .or_default()
+                        .push(Read { seen, results });
                 }
                 continue;
             }

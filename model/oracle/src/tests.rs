@@ -85,7 +85,9 @@ fn race(difference: &str) -> Judgment {
 
 #[test]
 fn a_process_drops_out_only_with_another_answer_or_without_a_write() {
-    let pair = (Pair::new("t(n): 0").serial("t(n): 1", ONE)).serial("t(n): 2", BOTH);
+    let pair = Pair::new("t(n): 0")
+        .serial("t(n): 1", ONE)
+        .serial("t(n): 2", BOTH);
     let judge = |processes| pair.judge(None, "t(n): 1", processes);
     assert_eq!(judge(BOTH), race("t.n is 1 instead of 2"));
     assert_eq!(judge(&[(0, 1), (0, 0)]), Judgment::Serial);
@@ -98,7 +100,9 @@ fn a_process_drops_out_only_with_another_answer_or_without_a_write() {
 
 #[test]
 fn two_successful_deletions_are_a_warning() {
-    let pair = (Pair::new("t(n): 0").serial("t(n):", ONE)).serial("t(n):", &[(0, 1), (4, 0)]);
+    let pair = Pair::new("t(n): 0")
+        .serial("t(n):", ONE)
+        .serial("t(n):", &[(0, 1), (4, 0)]);
     let judgment = pair.judge(None, "t(n):", &[(0, 1), (0, 0)]);
     assert!(
         matches!(judgment, Judgment::AcceptedTwice(_)),
@@ -164,7 +168,9 @@ fn random_amounts_and_picked_rows_are_not_erased() {
 #[test]
 fn close_times_are_equal_and_distant_ones_are_not() {
     let state = |offset: i64| format!("plan(until): now+{offset}");
-    let pair = (Pair::new(&state(0)).serial(&state(30 * DAY), ONE)).serial(&state(60 * DAY), BOTH);
+    let pair = Pair::new(&state(0))
+        .serial(&state(30 * DAY), ONE)
+        .serial(&state(60 * DAY), BOTH);
     assert_eq!(
         pair.judge(None, &state(60 * DAY + 999), BOTH),
         Judgment::Serial
@@ -276,7 +282,9 @@ fn an_error_is_serial_only_if_a_serial_run_raises_the_same_exception() {
 #[test]
 fn the_loss_of_a_short_interval_is_not_within_the_tolerance() {
     let state = |seconds: i64| format!("plan(until): now+{}", DAY + seconds * 1_000_000);
-    let mut pair = (Pair::new(&state(0)).serial(&state(1), ONE)).serial(&state(2), BOTH);
+    let mut pair = Pair::new(&state(0))
+        .serial(&state(1), ONE)
+        .serial(&state(2), BOTH);
     // A real server takes its time, and a JavaScript driver drops the microseconds of the setup.
     pair.initial = tables(&format!("plan(until): now+{}", DAY + 999)).into();
     pair.serial[0].run.tables = pair.initial.to_vec();
@@ -301,7 +309,8 @@ fn a_token_that_replaces_another_is_a_warning() {
     let token = |n| format!("0000000{n}-0000-4000-8000-000000000000");
     let judge = |[initial, serial, concurrent]: [String; 3]| {
         let pair = Pair::new(&initial).serial(&serial, ONE);
-        (pair.serial(&serial, &[(0, 1), (0, 0)])).judge(None, &concurrent, BOTH)
+        pair.serial(&serial, &[(0, 1), (0, 0)])
+            .judge(None, &concurrent, BOTH)
     };
     let one = |owner: String| format!("job(id,owner): 1,{owner}");
     let judgment = judge(["-".into(), token(1), token(2)].map(one));
@@ -320,7 +329,9 @@ fn a_token_that_replaces_another_is_a_warning() {
 
 #[test]
 fn only_runs_with_the_same_keys_show_that_an_order_is_unstable() {
-    let pair = (Pair::new("t(n): 0").serial("t(n): 1", ONE)).serial("t(n): 2", BOTH);
+    let pair = Pair::new("t(n): 0")
+        .serial("t(n): 1", ONE)
+        .serial("t(n): 2", BOTH);
     let instability = |second| {
         let repetitions = ["t(n): 0", second].map(|text| pair.run(text, BOTH));
         let oracle = Oracle::new(&pair.serial, &repetitions, &[]).unwrap();
@@ -333,7 +344,9 @@ fn only_runs_with_the_same_keys_show_that_an_order_is_unstable() {
 #[test]
 fn a_difference_names_its_row() {
     let state = |n| format!("t(id,n): 1,0|2,{n}");
-    let pair = (Pair::new(&state(0)).serial(&state(1), ONE)).serial(&state(2), BOTH);
+    let pair = Pair::new(&state(0))
+        .serial(&state(1), ONE)
+        .serial(&state(2), BOTH);
     assert_eq!(
         pair.judge(None, &state(1), BOTH),
         race("t.n is 1 instead of 2 where id = 2")
@@ -342,7 +355,8 @@ fn a_difference_names_its_row() {
 
 #[test]
 fn times_a_second_apart_differ_unless_rounding_explains_it() {
-    let mut pair = (Pair::new("slot(at):").serial("slot(at): now+1000000", ONE))
+    let mut pair = Pair::new("slot(at):")
+        .serial("slot(at): now+1000000", ONE)
         .serial("slot(at): now+1000000|now+2000000", BOTH);
     let twice = "slot(at): now+1000000|now+1000000";
     assert_ne!(pair.judge(None, twice, BOTH), Judgment::Serial);

@@ -105,7 +105,9 @@ fn format_token(token: Token, original: &Captures<'_>) -> String {
 /// Replaces the tokens of a text for which `rewrite` returns another text.
 pub fn rewrite_text(text: &str, rewrite: &dyn Fn(Token) -> Option<String>) -> String {
     let replace = |found: &Captures<'_>| {
-        (parse_token(found).and_then(rewrite)).unwrap_or_else(|| found[0].to_owned())
+        parse_token(found)
+            .and_then(rewrite)
+            .unwrap_or_else(|| found[0].to_owned())
     };
     PATTERN.replace_all(text, replace).into_owned()
 }

@@ -169,7 +169,8 @@ impl Volatility {
             }
             self.add(place, false);
             let common = ours.iter().filter(|atom| theirs.contains(atom));
-            (self.stable).extend(common.map(|atom| (place.clone(), (*atom).clone())));
+            self.stable
+                .extend(common.map(|atom| (place.clone(), (*atom).clone())));
         }
     }
 
@@ -195,7 +196,9 @@ impl Volatility {
             Atom::Number(digits, is_float) => !is_float && digits.len() >= UNIQUE_DIGITS,
             _ => false,
         };
-        (self.drawn.get(&placed.0)).is_some_and(|drawn| drawn.contains(&placed.1))
+        self.drawn
+            .get(&placed.0)
+            .is_some_and(|drawn| drawn.contains(&placed.1))
             && !(is_unique() && self.domain(placed).is_some())
     }
 
@@ -220,8 +223,9 @@ impl Volatility {
             // Many random numbers change little in sorted order, but each can be anywhere in the range.
             all.sort_by(f64::total_cmp);
             let ranges = all.chunk_by(|a, b| b - a <= *tolerance);
-            let widest =
-                (ranges.map(|range| range[range.len() - 1] - range[0])).fold(0.0, f64::max);
+            let widest = ranges
+                .map(|range| range[range.len() - 1] - range[0])
+                .fold(0.0, f64::max);
             *tolerance = tolerance.max(2.0 * widest);
         }
     }
@@ -239,7 +243,10 @@ impl Volatility {
                 continue;
             };
             let is_stored_twice = ours.iter().filter(|other| *other == atom).count() > 1;
-            let is_updated = (sample.lines.iter()).any(|l| l.sign < 0 && l.table == place.table);
+            let is_updated = sample
+                .lines
+                .iter()
+                .any(|l| l.sign < 0 && l.table == place.table);
             match atom {
                 Atom::Word(word) if looks_generated(word) => self.add(place, true),
                 // Whichever instance comes first puts its name or process ID on all the work.
@@ -293,7 +300,10 @@ impl Volatility {
             };
             if compares_numbers || atom.number().is_none() {
                 let other = self.domains[*first_places.entry(atom).or_insert(place)];
-                (self.domains.values_mut().filter(|d| **d == domain)).for_each(|d| *d = other);
+                self.domains
+                    .values_mut()
+                    .filter(|d| **d == domain)
+                    .for_each(|d| *d = other);
             }
         }
     }
@@ -310,10 +320,15 @@ impl Volatility {
                     values.entry(&placed.1).or_default().push(&placed.0);
                 }
             }
-            let is_updated =
-                |p: &Place| (sample.lines.iter()).any(|l| l.sign < 0 && l.table == p.table);
+            let is_updated = |p: &Place| {
+                sample
+                    .lines
+                    .iter()
+                    .any(|l| l.sign < 0 && l.table == p.table)
+            };
             let marks_rows = |places: &Vec<&Place>| {
-                (places.iter())
+                places
+                    .iter()
                     .any(|p| is_updated(p) && places.iter().filter(|q| *q == p).count() > 1)
             };
             renamed.retain(|domain| {

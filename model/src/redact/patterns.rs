@@ -211,7 +211,9 @@ fn keyword_value(text: &str, key: Range<usize>) -> Option<Range<usize>> {
     }
     let rest = skip_spaces(after);
     // MySQL's `PASSWORD('x')` and `IDENTIFIED WITH caching_sha2_password BY 'x'`.
-    let by = (rest.split_at_checked(3)).filter(|(word, _)| word.eq_ignore_ascii_case("by "));
+    let by = rest
+        .split_at_checked(3)
+        .filter(|(word, _)| word.eq_ignore_ascii_case("by "));
     if let Some(value) = after.strip_prefix('(').or(by.map(|(_, value)| value)) {
         return quoted(value);
     }

@@ -73,12 +73,18 @@ impl LiveHarness {
     /// Runs the announced statements in each session that is outside a transaction, unless a
     /// statement of the schedule is in flight.
     pub(super) fn cache_statements(&mut self) -> Result<(), HarnessError> {
-        let is_running = (self.sessions.iter()).any(|s| s.busy.is_some() || s.split.is_some());
+        let is_running = self
+            .sessions
+            .iter()
+            .any(|s| s.busy.is_some() || s.split.is_some());
         if self.plans.unsent == 0 || is_running || self.pooled().is_some() {
             return Ok(());
         }
         for slot in self.sessions.iter_mut().filter(|slot| !slot.disconnected) {
-            match (self.runtime).block_on(cache_in_session(&mut slot.session, &self.plans.cached)) {
+            match self
+                .runtime
+                .block_on(cache_in_session(&mut slot.session, &self.plans.cached))
+            {
                 Err(error) if error.class != ErrorClass::ConnectionLost => {
                     return Err(with_context("cannot cache a statement")(error));
                 }

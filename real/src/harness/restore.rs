@@ -130,7 +130,10 @@ pub(crate) fn copy_mysql_rows_back(
         if is_written(table.name.trim_matches('`'))
             || table_state(query, &table.name)? != table.state
         {
-            (table.script.iter()).try_for_each(|sql| query(sql).map(drop))?;
+            table
+                .script
+                .iter()
+                .try_for_each(|sql| query(sql).map(drop))?;
             return (table_state(query, &table.name)? == table.state).then_some(());
         }
         Some(())

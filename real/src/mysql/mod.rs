@@ -266,7 +266,8 @@ impl MySqlConn {
         if !self.prepared.contains_key(sql) {
             if self.prepared.len() == PREPARED_MAX {
                 for (id, _) in std::mem::take(&mut self.prepared).into_values() {
-                    (self.backend).send(&command(COM_STMT_CLOSE, &id.to_le_bytes()));
+                    self.backend
+                        .send(&command(COM_STMT_CLOSE, &id.to_le_bytes()));
                 }
             }
             let request = command(COM_STMT_PREPARE, &self.adapt(sql));
@@ -287,7 +288,9 @@ impl MySqlConn {
 
     /// Returns the error for a lost connection, using the server's last error if it sent one.
     fn connection_lost_error(&self) -> DbError {
-        let mut error = (self.termination.clone())
+        let mut error = self
+            .termination
+            .clone()
             .unwrap_or_else(|| DbError::connection_lost("Lost connection to server during query"));
         error.class = ErrorClass::ConnectionLost;
         error

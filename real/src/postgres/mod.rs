@@ -192,7 +192,10 @@ impl PostgresTarget {
 
     /// Logs in with the parameters of a session, and blocks until the server is ready.
     pub(crate) fn log_in(&self) -> Result<Backend, DbError> {
-        let name = (self.application_name.as_deref()).map(|name| ("application_name", name));
+        let name = self
+            .application_name
+            .as_deref()
+            .map(|name| ("application_name", name));
         let parameters = SESSION_PARAMETERS.into_iter().chain(name);
         let parameters = parameters.map(|(name, value)| (name.to_owned(), value.to_owned()));
         Backend::open(
@@ -320,7 +323,8 @@ impl PostgresConn {
             if self.notifications.len() == NOTIFICATIONS_MAX {
                 self.notifications.pop_front();
             }
-            (self.notifications).push_back((n.channel.into(), n.payload.into()));
+            self.notifications
+                .push_back((n.channel.into(), n.payload.into()));
         }
     }
 

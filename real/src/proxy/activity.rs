@@ -26,7 +26,9 @@ pub(super) struct Activity {
 /// Returns whether a statement or a command tag starts with a command that writes.
 pub(super) fn is_write(text: &str, dialect: Dialect) -> bool {
     let first = sql_text::words(text, dialect).next().unwrap_or_default();
-    (WRITING_COMMANDS.iter()).any(|command| command.eq_ignore_ascii_case(first))
+    WRITING_COMMANDS
+        .iter()
+        .any(|command| command.eq_ignore_ascii_case(first))
 }
 
 impl Execution<'_> {
@@ -45,14 +47,21 @@ impl Execution<'_> {
         let activity = &mut self.activity;
         let request = &running.request;
         activity.has_matched |= running.has_matched;
-        for reply in (running.result.replies.iter()).filter(|reply| is_write(&reply.tag)) {
+        for reply in running
+            .result
+            .replies
+            .iter()
+            .filter(|reply| is_write(&reply.tag))
+        {
             activity.has_sent_write = true;
             activity.has_matched |= reply.affected > 0;
         }
         let error = running.result.error.as_ref();
         // The search itself breaks connections.
         let sent = error.filter(|error| error.class != ErrorClass::ConnectionLost);
-        (activity.errors).extend(sent.map(|error| (error.code.clone(), error.class)));
+        activity
+            .errors
+            .extend(sent.map(|error| (error.code.clone(), error.class)));
         let Some(error) = error.filter(|error| error.class != ErrorClass::TransactionAborted)
         else {
             return;

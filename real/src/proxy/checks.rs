@@ -186,7 +186,8 @@ impl<'a> Checks<'a> {
 
     /// Returns the parts of a finished run's outcome that differ from the closest serial one.
     pub(super) fn differences(&self, run: &mut Execution<'_>) -> Option<Differences> {
-        (self.baseline).differences(run, self.case, self.start.as_ref()?)
+        self.baseline
+            .differences(run, self.case, self.start.as_ref()?)
     }
 
     /// Checks a state in which nothing can proceed, and describes the statements that are blocked.

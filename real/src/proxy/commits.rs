@@ -188,7 +188,9 @@ impl Execution<'_> {
             let process = self.connections[*at].process;
             log.record(process, *at, running, is_mysql);
             let error = running.result.error.iter();
-            (self.members[process].errors).extend(error.map(|e| e.message.to_string().into()));
+            self.members[process]
+                .errors
+                .extend(error.map(|e| e.message.to_string().into()));
         }
         for transaction in &mut log.committed[log.seen..] {
             let state = &self.members[transaction.process].server.state;
@@ -226,7 +228,7 @@ impl Execution<'_> {
             if let (Some(statement), None) = (&running.request.statement, &running.result.error) {
                 let client = (self.connections[*at].process, *at);
                 let sql = Arc::clone(&statement.sql);
-                (log.accesses).push(Access::Statement(
+                log.accesses.push(Access::Statement(
                     client,
                     sql,
                     running.result.replies.clone(),

@@ -307,7 +307,11 @@ fn policy(counterexample: Counterexample<'_>, mode: Mode) -> Policy {
         Mode::Racing(_) => VICTIM_TIMEOUTS[0],
     };
     Policy {
-        deadlock_timeouts: (case.processes.iter().map(|p| deadlock_timeout(&p.label))).collect(),
+        deadlock_timeouts: case
+            .processes
+            .iter()
+            .map(|p| deadlock_timeout(&p.label))
+            .collect(),
         patience: PATIENCE,
         // A timer must not fire on its own while its program is paused.
         controls_timers: events
@@ -346,12 +350,18 @@ fn late_start(event: &Event) -> Option<usize> {
 /// Returns whether the event applies the options of a MySQL handshake, which a real server has done
 /// when the client connected.
 fn is_handshake(event: &Event) -> bool {
-    (event.statement.iter()).any(|statement| statement.is(ProtocolStep::Connect))
+    event
+        .statement
+        .iter()
+        .any(|statement| statement.is(ProtocolStep::Connect))
 }
 
 /// Returns the built-in check that is violated, unless the user's property has that name.
 fn guarantee(case: &Case, violation: &Violation) -> Option<Guarantee> {
-    let is_declared = (case.properties.iter()).any(|p| *p.name == *violation.property);
+    let is_declared = case
+        .properties
+        .iter()
+        .any(|p| *p.name == *violation.property);
     violation.property.parse().ok().filter(|_| !is_declared)
 }
 
@@ -436,7 +446,7 @@ fn attempt<'a>(
         }
         is_violated = checks.after_step(&mut follower.run)?.is_some();
     }
-    let programs_wait = |e: &Event| is_wake(e) || (e.statement.iter()).any(|s| is_listen(&s.sql));
+    let programs_wait = |e: &Event| is_wake(e) || e.statement.iter().any(|s| is_listen(&s.sql));
     follower.ends_idle = !follower.differences.has_diverged && events.iter().any(programs_wait);
     follower.ends_idle &= guarantee != Some(Guarantee::NoRace) && violation.property != STUCK;
     let mut reason = None;
@@ -761,7 +771,9 @@ impl Follower<'_, '_> {
         let start = Instant::now();
         loop {
             let bound = self.sessions.get(actor).copied();
-            let mut held: Vec<(usize, &Request)> = (self.run.connections_of(process))
+            let mut held: Vec<(usize, &Request)> = self
+                .run
+                .connections_of(process)
                 .filter_map(|at| Some((at, self.run.connections[at].held.as_ref()?)))
                 .collect();
             // A pool may hand out its connections in another order than on the simulator.
@@ -919,7 +931,10 @@ impl Follower<'_, '_> {
         }
         let is_blocked = run.connections.iter().any(|c| c.is_busy());
         let has_timer = run.members.iter().any(Member::has_real_timers)
-            || (run.connections.iter()).any(|c| c.is_busy() && c.may_time_out);
+            || run
+                .connections
+                .iter()
+                .any(|c| c.is_busy() && c.may_time_out);
         run.await_activity(if is_blocked && has_timer {
             TIMER_TIMEOUT
         } else {

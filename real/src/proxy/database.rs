@@ -266,7 +266,9 @@ impl Database {
         }
         self.reset(case, interrupt)?;
         let connect = |database: &Database| {
-            (database.connect_observer()).map_err(Halt::server("cannot connect to the server"))
+            database
+                .connect_observer()
+                .map_err(Halt::server("cannot connect to the server"))
         };
         if std::mem::take(&mut self.wants_analysis) {
             let mut session = connect(self)?;
@@ -300,7 +302,7 @@ impl Database {
         self.close_sessions();
         self.setup = None;
         self.reset_to_setup(case, interrupt)?;
-        self.setup = (case.setup.as_ref()).map(|setup| Arc::clone(&setup.text));
+        self.setup = case.setup.as_ref().map(|setup| Arc::clone(&setup.text));
         if let Some(sql) = &self.added_setup {
             let session = self.connect_observer();
             let mut session = session.map_err(Halt::server("cannot connect to the server"))?;
@@ -312,7 +314,8 @@ impl Database {
     fn reset_to_setup(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         if let Some(harness) = self.mysql() {
             self.runtime.block_on(harness.borrow_mut().reset(&[]))?;
-            (self.initial_variables).get_or_init(|| global_variables(self).unwrap_or_default());
+            self.initial_variables
+                .get_or_init(|| global_variables(self).unwrap_or_default());
             if let Some(command) = &case.setup_command {
                 Execution::run_setup_command(self, command, case, interrupt)?;
             }
@@ -370,7 +373,9 @@ impl Database {
             let script = psql_script::translate(&setup.text, &[setup.text.to_string()]);
             let result = match script.problems.first() {
                 Some(problem) => Err(problem.clone()),
-                None => (script.messages().into_iter())
+                None => script
+                    .messages()
+                    .into_iter()
                     .map(|message| target.adapt(&script.sql[message]))
                     .try_for_each(|sql| session.query(&sql, &[]).map(drop)),
             };
@@ -407,5 +412,7 @@ fn copy_database(admin: &mut Backend, from: &str, to: &str) -> Result<(), DbErro
             oid(from)
         ),
     ];
-    (statements.iter()).try_for_each(|sql| admin.query(sql, &[]).map(drop))
+    statements
+        .iter()
+        .try_for_each(|sql| admin.query(sql, &[]).map(drop))
 }

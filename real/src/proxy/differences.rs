@@ -72,7 +72,10 @@ impl<'a> Differences<'a> {
     /// Returns whether, on the simulator, an event used no table, sequence or lock. Its result then
     /// describes the server or the session, like those that drivers ask for when they connect.
     pub(super) fn is_local(&self, number: usize) -> bool {
-        (self.violation.trace.iter()).any(|trace| trace.local_steps.contains(&number))
+        self.violation
+            .trace
+            .iter()
+            .any(|trace| trace.local_steps.contains(&number))
     }
 
     /// Records a difference, after which the programs may have taken other paths.
@@ -95,8 +98,11 @@ impl<'a> Differences<'a> {
         description: String,
     ) {
         let text = format!("at event {}, {description}", number + 1);
-        let mut differs =
-            |at: &usize| !(self.comparison).rows_match(&expected[*at..=*at], &actual[*at..=*at]);
+        let mut differs = |at: &usize| {
+            !self
+                .comparison
+                .rows_match(&expected[*at..=*at], &actual[*at..=*at])
+        };
         let positions: Vec<usize> = if expected.len() == actual.len() {
             (0..actual.len()).filter(&mut differs).collect()
         } else {
@@ -106,7 +112,8 @@ impl<'a> Differences<'a> {
             return self.differ(number, description);
         }
         for at in positions {
-            (self.values).insert((number, is_result, at), (actual[at].clone(), text.clone()));
+            self.values
+                .insert((number, is_result, at), (actual[at].clone(), text.clone()));
         }
         self.first.get_or_insert(text);
     }
@@ -119,7 +126,10 @@ impl<'a> Differences<'a> {
             values.find(|(key, (value, _))| earlier.get(key).is_none_or(|(old, _)| old == value));
         match stable {
             Some((_, (_, text))) if self.first_in_form != self.first => Some(text.clone()),
-            stable => (self.first_in_form.clone()).or(stable.map(|(_, (_, text))| text.clone())),
+            stable => self
+                .first_in_form
+                .clone()
+                .or(stable.map(|(_, (_, text))| text.clone())),
         }
     }
 

@@ -175,7 +175,10 @@ impl<'a> Execution<'a> {
         histories: &'a mut Histories,
         interrupt: Interrupt<'a>,
     ) -> Result<Execution<'a>, Halt> {
-        let observer = (database.observer.take()).map_or_else(|| database.connect_observer(), Ok);
+        let observer = database
+            .observer
+            .take()
+            .map_or_else(|| database.connect_observer(), Ok);
         let observer = observer.map_err(Halt::server("cannot connect to the server"))?;
         Ok(Execution {
             suspended: SuspendedBackends::default(),
@@ -228,7 +231,7 @@ impl<'a> Execution<'a> {
         let Connection { process, peer, .. } = self.connections[at];
         let member = &self.members[process];
         let earlier = if member.is_program() {
-            (self.connections_of(process))
+            self.connections_of(process)
                 .filter(|other| self.connections[*other].label.is_some())
                 .count()
         } else {
@@ -383,7 +386,8 @@ impl<'a> Execution<'a> {
                 // MySQL closes the connection before it releases the locks.
                 Some(_) => self.terminate(backend.pid)?,
                 None if self.policy.is_survey && self.connections[at].is_ready() => {
-                    (self.database).keep_spare_backend(&self.connections[at].login, backend);
+                    self.database
+                        .keep_spare_backend(&self.connections[at].login, backend);
                 }
                 None => backend.close(STATEMENT_TIMEOUT),
             }
@@ -394,9 +398,10 @@ impl<'a> Execution<'a> {
     /// Ends the session with this process ID, and waits until its locks are released.
     pub(super) fn terminate(&mut self, pid: i32) -> Result<(), Halt> {
         match self.database.mysql() {
-            Some(harness) => {
-                (self.database.runtime).block_on(harness.borrow_mut().terminate(pid.into()))?
-            }
+            Some(harness) => self
+                .database
+                .runtime
+                .block_on(harness.borrow_mut().terminate(pid.into()))?,
             None => drop(self.query(&format!("SELECT pg_terminate_backend({pid}, 10000)"))?),
         }
         Ok(())
@@ -414,7 +419,9 @@ impl<'a> Execution<'a> {
 
     /// Runs a query of the proxy itself.
     pub(super) fn query(&mut self, sql: &str) -> Result<QueryResult, Halt> {
-        (self.observer.query(sql, &[])).map_err(Halt::server("cannot query the server"))
+        self.observer
+            .query(sql, &[])
+            .map_err(Halt::server("cannot query the server"))
     }
 
     /// Describes what a connection holds that other sessions can wait for, if anything.
@@ -567,7 +574,8 @@ impl<'a> Execution<'a> {
         let pids = running.flat_map(|running| &running.blockers);
         let position = |pid: &i32| self.connections.iter().position(|c| c.pid() == *pid);
         let blockers: Vec<usize> = pids.filter(|pid| **pid != 0).filter_map(position).collect();
-        let mut labels: Vec<String> = (blockers.into_iter())
+        let mut labels: Vec<String> = blockers
+            .into_iter()
             .map(|blocker| self.label(blocker).to_string())
             .collect();
         labels.sort();
@@ -605,7 +613,9 @@ impl<'a> Execution<'a> {
         self.witness_completions(&completed);
         let mut has_delivered = !completed.is_empty();
         if has_delivered {
-            (self.connections.iter_mut()).for_each(Connection::fetch_notifications);
+            self.connections
+                .iter_mut()
+                .for_each(Connection::fetch_notifications);
         }
         completed.retain(|(_, running)| !running.request.is_added);
         for (at, running) in completed {

@@ -133,7 +133,8 @@ impl Execution<'_> {
         }
         saved.take_if(|rows| !rows.written.is_empty() && rows.restore().is_none());
         self.origins.clear();
-        (self.observations).retain(|seen| matches!(seen, Observation::Failed(..)));
+        self.observations
+            .retain(|seen| matches!(seen, Observation::Failed(..)));
         self.activity = Activity::default();
         self.waits = 0;
         self.has_locked_table = false;
@@ -188,7 +189,9 @@ impl Execution<'_> {
         };
         // The lines of a stack trace are indented, apart from that of the exception.
         let log = self.log(process)?;
-        let error = (log.lines()).rfind(|line| line.starts_with(char::is_alphabetic));
+        let error = log
+            .lines()
+            .rfind(|line| line.starts_with(char::is_alphabetic));
         let refusal =
             response.filter(|r| matches!(r.status, Ok(400..)) && !r.body.starts_with('<'));
         let detail = error.or(refusal.as_ref().map(|response| &*response.body));
@@ -256,7 +259,8 @@ pub(super) fn rejected_request(
         let may_fail = matches!(&process.body, Body::External(external) if external.may_fail);
         let mut titles = process.http_requests().iter().map(|request| &request.title);
         let is_accepted = |title: &Arc<str>| {
-            (accepted.iter())
+            accepted
+                .iter()
                 .any(|(at, other)| other == title && case.processes[*at].group == process.group)
         };
         let title = titles.find(|title| !may_fail && !is_accepted(title))?;

@@ -37,7 +37,8 @@ impl Live<'_> {
         runner.is_setup = true;
         runner.is_free = true;
         runner.files = files;
-        (run.members).push(Member::unchecked(label.into(), runner, run.database));
+        run.members
+            .push(Member::unchecked(label.into(), runner, run.database));
         ProgramId(run.members.len() - 1)
     }
 

@@ -245,13 +245,15 @@ impl Proxy {
         interrupt: Interrupt<'_>,
     ) -> Result<Case, ProxyError> {
         self.database.forget_setup()?;
-        (self.database.reset(case, interrupt)).map_err(|halt| match halt {
-            Halt::Error(ProxyError::Unsupported(reason)) | Halt::Limit(reason) => {
-                ProxyError::Invalid(format!("the setup did not finish: {reason}"))
-            }
-            Halt::Error(error) => error,
-            Halt::Restart => unreachable!("a setup reuses no reactions"),
-        })?;
+        self.database
+            .reset(case, interrupt)
+            .map_err(|halt| match halt {
+                Halt::Error(ProxyError::Unsupported(reason)) | Halt::Limit(reason) => {
+                    ProxyError::Invalid(format!("the setup did not finish: {reason}"))
+                }
+                Halt::Error(error) => error,
+                Halt::Restart => unreachable!("a setup reuses no reactions"),
+            })?;
         dump::import(&mut self.database, case, interrupt).map_err(ProxyError::Unsupported)
     }
 
@@ -265,7 +267,9 @@ impl Proxy {
         interrupt: Interrupt<'_>,
         work: impl FnOnce(&mut Live<'_>) -> T,
     ) -> Result<T, ProxyError> {
-        (self.database.set_up(case, interrupt)).map_err(Halt::into_error)?;
+        self.database
+            .set_up(case, interrupt)
+            .map_err(Halt::into_error)?;
         let policy = execution::Policy::default();
         let mut histories = runner::Histories::default();
         let run = execution::Execution::new(&self.database, policy, &mut histories, interrupt);

@@ -200,7 +200,9 @@ impl Execution<'_> {
                 }
                 continue;
             }
-            let is_busy = (self.connections_of(process)).any(|at| self.connections[at].is_busy());
+            let is_busy = self
+                .connections_of(process)
+                .any(|at| self.connections[at].is_busy());
             if !is_busy && (self.members[process].phase == Phase::Ended || is_done(self)) {
                 return Ok(true);
             }
@@ -443,7 +445,8 @@ impl SerialRuns<'_> {
     }
 
     fn repeat(&mut self, order: &[Turn]) -> Result<Run, Halt> {
-        (self.complete(order, false)?).ok_or_else(|| unstable("only one of them ended"))
+        self.complete(order, false)?
+            .ok_or_else(|| unstable("only one of them ended"))
     }
 
     /// Repeats a serial order if the outcome that `baseline` has just rejected may differ only in a
@@ -586,7 +589,10 @@ impl Baseline {
     pub(super) fn outcomes(&self) -> (SerialOutcomes, Errors) {
         let outcomes = SerialOutcomes {
             tables: Arc::clone(&self.initial),
-            runs: (self.oracle.clone()).map(|oracle| (self.runs.clone(), oracle)),
+            runs: self
+                .oracle
+                .clone()
+                .map(|oracle| (self.runs.clone(), oracle)),
             is_endless: self.endless.is_some(),
         };
         (outcomes, self.errors.clone())
@@ -634,7 +640,11 @@ impl Baseline {
 
     /// Fails with an explanation if the processes of some group always fail.
     pub(super) fn check_setup(&self) -> Result<(), ProxyError> {
-        match (self.failing.iter()).find(|(group, _)| !self.working.contains(group)) {
+        match self
+            .failing
+            .iter()
+            .find(|(group, _)| !self.working.contains(group))
+        {
             Some((_, explanation)) => Err(ProxyError::Invalid(explanation.clone())),
             None => Ok(()),
         }
@@ -642,7 +652,9 @@ impl Baseline {
 
     /// Returns whether the same serial order has had different outcomes.
     pub(super) fn is_unstable(&self) -> bool {
-        (self.oracle.as_ref()).is_some_and(|oracle| oracle.instability().is_some())
+        self.oracle
+            .as_ref()
+            .is_some_and(|oracle| oracle.instability().is_some())
     }
 
     /// See [`Oracle::blind_spot`].
@@ -683,7 +695,9 @@ impl Baseline {
         };
         let outcome = run.outcome(case, start, |_| true)?;
         if run.has_fault() {
-            return Ok((oracle.repeated_call(&outcome)).map_or(Judgment::Serial, Judgment::Race));
+            return Ok(oracle
+                .repeated_call(&outcome)
+                .map_or(Judgment::Serial, Judgment::Race));
         }
         let mut judgment = oracle.judge(&outcome);
         if run.policy.is_survey && matches!(judgment, Judgment::Race(_)) {
@@ -695,7 +709,9 @@ impl Baseline {
         }
         if matches!(judgment, Judgment::Race(_)) {
             self.suspect.replace(Some(outcome));
-            return (oracle.instability()).map_or(Ok(judgment), |how| Err(unstable(how)));
+            return oracle
+                .instability()
+                .map_or(Ok(judgment), |how| Err(unstable(how)));
         }
         let accesses = run.commits.as_ref().map_or(&[][..], |log| &log.accesses);
         match oracle.overwrite(&outcome, accesses, case.database) {

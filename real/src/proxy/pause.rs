@@ -44,7 +44,10 @@ impl<'a> Pauses<'a> {
     ) -> Result<Pauses<'a>, Halt> {
         let mut gates = None;
         if points.iter().any(has_gate) {
-            let mysql = (run.database.mysql()).map(|harness| harness.borrow().target().clone());
+            let mysql = run
+                .database
+                .mysql()
+                .map(|harness| harness.borrow().target().clone());
             let failed = Halt::server("cannot connect to the server");
             let installed = runtime.block_on(async {
                 let keeper = match mysql {
@@ -124,7 +127,8 @@ impl Connection {
             .run_hidden("COMMIT", &[])
             .map_err(Halt::server(CANNOT_PAUSE))?;
         let ready = frame(message::READY_FOR_QUERY, b"T");
-        (self.output).truncate(self.output.len().saturating_sub(ready.len()));
+        self.output
+            .truncate(self.output.len().saturating_sub(ready.len()));
         if let Some(running) = &mut self.running {
             running.is_complete = false;
         }

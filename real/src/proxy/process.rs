@@ -140,7 +140,12 @@ impl Member {
         let (Client::Script(scripted), Some(name)) = (&self.client, self.step_name()) else {
             return None;
         };
-        let step = (scripted.script.program().steps.iter()).find(|step| step.name == name)?;
+        let step = scripted
+            .script
+            .program()
+            .steps
+            .iter()
+            .find(|step| step.name == name)?;
         let is_expected = step.continue_on_error
             || step.retry.contains(&error.class)
             || step.retry_statement.contains(&error.class);
@@ -339,7 +344,8 @@ impl Execution<'_> {
         is_patient: bool,
     ) -> Result<bool, Halt> {
         let has_outstanding = self.has_outstanding(process);
-        let listens = (self.connections_of(process))
+        let listens = self
+            .connections_of(process)
             .any(|at| self.connections[at].listens && !self.connections[at].is_orphan);
         let patience = match self.policy.patience {
             _ if has_outstanding || !is_patient => Duration::ZERO,
@@ -377,7 +383,8 @@ impl Execution<'_> {
         let has_new_state = member.server.update(reaction.server.take());
         for response in &reaction.responses {
             let events = member.server.record(&member.label, response)?.into_iter();
-            (self.observations).extend(events.map(|event| Observation::Emitted(process, event)));
+            self.observations
+                .extend(events.map(|event| Observation::Emitted(process, event)));
         }
         member.reports.held.extend(reaction.events.iter().cloned());
         let may_fail = *may_fail;
@@ -654,7 +661,8 @@ impl Execution<'_> {
             None => ActionResult::Exec(Ok(batch.replies.pop().unwrap_or_default())),
         };
         let invalid = error.and_then(|error| self.members[process].invalid_sql(&error));
-        (self.observations).extend(invalid.map(Observation::InvalidSql));
+        self.observations
+            .extend(invalid.map(Observation::InvalidSql));
         self.complete_step(process, &result)?;
         self.advance_script(process)
     }
@@ -699,7 +707,8 @@ impl Execution<'_> {
             let now = clock(scripted.skew_micros);
             let events = scripted.script.complete(&mut scripted.state, result, &now);
             let events = events.map_err(Halt::invalid)?.into_iter();
-            (self.observations).extend(events.map(|event| Observation::Emitted(process, event)));
+            self.observations
+                .extend(events.map(|event| Observation::Emitted(process, event)));
         }
         Ok(())
     }

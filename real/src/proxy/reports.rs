@@ -54,7 +54,10 @@ impl Execution<'_> {
                 let entry = |event: &PropertyEvent| (event.property, Arc::clone(key));
                 let members = || self.members.iter();
                 events.retain(|event| !members().any(|m| m.reports.keys.contains(&entry(event))));
-                (self.members[process].reports.keys).extend(events.iter().map(entry));
+                self.members[process]
+                    .reports
+                    .keys
+                    .extend(events.iter().map(entry));
             }
             let emitted = events.into_iter().map(|e| Observation::Emitted(process, e));
             self.observations.extend(emitted);

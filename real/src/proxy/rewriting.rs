@@ -77,10 +77,11 @@ impl Connection {
         let mut new: Option<String> = None;
         let mut args: &[Value] = &[];
         let statement = request.statement.clone();
-        if let Some(statement) = (statement.as_ref()).filter(|s| s.kind == StatementKind::Sql) {
+        if let Some(statement) = statement.as_ref().filter(|s| s.kind == StatementKind::Sql) {
             let rewrite = rewriter.rewrite(step, &statement.sql, &statement.args);
-            let plan =
-                (self.transaction).plan(&statement.sql, rewrite.unwrap_or_default(), dialect);
+            let plan = self
+                .transaction
+                .plan(&statement.sql, rewrite.unwrap_or_default(), dialect);
             let added = [plan.end, plan.begin, plan.before.as_deref()];
             for sql in added.into_iter().flatten() {
                 self.queue_added(sql)?;
@@ -90,7 +91,9 @@ impl Connection {
             }
             self.transaction.advance(&statement.sql, dialect);
             // On PostgreSQL, a second `BEGIN` only causes a warning.
-            new = (plan.sql).filter(|_| plan.tag.is_none() || dialect != Dialect::Postgres);
+            new = plan
+                .sql
+                .filter(|_| plan.tag.is_none() || dialect != Dialect::Postgres);
             args = &statement.args;
         }
         let replaced = match (dialect, request.bytes.get(4)) {
@@ -100,7 +103,10 @@ impl Connection {
                 let sql = sql.transpose().map_err(Halt::invalid)?;
                 sql.map(|sql| command(COM_QUERY, &sql))
             }
-            (_, Some(&COM_STMT_PREPARE)) => (request.analyzes.as_deref().and_then(text_of))
+            (_, Some(&COM_STMT_PREPARE)) => request
+                .analyzes
+                .as_deref()
+                .and_then(text_of)
                 .map(|sql| command(COM_STMT_PREPARE, &sql)),
             _ => None,
         };

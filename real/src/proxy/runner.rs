@@ -81,9 +81,8 @@ impl Reaction {
 
     /// Returns whether further activity could make this reaction equal to `whole`.
     fn is_proper_prefix_of(&self, whole: &Reaction) -> bool {
-        let continues = |(id, data): (_, &Vec<u8>)| {
-            (whole.data.get(id)).is_some_and(|all| all.starts_with(data))
-        };
+        let continues =
+            |(id, data): (_, &Vec<u8>)| whole.data.get(id).is_some_and(|all| all.starts_with(data));
         self != whole
             && self.exit.is_none()
             && whole.events.starts_with(&self.events)
@@ -257,7 +256,9 @@ fn collect_events(
     reaction: &mut Reaction,
 ) -> Result<bool, Halt> {
     let lines = instance.take_events().into_iter();
-    (reaction.events).extend(lines.map(|line| Some(Report::Line(line.into()))));
+    reaction
+        .events
+        .extend(lines.map(|line| Some(Report::Line(line.into()))));
     let mut calls = instance.take_calls();
     calls.sort_by_cached_key(|(_, call)| call.line());
     for (connection, call) in &calls {
@@ -329,7 +330,10 @@ impl Runner {
 
     /// Starts the program once more with a probe, if that is possible.
     pub(super) fn probed(&self) -> Option<Runner> {
-        let program = (self.program.supports_probe()).then(|| self.program.clone().probed())?;
+        let program = self
+            .program
+            .supports_probe()
+            .then(|| self.program.clone().probed())?;
         let files = Files::default();
         let instance = program.start_supervised(self.environment, self.allows_network, &files);
         let label = Arc::clone(&self.label);
@@ -403,7 +407,8 @@ impl Runner {
                 if histories.nodes[at].reaction == reaction {
                     Some(at)
                 } else {
-                    (histories.extend(parent, edge, &reaction))
+                    histories
+                        .extend(parent, edge, &reaction)
                         .inspect(|new| histories.nodes[*new].agreement = Agreement::Varies)
                 }
             }
@@ -526,7 +531,11 @@ impl Runner {
                 return Ok(reaction);
             }
             // Some drivers wait until the server has closed the connection.
-            for (id, _) in (reaction.data.iter()).filter(|(_, data)| data.ends_with(TERMINATE)) {
+            for (id, _) in reaction
+                .data
+                .iter()
+                .filter(|(_, data)| data.ends_with(TERMINATE))
+            {
                 if self.program.protocol() == WireProtocol::Postgres && reaction.closed.insert(*id)
                 {
                     instance.close(*id);

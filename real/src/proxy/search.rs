@@ -250,7 +250,9 @@ fn search_orders(
         if let Some(label) = &baseline.endless {
             break Verdict::Vacuous(VacuousReason::NoSerialEnd(label.to_string()));
         }
-        let prefix = (stop.take()).map_or_else(|| explorer.next_prefix(interrupt), Err);
+        let prefix = stop
+            .take()
+            .map_or_else(|| explorer.next_prefix(interrupt), Err);
         let result = match prefix {
             Ok(Some(prefix)) => {
                 explorer.run_order(database, &mut histories, baseline, &prefix, interrupt)
@@ -314,7 +316,9 @@ fn search_orders(
         serial.baseline(false).unwrap_or_default().check_setup()?;
     }
     let scope = Proxy::scope(case, &database.version());
-    let deployment = (case.deployment()).filter(|_| matches!(verdict, Verdict::Violated(_)));
+    let deployment = case
+        .deployment()
+        .filter(|_| matches!(verdict, Verdict::Violated(_)));
     let exploration = Exploration {
         notes: Vec::from_iter(deployment.map(|text| Note::hint(format!("found with {text}")))),
         counts: explorer.progress.counts.clone(),
@@ -392,7 +396,9 @@ fn options(case: &Case, run: &Execution<'_>) -> Vec<Options> {
         if case.may_crash(&case.processes[process]) && member.phase != Phase::Ended {
             options.faults.push(Move::Crash(process));
         }
-        options.is_blocked = (run.connections_of(process)).any(|at| run.connections[at].is_busy());
+        options.is_blocked = run
+            .connections_of(process)
+            .any(|at| run.connections[at].is_busy());
         options.is_running_program = member.is_program() && member.phase == Phase::Running;
     }
     all
@@ -426,7 +432,11 @@ fn describe_outcome(run: &mut Execution<'_>) -> Result<String, Halt> {
     }
     lines.sort_by(|a, b| a.0.cmp(&b.0));
     for mut table in run.tables()? {
-        if (run.tracker.as_ref()).is_some_and(|tracker| tracker.hides_order(&table.name)) {
+        if run
+            .tracker
+            .as_ref()
+            .is_some_and(|tracker| tracker.hides_order(&table.name))
+        {
             table.rows.sort_by_cached_key(|row| format!("{row:?}"));
         }
         lines.push((table.name.to_string(), format!("{:?}", table.rows)));
@@ -517,7 +527,9 @@ impl<'a> Explorer<'a> {
         }
         loop {
             let bound = BOUNDS.get(progress.completed_bounds).copied();
-            let prefix = (progress.unfolding).next_prefix(bound, self.limits.states, interrupt)?;
+            let prefix = progress
+                .unfolding
+                .next_prefix(bound, self.limits.states, interrupt)?;
             if prefix.is_some() || bound.is_none() {
                 return Ok(prefix);
             }
@@ -739,8 +751,11 @@ impl<'a> Explorer<'a> {
         progress.may_have_written |= activity.has_matched
             || initial_version.is_none()
             || initial_version != run.data_version();
-        progress.may_have_contention |=
-            run.waits > 0 || (run.tracker.as_ref()).is_none_or(Tracker::may_have_contention);
+        progress.may_have_contention |= run.waits > 0
+            || run
+                .tracker
+                .as_ref()
+                .is_none_or(Tracker::may_have_contention);
         // Parsing takes a weak table lock and reads the schema, so now its order matters.
         if run.has_locked_table && std::mem::take(&mut self.policy.unscheduled.parses) {
             return Err(Halt::Restart);
@@ -749,7 +764,9 @@ impl<'a> Explorer<'a> {
         let active = members.filter(|(_, member)| member.requests > 0);
         progress.active.extend(active.map(|(process, _)| process));
         for (process, member) in run.members.iter().enumerate() {
-            (progress.accepted).extend(member.server.accepted().map(|title| (process, title)));
+            progress
+                .accepted
+                .extend(member.server.accepted().map(|title| (process, title)));
         }
         progress.occurred.append(&mut checks.occurred);
         if let Some(property) = checks.skipped {
@@ -826,7 +843,9 @@ impl<'a> Explorer<'a> {
                 [first, rest @ ..] if is_possible(first) => (*first, rest),
                 _ => (default, &[][..]),
             };
-            let chosen = (choice.1).map_connection(|nth| run.connections_of(choice.0).nth(nth));
+            let chosen = choice
+                .1
+                .map_connection(|nth| run.connections_of(choice.0).nth(nth));
             let chosen = chosen.expect("the options of a process name its own connections");
             let first_event = run.events.len();
             progress.counts.transitions += 1;
@@ -901,7 +920,10 @@ fn await_timer(
         Some(state) => format!("{} {}", member.label, state.describe_hang()),
         None => format!("{} neither sent a request nor exited", member.label),
     });
-    let may_time_out = (run.connections.iter()).any(|c| c.is_busy() && c.may_time_out);
+    let may_time_out = run
+        .connections
+        .iter()
+        .any(|c| c.is_busy() && c.may_time_out);
     let is_stuck = sleeper.is_none() && !may_time_out;
     let timeout = if is_stuck {
         STUCK_TIMEOUT

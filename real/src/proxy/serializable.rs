@@ -138,7 +138,11 @@ pub(super) fn find_order(
                 earlier = Some(mismatches);
                 std::thread::sleep(AGREEMENT_INTERVAL);
             }
-            _ => return (search.doubt).map_or(Ok(None), |doubt| Err(Halt::Limit(doubt.into()))),
+            _ => {
+                return search
+                    .doubt
+                    .map_or(Ok(None), |doubt| Err(Halt::Limit(doubt.into())));
+            }
         }
     }
 }
@@ -159,7 +163,7 @@ impl Search<'_> {
     /// Finds the columns in which two searches disagree. Returns whether there are new ones.
     fn learn(&mut self, first: &[(Source, Vec<Row>)], second: &[(Source, Vec<Row>)]) -> bool {
         let known = self.volatile.len();
-        if !(first.iter().map(|m| &m.0)).eq(second.iter().map(|m| &m.0)) {
+        if !first.iter().map(|m| &m.0).eq(second.iter().map(|m| &m.0)) {
             self.doubt = Some("the same serial order had different results in two runs");
         }
         for ((source, a), (_, b)) in first.iter().zip(second).filter(|(a, b)| a.0 == b.0) {
@@ -226,7 +230,8 @@ impl Search<'_> {
         for depth in 0.. {
             let before = state(run)?;
             let mut failed = BTreeSet::new();
-            while let Some(at) = (next(&remaining).into_iter())
+            while let Some(at) = next(&remaining)
+                .into_iter()
                 .find(|at| !self.has_effect[*at] && !failed.contains(at))
             {
                 if self.send(run, at)? {
@@ -261,7 +266,9 @@ impl Search<'_> {
         let expected = &self.history.tables;
         let actual = run.tables()?;
         let is_same = expected.len() == actual.len()
-            && (expected.iter().zip(&actual))
+            && expected
+                .iter()
+                .zip(&actual)
                 .all(|(a, b)| self.rows_match(Source::Table(a.name.clone()), &a.rows, &b.rows));
         Ok(if is_same {
             Ending::Equivalent(order)
@@ -294,8 +301,12 @@ impl Search<'_> {
             let expected = &logged.result;
             let actual = self.execute(run, at, logged)?;
             let code = |result: &BatchResult| result.error.as_ref().map(|e| e.code.clone());
-            let mut replies =
-                (expected.replies.iter().enumerate().rev()).zip(actual.replies.iter().rev());
+            let mut replies = expected
+                .replies
+                .iter()
+                .enumerate()
+                .rev()
+                .zip(actual.replies.iter().rev());
             let is_same = code(expected) == code(&actual)
                 && replies.all(|((reply, a), b)| {
                     let source = Source::Result(number, position, reply);
@@ -311,7 +322,11 @@ impl Search<'_> {
             if self.generated.iter().any(|value| text.contains(value)) {
                 self.doubt = Some("a statement uses a value that the server generates anew");
             }
-            if (actual.error.iter()).any(|error| error.class == ErrorClass::Contention) {
+            if actual
+                .error
+                .iter()
+                .any(|error| error.class == ErrorClass::Contention)
+            {
                 self.doubt = Some("a statement waits for a lock in a serial order");
             }
             control(&mut run.connections[at], "ROLLBACK");
@@ -418,7 +433,10 @@ fn spelling(value: &Value) -> String {
 
 /// Runs a statement that starts or ends a transaction. Returns whether it succeeded.
 fn control(connection: &mut Connection, sql: &str) -> bool {
-    (connection.backend.as_mut()).is_some_and(|backend| backend.query(sql, &[]).is_ok())
+    connection
+        .backend
+        .as_mut()
+        .is_some_and(|backend| backend.query(sql, &[]).is_ok())
 }
 
 /// Returns a value that changes with the rows, the sequences and the locks of sessions.

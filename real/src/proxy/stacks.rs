@@ -76,7 +76,9 @@ impl Execution<'_> {
                 .unwrap_or_default()
                 .into_iter();
             for origin in own {
-                let stack = (probed.next().filter(|stack| !stack.is_empty()))
+                let stack = probed
+                    .next()
+                    .filter(|stack| !stack.is_empty())
                     .unwrap_or_else(|| runner.program.stack_in_comment(self.sql_of(origin)));
                 all.extend((!stack.is_empty()).then_some((origin.event, stack)));
             }
@@ -121,8 +123,9 @@ impl Execution<'_> {
                 .split('\'')
                 .step_by(2)
                 .map(|part| without_digits(part.as_bytes()));
-            let is_sent =
-                (sent.get(&origin.peer)).is_some_and(|sent| parts.all(|part| sent.contains(&part)));
+            let is_sent = sent
+                .get(&origin.peer)
+                .is_some_and(|sent| parts.all(|part| sent.contains(&part)));
             stacks.push(if is_sent {
                 runner.stack(origin.peer, sql)
             } else {

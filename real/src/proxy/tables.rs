@@ -42,7 +42,9 @@ impl Execution<'_> {
     }
 
     fn may_have_written_to(&self, name: &str) -> bool {
-        (self.tracker.as_ref()).is_none_or(|tracker| tracker.may_have_written_to(name))
+        self.tracker
+            .as_ref()
+            .is_none_or(|tracker| tracker.may_have_written_to(name))
     }
 
     /// Returns the name and the `FROM` item of each table.

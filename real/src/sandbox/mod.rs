@@ -101,7 +101,8 @@ impl Cursor<'_> {
     /// Consumes the tokens of `phrase`, which are separated by spaces, if they come next.
     fn eat(&mut self, phrase: &str) -> bool {
         let mut ahead = self.clone();
-        let matches = (phrase.split(' '))
+        let matches = phrase
+            .split(' ')
             .all(|word| ahead.next().is_some_and(|t| t.eq_ignore_ascii_case(word)));
         if matches {
             *self = ahead;

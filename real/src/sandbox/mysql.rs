@@ -184,5 +184,8 @@ fn transaction_characteristic(cursor: &mut Cursor<'_>) -> Option<(String, String
         Dialect::MariaDb => "tx",
         _ => "transaction",
     };
-    (cursor.next().is_none()).then(|| (format!("{prefix}_{name}"), value))
+    cursor
+        .next()
+        .is_none()
+        .then(|| (format!("{prefix}_{name}"), value))
 }

@@ -128,7 +128,8 @@ impl MySqlServer {
             flavor.programs()[0]
         );
         check_selection(flavor.directory_variable(), &wanted, |path| {
-            (all.iter()).any(|(program, _)| program.parent() == Some(path))
+            all.iter()
+                .any(|(program, _)| program.parent() == Some(path))
         })?;
         let found = all
             .into_iter()

@@ -306,7 +306,9 @@ fn initdb(
         run_tool(&initdb, user, directory)
     };
     let [first, others @ ..] = CHARACTER_TYPES;
-    (others.iter()).fold(run(first), |result, other| result.or_else(|_| run(other)))
+    others
+        .iter()
+        .fold(run(first), |result, other| result.or_else(|_| run(other)))
 }
 
 /// Extracts a version such as `15.18` from `postgres (PostgreSQL) 15.18 (Debian ...)`.

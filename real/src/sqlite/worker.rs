@@ -58,7 +58,9 @@ impl Worker {
     ) -> Result<T, DbError> {
         let (sender, result) = oneshot::channel();
         // If the thread has exited, the sender is dropped and the receiver reports the error.
-        let _ = (self.jobs).send(Box::new(|connection| drop(sender.send(job(connection)))));
+        let _ = self
+            .jobs
+            .send(Box::new(|connection| drop(sender.send(job(connection)))));
         result.await.ok().flatten().ok_or_else(session_closed_error)
     }
 }
@@ -121,7 +123,8 @@ fn bind(
                 *anonymous += 1;
                 *anonymous
             }
-            Some(name) => (name.strip_prefix(['?', '$']))
+            Some(name) => name
+                .strip_prefix(['?', '$'])
                 .and_then(|number| number.parse().ok())
                 .ok_or_else(|| invalid(format!("the named parameter {name} is not supported")))?,
         };

@@ -66,7 +66,7 @@ pub fn before_fixes(
     if !is_drawn {
         return head + &undrawn_counterexample(report, drawing, options) + "\n";
     }
-    let confirmation = (report.confirmation.as_ref()).map(|confirmation| {
+    let confirmation = report.confirmation.as_ref().map(|confirmation| {
         let style = confirmation.status().style(&options.palette);
         paragraph(&confirmation.text(), style, options)
     });
@@ -167,7 +167,10 @@ pub fn has_same_steps(a: &CaseReport, b: &CaseReport) -> bool {
 /// (expected)`.
 pub(super) fn outcome(report: &CaseReport) -> String {
     let Some(finding) = &report.finding else {
-        let matched = (report.pinned.iter()).filter(|p| p.simulator_status().is_success());
+        let matched = report
+            .pinned
+            .iter()
+            .filter(|p| p.simulator_status().is_success());
         let all = pluralize(report.pinned.len() as u64, "pinned schedule");
         return match matched.count() {
             _ if !report.problems.is_empty() => "could not be checked".to_owned(),
@@ -191,10 +194,20 @@ pub(super) fn outcome(report: &CaseReport) -> String {
 
 /// Returns, in one line, the reason that a case did not succeed.
 pub(super) fn failure_reason(report: &CaseReport) -> String {
-    let confirmation = (report.confirmation.iter()).filter(|c| !c.status().is_success());
-    let pinned = (report.pinned.iter()).filter(|p| !p.simulator_status().is_success());
-    let finding = (report.finding.iter()).filter(|finding| !finding.status().is_success());
-    let reason = (finding.map(|_| outcome(report)))
+    let confirmation = report
+        .confirmation
+        .iter()
+        .filter(|c| !c.status().is_success());
+    let pinned = report
+        .pinned
+        .iter()
+        .filter(|p| !p.simulator_status().is_success());
+    let finding = report
+        .finding
+        .iter()
+        .filter(|finding| !finding.status().is_success());
+    let reason = finding
+        .map(|_| outcome(report))
         .chain(report.problems.iter().map(|p| p.diagnostic.title.clone()))
         .chain(confirmation.map(|confirmation| confirmation.message()))
         .chain(pinned.map(pinned_outcome))
@@ -215,7 +228,11 @@ fn statistics(report: &CaseReport, verbose: bool) -> String {
         (_, Some(exploration)) if verbose || report.violation().is_none() => counts(exploration),
         _ => Vec::new(),
     };
-    parts.extend((report.elapsed).map(|elapsed| format!("{:.2} s", elapsed.as_secs_f64())));
+    parts.extend(
+        report
+            .elapsed
+            .map(|elapsed| format!("{:.2} s", elapsed.as_secs_f64())),
+    );
     parts.join(", ")
 }
 
@@ -301,10 +318,13 @@ fn undrawn_counterexample(
 fn undrawn_follow_up(report: &CaseReport, options: &RenderOptions) -> String {
     let advice = report.fixes.iter().flat_map(|fixes| fixes.advice());
     let file = report.result().and_then(|r| r.schedule_file.as_ref());
-    let texts = (advice.map(|advice| format!("{}: {}", advice.label(), advice.sentence)))
+    let texts = advice
+        .map(|advice| format!("{}: {}", advice.label(), advice.sentence))
         .chain(file.map(|file| format!("schedule: {file}")));
     let lines = String::from_iter(texts.map(|text| continuation(&text, Style::new(), options)));
-    (lines.strip_prefix('\n')).map_or_else(String::new, |lines| format!("{lines}\n"))
+    lines
+        .strip_prefix('\n')
+        .map_or_else(String::new, |lines| format!("{lines}\n"))
 }
 
 /// Wraps `text` to the full width. The result has no final newline.

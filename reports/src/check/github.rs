@@ -56,7 +56,9 @@ impl fmt::Display for Annotation {
 }
 
 fn escape(text: &str) -> String {
-    (text.replace('%', "%25").replace('\r', "%0D")).replace('\n', "%0A")
+    text.replace('%', "%25")
+        .replace('\r', "%0D")
+        .replace('\n', "%0A")
 }
 
 fn escape_property(text: &str) -> String {
@@ -141,7 +143,10 @@ fn from_diagnostic(diagnostic: &Diagnostic) -> Annotation {
     Annotation {
         level: "error",
         file: Some(diagnostic.path.clone()),
-        line: (diagnostic.span.as_ref()).map(|span| source.position(span.start).line),
+        line: diagnostic
+            .span
+            .as_ref()
+            .map(|span| source.position(span.start).line),
         title: title.to_owned(),
         message: diagnostic.render(false, detail::EMBEDDED_WIDTH),
     }

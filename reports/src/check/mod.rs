@@ -136,7 +136,9 @@ impl Finding {
 
     fn status(&self) -> Status {
         let is_conclusive = match self {
-            Finding::Verdict(result) => (result.exploration.as_ref())
+            Finding::Verdict(result) => result
+                .exploration
+                .as_ref()
                 .is_some_and(|e| matches!(e.verdict, Verdict::Holds | Verdict::Violated(_))),
             Finding::NoViolation(_) => true,
         };
@@ -175,7 +177,9 @@ impl CaseReport {
                 Status::Error
             }
         });
-        (self.finding.iter().map(Finding::status))
+        self.finding
+            .iter()
+            .map(Finding::status)
             .chain(self.confirmation.iter().map(ConfirmationReport::status))
             .chain(self.pinned.iter().map(ReplayReport::simulator_status))
             .chain(problems)

@@ -58,7 +58,9 @@ pub fn file_line(file: &FileReport, path_width: usize, options: &RenderOptions) 
 /// Drops leading directories if that makes `path` fit in `limit` columns.
 fn shorten_path(path: &str, limit: usize) -> String {
     let path = &rowlock_model::redact::mask(path);
-    let tails = (path.match_indices('/')).map(|(at, _)| format!("…{}", &path[at..]));
+    let tails = path
+        .match_indices('/')
+        .map(|(at, _)| format!("…{}", &path[at..]));
     let mut candidates = std::iter::once(path.to_owned()).chain(tails);
     let fitting = candidates.find(|candidate| width(candidate) <= limit);
     fitting.unwrap_or_else(|| path.to_owned())
@@ -168,7 +170,8 @@ fn compact_scope(scope: &Scope, database: Dialect) -> String {
 fn hidden_remarks(cases: &[CaseReport]) -> Vec<String> {
     let hidden = || cases.iter().filter(|case| case.status().is_success());
     let notes: BTreeSet<&String> = hidden().flat_map(CaseReport::notes).collect();
-    let warnings = (hidden().filter_map(CaseReport::exploration))
+    let warnings = hidden()
+        .filter_map(CaseReport::exploration)
         .map(|e| e.plans.warnings.len() + usize::from(!e.plans.unexplored.is_empty()));
     let counts = [(notes.len(), "note"), (warnings.sum(), "plan warning")];
     let counts = counts.into_iter().filter(|(count, _)| *count > 0);
@@ -234,7 +237,8 @@ pub fn summary(run: &RunReport, options: &RenderOptions) -> String {
     }
 
     let broken = run.files.iter().filter(|file| !file.errors.is_empty());
-    let statuses: Vec<Status> = (cases().map(CaseReport::status))
+    let statuses: Vec<Status> = cases()
+        .map(CaseReport::status)
         .chain(broken.map(FileReport::status))
         .collect();
     let mut parts = Vec::new();

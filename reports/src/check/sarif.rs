@@ -30,7 +30,11 @@ pub fn render(run: &RunReport, version: &str, resolve: Resolver<'_>) -> String {
     for file in &run.files {
         for annotation in github::annotations(file) {
             let is_about = |case: &&CaseReport| github::failure(case).as_ref() == Some(&annotation);
-            let violation = (file.cases.iter().find(is_about)).and_then(CaseReport::violation);
+            let violation = file
+                .cases
+                .iter()
+                .find(is_about)
+                .and_then(CaseReport::violation);
             results.push(result(&annotation, violation, resolve));
         }
     }
@@ -62,7 +66,10 @@ pub(crate) fn result(
         "notice" => "note",
         level => level,
     };
-    let place = (annotation.file.as_deref()).and_then(|f| location(f, annotation.line, resolve));
+    let place = annotation
+        .file
+        .as_deref()
+        .and_then(|f| location(f, annotation.line, resolve));
     let mut result = json!({
         "ruleId": violation.map_or(level.to_owned(), |v| format!("violation/{}", v.property)),
         "level": level,

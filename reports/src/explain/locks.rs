@@ -24,7 +24,9 @@ pub(crate) fn is_routine(lock: &LockEntry) -> bool {
 
 /// Returns the edges of a cycle in the wait-for graph in order, or none if it has no cycle.
 pub(crate) fn wait_cycle(waits: &[WaitEdge]) -> Vec<&WaitEdge> {
-    let mut cycles = (waits.iter()).map(|edge| wait_cycle_through(waits, edge.waiter));
+    let mut cycles = waits
+        .iter()
+        .map(|edge| wait_cycle_through(waits, edge.waiter));
     cycles.find(|cycle| !cycle.is_empty()).unwrap_or_default()
 }
 
@@ -45,7 +47,8 @@ pub fn describe_locks(trace: &Trace, number: usize) -> Vec<Phrase> {
         let acquired = held_only_in(after, before, id);
         // A waiter's tuple lock is described together with its wait.
         let is_waiting = request(after, id).is_some();
-        let acquired: Vec<&LockEntry> = (acquired.into_iter())
+        let acquired: Vec<&LockEntry> = acquired
+            .into_iter()
             .filter(|lock| !(is_waiting && lock.kind == "tuple" && can_block(lock)))
             .collect();
         if let Some(first) = acquired.first() {
@@ -70,7 +73,10 @@ pub(super) fn who(trace: &Trace, id: SessionId) -> Piece {
 }
 
 fn locks_of(state: &ServerState, id: SessionId) -> impl Iterator<Item = &LockEntry> {
-    (state.locks.iter()).filter(move |lock| lock.session == Some(id))
+    state
+        .locks
+        .iter()
+        .filter(move |lock| lock.session == Some(id))
 }
 
 fn request(state: &ServerState, id: SessionId) -> Option<&LockEntry> {
@@ -104,7 +110,11 @@ fn held_only_in<'a>(
 }
 
 fn describe_held(state: &ServerState, locks: &[&LockEntry]) -> Phrase {
-    list((locks.iter()).map(|lock| phrase![code(&lock.mode), " on ", target(state, lock)]))
+    list(
+        locks
+            .iter()
+            .map(|lock| phrase![code(&lock.mode), " on ", target(state, lock)]),
+    )
 }
 
 /// Names what a lock protects.

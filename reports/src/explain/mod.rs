@@ -186,7 +186,10 @@ impl Narrator<'_> {
         };
         let (initial, rest) = pattern.name().split_at(1);
         let name = format!("{}{rest}: ", initial.to_uppercase());
-        let anomaly = (cause.anomaly.as_ref()).map_or(String::new(), |name| format!(" ({name})"));
+        let anomaly = cause
+            .anomaly
+            .as_ref()
+            .map_or(String::new(), |name| format!(" ({name})"));
         Some(phrase![name.as_str(), meaning, anomaly.as_str()])
     }
 

@@ -211,7 +211,9 @@ impl Fix {
         };
         let mut details = match &self.change {
             Change::UniqueIndex { sql } => vec![sql.clone()],
-            Change::ParentLock { .. } | Change::Order { .. } => (self.statements.iter())
+            Change::ParentLock { .. } | Change::Order { .. } => self
+                .statements
+                .iter()
                 .filter_map(|s| s.before.as_ref().or(s.new_sql.as_ref()))
                 .map(|sql| one_line(sql))
                 .collect(),
@@ -219,7 +221,10 @@ impl Fix {
         };
         details.dedup();
         details.extend(spelling::line(self, orms));
-        let caveat = (self.left_out.as_ref()).map_or_else(String::new, |text| format!("; {text}"));
+        let caveat = self
+            .left_out
+            .as_ref()
+            .map_or_else(String::new, |text| format!("; {text}"));
         Advice {
             is_fix: duties.is_empty(),
             sentence: if duties.is_empty() {
@@ -235,7 +240,10 @@ impl Fix {
 impl Fixes {
     /// Describes each change that was found.
     pub fn advice(&self) -> Vec<Advice> {
-        (self.found.iter().map(|fix| fix.advice(&self.orms))).collect()
+        self.found
+            .iter()
+            .map(|fix| fix.advice(&self.orms))
+            .collect()
     }
 
     /// Returns a sentence that says that no fix was found, if any change was tried in vain.
@@ -279,9 +287,14 @@ impl Fixes {
                 0,
                 style,
             );
-            (advice.details.iter()).for_each(|detail| add(detail, 2, Style::new()));
+            advice
+                .details
+                .iter()
+                .for_each(|detail| add(detail, 2, Style::new()));
         }
-        (self.shortfall().iter()).for_each(|text| add(text, 0, palette.dim));
+        self.shortfall()
+            .iter()
+            .for_each(|text| add(text, 0, palette.dim));
         out
     }
 

@@ -156,9 +156,9 @@ fn edit(fix: &Fix, orm: Orm, is_in_full: bool) -> Option<String> {
         Change::Lock { clause } => lock(clause != "FOR UPDATE").to_owned(),
         Change::ParentLock { .. } if is_in_full => format!("first run {}", spelling.parent),
         Change::ParentLock { .. } => lock(false).to_owned(),
-        Change::Order { column } => {
-            (spelling.order).replace("COLUMN", column.trim_matches(['"', '`']))
-        }
+        Change::Order { column } => spelling
+            .order
+            .replace("COLUMN", column.trim_matches(['"', '`'])),
         Change::UniqueIndex { .. } if is_in_full => format!("{}, and migrate", spelling.unique),
         Change::UniqueIndex { .. } => spelling.unique.to_owned(),
         Change::Isolation { level } => isolation(orm, *level),

@@ -6,7 +6,10 @@ use super::{Case, Run, RunKind, text};
 use crate::fixes::Fixes;
 
 pub(super) fn render(case: &Case, run: &Run) -> Markup {
-    let fixes = (case.fixes.as_ref()).filter(|_| run.kind == RunKind::Counterexample);
+    let fixes = case
+        .fixes
+        .as_ref()
+        .filter(|_| run.kind == RunKind::Counterexample);
     let advice = fixes.map(Fixes::advice).unwrap_or_default();
     let shortfall = fixes.and_then(Fixes::shortfall);
     html! {

@@ -12,21 +12,28 @@ pub(super) fn opening_step(run: &Run) -> usize {
         return 0;
     }
     let last_relevant = run.steps.iter().rposition(|step| step.is_relevant);
-    (deadlock_step(run).or(last_relevant.map(|at| at + 1))).unwrap_or(run.steps.len())
+    deadlock_step(run)
+        .or(last_relevant.map(|at| at + 1))
+        .unwrap_or(run.steps.len())
 }
 
 /// Returns the step that closes the last wait-for cycle that is part of the violation or ends the
 /// run. A deadlock from which the program recovers can be unrelated to the violation.
 fn deadlock_step(run: &Run) -> Option<usize> {
     let states = &run.trace.as_ref()?.states;
-    let has_cycle =
-        |number: usize| (states.get(number)).is_some_and(|s| !wait_cycle(&s.waits).is_empty());
+    let has_cycle = |number: usize| {
+        states
+            .get(number)
+            .is_some_and(|s| !wait_cycle(&s.waits).is_empty())
+    };
     let is_decisive = |&number: &usize| {
         number >= run.steps.len() || run.steps.get(number - 1).is_some_and(|s| s.is_relevant)
     };
     let cycles = spans(run, |number, _| has_cycle(number));
     // The step after the last state with the cycle aborts the victim.
-    let cycle = (cycles.iter()).rfind(|c| (*c.start()..=c.end() + 1).any(|n| is_decisive(&n)))?;
+    let cycle = cycles
+        .iter()
+        .rfind(|c| (*c.start()..=c.end() + 1).any(|n| is_decisive(&n)))?;
     Some(*cycle.start())
 }
 

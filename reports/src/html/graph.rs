@@ -30,7 +30,9 @@ pub(super) fn waits(view: &View<'_>, step: usize) -> Option<Markup> {
     sessions.dedup();
     let nodes: Vec<&str> = sessions.into_iter().map(|id| view.label(id)).collect();
     let cycle = wait_cycle(&state.waits);
-    let edges: Vec<Edge<'_>> = (state.waits.iter())
+    let edges: Vec<Edge<'_>> = state
+        .waits
+        .iter()
         .map(|edge| Edge {
             from: view.label(edge.waiter),
             to: view.label(edge.blocker),
@@ -38,7 +40,9 @@ pub(super) fn waits(view: &View<'_>, step: usize) -> Option<Markup> {
             is_in_cycle: cycle.contains(&edge),
         })
         .collect();
-    let clauses = (edges.iter()).map(|edge| format!("{} waits for {}", edge.from, edge.to));
+    let clauses = edges
+        .iter()
+        .map(|edge| format!("{} waits for {}", edge.from, edge.to));
     let description = if edges.is_empty() {
         "No session waits".to_owned()
     } else {
@@ -64,7 +68,8 @@ pub(super) fn dependencies(view: &View<'_>, cycle: &[Dependency]) -> Markup {
         DependencyKind::ReadWrite => ("rw", "read-write anti-dependency"),
     };
     let nodes: Vec<&str> = cycle.iter().map(|edge| edge.from.as_str()).collect();
-    let edges: Vec<Edge<'_>> = (cycle.iter())
+    let edges: Vec<Edge<'_>> = cycle
+        .iter()
         .map(|edge| Edge {
             from: &edge.from,
             to: &edge.to,

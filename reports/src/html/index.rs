@@ -78,7 +78,9 @@ fn diagram(
 
     // A record is omitted only if it is locked exactly like both of its neighbors.
     let is_like_next = |at: usize| {
-        (lanes.iter()).all(|lane| lane.covers[2 * at..][..2] == lane.covers[2 * at + 2..][..2])
+        lanes
+            .iter()
+            .all(|lane| lane.covers[2 * at..][..2] == lane.covers[2 * at + 2..][..2])
     };
     let is_omitted = |at: usize| {
         records.len() > FEW_RECORDS
@@ -87,8 +89,9 @@ fn diagram(
             && is_like_next(at)
     };
     let positions: Vec<usize> = (0..=records.len()).collect();
-    let mut columns: Vec<&[usize]> =
-        (positions.chunk_by(|&a, &b| is_omitted(a) && is_omitted(b))).collect();
+    let mut columns: Vec<&[usize]> = positions
+        .chunk_by(|&a, &b| is_omitted(a) && is_omitted(b))
+        .collect();
     let cut = columns.split_off(columns.len().min(limit.max(FEW_RECORDS + 1)));
     let cut_records = cut.concat().len().saturating_sub(1);
     Some(html! {

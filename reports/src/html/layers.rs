@@ -18,7 +18,9 @@ impl Steps {
     }
 
     pub(super) fn contains(&self, step: usize) -> bool {
-        (self.0.iter()).any(|&(start, end)| (start..=end).contains(&step))
+        self.0
+            .iter()
+            .any(|&(start, end)| (start..=end).contains(&step))
     }
 }
 
@@ -56,7 +58,10 @@ impl Layers {
         for step in 0..=last_step {
             let mut next = 0;
             for PreEscaped(text) in at(step) {
-                match (fragments[next..].iter()).position(|(known, _)| *known == text) {
+                match fragments[next..]
+                    .iter()
+                    .position(|(known, _)| *known == text)
+                {
                     Some(offset) => next += offset,
                     None => fragments.insert(next, (text, Steps::default())),
                 }

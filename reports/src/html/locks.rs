@@ -9,7 +9,10 @@ use crate::explain::is_routine;
 
 pub(super) fn render(view: &View<'_>, limit: usize) -> Markup {
     let layers = |routine| Layers::new(view.last_step(), |step| rows(view, step, routine, limit));
-    let has_routine = (view.states().iter()).any(|state| state.locks.iter().any(is_routine));
+    let has_routine = view
+        .states()
+        .iter()
+        .any(|state| state.locks.iter().any(is_routine));
     let table = |layers: Layers| {
         html! {
             div.scroll {
@@ -40,7 +43,9 @@ fn rows(view: &View<'_>, step: usize, routine: bool, limit: usize) -> Vec<Markup
     let Some((before, now)) = view.transition(step) else {
         return Vec::new();
     };
-    let objects = (now.locks).chunk_by(|a, b| a.kind == b.kind && a.object == b.object);
+    let objects = now
+        .locks
+        .chunk_by(|a, b| a.kind == b.kind && a.object == b.object);
     let mut groups: Vec<(&[LockEntry], Vec<&str>)> = Vec::new();
     for entries in objects.filter(|entries| entries.iter().all(is_routine) == routine) {
         let is_alike = |other: &[LockEntry]| {

@@ -38,7 +38,10 @@ pub fn render(report: &Report) -> String {
         policy_hash(STYLE),
         policy_hash(SCRIPT),
     );
-    let runs = (report.cases.iter()).flat_map(|case| case.runs.iter().map(move |run| (case, run)));
+    let runs = report
+        .cases
+        .iter()
+        .flat_map(|case| case.runs.iter().map(move |run| (case, run)));
     let page = html! {
         (DOCTYPE)
         html lang="en" {

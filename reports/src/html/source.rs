@@ -69,7 +69,10 @@ fn call(call: &StackFrame, is_innermost: bool) -> Markup {
 /// Renders the lines around a call, without the indentation that they share.
 fn excerpt(call: &StackFrame) -> Markup {
     let indent = |text: &str| text.len() - text.trim_start_matches([' ', '\t']).len();
-    let filled = (call.excerpt.iter()).filter(|(_, text)| !text.trim().is_empty());
+    let filled = call
+        .excerpt
+        .iter()
+        .filter(|(_, text)| !text.trim().is_empty());
     let shared = filled.map(|(_, text)| indent(text)).min().unwrap_or(0);
     html! {
         ol.excerpt {

@@ -65,12 +65,17 @@ impl<'a> View<'a> {
         }
         let actions = self.run.steps[..number].iter().flat_map(|s| &s.actions);
         let mut earlier = actions.map(|action| &action.frame);
-        (earlier.rfind(|other| other.actor == frame.actor && other.statement.is_some()))
+        earlier
+            .rfind(|other| other.actor == frame.actor && other.statement.is_some())
             .unwrap_or(frame)
     }
 
     pub(super) fn label(&self, id: SessionId) -> &'a str {
-        let label = (self.run.trace.as_ref()).and_then(|trace| explain::label(trace, id));
+        let label = self
+            .run
+            .trace
+            .as_ref()
+            .and_then(|trace| explain::label(trace, id));
         label.unwrap_or("another session")
     }
 

@@ -137,13 +137,20 @@ fn row(
 
 /// Returns the classes that draw the line of a session's open transaction through a cell.
 fn transaction_line(view: &View<'_>, number: usize, at: usize, label: &str) -> &'static str {
-    let is_open =
-        |state: &ServerState| (state.transactions.iter()).any(|t| view.label(t.session) == label);
+    let is_open = |state: &ServerState| {
+        state
+            .transactions
+            .iter()
+            .any(|t| view.label(t.session) == label)
+    };
     let Some((before, after)) = view.transition(number) else {
         return "";
     };
     let actions = &view.run.steps[number - 1].actions;
-    let own = (actions.iter().position(|a| a.frame.actor == label)).unwrap_or(0);
+    let own = actions
+        .iter()
+        .position(|a| a.frame.actor == label)
+        .unwrap_or(0);
     let above = is_open(if at <= own { before } else { after });
     let below = is_open(if at < own { before } else { after });
     match (above, below) {
@@ -157,7 +164,10 @@ fn transaction_line(view: &View<'_>, number: usize, at: usize, label: &str) -> &
 /// Names the sessions that a blocked session waits for, if the step changed them.
 fn new_blockers(view: &View<'_>, number: usize, label: &str) -> Markup {
     let blockers = |state: &ServerState| {
-        let edges = (state.waits.iter()).filter(|edge| view.label(edge.waiter) == label);
+        let edges = state
+            .waits
+            .iter()
+            .filter(|edge| view.label(edge.waiter) == label);
         let mut labels: Vec<&str> = edges.map(|edge| view.label(edge.blocker)).collect();
         labels.dedup();
         labels

@@ -69,7 +69,10 @@ impl Sighting {
 
 /// Returns the end of an absolute path, because its start differs between machines.
 fn portable(path: &str) -> &str {
-    let start = (path.rmatch_indices('/').nth(1)).filter(|_| Path::new(path).is_absolute());
+    let start = path
+        .rmatch_indices('/')
+        .nth(1)
+        .filter(|_| Path::new(path).is_absolute());
     start.map_or(path, |(at, _)| &path[at + 1..])
 }
 
@@ -112,7 +115,10 @@ impl<'a> Finding<'a> {
     }
 
     pub(super) fn place(&self) -> Option<&'a StackFrame> {
-        (self.sighting.place.as_ref()).or_else(|| decisive_frame(self.violation()?))
+        self.sighting
+            .place
+            .as_ref()
+            .or_else(|| decisive_frame(self.violation()?))
     }
 
     /// Returns the file and the line at which a CI service shows it: its place, or else the file with
@@ -136,7 +142,9 @@ impl<'a> Finding<'a> {
 
     /// Returns its kind, its routes and its place.
     pub(super) fn headline(&self) -> String {
-        let place = (self.place()).map_or(String::new(), |place| format!(", at {place}"));
+        let place = self
+            .place()
+            .map_or(String::new(), |place| format!(", at {place}"));
         format!("{} in {}{place}", self.kind(), self.race.race.name())
     }
 
@@ -251,7 +259,11 @@ impl<'a> Findings<'a> {
 
     /// Returns whether more than half of the requests were never raced against themselves.
     pub(super) fn is_mostly_skipped(&self) -> bool {
-        let copies = (self.scan.races.iter()).filter(|race| race.race.routes.len() == 1);
+        let copies = self
+            .scan
+            .races
+            .iter()
+            .filter(|race| race.race.routes.len() == 1);
         2 * copies.clone().filter_map(skip).count() > copies.count()
     }
 

@@ -76,7 +76,8 @@ pub fn junit(findings: &Findings<'_>) -> String {
         case.set_classname(&finding.race.race.test);
         if let Some((file, line)) = finding.location() {
             case.extra.insert("file".into(), file.into());
-            (case.extra).extend(line.map(|line| ("line".into(), line.to_string().into())));
+            case.extra
+                .extend(line.map(|line| ("line".into(), line.to_string().into())));
         }
         cases.push(case);
     }
@@ -179,7 +180,8 @@ pub fn json(findings: &Findings<'_>, exit_code: u8) -> String {
         lines.extend(list.iter().map(|finding| finding_object(finding, status)));
     }
     for race in &scan.races {
-        let gap = (skip(race).map(|reason| ("skipped", reason)))
+        let gap = skip(race)
+            .map(|reason| ("skipped", reason))
             .or(cut(race).map(|reason| ("cut-short", reason)));
         lines.extend(gap.map(|(kind, reason)| {
             line(&json!({
@@ -241,7 +243,9 @@ fn case(finding: &Finding<'_>) -> html::Case {
     let mut notes = vec![text::answers(finding)];
     notes.extend(text::others(finding, true));
     html::Case {
-        file: (finding.place()).map_or_else(|| race.name(), ToString::to_string),
+        file: finding
+            .place()
+            .map_or_else(|| race.name(), ToString::to_string),
         title: race.test.clone(),
         variant: Some(race.name()),
         database: finding.race.server.clone().unwrap_or_default(),

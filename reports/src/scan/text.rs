@@ -71,7 +71,10 @@ fn body(finding: &Finding<'_>, options: &RenderOptions) -> String {
     let line = |text: &str, style: Style| paragraph(&format!("  {text}"), style, options) + "\n";
     let mut out = line(&sighting.detail, palette.strong);
     let code = finding.place().and_then(|place| {
-        let (_, code) = (place.excerpt.iter()).find(|(number, _)| *number == place.line)?;
+        let (_, code) = place
+            .excerpt
+            .iter()
+            .find(|(number, _)| *number == place.line)?;
         Some(truncate(&format!("  code: {}", code.trim()), options.width) + "\n")
     });
     out.extend(code);
@@ -143,7 +146,10 @@ pub(super) fn counts(findings: &Findings<'_>, is_verbose: bool) -> Vec<String> {
     let scan = findings.scan;
     let (pairs, copies): (Vec<_>, Vec<_>) = findings.raced().partition(|r| r.race.routes.len() > 1);
     let runs = scan.races.iter().map(|race| race.runs).sum();
-    let problem = (scan.problem.iter()).map(|text| format!("Requests may be missing: {text}"));
+    let problem = scan
+        .problem
+        .iter()
+        .map(|text| format!("Requests may be missing: {text}"));
     let mut lines = Vec::from_iter(String::from_iter(problem).lines().map(str::to_owned));
     lines.extend([
         format!(
@@ -242,7 +248,9 @@ pub(super) fn verdict(findings: &Findings<'_>) -> String {
     };
     let result = match findings.status() {
         Status::Fail => {
-            let classes = (findings.new).chunk_by(|a, b| a.sighting.class == b.sighting.class);
+            let classes = findings
+                .new
+                .chunk_by(|a, b| a.sighting.class == b.sighting.class);
             let classes = classes.map(|same| {
                 let words = same[0].sighting.class.words().to_lowercase();
                 format!("{words}: {}", same.len())

@@ -135,7 +135,9 @@ impl HtmlReport {
                     entry.expected = Some(result.expected.clone());
                     entry.scope = result.scope();
                     entry.counts = exploration.map(|e| e.counts.clone());
-                    (entry.notes).extend(result.reason.iter().chain(&result.notes).cloned());
+                    entry
+                        .notes
+                        .extend(result.reason.iter().chain(&result.notes).cloned());
                     entry.runs = runs::counterexamples(scenario, case, result);
                 }
                 Finding::NoViolation(result) => {
@@ -201,7 +203,7 @@ impl HtmlReport {
             if let Some((expected, actual)) = result.difference() {
                 let name = &item.name;
                 let summary = runs::summary(result);
-                (entry.notes).push(format!(
+                entry.notes.push(format!(
                     "{name}: {summary}: expected {expected}, got {actual}"
                 ));
             }
@@ -229,7 +231,9 @@ impl HtmlReport {
             let entry = draft.entry(&item.case);
             let name = &item.name;
             let reason = &result.reason;
-            (entry.notes).push(format!("{name}: the order cannot be forced: {reason}"));
+            entry
+                .notes
+                .push(format!("{name}: the order cannot be forced: {reason}"));
             add_schedule(entry, run, result.status(), &summary);
         });
     }

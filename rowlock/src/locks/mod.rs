@@ -51,7 +51,9 @@ pub fn find(sql: &Source, options: &LockOptions) -> Result<Findings, Failure> {
             let problem = Diagnostic {
                 source: sql.text.to_string(),
                 span: error.position.map(|at| at..at + 1),
-                help: (error.message.contains("cannot run inside a transaction"))
+                help: error
+                    .message
+                    .contains("cannot run inside a transaction")
                     .then(|| "pass this statement alone to run it without one".to_owned()),
                 ..Diagnostic::file(&*sql.path, error.full_message())
             };

@@ -79,7 +79,9 @@ fn collect(
     let mut notes = Vec::new();
     let mut state = db.inspect();
     let mut has_ended = false;
-    let empty: Vec<String> = (state.tables.iter())
+    let empty: Vec<String> = state
+        .tables
+        .iter()
         .filter(|table| table.versions.is_empty())
         .map(|table| table.name.clone())
         .collect();

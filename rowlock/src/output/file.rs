@@ -61,7 +61,10 @@ pub fn default_directory() -> io::Result<PathBuf> {
     let private = || Permissions::from_mode(0o700);
     // Whether this fails does not matter, only what is there afterward.
     let _ = DirBuilder::new().mode(0o700).create(&path);
-    if (path.symlink_metadata()).is_ok_and(|found| found.is_dir() && found.uid() == user()) {
+    if path
+        .symlink_metadata()
+        .is_ok_and(|found| found.is_dir() && found.uid() == user())
+    {
         fs::set_permissions(&path, private())?;
         return Ok(path);
     }

@@ -100,7 +100,9 @@ pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Fai
     for item in &select(&loaded, config, on_event)? {
         if supervise::is_interrupted() {
             let message = "interrupted: the remaining schedules were not replayed";
-            (config.html).add_failure(&Failure::Environment(message.to_owned()));
+            config
+                .html
+                .add_failure(&Failure::Environment(message.to_owned()));
             return on_event(ReplayEvent::Interrupted(message));
         }
         let Some((harness, _)) = harnesses.get_or_open(item, on_event)? else {

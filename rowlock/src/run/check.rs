@@ -135,7 +135,11 @@ impl<'a> Checker<'a> {
         let limits = &self.config.explore.limits;
         let elapsed_ms = elapsed.as_millis() as u64;
         // Pinned schedules do not depend on the seed, so they run only once.
-        if (selected.named.seed).is_some_and(|seed| seed != self.config.seed()) {
+        if selected
+            .named
+            .seed
+            .is_some_and(|seed| seed != self.config.seed())
+        {
             return Ok(());
         }
         let remaining = Limits {
@@ -225,7 +229,9 @@ impl<'a> Checker<'a> {
         }
         report.elapsed = self.config.timings.then_some(elapsed);
         report.finding = Some(Finding::Verdict(Box::new(result)));
-        (self.config.html).add_finding(selected.scenario, selected.case, report);
+        self.config
+            .html
+            .add_finding(selected.scenario, selected.case, report);
     }
 
     /// Replays a pinned schedule on the simulator. The simulator is deterministic, so it is retried
@@ -276,8 +282,10 @@ impl<'a> Checker<'a> {
             };
             return (!self.config.confirm).then(|| hint.to_owned());
         }
-        let is_confirmed =
-            (report.confirmation.as_ref()).is_some_and(|c| c.status() == Status::Pass);
+        let is_confirmed = report
+            .confirmation
+            .as_ref()
+            .is_some_and(|c| c.status() == Status::Pass);
         let file = match &report.result()?.schedule_file {
             Some(file) => Ok(file.clone()),
             None if is_confirmed => return None,

@@ -134,10 +134,11 @@ impl Checker<'_> {
             left_out,
             note: Some(format!("continued on {server}: {reason}")),
         };
-        (self.search_on_server(selected, search, report)).map_err(|error| match error {
-            ProxyError::Server(message) => Failure::Environment(message),
-            error => Failure::Usage(error.to_string()),
-        })
+        self.search_on_server(selected, search, report)
+            .map_err(|error| match error {
+                ProxyError::Server(message) => Failure::Environment(message),
+                error => Failure::Usage(error.to_string()),
+            })
     }
 
     /// Runs the setup of a case on a temporary server. Returns a case that starts from the result, and

@@ -9,7 +9,10 @@ use rowlock_scenarios::scenario::Test;
 
 /// Returns the hints, one sentence each, to print next to a violation.
 pub(crate) fn notes(case: &Case, violation: &Violation) -> Vec<String> {
-    let property = (case.properties.iter()).find(|property| *property.name == *violation.property);
+    let property = case
+        .properties
+        .iter()
+        .find(|property| *property.name == *violation.property);
     let Some(Test::Sql(query)) = property.map(|property| &property.test) else {
         return Vec::new();
     };

@@ -16,7 +16,9 @@ pub(super) fn add_step_lines(selected: &SelectedCase<'_>, violation: &mut Violat
             let line = u32::try_from(source.position(start(sql)).line).ok()?;
             source_frame(selected.named.file.clone(), &source.text, line, None)
         });
-        (violation.stacks).extend(frame.map(|frame| (at, vec![frame])));
+        violation
+            .stacks
+            .extend(frame.map(|frame| (at, vec![frame])));
     }
 }
 

@@ -498,9 +498,14 @@ fn diagnose_unsupported(scenario: &Scenario, case: &Case, description: &Unsuppor
         _ => None,
     });
     let found = match &description.sql {
-        None => (description.owner.as_ref())
+        None => description
+            .owner
+            .as_ref()
             .and_then(|owner| locate_non_step_sql(scenario, case, owner, description.position)),
-        Some(_) => (spans.chain(rendered).next()).map(|span| (&scenario.source, span)),
+        Some(_) => spans
+            .chain(rendered)
+            .next()
+            .map(|span| (&scenario.source, span)),
     };
     if let Some((source, span)) = found {
         point_at(&mut diagnostic, source, span);

@@ -55,10 +55,13 @@ fn ask_for_permission(scenario: &Scenario, case: &Case) -> Option<Diagnostic> {
             (span.clone(), name)
         }
     };
-    let processes = (case.processes.iter()).filter_map(|process| match &process.body {
-        Body::External(external) => Some(&external.launch),
-        Body::Steps(_) | Body::Actor { .. } => None,
-    });
+    let processes = case
+        .processes
+        .iter()
+        .filter_map(|process| match &process.body {
+            Body::External(external) => Some(&external.launch),
+            Body::Steps(_) | Body::Actor { .. } => None,
+        });
     let launches = case.setup_command.iter().chain(processes);
     let mut programs: Vec<_> = launches.map(describe).collect();
     programs.dedup();

@@ -48,7 +48,7 @@ fn get_or_open<'a, T, E: ToString>(
     target: &LiveTarget,
     start: impl FnOnce(&LiveTarget) -> Result<T, E>,
 ) -> Result<&'a mut T, Failure> {
-    (open.entry(format!("{target:?}")))
+    open.entry(format!("{target:?}"))
         .or_insert_with(|| start(target).map_err(|error| error.to_string()))
         .as_mut()
         .map_err(|message| Failure::Environment(message.clone()))
@@ -271,7 +271,9 @@ impl Checker<'_> {
                 };
                 report.elapsed = config.timings.then(|| start.elapsed());
                 report.finding = Some(Finding::NoViolation(Box::new(result)));
-                (config.html).add_finding(selected.scenario, selected.case, report);
+                config
+                    .html
+                    .add_finding(selected.scenario, selected.case, report);
                 return Ok(());
             }
             (Search::NoViolation { counts, notes, .. }, Some(left_out)) => {
@@ -357,8 +359,9 @@ impl Checker<'_> {
         let sandbox = self.config.sandbox;
         let total = Duration::from_millis(self.config.explore.limits.time_ms);
         let time = TimeLimit { total, spent };
-        let (report, outcomes) =
-            (self.servers).confirm(&selected, violation, seed, sandbox, time)?;
+        let (report, outcomes) = self
+            .servers
+            .confirm(&selected, violation, seed, sandbox, time)?;
         self.config.html.add_confirmation(&report, &outcomes);
         Ok(report)
     }
@@ -492,7 +495,11 @@ fn clock_advance(violation: &Violation) -> Duration {
 
 /// Says what a replay of the statements leaves open, if it does not show the violation itself.
 fn missing_evidence(case: &Case, violation: &Violation) -> Option<&'static str> {
-    if let Some(property) = (case.properties.iter()).find(|p| *p.name == *violation.property) {
+    if let Some(property) = case
+        .properties
+        .iter()
+        .find(|p| *p.name == *violation.property)
+    {
         let has_query = matches!(&property.test, Test::Event(test) if test.query.is_some());
         return has_query.then_some("the query of the property was not run");
     }
@@ -516,7 +523,10 @@ fn replay_violation(
     time: TimeLimit,
 ) -> Result<ConfirmationRun, ReplayError> {
     // A replay cannot be interrupted, and each try waits for the clock again.
-    let fitting = (time.left().as_micros()).checked_div(clock_advance(violation).as_micros());
+    let fitting = time
+        .left()
+        .as_micros()
+        .checked_div(clock_advance(violation).as_micros());
     let max_tries = fitting.map_or(MAX_TRIES, |tries| tries.min(MAX_TRIES.into()) as u32);
     let file = schedule_file(selected.scenario, selected.case, violation);
     let script = ReplaySource::File(&file);

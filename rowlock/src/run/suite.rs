@@ -81,7 +81,9 @@ impl<'a> Suite<'a> {
 
     /// Returns whether a selected case runs external programs.
     pub fn has_programs(&self) -> bool {
-        (self.cases().iter()).any(|selected| selected.case.has_programs())
+        self.cases()
+            .iter()
+            .any(|selected| selected.case.has_programs())
     }
 
     /// Checks that the suite can run, without running anything.
@@ -221,7 +223,9 @@ fn select_files<'a>(files: &'a [LoadedScenario], config: &CheckOptions) -> Vec<S
 
 fn select_cases<'a>(scenario: &'a Scenario, config: &CheckOptions) -> Vec<SelectedCase<'a>> {
     let filter = &config.filter;
-    (scenario.cases.iter())
+    scenario
+        .cases
+        .iter()
         // Pinned schedules run only on the simulator.
         .filter(|case| config.real.is_none() || !case.processes.is_empty())
         .filter(|case| filter.includes(&case.variant, case.version, case.isolation))

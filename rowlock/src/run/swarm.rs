@@ -121,7 +121,8 @@ fn without_violation(
     if let Some(vacuous) = informative().find(is_vacuous) {
         return vacuous.clone();
     }
-    let limits: Vec<&IncompleteReason> = (members.iter())
+    let limits: Vec<&IncompleteReason> = members
+        .iter()
         .filter_map(|member| match &member.verdict {
             Verdict::Incomplete(limit) if !member.verdict.is_clean_sample() => Some(limit),
             _ => None,

@@ -47,7 +47,10 @@ pub(crate) fn divide(
     config: &CheckOptions,
     shards: usize,
 ) -> Vec<Task> {
-    let explored = (cases.iter().enumerate()).filter(|(_, s)| !s.case.processes.is_empty());
+    let explored = cases
+        .iter()
+        .enumerate()
+        .filter(|(_, s)| !s.case.processes.is_empty());
     let count = explored.clone().count();
     let mut tasks = Vec::new();
     for (nth, (case, selected)) in explored.enumerate() {
@@ -126,7 +129,8 @@ impl<'a> Runner<'a> {
             let count = jobs(self.cases, self.config).min(tasks.len());
             let threads: Vec<_> = (0..count).map(|_| scope.spawn(work)).collect();
             let joined = threads.into_iter().map(|thread| thread.join());
-            (joined.flat_map(|result| result.unwrap_or_else(|p| std::panic::resume_unwind(p))))
+            joined
+                .flat_map(|result| result.unwrap_or_else(|p| std::panic::resume_unwind(p)))
                 .collect()
         });
         results.retain(|(task, _)| self.is_needed(*task));
@@ -173,7 +177,11 @@ impl<'a> Runner<'a> {
             outcome,
             rejected,
             outlines,
-            plans: (options.plan_share.as_ref().map(PlanShare::log)).unwrap_or_default(),
+            plans: options
+                .plan_share
+                .as_ref()
+                .map(PlanShare::log)
+                .unwrap_or_default(),
             elapsed: start.elapsed(),
         }
     }
@@ -195,11 +203,16 @@ pub(crate) fn run_swarm(
 /// outcome of the case and the sum of the durations.
 pub(crate) fn join(results: Vec<Finished>, config: &CheckOptions) -> (Attempt, Duration) {
     let elapsed = results.iter().map(|result| result.elapsed).sum();
-    let failure = (results.iter()).find(|result| !matches!(result.outcome, CaseOutcome::Done(..)));
+    let failure = results
+        .iter()
+        .find(|result| !matches!(result.outcome, CaseOutcome::Done(..)));
     let rejected = failure.map_or(Rejected::Nothing, |result| result.rejected);
     let mut outlines = Outlines::new();
     for (group, own) in results.iter().flat_map(|result| &result.outlines) {
-        (outlines.entry(group.clone()).or_default()).extend(own.iter().cloned());
+        outlines
+            .entry(group.clone())
+            .or_default()
+            .extend(own.iter().cloned());
     }
     let attempt = rejected.with(join_outcomes(results, config));
     (

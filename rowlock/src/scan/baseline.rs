@@ -91,7 +91,10 @@ impl Baseline {
         let mut keys = baseline.keys();
         let known = keys.len();
         for race in &scan.races {
-            let failing = (race.sightings.iter()).filter(|s| Class::FAILING.contains(&s.class));
+            let failing = race
+                .sightings
+                .iter()
+                .filter(|s| Class::FAILING.contains(&s.class));
             for key in failing.map(|sighting| sighting.key(&race.race)) {
                 if keys.insert(key.clone()) {
                     baseline.entries.push((key.clone(), key + "\n"));

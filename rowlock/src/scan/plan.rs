@@ -126,7 +126,9 @@ fn is_named(patterns: &[String], request: &Captured) -> bool {
     let paths = [&request.route, &request.path];
     patterns.iter().any(|pattern| {
         let with_method = |path| matches(pattern, &format!("{} {path}", request.method));
-        (paths.iter()).any(|path| matches(pattern, path) || with_method(path))
+        paths
+            .iter()
+            .any(|path| matches(pattern, path) || with_method(path))
     })
 }
 
@@ -212,7 +214,9 @@ impl<'a> Planner<'a> {
     }
 
     fn owns(&self, identity: &str) -> bool {
-        (self.options.shard).is_none_or(|shard| shard.owns(xxh3_64(identity.as_bytes())))
+        self.options
+            .shard
+            .is_none_or(|shard| shard.owns(xxh3_64(identity.as_bytes())))
     }
 
     /// Counts a pair of requests, and returns whether this shard races it. Unless the scan is thorough,
@@ -270,7 +274,10 @@ impl<'a> Planner<'a> {
 
     fn examine(&mut self, request: Arc<Captured>) -> Candidate {
         let unknown = Vocabulary::of_tables(&[], &[]);
-        let known = (request.replay.as_ref()).map_or(&unknown, |replay| &replay.state.vocabulary);
+        let known = request
+            .replay
+            .as_ref()
+            .map_or(&unknown, |replay| &replay.state.vocabulary);
         // A write that several pages make, such as the time of the last visit, is no reason for a pair.
         let is_bookkeeping =
             |shape: &Shape| self.page_writes.get(shape).is_some_and(|r| r.len() > 1);
@@ -334,7 +341,8 @@ impl<'a> Planner<'a> {
             if self.admit(requests, identity, 1) {
                 let mut both = test.clone();
                 both.name = format!("{} and {}", other.name, test.name);
-                (both.command).extend(other.selector.iter().map(|s| format!(" {}", shell_word(s))));
+                both.command
+                    .extend(other.selector.iter().map(|s| format!(" {}", shell_word(s))));
                 let second_turn = KnownTurn {
                     position: TurnPosition::First,
                     ..second.first_turn(1)

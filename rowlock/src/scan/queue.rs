@@ -126,7 +126,8 @@ pub(crate) fn run(
             let worker = thread::Builder::new().stack_size(STACK_BYTES);
             worker.spawn_scoped(scope, || scan.work()).map(drop)
         };
-        let recorded = ((0..scan.workers).try_for_each(start))
+        let recorded = (0..scan.workers)
+            .try_for_each(start)
             .map_err(|error| Failure::Environment(format!("cannot start a thread: {error}")))
             .and_then(|()| supervise::catch(|| recorder(&scan)).flatten());
         progress.recorded();
@@ -227,7 +228,10 @@ impl Scan<'_> {
             queue.waiting.is_empty() && (!queue.is_closed || may_get_more)
         });
         let is_brief = self.budget.is_some() && !queue.waiting.is_empty();
-        let (at, job) = (queue.waiting.pop_front()).or_else(|| queue.deferred.pop_front())?;
+        let (at, job) = queue
+            .waiting
+            .pop_front()
+            .or_else(|| queue.deferred.pop_front())?;
         queue.charge();
         queue.running.insert(at);
         self.changed.notify_all();
@@ -295,7 +299,9 @@ fn record(queue: &mut Queue, (at, job): (usize, Job), effort: Effort, mut report
         } else {
             let groups = BTreeSet::from_iter(report.sightings.iter().map(|s| s.group(&job.race)));
             let others = brief.sightings.into_iter();
-            (report.sightings).extend(others.filter(|s| !groups.contains(&s.group(&job.race))));
+            report
+                .sightings
+                .extend(others.filter(|s| !groups.contains(&s.group(&job.race))));
         }
     }
     match report.coverage {

@@ -230,7 +230,10 @@ impl<'a> Racer<'a> {
 
 /// Returns the server that handles a request, and what to send to it.
 fn handler(captured: &Captured, forks: &mut WarmForks) -> Result<(Launch, Request), Failure> {
-    let replay = (captured.replay.as_ref()).map_err(|reason| supervise::internal_error(reason))?;
+    let replay = captured
+        .replay
+        .as_ref()
+        .map_err(|reason| supervise::internal_error(reason))?;
     let mut request = Request {
         title: format!("{} {}", captured.method, captured.path).into(),
         method: "GET".to_owned(),
@@ -339,7 +342,10 @@ impl Racing<'_> {
 
     /// Sets the time limit of the next search, which ends no later than the scan.
     fn allow(&mut self, time: Duration) {
-        let left = (self.effort.deadline).map(|at| at.saturating_duration_since(Instant::now()));
+        let left = self
+            .effort
+            .deadline
+            .map(|at| at.saturating_duration_since(Instant::now()));
         let time = left.map_or(time, |left| left.min(time));
         self.config.explore.limits.time_ms = (time.as_millis() as u64).max(1);
     }
@@ -372,8 +378,9 @@ impl Racing<'_> {
         };
         self.report.runs = found.counts.executions;
         let fix_time = FIX_TIME.0 + FIX_TIME.1 * start.elapsed();
-        let brevity =
-            (survey.is_brief).then(|| "only the most promising orders were tried".to_owned());
+        let brevity = survey
+            .is_brief
+            .then(|| "only the most promising orders were tried".to_owned());
         if let Some(reason) = found.shortfall.take().or(brevity) {
             self.stop(reason);
         }
@@ -456,7 +463,9 @@ impl Racing<'_> {
         if let Some(observed) = observed {
             rowlock_explorer::explain_observed(&mut violation, &observed);
         }
-        sighting.place = (seen.step).and_then(|at| violation.stacks.get(&at)?.first().cloned());
+        sighting.place = seen
+            .step
+            .and_then(|at| violation.stacks.get(&at)?.first().cloned());
         let scope = Proxy::scope(selected.case, server);
         let exploration = Exploration {
             counts: found.counts.clone(),
@@ -498,7 +507,9 @@ impl Racing<'_> {
             let group = &case.processes[turn.process].group;
             let all = runs.iter().flat_map(|run| &run.processes);
             let mut agreements = all.filter(|own| own.group == *group).map(|own| {
-                (own.answers.iter()).any(|answer| answer.http_status == Some(turn.status))
+                own.answers
+                    .iter()
+                    .any(|answer| answer.http_status == Some(turn.status))
                     && (own.writes > 0 || !turn.writes || !compares_writes)
             });
             match turn.position {
@@ -574,7 +585,10 @@ impl Racing<'_> {
                 Class::Error
             },
             tables,
-            place: (facts.iter().flat_map(Fact::steps).max())
+            place: facts
+                .iter()
+                .flat_map(Fact::steps)
+                .max()
                 .and_then(|at| violation.stacks.get(&at)?.first().cloned()),
             detail: violation.detail.clone(),
             answers: Vec::new(),

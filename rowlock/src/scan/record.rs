@@ -79,7 +79,10 @@ pub fn record(
         Ok(())
     })?;
     report.problem = problem;
-    (report.races.iter_mut()).for_each(|raced| raced.race.command += &after);
+    report
+        .races
+        .iter_mut()
+        .for_each(|raced| raced.race.command += &after);
     Ok(report)
 }
 
@@ -113,7 +116,7 @@ fn setup_case(traffic: &Traffic, options: &ScanOptions) -> Result<Case, Failure>
     let dialect = options.database.unwrap_or(Dialect::Postgres);
     let scenario = ProgramScenario {
         databases: vec![(dialect, input::read_setup(&traffic.setup, &[], dialect)?)],
-        setup_command: (traffic.setup_command.as_deref()).map_or(Vec::new(), shell),
+        setup_command: traffic.setup_command.as_deref().map_or(Vec::new(), shell),
         process: "server".to_owned(),
         command: shell(&traffic.server),
         count: 1,
@@ -138,7 +141,8 @@ fn run(traffic: &Traffic, options: &ScanOptions, states: &States) -> Result<Reco
     })?;
     let program = |argv: &[String], port: u16, services: &Services| {
         let argv = argv.iter().map(|w| w.replace("{port}", &port.to_string()));
-        (Program::command(argv.collect(), None).using(services))
+        Program::command(argv.collect(), None)
+            .using(services)
             .with_variable("PORT", port.to_string())
     };
     let mut services = case.setup_services();
@@ -165,18 +169,37 @@ fn command_line(traffic: &Traffic, options: &ScanOptions) -> (String, String) {
     let mut add = |option: &str, value: &dyn std::fmt::Display| {
         line += &format!(" --{option} {}", shell_word(&value.to_string()));
     };
-    (traffic.setup_command.iter()).for_each(|command| add("setup-command", command));
-    (traffic.setup.iter()).for_each(|path| add("setup", &path.display()));
-    (traffic.port.iter()).for_each(|port| add("port", port));
+    traffic
+        .setup_command
+        .iter()
+        .for_each(|command| add("setup-command", command));
+    traffic
+        .setup
+        .iter()
+        .for_each(|path| add("setup", &path.display()));
+    traffic.port.iter().for_each(|port| add("port", port));
     if let Some(database) = options.database {
         let prefix = if options.is_simulated { "sim:" } else { "" };
-        let version = (options.check.filter.databases.iter()).find_map(|name| name.version());
+        let version = options
+            .check
+            .filter
+            .databases
+            .iter()
+            .find_map(|name| name.version());
         let version = version.map_or(String::new(), |version| format!(":{}", version.number()));
         add("on", &format!("{prefix}{}{version}", database.name()));
     }
-    (options.ignore.iter()).for_each(|name| add("ignore", name));
-    (options.services.allowed.iter()).for_each(|address| add("allow-service", address));
-    (options.services.ignored.iter()).for_each(|address| add("ignore-service", address));
+    options.ignore.iter().for_each(|name| add("ignore", name));
+    options
+        .services
+        .allowed
+        .iter()
+        .for_each(|address| add("allow-service", address));
+    options
+        .services
+        .ignored
+        .iter()
+        .for_each(|address| add("ignore-service", address));
     line += if options.is_thorough {
         " --thorough"
     } else {

@@ -108,10 +108,16 @@ impl Settings {
             return Err(problem(&source, None, message));
         }
         let addresses = |values: &[Spanned<String>]| -> Result<Vec<ServiceAddress>, Failure> {
-            (values.iter().map(|text| value(&source, text, str::parse))).collect()
+            values
+                .iter()
+                .map(|text| value(&source, text, str::parse))
+                .collect()
         };
         let baseline = |name: &str| existing(name).map(|_| directory.join(name));
-        let max_time = (keys.max_time.as_ref()).map(|text| value(&source, text, parse_duration));
+        let max_time = keys
+            .max_time
+            .as_ref()
+            .map(|text| value(&source, text, parse_duration));
         Ok(Settings {
             baseline: match &keys.baseline {
                 Some(name) => Some(value(&source, name, baseline)?),

@@ -31,7 +31,8 @@ impl Vocabulary {
         Vocabulary {
             dialect: catalog.dialect(),
             tables: tables().map(entry).collect(),
-            columns: (tables().flat_map(|table| table.columns()))
+            columns: tables()
+                .flat_map(|table| table.columns())
                 .map(str::to_lowercase)
                 .collect(),
             routines: catalog.routines().map(str::to_lowercase).collect(),
@@ -151,7 +152,9 @@ impl Usage {
             }
             usage.writes.insert(shape);
         }
-        (usage.written).retain(|table| !known.tables[table].is_empty());
+        usage
+            .written
+            .retain(|table| !known.tables[table].is_empty());
         usage.touched.extend(usage.written.iter().cloned());
         usage
     }

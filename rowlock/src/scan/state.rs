@@ -125,17 +125,22 @@ impl States {
             let mut tables = known.iter().flat_map(|(catalog, ..)| catalog.tables());
             tables.any(|table| match table.compared_columns(&[]) {
                 // It is ignored anyway.
-                all if all.is_empty() => {
-                    (entry.split('.')).any(|part| part.eq_ignore_ascii_case(table.name()))
-                }
+                all if all.is_empty() => entry
+                    .split('.')
+                    .any(|part| part.eq_ignore_ascii_case(table.name())),
                 all => table.compared_columns(&[entry.to_owned()]) != all,
             })
         };
         // The catalog has its tables without their schemas.
         let is_known = |entry: &str| {
-            is_named(entry) || (entry.split_once('.')).is_some_and(|(_, rest)| is_named(rest))
+            is_named(entry)
+                || entry
+                    .split_once('.')
+                    .is_some_and(|(_, rest)| is_named(rest))
         };
-        let unknown = (ignore.iter()).filter(|entry| !known.is_empty() && !is_known(entry));
+        let unknown = ignore
+            .iter()
+            .filter(|entry| !known.is_empty() && !is_known(entry));
         unknown.cloned().collect()
     }
 

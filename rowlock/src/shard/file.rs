@@ -153,7 +153,8 @@ pub(super) fn reserve(path: &Path) -> Result<(), Failure> {
     let mut start = Vec::new();
     if path.is_file() {
         let length = SIGNATURE.len() as u64;
-        (fs::File::open(path).and_then(|file| file.take(length).read_to_end(&mut start)))
+        fs::File::open(path)
+            .and_then(|file| file.take(length).read_to_end(&mut start))
             .map_err(|error| unwritable(path, &error))?;
     }
     if !SIGNATURE.as_bytes().starts_with(&start) {
@@ -176,7 +177,8 @@ pub(super) fn write(
     let record = |(task, mut result): (Task, Finished)| Record {
         case: task.case,
         part: task.part,
-        traces: (counterexamples(&mut result.outcome).into_iter())
+        traces: counterexamples(&mut result.outcome)
+            .into_iter()
             .map(|violation| violation.trace.take())
             .collect(),
         outcome: result.outcome,
@@ -216,11 +218,13 @@ pub(super) fn read(path: &Path) -> Result<(Header, Results), String> {
             "this shard is from Rowlock {version}, but this is Rowlock {VERSION}"
         ));
     }
-    let (content, _) = (bytes.split_last_chunk())
+    let (content, _) = bytes
+        .split_last_chunk()
         .filter(|(content, checksum)| xxh3_128(content).to_le_bytes() == **checksum)
         .ok_or_else(damaged)?;
-    let (header, records) =
-        (split_line(content).and_then(|(_, rest)| split_line(rest))).ok_or_else(damaged)?;
+    let (header, records) = split_line(content)
+        .and_then(|(_, rest)| split_line(rest))
+        .ok_or_else(damaged)?;
     let header = serde_json::from_slice(header).map_err(|error| other_build(&error))?;
     let records: Vec<Record> = rmp_serde::from_slice(records).map_err(|e| other_build(&e))?;
     let result = |mut record: Record| {

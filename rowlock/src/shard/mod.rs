@@ -111,7 +111,8 @@ impl Shard {
             ));
         }
 
-        let swarm_ends = (results.iter())
+        let swarm_ends = results
+            .iter()
             .filter(|(_, result)| config.swarm.is_some() && swarm::is_decisive(&result.outcome))
             .map(|(task, _)| (task.case, task.part));
         let header = Header {

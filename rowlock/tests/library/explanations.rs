@@ -305,8 +305,10 @@ fn deadlocks_have_their_whole_cycle_and_the_steps_that_took_the_locks() {
     for (database, steps) in cases {
         let found = violation(database, property, steps);
         let trace = found.trace.as_ref().unwrap();
-        let mut cycles =
-            (trace.states.iter()).map(|s| wait_cycle_through(&s.waits, trace.sessions[0].0));
+        let mut cycles = trace
+            .states
+            .iter()
+            .map(|s| wait_cycle_through(&s.waits, trace.sessions[0].0));
         assert!(cycles.any(|cycle| cycle.len() == 2), "{database}");
         all.push_str(&text(&found));
     }
@@ -690,7 +692,7 @@ fn a_long_run_without_a_pattern_fits_on_a_screen() {
 fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Violation) -> bool {
     // A name may be quoted or qualified.
     let has = |sql: &str, word: &str| {
-        (sql.split(|c: char| !c.is_alphanumeric() && c != '_'))
+        sql.split(|c: char| !c.is_alphanumeric() && c != '_')
             .any(|w| w.eq_ignore_ascii_case(word))
     };
     let table = table.rsplit('.').next().unwrap_or(table);
@@ -704,7 +706,8 @@ fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Viol
         "PARTITION",
         "REFERENCES",
     ];
-    let is_indirect = (statements_verbatim(setup, case.database).iter())
+    let is_indirect = statements_verbatim(setup, case.database)
+        .iter()
         .any(|sql| has(sql, table) && indirect.iter().any(|word| has(sql, word)));
     let query = rowlock::run::schedule_file(scenario, case, violation).check;
     let is_checked = query.is_some_and(|sql| has(&sql, table)) || has(&violation.detail, table);
@@ -723,7 +726,10 @@ fn can_depend_on(table: &str, scenario: &Scenario, case: &Case, violation: &Viol
     let mut steps = case.processes.iter().flat_map(|process| process.steps());
     // The statements of an actor are not in the file.
     let is_written = uses.clone().any(|(_, sql)| !is_plain_read(sql))
-        || (case.processes.iter()).any(|process| matches!(process.body, Body::Actor { .. }))
+        || case
+            .processes
+            .iter()
+            .any(|process| matches!(process.body, Body::Actor { .. }))
         || steps.any(|step| {
             matches!(&step.action, StepAction::Sql(later)
                 if has(&later.sql, table) && !is_plain_read(&later.sql))

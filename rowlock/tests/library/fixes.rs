@@ -66,7 +66,12 @@ fn edits(case: &Case, change: &Change, statement: &ChangedStatement) -> Vec<Tabl
             ]));
         }
     }
-    edits.extend((statement.before.iter()).map(|sql| insert(("before", name), sql)));
+    edits.extend(
+        statement
+            .before
+            .iter()
+            .map(|sql| insert(("before", name), sql)),
+    );
     let new_sql = statement.new_sql.iter();
     edits.extend(new_sql.map(|sql| step(&[("process", group), ("name", name), ("sql", sql)])));
     edits
@@ -179,7 +184,9 @@ fn advice(database: &str, check: &str, steps: &str) -> Vec<String> {
     let fixes = fixes(database, check, steps);
     let line = |fix: &Fix| {
         let advice = fix.advice(&[]);
-        let sentence = (advice.sentence).replace(&format!(" ({} states)", fix.states), "");
+        let sentence = advice
+            .sentence
+            .replace(&format!(" ({} states)", fix.states), "");
         format!("{}: {sentence} {:?}", advice.label(), advice.details)
     };
     fixes.found.iter().map(line).collect()
@@ -264,7 +271,9 @@ fn only_the_rows_of_the_cause_and_their_parent_are_locked() {
 
 #[test]
 fn a_change_is_spelled_in_the_orm_that_sent_its_statement() {
-    let mut fix = (fixes("postgres", NO_RACE, &JOIN.replace("LIMIT", "1")).found).remove(0);
+    let mut fix = fixes("postgres", NO_RACE, &JOIN.replace("LIMIT", "1"))
+        .found
+        .remove(0);
     let hints = |fix: &Fix| fix.advice(&[Orm::Django, Orm::Knex]).details.split_off(1);
     assert_eq!(hints(&fix), [""; 0]);
     fix.statements[0].orm = Some(Orm::Django);
@@ -402,13 +411,17 @@ fn every_fix_in_the_corpus_holds() {
         );
         let scenario = Scenario::parse(source).unwrap();
         let mut best = None;
-        for case in
-            (scenario.cases.iter()).filter(|case| matches!(case.expect, Expectation::Violated(_)))
+        for case in scenario
+            .cases
+            .iter()
+            .filter(|case| matches!(case.expect, Expectation::Violated(_)))
         {
             let (fixes, failed) = checked_fixes(&scenario, case);
             failures.extend(failed);
-            let rank =
-                (fixes.found.first()).map_or(0, |fix| 1 + usize::from(fix.new_errors.is_empty()));
+            let rank = fixes
+                .found
+                .first()
+                .map_or(0, |fix| 1 + usize::from(fix.new_errors.is_empty()));
             cases[rank] += 1;
             best = best.max(Some(rank));
         }

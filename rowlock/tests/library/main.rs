@@ -97,7 +97,8 @@ fn no_job_runs_twice() {
     // The paths that follow the timeline depend on the machine.
     let timeline = text.split("replay it:").next().unwrap_or_default().trim();
     let place = |offset| format!("tests/library/main.rs:{}", BEFORE_CLAIM + offset);
-    let timeline = (timeline.replace(&place(5), "src/workers/claims.rs:12"))
+    let timeline = timeline
+        .replace(&place(5), "src/workers/claims.rs:12")
         .replace(&place(11), "src/workers/claims.rs:17");
     assert_eq!(timeline, documented.join("\n"), "the failure is:\n{text}");
     let file = text
@@ -282,7 +283,9 @@ fn sleep_that_never_ends_fails_the_assertion() {
         late_writer(3).assert_holds();
     });
     assert!(text.contains("vacuous: `late` never finishes"), "{text}");
-    (late_writer(3).bounds(with_sleeps(3))).assert_violated("not negative");
+    late_writer(3)
+        .bounds(with_sleeps(3))
+        .assert_violated("not negative");
 }
 
 #[test]

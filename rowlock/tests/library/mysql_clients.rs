@@ -20,7 +20,10 @@ fn claimers(explorer: Explorer, select: &'static str) -> Explorer {
         }
         tx.commit().await
     };
-    (explorer.setup(JOBS).client("worker", claim).count(2))
+    explorer
+        .setup(JOBS)
+        .client("worker", claim)
+        .count(2)
         .never(RUNS_ONCE, "SELECT id FROM job WHERE runs > 1")
 }
 
@@ -45,15 +48,15 @@ fn a_program_sees_the_insert_id_of_each_interleaving() {
         let update = sqlx::query("UPDATE job SET runs = runs + 1 WHERE id = ?");
         update.bind(id).execute(&mut connection).await.map(drop)
     };
-    (Explorer::new(rowlock::mysql())
+    Explorer::new(rowlock::mysql())
         .setup(JOBS)
         .client("producer", insert)
-        .count(3))
-    .at_end(
-        "each has its own row",
-        "SELECT id FROM job WHERE id > 2 AND runs <> 1",
-    )
-    .assert_holds();
+        .count(3)
+        .at_end(
+            "each has its own row",
+            "SELECT id FROM job WHERE id > 2 AND runs <> 1",
+        )
+        .assert_holds();
 }
 
 #[test]
@@ -87,9 +90,9 @@ fn values_survive_the_binary_and_the_text_protocol() {
     };
     let table = "CREATE TABLE sample (flag bool, big bigint unsigned, ratio float, \
         name varchar(9), data blob, at datetime(3), absent smallint)";
-    (Explorer::new(rowlock::mysql())
+    Explorer::new(rowlock::mysql())
         .setup(table)
-        .client("check", check))
-    .allow_no_contention()
-    .assert_holds();
+        .client("check", check)
+        .allow_no_contention()
+        .assert_holds();
 }

@@ -269,7 +269,9 @@ fn in_list(source: &str, span: &Range<usize>, dialect: Dialect) -> Option<Form> 
 fn strip_keyword<'a>(text: &'a str, keyword: &str) -> Option<&'a str> {
     let text = text.trim_end();
     let before = text.trim_end_matches(is_word);
-    (text[before.len()..].eq_ignore_ascii_case(keyword)).then_some(before)
+    text[before.len()..]
+        .eq_ignore_ascii_case(keyword)
+        .then_some(before)
 }
 
 /// Returns the byte ranges of the bindings in `source`. Used to reject bindings where none are

@@ -117,12 +117,16 @@ fn run_event(
             sessions.ensure_connected(slot)?;
         }
     }
-    let pauses = (sessions.entries.iter().enumerate()).filter_map(|(slot, entry)| {
-        Some((
-            slot,
-            next_pause(source.step_ends(number, slot, &entry.label))?,
-        ))
-    });
+    let pauses = sessions
+        .entries
+        .iter()
+        .enumerate()
+        .filter_map(|(slot, entry)| {
+            Some((
+                slot,
+                next_pause(source.step_ends(number, slot, &entry.label))?,
+            ))
+        });
     sessions.set_pauses(pauses.collect())?;
     let mut effects = perform(sessions, choice, event.operation, event.first)?;
     let verdict = source.verdict(number, &mut effects, sessions)?;

@@ -91,7 +91,10 @@ impl EventSource for FileSource<'_> {
             choice: event.choice,
             actor: event.actor.clone(),
             operation: self.operation(sessions, event, number)?,
-            shown: (event.statement.as_ref()).map(|statement| to_in_flight(event, statement)),
+            shown: event
+                .statement
+                .as_ref()
+                .map(|statement| to_in_flight(event, statement)),
             first,
         }))
     }
@@ -231,7 +234,10 @@ impl FileSource<'_> {
             self.signals.perform(process.0.into(), &action, number)?;
             return Ok(Operation::Global);
         }
-        let sent = (event.statement.as_ref()).map(|sent| self.translate(event, sent, number));
+        let sent = event
+            .statement
+            .as_ref()
+            .map(|sent| self.translate(event, sent, number));
         let sent = sent.transpose()?.map(|sent| to_in_flight(event, &sent));
         let process = match event.choice.uninterrupted() {
             Choice::Step(..) if sent.is_none() => return Ok(Operation::Global),

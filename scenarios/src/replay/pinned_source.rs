@@ -135,7 +135,9 @@ impl EventSource for PinnedSource<'_> {
 
 impl<'a> PinnedSource<'a> {
     pub(super) fn new(case: &Case, pinned: &'a Pinned) -> PinnedSource<'a> {
-        let scripts: Vec<Script> = (pinned.processes.iter())
+        let scripts: Vec<Script> = pinned
+            .processes
+            .iter()
             .filter_map(|process| Script::for_process(process, case.database))
             .collect();
         PinnedSource {

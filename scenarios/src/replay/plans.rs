@@ -135,5 +135,7 @@ fn search<T>(
 }
 
 fn alternative_plans(harness: &mut dyn Harness) -> Vec<PlanChoice> {
-    (harness.plans()).map_or(Vec::new(), |planner| planner.alternative_plans())
+    harness
+        .plans()
+        .map_or(Vec::new(), |planner| planner.alternative_plans())
 }

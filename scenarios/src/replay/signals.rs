@@ -57,7 +57,10 @@ impl Signals {
 
 /// Returns the action that a schedule records as `statement`, if it is one that uses no session.
 pub(super) fn local_action(statement: &Statement) -> Option<ClientAction> {
-    (statement.action().cloned()).filter(|action| !action.uses_session())
+    statement
+        .action()
+        .cloned()
+        .filter(|action| !action.uses_session())
 }
 
 /// Returns whether `statement` stands for a wait for a notification.

@@ -108,7 +108,9 @@ fn find_branch(
 
 /// Returns the index of the first step whose pause `live` could only approximate.
 fn first_inexact_pause(live: &mut dyn Harness, script: ReplaySource<'_>) -> Option<usize> {
-    let mut exact = (live.pauses()).map_or(Vec::new(), |pauses| pauses.exact_pauses().to_vec());
+    let mut exact = live
+        .pauses()
+        .map_or(Vec::new(), |pauses| pauses.exact_pauses().to_vec());
     script.pauses().into_iter().find_map(|(step, at)| {
         let is_same = |point: &_| matches!(&at, PauseAt::Point(wanted) if wanted == point);
         let Some(found) = exact.iter().position(is_same) else {

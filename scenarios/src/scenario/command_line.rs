@@ -126,7 +126,9 @@ impl ProgramScenario {
             properties: properties
                 .map(|p| listing.add(p.option(), p.text()))
                 .collect(),
-            requests: (self.requests.iter())
+            requests: self
+                .requests
+                .iter()
                 .map(|request| {
                     let method = listing.add("--request", &request.method);
                     (method, listing.add("--request", &request.path))

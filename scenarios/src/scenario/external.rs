@@ -137,7 +137,9 @@ pub(super) fn external(
     let default = Supervision::default();
     let supervision = Supervision {
         allow_network: table.boolean(reader, "allow_network").unwrap_or(false),
-        idle_after: (table.duration(reader, "idle_after")).unwrap_or(default.idle_after),
+        idle_after: table
+            .duration(reader, "idle_after")
+            .unwrap_or(default.idle_after),
     };
     Some(External {
         services: Services::read(table, reader),

@@ -80,7 +80,9 @@ impl Case {
     /// Describes how HTTP requests are distributed over servers, if the case has any.
     pub fn deployment(&self) -> Option<String> {
         let counts = self.processes.iter().map(|p| p.http_requests().len());
-        let mut parts: Vec<String> = (counts.clone().filter(|count| *count > 1))
+        let mut parts: Vec<String> = counts
+            .clone()
+            .filter(|count| *count > 1)
             .map(|count| format!("{count} requests on a single server"))
             .collect();
         match counts.filter(|count| *count == 1).count() {
@@ -214,7 +216,9 @@ pub(super) fn new_request(
 }
 
 fn headers(table: &mut Table<'_>, reader: &mut Reader) -> Vec<(String, String)> {
-    let items = (table.table(reader, "headers", "headers")).map(|mut t| t.take_remaining());
+    let items = table
+        .table(reader, "headers", "headers")
+        .map(|mut t| t.take_remaining());
     let mut headers = Vec::new();
     for item in items.unwrap_or_default() {
         let Some(value) = item.text(reader) else {
@@ -235,7 +239,10 @@ pub(super) fn check_header(
 ) {
     if !is_token(name) {
         reader.problem(name_span, "this is not a valid header name");
-    } else if (Request::RESERVED_HEADERS.iter()).any(|r| r.eq_ignore_ascii_case(name)) {
+    } else if Request::RESERVED_HEADERS
+        .iter()
+        .any(|r| r.eq_ignore_ascii_case(name))
+    {
         reader.problem(name_span, format!("Rowlock sets `{name}` itself"));
     } else if value.contains(['\r', '\n', '\0']) {
         reader.problem(value_span, "the value of a header must be a single line");

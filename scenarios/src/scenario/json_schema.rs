@@ -503,7 +503,9 @@ struct Verdict(String);
 fn database_names() -> Vec<String> {
     let products = Dialect::ALL.map(DatabaseName::Product);
     let versions = ServerVersion::ALL.map(DatabaseName::Version);
-    let mut names: Vec<String> = (products.iter().chain(&versions))
+    let mut names: Vec<String> = products
+        .iter()
+        .chain(&versions)
         .map(ToString::to_string)
         .collect();
     names.sort();

@@ -364,7 +364,9 @@ fn bounds(table: &mut Table<'_>, reader: &mut Reader) -> (Bounds, Vec<Text>) {
             *field = value as u32;
         }
     }
-    bounds.delays = (table.integer(reader, "delays", 0..=1000)).map(|delays| delays as u32);
+    bounds.delays = table
+        .integer(reader, "delays", 0..=1000)
+        .map(|delays| delays as u32);
     if let Some(duration) = table.duration(reader, "max_delay") {
         bounds.max_delay_ms = duration.as_millis() as u64;
     }
@@ -421,7 +423,10 @@ fn check_external(
     let has_events = |p: &&Process| {
         let is_server = !p.http_requests().is_empty();
         let is_report = |step: &Arc<str>| **step == *REPORT_STEP;
-        let mut events = (p.events.iter()).filter(|event| !event.steps.iter().any(is_report));
+        let mut events = p
+            .events
+            .iter()
+            .filter(|event| !event.steps.iter().any(is_report));
         matches!(p.body, Body::External(_)) && events.any(|e| !is_server || !e.is_about_responses())
     };
     if let Some(process) = processes.iter().find(has_events) {

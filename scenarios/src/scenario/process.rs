@@ -68,7 +68,8 @@ pub(super) fn processes(
     let name = name.text;
     let groups = deploy(&mut table, Group { name, count, body }, reader);
     table.finish(reader);
-    (groups.iter())
+    groups
+        .iter()
         .flat_map(|group| group.labels().map(move |label| (group, label)))
         .map(|(group, label)| Process {
             label,
@@ -681,7 +682,8 @@ fn statement_retries(table: &mut Table<'_>, reader: &mut Reader) -> (Vec<ErrorCl
 
 fn error_classes(table: &mut Table<'_>, key: &'static str, reader: &mut Reader) -> Vec<ErrorClass> {
     let texts = table.texts(reader, key).unwrap_or_default();
-    (texts.iter())
+    texts
+        .iter()
         .filter_map(|text| error_class(text, reader))
         .collect()
 }

@@ -107,15 +107,19 @@ impl Services {
 
 impl Case {
     fn services(&self) -> impl Iterator<Item = &Services> {
-        (self.processes.iter()).filter_map(|process| match &process.body {
-            Body::External(external) => Some(&external.services),
-            _ => None,
-        })
+        self.processes
+            .iter()
+            .filter_map(|process| match &process.body {
+                Body::External(external) => Some(&external.services),
+                _ => None,
+            })
     }
 
     /// Returns the services of the setup command: those of all programs, none of which is scheduled.
     pub fn setup_services(&self) -> Services {
-        let all = (self.services()).flat_map(|own| own.allowed.iter().chain(&own.ignored));
+        let all = self
+            .services()
+            .flat_map(|own| own.allowed.iter().chain(&own.ignored));
         Services {
             allowed: Vec::new(),
             ignored: all.cloned().collect(),

@@ -42,11 +42,13 @@ pub(super) fn expand(document: &mut DeTable<'_>, reader: &mut Reader) {
         let holder = DeTable::from_iter([(key.clone(), list.clone())]);
         let tables = Table::new("a variant", &holder, key.span()).tables(reader, "step", "a step");
         let values = list.get_ref().as_array().into_iter().flatten();
-        let overrides: Vec<Override<'_>> = (tables.into_iter())
+        let overrides: Vec<Override<'_>> = tables
+            .into_iter()
             .zip(values.filter(|value| value.get_ref().is_table()))
             .filter_map(|(table, value)| Override::parse(table, value.clone(), reader))
             .collect();
-        let kept: Vec<&Value<'_>> = (properties.iter())
+        let kept: Vec<&Value<'_>> = properties
+            .iter()
             .filter(|(key, _)| !variant.contains_key(*key))
             .filter_map(|(_, value)| value.as_ref())
             .collect();
@@ -145,7 +147,9 @@ impl<'i> Override<'i> {
             Kind::InsertBefore => steps.insert(at, inserted(None)),
             Kind::InsertAfter => {
                 // Steps that are inserted after the same one stay in the order of the file.
-                let last = (steps.iter()).rposition(|s| s.follows.as_deref() == Some(target));
+                let last = steps
+                    .iter()
+                    .rposition(|s| s.follows.as_deref() == Some(target));
                 steps.insert(last.unwrap_or(at) + 1, inserted(Some(target)));
             }
         }

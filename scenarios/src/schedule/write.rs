@@ -218,7 +218,8 @@ fn step(event: &Event) -> String {
 pub(super) fn implied_kind(text: &str) -> StatementKind {
     let mut steps = ProtocolStep::ALL.into_iter();
     let step = steps.find(|step| text.starts_with(step.comment()));
-    (ClientAction::parse(text).map(StatementKind::Action))
+    ClientAction::parse(text)
+        .map(StatementKind::Action)
         .or(step.map(StatementKind::Protocol))
         .unwrap_or(StatementKind::Sql)
 }

@@ -132,7 +132,8 @@ impl StepResult<'_> {
             let at = result.columns.iter().position(|c| *c.name == *name)?;
             Some((result, at))
         });
-        let values = (found.into_iter())
+        let values = found
+            .into_iter()
             .flat_map(|(result, at)| result.rows.iter().map(move |row| row[at].clone()));
         let type_name = found.map(|(result, at)| Arc::clone(&result.columns[at].type_name));
         (values, type_name)

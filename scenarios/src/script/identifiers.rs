@@ -68,7 +68,9 @@ impl Script {
 /// `worker-2`.
 fn may_be_name(value: &Value) -> bool {
     match value {
-        Value::Text(text) => (text.rsplit_once('-')).is_some_and(|(_, n)| n.parse::<u8>().is_ok()),
+        Value::Text(text) => text
+            .rsplit_once('-')
+            .is_some_and(|(_, n)| n.parse::<u8>().is_ok()),
         Value::Array(items) => items.iter().any(may_be_name),
         _ => false,
     }

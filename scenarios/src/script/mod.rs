@@ -466,10 +466,12 @@ impl Script {
             if *source != index {
                 continue;
             }
-            (result.check(attribute, &step.name)).map_err(|message| EvalError {
-                message,
-                span: layout.result_spans[slot].clone(),
-            })?;
+            result
+                .check(attribute, &step.name)
+                .map_err(|message| EvalError {
+                    message,
+                    span: layout.result_spans[slot].clone(),
+                })?;
             let mut datum = match attribute {
                 // A loop needs the column of every row.
                 Attribute::Column(column) if self.program.is_iterated(index) => {

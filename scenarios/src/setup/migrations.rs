@@ -22,7 +22,8 @@ const WITHOUT_SQL: &str = "use a dump of the migrated database, or run the migra
 /// Returns the files to run.
 pub(super) fn in_order(project: &Project, directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
     let all = descendants(project, directory, &mut VisitedDirectories::default())?;
-    let flyway: Vec<(Flyway, &PathBuf)> = (all.iter())
+    let flyway: Vec<(Flyway, &PathBuf)> = all
+        .iter()
         .filter_map(|path| Some((Flyway::from_name(stem(path))?, path)))
         .filter(|(_, path)| is_sql(path) || is_program(path))
         .collect();
@@ -118,7 +119,8 @@ fn numbered_order(directory: &Path) -> Result<Vec<PathBuf>, LoadError> {
     let nested: Vec<PathBuf> = nested.collect();
     let is_applied = |path: &&PathBuf| path.is_file() && !stem(path).ends_with(".down");
     let files = entries.iter().filter(is_applied);
-    let mut numbered: Vec<(Vec<u128>, &PathBuf)> = (files.clone())
+    let mut numbered: Vec<(Vec<u128>, &PathBuf)> = files
+        .clone()
         .filter(|path| is_sql(path) || is_program(path))
         .filter_map(|path| Some((leading_version(stem(path))?, path)))
         .collect();

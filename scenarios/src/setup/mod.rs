@@ -70,7 +70,10 @@ pub(crate) fn read_in(project: &Project, path: &Path) -> Result<Vec<Source>, Loa
     } else {
         vec![path.to_owned()]
     };
-    (files.iter().map(|file| script(file, project.read(file)))).collect()
+    files
+        .iter()
+        .map(|file| script(file, project.read(file)))
+        .collect()
 }
 
 fn script(file: &Path, bytes: std::io::Result<Vec<u8>>) -> Result<Source, LoadError> {

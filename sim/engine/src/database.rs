@@ -666,7 +666,8 @@ impl dyn Engine {
 
     /// See [`OrderAndTime::row_order`].
     pub fn row_order(&mut self) -> Abstraction {
-        (self.order_and_time()).map_or(Abstraction::Exact, |server| server.row_order())
+        self.order_and_time()
+            .map_or(Abstraction::Exact, |server| server.row_order())
     }
 
     /// See [`OrderAndTime::set_clock_abstraction`].
@@ -678,13 +679,15 @@ impl dyn Engine {
 
     /// See [`OrderAndTime::clock_abstraction`].
     pub fn clock_abstraction(&mut self) -> Abstraction {
-        (self.order_and_time()).map_or(Abstraction::Exact, |server| server.clock_abstraction())
+        self.order_and_time()
+            .map_or(Abstraction::Exact, |server| server.clock_abstraction())
     }
 
     /// See [`OrderAndTime::uses_relative_time`].
     #[inline]
     pub fn uses_relative_time(&mut self) -> bool {
-        (self.order_and_time()).is_some_and(|server| server.uses_relative_time())
+        self.order_and_time()
+            .is_some_and(|server| server.uses_relative_time())
     }
 }
 

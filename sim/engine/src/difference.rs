@@ -128,7 +128,10 @@ impl Differences {
     /// Returns whether the running request has been recorded for `difference`, with this object or
     /// with none. An expensive condition need not be tested again.
     pub fn contains(&self, difference: &'static KnownDifference, object: Option<u64>) -> bool {
-        let objects = (self.met.get(difference)).and_then(|requests| requests.get(&self.request));
+        let objects = self
+            .met
+            .get(difference)
+            .and_then(|requests| requests.get(&self.request));
         objects.is_some_and(|objects| objects.contains(&object))
     }
 
@@ -150,7 +153,9 @@ impl Differences {
             let is_caused = |object: &Option<u64>| {
                 object.is_none_or(|object| self.causes.contains(&(object, difference)))
             };
-            let requests = (requests.iter()).filter(|(_, objects)| objects.iter().any(is_caused));
+            let requests = requests
+                .iter()
+                .filter(|(_, objects)| objects.iter().any(is_caused));
             AppliedDifference {
                 difference,
                 requests: requests.map(|(sql, _)| sql.clone()).collect(),

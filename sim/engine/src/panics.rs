@@ -24,7 +24,9 @@ impl fmt::Display for Panic {
         if let Some(location) = &self.location {
             write!(f, " (at {location})")?;
         }
-        (self.context.iter()).try_for_each(|line| write!(f, "\n{line}"))
+        self.context
+            .iter()
+            .try_for_each(|line| write!(f, "\n{line}"))
     }
 }
 

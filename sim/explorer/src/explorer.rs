@@ -746,7 +746,9 @@ impl ActiveExploration {
             bounds: self.bounds.clone(),
             counts,
             scope: Scope {
-                idle_after_ms: (self.programs().filter(|p| p.has_idled()))
+                idle_after_ms: self
+                    .programs()
+                    .filter(|p| p.has_idled())
                     .map(|p| p.idle_after().as_millis() as u64)
                     .min(),
                 seeds: self.programs().filter_map(ExternalProgram::seeds).max(),
@@ -895,7 +897,11 @@ impl ActiveExploration {
                 None => Verdict::Holds,
             }
         };
-        let server_steps = (self.global.db.memoization()).map_or((0, 0), |db| db.memo_stats());
+        let server_steps = self
+            .global
+            .db
+            .memoization()
+            .map_or((0, 0), |db| db.memo_stats());
         let rebuild_polls = self
             .global
             .tries

@@ -95,8 +95,10 @@ impl MySql {
 
     pub(crate) fn summarize_usage(&self) -> UsageSummary {
         let store = &self.store;
-        let mut summary =
-            (store.usage.as_ref()).map_or_else(UsageSummary::default, |u| u.summary());
+        let mut summary = store
+            .usage
+            .as_ref()
+            .map_or_else(UsageSummary::default, |u| u.summary());
         // Warnings quote values, and the system views show absolute times.
         summary.has_projection &= !store.world.is_exact() && !store.views_observed();
         summary.exposes_sessions = store.sessions_observed() || store.draws.has_drawn_number();
@@ -126,7 +128,9 @@ impl AbstractState for MySql {
         let store = &self.store;
         let usage = store.usage.as_ref().expect("the usage is tracked");
         let now = self.now_micros();
-        let pending = (store.sessions()).filter_map(|s| store.session(s).pending.as_ref());
+        let pending = store
+            .sessions()
+            .filter_map(|s| store.session(s).pending.as_ref());
         let mut earliest = now;
         let mut has_suspended = false;
         for journal in pending.map(|pending| &pending.journal) {

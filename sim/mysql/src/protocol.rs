@@ -73,7 +73,9 @@ impl MySql {
         let dialect = self.dialect();
         if !planned.columns.is_empty()
             && let Some(Attachment { described, .. }) = self.attachment_mut(session)
-            && !(described.iter()).any(|(known, _)| Arc::ptr_eq(known, &planned.columns))
+            && !described
+                .iter()
+                .any(|(known, _)| Arc::ptr_eq(known, &planned.columns))
         {
             let definitions = columns::of_plan(&planned.plan, dialect);
             described.push((Arc::clone(&planned.columns), definitions));

@@ -71,7 +71,10 @@ impl Postgres {
                 .any(|column| column.unmodeled.is_some())
                 && name_in_query(table) == name
         })?;
-        let modeled = (table.columns.iter()).filter(|c| !c.dropped && c.unmodeled.is_none());
+        let modeled = table
+            .columns
+            .iter()
+            .filter(|c| !c.dropped && c.unmodeled.is_none());
         let names: Vec<String> = modeled.map(|column| quoted(&column.name)).collect();
         Some(names.join(", "))
     }

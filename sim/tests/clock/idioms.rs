@@ -16,7 +16,9 @@ pub(super) struct Server {
 
 /// Fills in the placeholders of an idiom.
 pub(super) fn older(idiom: &str, column: &str, seconds: u64) -> String {
-    (idiom.replace("COL", column)).replace("SECS", &seconds.to_string())
+    idiom
+        .replace("COL", column)
+        .replace("SECS", &seconds.to_string())
 }
 
 pub(super) const SERVERS: [Server; 3] = [

@@ -104,7 +104,9 @@ impl Case {
         for count in [2, 3] {
             let (explorer, threads) = on_threads(count, &self.0);
             let label = format!("{count} threads");
-            let found = (self.outcomes(explorer)).map_err(|error| format!("{label}: {error}"))?;
+            let found = self
+                .outcomes(explorer)
+                .map_err(|error| format!("{label}: {error}"))?;
             compare(&all, &found, &label)?;
             match &threads.ends.lock().unwrap()[..] {
                 [Ok(transitions)] => was_shared |= transitions.len() > 1,

@@ -43,7 +43,10 @@ impl Inbox {
     /// Returns error 1153 if the packet exceeds 1 GiB.
     pub fn pop(&mut self) -> Result<Option<Packet>, DbError> {
         loop {
-            match (self.decoder).decode(&mut self.bytes, &mut self.partial, MAX_PACKET_BYTES) {
+            match self
+                .decoder
+                .decode(&mut self.bytes, &mut self.partial, MAX_PACKET_BYTES)
+            {
                 Ok(None) => return Ok(None),
                 Ok(Some(ChunkInfo::Middle(_))) => {}
                 Ok(Some(ChunkInfo::Last(sequence))) => {

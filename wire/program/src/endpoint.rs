@@ -136,7 +136,8 @@ impl Endpoint {
             ],
         };
         let urls = [("DATABASE_URL", &*url), ("JDBC_DATABASE_URL", &*jdbc)];
-        (urls.iter().chain(specific))
+        urls.iter()
+            .chain(specific)
             .map(|&(name, value)| (name.to_owned(), value.to_owned()))
             .collect()
     }

@@ -58,7 +58,10 @@ impl Events {
             let directory = TempDir::with_prefix_in("rowlock-events-", parent)?;
             let path = directory.path().join("events");
             nix::unistd::mkfifo(&path, Mode::S_IRUSR | Mode::S_IWUSR)?;
-            let reader = (File::options().read(true).custom_flags(O_NONBLOCK)).open(&path)?;
+            let reader = File::options()
+                .read(true)
+                .custom_flags(O_NONBLOCK)
+                .open(&path)?;
             let writer = File::options().write(true).open(&path)?;
             (reader, OwnedFd::from(writer), path, Some(directory))
         };
@@ -102,7 +105,7 @@ impl Events {
     /// last one without a line break.
     pub(crate) fn take(&mut self) -> Vec<String> {
         let new = &self.bytes[std::mem::replace(&mut self.taken, self.bytes.len())..];
-        (new.split(|byte| *byte == b'\n'))
+        new.split(|byte| *byte == b'\n')
             .flat_map(|line| line.chunks(LINE_BYTES_MAX))
             .map(|line| String::from_utf8_lossy(line).trim().to_owned())
             .filter(|line| !line.is_empty())

@@ -134,7 +134,9 @@ impl Detector {
 
     /// Returns whether a thread was last seen in this kind of wait.
     pub(crate) fn has_wait(&self, wanted: Wait) -> bool {
-        (self.threads.values()).any(|t| t.sleep.is_some_and(|(_, wait)| wait == wanted))
+        self.threads
+            .values()
+            .any(|t| t.sleep.is_some_and(|(_, wait)| wait == wanted))
     }
 
     /// Returns whether a program whose threads all sleep is idle. If there is a reason for doubt, it

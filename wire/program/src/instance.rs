@@ -231,7 +231,7 @@ impl Instance {
 
     /// Returns whether input that the caller does not send can reach the program from the network.
     pub fn has_peers(&self) -> bool {
-        self.relay.may_be_awaited() || (self.supervisor()).is_some_and(|s| s.usage().has_peers)
+        self.relay.may_be_awaited() || self.supervisor().is_some_and(|s| s.usage().has_peers)
     }
 
     /// Returns whether a thread of the idle program waits for a file lock.
@@ -393,7 +393,9 @@ impl Instance {
             self.look_for_sqlite();
         }
         let is_short = |deadline: Duration| deadline <= self.short_timers_end;
-        let due = (self.supervisor()).filter(|s| s.next_deadline().is_some_and(is_short));
+        let due = self
+            .supervisor()
+            .filter(|s| s.next_deadline().is_some_and(is_short));
         let is_idle = due.inspect(|supervisor| supervisor.expire_next()).is_none();
         self.is_settled = is_idle && self.has_virtual_time;
         Ok(is_idle)
@@ -449,7 +451,8 @@ impl Instance {
         self.begin_work();
         let output = self.raw_output();
         if let Some(client) = &mut self.http {
-            (self.activities).extend(client.send(title, &mut self.sockets, &output));
+            self.activities
+                .extend(client.send(title, &mut self.sockets, &output));
         }
         self.note_traffic();
     }
@@ -518,7 +521,8 @@ impl Instance {
         };
         let has_traffic =
             self.relay.accept(&mut self.sockets)? | self.sockets.transfer(&mut self.activities)?;
-        (self.relay).intercept(&mut self.activities, &mut self.sockets);
+        self.relay
+            .intercept(&mut self.activities, &mut self.sockets);
         if has_traffic {
             self.note_traffic();
             if let Some(client) = &mut self.http {
@@ -542,7 +546,8 @@ impl Instance {
             }
         }
         self.sockets.disconnect(&mut self.activities);
-        (self.relay).intercept(&mut self.activities, &mut self.sockets);
+        self.relay
+            .intercept(&mut self.activities, &mut self.sockets);
         if let Some(client) = &mut self.http {
             client.intercept(&mut self.activities);
             exit = client.end(exit);

@@ -44,7 +44,9 @@ impl Denial {
         static HAS_LOCAL_NAME: LazyLock<bool> = LazyLock::new(|| {
             let read = |path| std::fs::read_to_string(path).unwrap_or_default();
             let name = read("/proc/sys/kernel/hostname");
-            (read("/etc/hosts").split_whitespace()).any(|word| word == name.trim())
+            read("/etc/hosts")
+                .split_whitespace()
+                .any(|word| word == name.trim())
         });
         self.is_lookup() && *HAS_LOCAL_NAME
     }

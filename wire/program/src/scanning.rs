@@ -148,7 +148,9 @@ impl Scanning {
     /// Returns whether an address leads to one of those databases, under any name.
     fn is_database(&self, address: &ServiceAddress) -> bool {
         let databases = lock(&self.databases).clone();
-        (databases.iter()).any(|database| is_same_server(database, address))
+        databases
+            .iter()
+            .any(|database| is_same_server(database, address))
     }
 
     /// Returns what the user can do about a denied address. Only pytest has forked functions.

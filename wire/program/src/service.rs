@@ -89,10 +89,12 @@ impl Service {
         let addresses = || self.addresses.iter().copied();
         let own = addresses().map(|to| route(Address::Ip(to), relay));
         // A program that knows the service as `localhost` may try ::1 first.
-        let aliases = (addresses().filter(|to| to.ip() == Ipv4Addr::LOCALHOST)).map(|to| {
-            let alias = Address::Ip((Ipv6Addr::LOCALHOST, to.port()).into());
-            route(alias, relay.or(Some(to)))
-        });
+        let aliases = addresses()
+            .filter(|to| to.ip() == Ipv4Addr::LOCALHOST)
+            .map(|to| {
+                let alias = Address::Ip((Ipv6Addr::LOCALHOST, to.port()).into());
+                route(alias, relay.or(Some(to)))
+            });
         own.chain(aliases).collect()
     }
 
@@ -146,7 +148,9 @@ impl Relay {
     }
 
     pub(crate) fn interests(&self) -> impl Iterator<Item = PollFd<'_>> {
-        (self.listeners.iter()).map(|(listener, _)| PollFd::new(listener, PollFlags::IN))
+        self.listeners
+            .iter()
+            .map(|(listener, _)| PollFd::new(listener, PollFlags::IN))
     }
 
     /// Returns whether the program may be waiting for bytes that the caller does not send.

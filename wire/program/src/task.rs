@@ -145,7 +145,10 @@ impl Task {
     }
 
     pub(crate) fn stack(&self) -> CallStack {
-        (self.shared.probe.as_ref()).map_or(CallStack::new(), FutureProbe::stack)
+        self.shared
+            .probe
+            .as_ref()
+            .map_or(CallStack::new(), FutureProbe::stack)
     }
 
     pub(crate) fn is_parked(&self) -> bool {

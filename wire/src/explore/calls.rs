@@ -146,7 +146,7 @@ impl Exchanges {
                 }
             }
         } else {
-            (self.stable).retain(|(read, _)| read.line() != line);
+            self.stable.retain(|(read, _)| read.line() != line);
             if send(&request)?.content() == response.content() {
                 self.stable.push((Arc::new(request), response.clone()));
             }
@@ -229,7 +229,10 @@ impl Recording {
             return known.clone();
         }
         let timeout = self.limits.timeout;
-        let sent = (self.limits.check()).and_then(|()| self.exchanges.send(call, timeout));
+        let sent = self
+            .limits
+            .check()
+            .and_then(|()| self.exchanges.send(call, timeout));
         let exchange = sent
             .inspect_err(|stop| self.cut_off(stop))
             .ok()

@@ -107,8 +107,9 @@ impl StartTime {
             let keys = changes
                 .flat_map(|change| &mut change.key)
                 .map(|part| &mut part.1);
-            for text in
-                (values.chain(keys)).chain(trace.cycle.iter_mut().map(|edge| &mut edge.object))
+            for text in values
+                .chain(keys)
+                .chain(trace.cycle.iter_mut().map(|edge| &mut edge.object))
             {
                 *text = self.in_text(text);
             }
@@ -120,7 +121,11 @@ impl StartTime {
             return Some("setup time".to_owned());
         }
         // The fraction of a second tells from which reading a deadline was computed.
-        let offsets = (self.setup_readings.iter().rev()).filter_map(|at| micros.checked_sub(*at));
+        let offsets = self
+            .setup_readings
+            .iter()
+            .rev()
+            .filter_map(|at| micros.checked_sub(*at));
         let mut offsets = offsets.filter(|offset| offset.unsigned_abs() < OFFSET_MAX);
         if let Some(offset) = offsets.find(|offset| offset % SECOND == 0) {
             return Some(with_offset("setup", offset));

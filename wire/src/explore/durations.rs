@@ -33,9 +33,14 @@ const DURATION_MAX: u64 = 3_650 * 86_400 * SECOND as u64;
 /// Returns whether a column of the result with this index is not simply read from a table.
 fn is_computed(reply: &ClientReply, result: usize, column: usize) -> bool {
     let report = &reply.report;
-    let postgres = (report.descriptions.get(result))
+    let postgres = report
+        .descriptions
+        .get(result)
         .and_then(|description| Some(description.columns.as_ref()?.get(column)?.origin.is_none()));
-    let mysql = (report.mysql.results.get(result))
+    let mysql = report
+        .mysql
+        .results
+        .get(result)
         .and_then(|metadata| Some(metadata.columns.get(column)?.origin.is_none()));
     postgres.or(mysql).unwrap_or(false)
 }
@@ -168,7 +173,8 @@ fn rate(change: f64, seconds: f64) -> f64 {
     // A whole number may be off by one.
     let fits = |rate: &f64| (change.abs() - rate * seconds).abs() < 1.0 + rate * seconds / 10.0;
     let rate = [1.0, 1e3, 1e6, 1.0 / 60.0].into_iter().find(fits);
-    (rate.filter(|_| change.abs() > 0.5)).map_or(0.0, |rate| rate.copysign(change))
+    rate.filter(|_| change.abs() > 0.5)
+        .map_or(0.0, |rate| rate.copysign(change))
 }
 
 /// The parts of a reply that move with the clock, such as the age of a row that nobody renews.
@@ -249,10 +255,13 @@ impl Trend {
                 _ => return None,
             })
         });
-        (extended.as_ref().unwrap_or(latest)).map_tokens(&mut |token| match token {
-            Token::Timestamp(at) if self.clocks.contains(&at) => Token::Timestamp(at + later),
-            other => other,
-        })
+        extended
+            .as_ref()
+            .unwrap_or(latest)
+            .map_tokens(&mut |token| match token {
+                Token::Timestamp(at) if self.clocks.contains(&at) => Token::Timestamp(at + later),
+                other => other,
+            })
     }
 }
 

@@ -82,7 +82,9 @@ fn outcomes(recording: &Recording) -> BTreeMap<&str, BTreeMap<Option<u16>, &Resp
     let mut outcomes: BTreeMap<&str, BTreeMap<_, _>> = BTreeMap::new();
     for response in recording.steps().flat_map(|step| &step.behavior.responses) {
         let by_status = outcomes.entry(&response.request).or_default();
-        (by_status.entry(response.status.clone().ok())).or_insert(response);
+        by_status
+            .entry(response.status.clone().ok())
+            .or_insert(response);
     }
     outcomes
 }
@@ -97,7 +99,9 @@ pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let is_handled = |response: &&Response| {
         matches!(response.status, Ok(..300)) || (response.is_accepted() && has_effect)
     };
-    let doubtful = (outcomes.iter()).filter(|(_, by_status)| !by_status.values().any(is_handled));
+    let doubtful = outcomes
+        .iter()
+        .filter(|(_, by_status)| !by_status.values().any(is_handled));
     let notes = doubtful.map(|(request, by_status)| {
         let statuses: Vec<String> = by_status.keys().map(describe).collect();
         let statuses = statuses.join(" or ");

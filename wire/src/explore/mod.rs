@@ -284,7 +284,9 @@ impl ExternalProgram for SharedRecording {
     }
 
     fn find_time_limits(&self, max_delay_micros: i64) -> bool {
-        (self.recording.borrow_mut()).find_time_limits(max_delay_micros)
+        self.recording
+            .borrow_mut()
+            .find_time_limits(max_delay_micros)
     }
 
     fn time_limits(&self) -> Vec<i64> {
@@ -331,7 +333,9 @@ impl ExternalProgram for SharedRecording {
         let name = &self.name;
         let recording = self.recording.borrow();
         let reads_clock = recording.steps().any(|step| !step.readings.is_empty());
-        let has_slept = (recording.steps()).any(|step| step.behavior.slept >= SHORTEST_SLEEP);
+        let has_slept = recording
+            .steps()
+            .any(|step| step.behavior.slept >= SHORTEST_SLEEP);
         let mut requests = recording.steps().flat_map(|step| &step.behavior.requests);
         let mut responses = recording.steps().flat_map(|step| &step.behavior.responses);
         // Without `may_fail`, a deliberate exit status can only have been an answer for `no race`.

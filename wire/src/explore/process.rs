@@ -156,7 +156,10 @@ pub(super) async fn act(
         let since = time;
         let now = host.peek_coarse_time();
         time = now;
-        let timeout = (step.behavior.next_timer).filter(|wait| *wait >= SHORTEST_TIMEOUT);
+        let timeout = step
+            .behavior
+            .next_timer
+            .filter(|wait| *wait >= SHORTEST_TIMEOUT);
         if let Some(wait) = timeout.filter(|_| awaits_reply) {
             host.observe_coarse_time();
             has_timed_out |= now - since >= wait;
@@ -195,7 +198,8 @@ pub(super) async fn act(
 /// Passes an event to the monitors. It is a step of its own, because the program can be delayed or
 /// crash between a reply and the effect that it reports.
 async fn report(host: &SimHost, line: Arc<str>) {
-    (host.perform_one(REPORT_STEP, &[ClientAction::Report(Arc::clone(&line))])).await;
+    host.perform_one(REPORT_STEP, &[ClientAction::Report(Arc::clone(&line))])
+        .await;
     host.emit(REPORT_STEP, &[Value::Text(line)]);
 }
 

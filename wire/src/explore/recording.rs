@@ -322,7 +322,9 @@ impl Recording {
                 || step.as_deref().is_none_or(Step::uses_time));
         let parent = &mut self.nodes[node];
         parent.timed.extend(depends_on_time.then(|| input.clone()));
-        (parent.children).insert((input.clone(), depends_on_time.then_some(time), owner), id);
+        parent
+            .children
+            .insert((input.clone(), depends_on_time.then_some(time), owner), id);
         self.nodes.push(Node {
             signature: step.as_ref().map_or(0, |step| signature(id, &input, step)),
             parent: Some((node, input)),
@@ -407,7 +409,8 @@ impl Recording {
             Sharing::Concrete(number) => (number, LEADS[0] + number as i64 % 16 * 2),
         };
         let clock = VirtualClock::new(time, lead);
-        (self.has_virtual_time()).then_some((clock, self.seeds.nth(number)))
+        self.has_virtual_time()
+            .then_some((clock, self.seeds.nth(number)))
     }
 
     /// Starts one run of a pair.
@@ -642,20 +645,28 @@ fn describe(behavior: &Behavior) -> String {
                 describe_request(request)
             ),
         });
-    let closed =
-        (behavior.closed.iter()).map(|session| format!("closed connection {}", session + 1));
+    let closed = behavior
+        .closed
+        .iter()
+        .map(|session| format!("closed connection {}", session + 1));
     let exit = behavior.exit.iter().map(|exit| match exit.failure() {
         None => "exited".to_owned(),
         Some(reason) => format!("failed ({reason})"),
     });
-    let responses = (behavior.responses.iter()).map(|response| format!("responded to {response}"));
+    let responses = behavior
+        .responses
+        .iter()
+        .map(|response| format!("responded to {response}"));
     let slept = matches!(behavior.waking, Waking::After(_))
         .then(|| format!("slept for {} ms", behavior.waking.micros() / 1_000));
     let reported = behavior
         .events
         .iter()
         .map(|line| format!("reported `{line}`"));
-    let called = (behavior.calls.iter()).map(|call| format!("called `{}`", call.description()));
+    let called = behavior
+        .calls
+        .iter()
+        .map(|call| format!("called `{}`", call.description()));
     let parts = slept.into_iter().chain(reported).chain(called).chain(sent);
     let parts: Vec<String> = parts.chain(responses).chain(closed).chain(exit).collect();
     if parts.is_empty() {

@@ -202,7 +202,9 @@ impl Run {
     /// Returns whether the program has acted on its own since it became idle, as it does when a
     /// timeout expires.
     pub(super) fn has_moved_on(&mut self) -> bool {
-        (self.instance.poll(Duration::ZERO)).map_or(true, |activities| self.receive(activities))
+        self.instance
+            .poll(Duration::ZERO)
+            .map_or(true, |activities| self.receive(activities))
     }
 
     /// Queues the reply to the outstanding request of a session.
@@ -274,7 +276,10 @@ impl Run {
         loop {
             limits.check()?;
             if slept > limits.timeout || start.elapsed() > limits.timeout * BUSY_FACTOR {
-                return Err((self.instance.server_state()).map_or(Stop::Hangs, Stop::ServerHangs));
+                return Err(self
+                    .instance
+                    .server_state()
+                    .map_or(Stop::Hangs, Stop::ServerHangs));
             }
             let is_idle = self.exit.is_some() || self.instance.is_idle()?;
             let activities = self.instance.take_activities();
@@ -316,7 +321,8 @@ impl Run {
             }
         }
         self.note_clock_reading();
-        (self.events).extend(self.instance.take_events().into_iter().map(Arc::from));
+        self.events
+            .extend(self.instance.take_events().into_iter().map(Arc::from));
         Ok(slept)
     }
 

@@ -88,7 +88,9 @@ impl Seeds {
     /// Returns what each program has sent in the latest search, by its name.
     pub fn outlines(&self) -> BTreeMap<String, BTreeSet<Outline>> {
         let programs = self.programs.values();
-        (programs.map(|p| (p.name.clone(), p.recording.borrow().outlines()))).collect()
+        programs
+            .map(|p| (p.name.clone(), p.recording.borrow().outlines()))
+            .collect()
     }
 
     /// Returns the name and the error of a program whose command could not be executed.
@@ -115,7 +117,9 @@ impl Seeds {
 
     /// Returns whether some history of a program could not be followed to its end.
     pub fn is_cut_off(&self) -> bool {
-        (self.programs.values()).any(|program| program.recording.borrow().cutoff.is_some())
+        self.programs
+            .values()
+            .any(|program| program.recording.borrow().cutoff.is_some())
     }
 
     /// Adds a program to the next search.
@@ -190,7 +194,7 @@ fn ranked(surveys: &[Survey], counts: &[usize], at: usize) -> Vec<(usize, Vec<u6
     let all: Vec<_> = surveys.iter().map(Survey::classes).collect();
     let mut ranked = Vec::new();
     for class in &all[at] {
-        let others = (all.iter().enumerate()).filter(|(other, classes)| {
+        let others = all.iter().enumerate().filter(|(other, classes)| {
             *other != at && classes.iter().any(|other| other.picks == class.picks)
         });
         let instances = class.seeds.len().min(counts[at]) + others.count();
@@ -198,7 +202,8 @@ fn ranked(surveys: &[Survey], counts: &[usize], at: usize) -> Vec<(usize, Vec<u6
     }
     // Ties are broken alike for all programs.
     ranked.sort_by_key(|(instances, class)| (Reverse(*instances), class.picks.clone()));
-    (ranked.into_iter())
+    ranked
+        .into_iter()
         .map(|(instances, class)| (instances, class.seeds.clone()))
         .collect()
 }
@@ -222,7 +227,11 @@ fn deal(mut classes: Vec<Vec<u64>>, count: usize) -> Vec<Vec<u64>> {
         // Another instance has its own number in a schedule that ends before it chooses.
         let is_free = |number: &u64| *number == instance || *number > count as u64;
         let take = |class: &mut Vec<u64>| Some(class.remove(class.iter().position(is_free)?));
-        let mut hand: Vec<u64> = (classes.iter_mut().filter_map(take).take(OPTIONS_MAX)).collect();
+        let mut hand: Vec<u64> = classes
+            .iter_mut()
+            .filter_map(take)
+            .take(OPTIONS_MAX)
+            .collect();
         if hand.len() < 2 && !hand.contains(&instance) {
             hand.push(instance);
         }
@@ -234,7 +243,9 @@ fn deal(mut classes: Vec<Vec<u64>>, count: usize) -> Vec<Vec<u64>> {
 /// Returns the number of an instance of the program with this name, counted from 1.
 pub(super) fn instance_number(host: &SimHost, program: &str) -> u64 {
     let name = host.process_name();
-    let suffix = (name.strip_prefix(program)).and_then(|rest| rest.strip_prefix('-'));
+    let suffix = name
+        .strip_prefix(program)
+        .and_then(|rest| rest.strip_prefix('-'));
     suffix.and_then(|suffix| suffix.parse().ok()).unwrap_or(1)
 }
 

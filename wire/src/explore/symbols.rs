@@ -100,7 +100,9 @@ impl Bindings {
 
     /// Replaces the value of a symbol by its placeholder. Other tokens are unchanged.
     pub(super) fn placeholder_of(&self, token: Token) -> Token {
-        (self.numbers.get(&token)).map_or(token, |index| self.symbols[*index].0.placeholder(*index))
+        self.numbers
+            .get(&token)
+            .map_or(token, |index| self.symbols[*index].0.placeholder(*index))
     }
 
     /// Matches a token of a repeated run with the recorded one, and binds the symbol if it is new.

@@ -24,7 +24,9 @@ pub(super) async fn start(recording: &RefCell<Recording>, host: &SimHost) -> (Op
     host.observe_coarse_time();
     let chosen = choose(recording, host).await;
     let number = |name: &str| chosen.unwrap_or_else(|| instance_number(host, name));
-    let node = (recording.borrow_mut()).child(ROOT, Input::Start, time, &number);
+    let node = recording
+        .borrow_mut()
+        .child(ROOT, Input::Start, time, &number);
     (node, time)
 }
 

@@ -108,8 +108,9 @@ impl MySqlConnection {
         if self.login.is_none() {
             let login = Login::parse(&packet.body)?;
             self.outbox.admit(&login);
-            self.allows_multiple_statements =
-                (login.capabilities).contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
+            self.allows_multiple_statements = login
+                .capabilities
+                .contains(CapabilityFlags::CLIENT_MULTI_STATEMENTS);
             self.login = Some(login);
             return Ok(true);
         }
@@ -195,7 +196,8 @@ impl MySqlConnection {
     /// Converts the text of a command.
     fn decode(&self, bytes: &[u8]) -> Result<Arc<str>, DbError> {
         let collation = self.login.as_ref().map_or(0, |login| login.collation);
-        let is_utf8 = (self.collation(collation.into()))
+        let is_utf8 = self
+            .collation(collation.into())
             .is_none_or(|collation| collation.charset().starts_with("utf8"));
         let text = text::decode(bytes, is_utf8);
         text.ok_or_else(|| DbError::unsupported("text that is not UTF-8", None))
@@ -252,7 +254,9 @@ impl MySqlConnection {
             None => "utf8mb4".to_owned(),
         };
         let action = ExtendedAction::Initialize {
-            counts_found_rows: (login.capabilities).contains(CapabilityFlags::CLIENT_FOUND_ROWS),
+            counts_found_rows: login
+                .capabilities
+                .contains(CapabilityFlags::CLIENT_FOUND_ROWS),
             resets,
         };
         let command = if resets {
@@ -387,7 +391,8 @@ impl ClientConnection for MySqlConnection {
             }
             self.outbox.error(error);
         }
-        (self.demands).retain(|demand| !matches!(demand, Demand::Request(_)));
+        self.demands
+            .retain(|demand| !matches!(demand, Demand::Request(_)));
         self.close();
     }
 

@@ -29,7 +29,9 @@ pub(super) fn parse(sql: &str) -> Option<DatabaseStatement> {
                 is_forced,
             })
         }
-        _ => (tokens.iter().filter_map(identifier))
+        _ => tokens
+            .iter()
+            .filter_map(identifier)
             .any(|name| name == "pg_database")
             .then_some(DatabaseStatement::List),
     }

@@ -91,7 +91,10 @@ pub(super) fn report(
         let left = report.unchecked;
         let message = format!("interrupted: {left} of {all} cases were not checked");
         output.error_line(&message);
-        (config.options.html).add_failure(&Failure::Environment(message));
+        config
+            .options
+            .html
+            .add_failure(&Failure::Environment(message));
     }
     let exit = exit_status(&report);
     reporter.finish(&report, exit)?;

@@ -57,7 +57,9 @@ impl Probe {
                 "SELECT relation::int8, mode, granted FROM pg_locks \
                  WHERE pid = {pid} AND locktype = 'relation'"
             ),
-            relations: (relations.map(|r| (text(&r[0]), (text(&r[1]), text(&r[2]))))).collect(),
+            relations: relations
+                .map(|r| (text(&r[0]), (text(&r[1]), text(&r[2]))))
+                .collect(),
             blockers: Vec::new(),
         })
     }
@@ -99,7 +101,9 @@ impl Probe {
     }
 
     fn is_kind(&self, relation: &str, kinds: &[&str]) -> bool {
-        (self.relations.values()).any(|(name, kind)| name == relation && kinds.contains(&&**kind))
+        self.relations
+            .values()
+            .any(|(name, kind)| name == relation && kinds.contains(&&**kind))
     }
 
     /// Returns the locks that `sql` holds at its end.

@@ -76,7 +76,7 @@ pub fn write(value: &Value, out: &mut Vec<u8>) -> Result<bool, BoxDynError> {
         Value::Text(text) => out.extend(text.as_bytes()),
         Value::Bytes(bytes) => out.extend(bytes.iter()),
         Value::Date(infinite @ (i32::MAX | i32::MIN)) => out.extend(infinite.to_be_bytes()),
-        Value::Date(days) => out.extend((days.wrapping_sub(EPOCH_DAYS)).to_be_bytes()),
+        Value::Date(days) => out.extend(days.wrapping_sub(EPOCH_DAYS).to_be_bytes()),
         Value::Time(micros) => out.extend(micros.to_be_bytes()),
         Value::Timestamp(infinite @ (i64::MAX | i64::MIN))
         | Value::TimestampTz(infinite @ (i64::MAX | i64::MIN)) => {

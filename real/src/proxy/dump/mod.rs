@@ -43,11 +43,13 @@ pub(super) fn import(
     // Loading a dump computes materialized views and generated columns again. The cross-check and a
     // confirmation start from the dump too, so they could not notice a difference.
     let original = checksums(database)?;
-    (database.set_up(&imported, interrupt)).map_err(|halt| match halt {
-        Halt::Error(error) => format!("the server cannot load its dump: {error}"),
-        Halt::Limit(reason) => reason,
-        Halt::Restart => unreachable!("a setup reuses no reactions"),
-    })?;
+    database
+        .set_up(&imported, interrupt)
+        .map_err(|halt| match halt {
+            Halt::Error(error) => format!("the server cannot load its dump: {error}"),
+            Halt::Limit(reason) => reason,
+            Halt::Restart => unreachable!("a setup reuses no reactions"),
+        })?;
     let loaded = checksums(database)?;
     let mut names = original.keys().chain(loaded.keys());
     match names.find(|name| original.get(*name) != loaded.get(*name)) {

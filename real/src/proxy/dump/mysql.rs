@@ -111,7 +111,9 @@ pub(super) fn objects(query: Query<'_>, columns: &[Vec<String>]) -> Result<Strin
         while !views.is_empty() {
             // A view must follow those that it reads.
             let is_ready = |(name, definition): &(String, String)| {
-                (views.iter()).all(|(other, _)| other == name || !definition.contains(other))
+                views
+                    .iter()
+                    .all(|(other, _)| other == name || !definition.contains(other))
             };
             let next = views.iter().position(is_ready).unwrap_or(0);
             script += &format!("{};\n", views.remove(next).1);
@@ -131,7 +133,11 @@ pub(super) fn inserts(
     columns: &[&Vec<String>],
 ) -> Result<String, String> {
     let names = Vec::from_iter(columns.iter().map(|column| quote(&column[1])));
-    for (name, _) in (names.iter().zip(columns)).filter(|(_, column)| column[2] == "json") {
+    for (name, _) in names
+        .iter()
+        .zip(columns)
+        .filter(|(_, column)| column[2] == "json")
+    {
         // MySQL's JSON can hold dates and bytes. Their text, and the checksum, is that of a string.
         let sql = format!(
             "SELECT 'the type of a JSON value' FROM {table} \

@@ -238,7 +238,9 @@ impl Connection {
             let request = &running.request;
             let sql = request.statement.as_ref().map_or("", |s| &*s.sql);
             if let (Some((id, count)), Some(sql)) = (reply.prepared(), &request.analyzes) {
-                (session.statements).insert(id, (Arc::clone(sql), Parameters::new(count)));
+                session
+                    .statements
+                    .insert(id, (Arc::clone(sql), Parameters::new(count)));
             }
             running.result = reply.decode(sql, self.status);
             running.has_matched = reply.has_matched_row();

@@ -56,15 +56,18 @@ fn is_among(word: &str, list: &str) -> bool {
 }
 
 fn mentions(tokens: &[Token], list: &str) -> bool {
-    (tokens.iter().filter_map(Token::word)).any(|word| is_among(word, list))
+    tokens
+        .iter()
+        .filter_map(Token::word)
+        .any(|word| is_among(word, list))
 }
 
 /// Returns whether one of the words in `list` is part of a setting's value, which may be quoted.
 fn has_value(tokens: &[Token], list: &str) -> bool {
     tokens.iter().any(|token| match token {
-        Word(text) | Quoted(text) | Text(Some(text)) => {
-            (text.split(',')).any(|part| is_among(&part.trim().to_ascii_lowercase(), list))
-        }
+        Word(text) | Quoted(text) | Text(Some(text)) => text
+            .split(',')
+            .any(|part| is_among(&part.trim().to_ascii_lowercase(), list)),
         Text(None) | Symbol(_) => false,
     })
 }
@@ -207,7 +210,9 @@ impl Catalog {
             }
             "key" | "identifier" => {
                 entry.keys.insert(text.into());
-                (entry.identifiers).extend((kind == "identifier").then(|| text.into()));
+                entry
+                    .identifiers
+                    .extend((kind == "identifier").then(|| text.into()));
             }
             "sequence" => entry.is_sequence = true,
             "opaque" => entry.is_opaque = true,
@@ -281,7 +286,9 @@ impl Catalog {
             if rows.keys().any(|column| entry.identifiers.contains(column)) {
                 effects.pinned.insert(Arc::clone(table));
             }
-            (effects.footprint).add(Object::Data(Arc::clone(table)), false, rows);
+            effects
+                .footprint
+                .add(Object::Data(Arc::clone(table)), false, rows);
             // InnoDB locks the rows and gaps that a locking statement only reads.
             if effects.takes_locks && !self.is_postgres() {
                 effects.footprint.write(Object::Rows(Arc::clone(table)));
@@ -326,8 +333,12 @@ impl Catalog {
         for parent in &effects.read {
             effects.footprint.read(Object::Data(Arc::clone(parent)));
         }
-        (effects.footprint).add(Object::Data(Arc::clone(table)), false, row.clone());
-        (effects.footprint).add(Object::Rows(Arc::clone(table)), true, row);
+        effects
+            .footprint
+            .add(Object::Data(Arc::clone(table)), false, row.clone());
+        effects
+            .footprint
+            .add(Object::Rows(Arc::clone(table)), true, row);
         for tables in [&mut effects.read, &mut effects.written, &mut effects.pinned] {
             tables.insert(Arc::clone(table));
         }
@@ -353,8 +364,10 @@ impl Catalog {
             effects.may_take_snapshot = true;
             // MySQL commits each statement of a procedure by itself.
             effects.may_end_transaction |= command == "call" && !is_postgres;
-            let has_parenthesis =
-                (tokens.iter().take_while(|t| !t.is("from"))).any(|token| *token == Symbol('('));
+            let has_parenthesis = tokens
+                .iter()
+                .take_while(|t| !t.is("from"))
+                .any(|token| *token == Symbol('('));
             let is_simple = !has_parenthesis && !mentions(&tokens[1..], "select union having join");
             self.add_names(tokens, Level::of(tokens), effects);
             let item = tokens.iter().skip_while(|token| !token.is("from")).nth(1);

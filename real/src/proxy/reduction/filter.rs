@@ -146,7 +146,10 @@ fn conjuncts(condition: &[Token]) -> Vec<&[Token]> {
     if let ([], [Symbol('('), inner @ .., Symbol(')')]) = (&outer[..], condition) {
         return conjuncts(inner);
     }
-    if (outer.iter()).any(|(_, t)| t.is("or") || t.is("between") || t.is("case")) {
+    if outer
+        .iter()
+        .any(|(_, t)| t.is("or") || t.is("between") || t.is("case"))
+    {
         return Vec::new();
     }
     match outer.iter().find(|(_, token)| token.is("and")) {

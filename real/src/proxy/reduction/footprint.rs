@@ -121,7 +121,10 @@ impl Footprint {
             Object::Data(own) | Object::Rows(own) | Object::Keys(own) => **own == *table,
             _ => false,
         };
-        let mut objects = (self.accesses.keys()).filter(|object| **object != Object::Clock);
+        let mut objects = self
+            .accesses
+            .keys()
+            .filter(|object| **object != Object::Clock);
         !self.is_global && objects.clone().next().is_some() && objects.all(is_own)
     }
 

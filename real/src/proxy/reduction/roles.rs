@@ -39,11 +39,15 @@ impl Roles {
 
     /// Returns the names of all that the statements do more with than insert into.
     pub(super) fn scanned(&self) -> impl Iterator<Item = &Arc<str>> {
-        (self.0.iter()).filter_map(|(name, role)| (*role != Role::Insert).then_some(name))
+        self.0
+            .iter()
+            .filter_map(|(name, role)| (*role != Role::Insert).then_some(name))
     }
 
     fn has(&self, table: &Arc<str>, roles: &[Role]) -> bool {
-        (roles.iter()).any(|role| self.0.contains(&(Arc::clone(table), *role)))
+        roles
+            .iter()
+            .any(|role| self.0.contains(&(Arc::clone(table), *role)))
     }
 
     /// Returns a table that a statement with these roles reads, if it can race with `other`.
@@ -129,7 +133,9 @@ impl Catalog {
         let is_unknown = |t: &Token| t.is("execute") || (t.is("do") && self.is_postgres());
         if tokens.first().is_some_and(is_unknown) {
             for (name, _) in self.entries.iter().filter(|(_, entry)| entry.tables > 0) {
-                (roles.0).extend([Role::Query, Role::Change].map(|role| (Arc::clone(name), role)));
+                roles
+                    .0
+                    .extend([Role::Query, Role::Change].map(|role| (Arc::clone(name), role)));
             }
         }
         // The definition of a trigger lists commands without running them.

@@ -196,7 +196,9 @@ impl Tracker {
     /// Returns whether two processes may have competed for a row or a lock.
     pub(in crate::proxy) fn may_have_contention(&self) -> bool {
         let contends = |(process, own): (&usize, &Footprint)| {
-            (self.totals.iter()).any(|(other, total)| other != process && own.contends_with(total))
+            self.totals
+                .iter()
+                .any(|(other, total)| other != process && own.contends_with(total))
         };
         self.is_lost || self.totals.iter().any(contends)
     }
@@ -319,7 +321,7 @@ impl Execution<'_> {
         let mut effects = catalog.effects(sql, args, is_strict && !is_postgres);
         // Text that is not UTF-8 is read as empty.
         let is_empty = request.analyzes.as_deref() == Some("")
-            || (request.statement.as_ref()).is_some_and(|s| s.sql.is_empty());
+            || request.statement.as_ref().is_some_and(|s| s.sql.is_empty());
         let is_unreadable = is_postgres && is_empty && std::str::from_utf8(&request.bytes).is_err();
         tracker.is_lost |= effects.footprint.is_global || kinds.contains(&b'F') || is_unreadable;
         // The copies depend on the types of their columns, so `DROP TYPE` would fail.
@@ -347,11 +349,19 @@ impl Execution<'_> {
             effects.takes_locks = true;
         }
         session.accessed.merge(&effects.footprint);
-        (tracker.totals.entry(connection.process).or_default()).merge(&effects.footprint);
+        tracker
+            .totals
+            .entry(connection.process)
+            .or_default()
+            .merge(&effects.footprint);
         if effects.takes_locks {
             session.held.merge(&effects.footprint);
         }
-        (tracker.roles.entry(connection.process).or_default()).merge(&effects.roles);
+        tracker
+            .roles
+            .entry(connection.process)
+            .or_default()
+            .merge(&effects.roles);
         let is_shared =
             |table: &&Arc<str>| tracker.updaters.get(*table).is_some_and(|p| p.len() > 1);
         let scanned = effects
@@ -360,7 +370,11 @@ impl Execution<'_> {
             .filter(|table| !effects.pinned.contains(*table));
         tracker.scanned.extend(scanned.filter(is_shared).cloned());
         for table in effects.pinned.intersection(&effects.written) {
-            (tracker.updaters.entry(Arc::clone(table)).or_default()).insert(connection.process);
+            tracker
+                .updaters
+                .entry(Arc::clone(table))
+                .or_default()
+                .insert(connection.process);
         }
         session.roles = connection.is_idle().then_some(effects.roles);
         session.request = effects.footprint;
@@ -376,7 +390,10 @@ impl Execution<'_> {
         }
         for table in effects.written {
             let read = || read_versions(&mut self.observer, catalog, &table);
-            (tracker.tables.entry(Arc::clone(&table))).or_insert_with(read);
+            tracker
+                .tables
+                .entry(Arc::clone(&table))
+                .or_insert_with(read);
             session.written.insert(table);
         }
         tracker.step.merge(&session.request);
@@ -425,7 +442,9 @@ impl Execution<'_> {
         }
         let is_idle = connection.is_idle();
         let roles = session.roles.take().filter(|_| is_idle);
-        (tracker.autocommits).extend(roles.map(|roles| (connection.process, roles)));
+        tracker
+            .autocommits
+            .extend(roles.map(|roles| (connection.process, roles)));
         if may_take_snapshot && !is_idle {
             tracker.step.read(Object::Snapshot);
             let has_rows = running.result.replies.iter().any(|r| !r.rows.is_empty());

@@ -169,7 +169,10 @@ impl Unfolding {
             let repeated = values.filter(|value| self.first_values.contains(*value));
             self.repeated_values.extend(repeated.cloned());
         }
-        let mut agrees = (self.traces.first()).is_none_or(|first| first.start == trace.start);
+        let mut agrees = self
+            .traces
+            .first()
+            .is_none_or(|first| first.start == trace.start);
         self.traces.push(trace);
         self.has_changed = true;
         let mut next = self.traces.len() - 1;
@@ -201,15 +204,18 @@ impl Unfolding {
         for at in 0..self.traces[trace].steps.len() {
             let step = &self.traces[trace].steps[at];
             let is_small = |value: &str| value.len() < 5 && value.parse::<i16>().is_ok();
-            let footprint =
-                (step.footprint).with_values(|v| is_small(v) || self.stable_values.contains(v));
+            let footprint = step
+                .footprint
+                .with_values(|v| is_small(v) || self.stable_values.contains(v));
             let choice = step.choice;
             let known = self.candidates(&state, step.choice);
             let event = match known.iter().find(|event| self.has_result(**event, step)) {
                 Some(&event) => {
                     let Event { origin, shape, .. } = self.model.events[event];
                     if let Some(missing) = self.model.shapes[shape].footprint.missing(&footprint) {
-                        (self.traces[origin.0].steps[origin.1].footprint).merge(&missing);
+                        self.traces[origin.0].steps[origin.1]
+                            .footprint
+                            .merge(&missing);
                         return None;
                     }
                     event
@@ -291,7 +297,13 @@ impl Unfolding {
     fn candidates(&self, state: &State, choice: (usize, Move)) -> Vec<usize> {
         let last = state.histories[choice.0].last().copied();
         let mut events = Vec::new();
-        for shape in (self.model.successors.get(&(last, choice)).into_iter()).flatten() {
+        for shape in self
+            .model
+            .successors
+            .get(&(last, choice))
+            .into_iter()
+            .flatten()
+        {
             let key = (choice.1, *shape, self.causes(state, *shape));
             events.extend(self.model.index.get(&key).into_iter().flatten());
         }
@@ -302,8 +314,12 @@ impl Unfolding {
     /// Returns the event of a move. The server's choices cannot be forced, so it is the latest one.
     fn predict(&self, state: &State, choice: (usize, Move)) -> Option<usize> {
         let events = self.candidates(state, choice);
-        let latest = *(events.iter()).max_by_key(|event| self.model.events[**event].seen_in)?;
-        (events.into_iter()).find(|event| self.has_result(*event, self.step(latest)))
+        let latest = *events
+            .iter()
+            .max_by_key(|event| self.model.events[**event].seen_in)?;
+        events
+            .into_iter()
+            .find(|event| self.has_result(*event, self.step(latest)))
     }
 
     fn push(&self, state: &mut State, event: usize) {
@@ -452,7 +468,9 @@ impl Unfolding {
             let options = self.options(state, choice.0);
             options.work.len() == 1
                 && !options.is_blocked
-                && (self.predict(state, **choice)).is_some_and(|event| !self.is_visible(event))
+                && self
+                    .predict(state, **choice)
+                    .is_some_and(|event| !self.is_visible(event))
         };
         if !moves.iter().any(|(_, chosen)| chosen.is_fault())
             && let Some(choice) = moves.iter().find(is_invisible)

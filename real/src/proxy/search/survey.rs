@@ -152,7 +152,10 @@ struct Sent<'a> {
 fn statements<'a>(run: &'a Execution<'_>) -> Vec<Sent<'a>> {
     let sent = |start: usize| {
         let event = &run.events[start];
-        let statement = (event.statement.as_ref()).filter(|s| s.kind == StatementKind::Sql)?;
+        let statement = event
+            .statement
+            .as_ref()
+            .filter(|s| s.kind == StatementKind::Sql)?;
         let Choice::Step(process, _) = event.choice else {
             return None;
         };
@@ -191,7 +194,12 @@ pub(in crate::proxy) fn written_tables(
     run: &Execution<'_>,
     selects: impl Fn(usize, bool) -> bool,
 ) -> BTreeSet<Arc<str>> {
-    let Some(analysis) = (run.database.analysis.as_ref()).filter(|_| run.policy.is_survey) else {
+    let Some(analysis) = run
+        .database
+        .analysis
+        .as_ref()
+        .filter(|_| run.policy.is_survey)
+    else {
         return BTreeSet::new();
     };
     let selected = statements(run).into_iter().filter(|sent| {
@@ -200,7 +208,9 @@ pub(in crate::proxy) fn written_tables(
         let is_insert = verb.is_some_and(|verb| verb.eq_ignore_ascii_case("INSERT"));
         sent.error.is_none() && selects(sent.process, is_insert)
     });
-    (selected.flat_map(|sent| analysis.reach(sent.sql).written)).collect()
+    selected
+        .flat_map(|sent| analysis.reach(sent.sql).written)
+        .collect()
 }
 
 /// Returns the first write to one of `tables` that the last of their writers made after the other.
@@ -261,8 +271,12 @@ fn diagnose(
     if finding.property != Guarantee::NoRace.name() {
         let sent = failed_statement(run, checks.failed.filter(|_| finding.property == FAILURE));
         let symptom = Symptom {
-            tables: (sent.as_ref()).map_or(Vec::new(), |sent| tables_of(run, sent.sql)),
-            code: (sent.as_ref()).and_then(|sent| Some(Arc::clone(&sent.error?.code))),
+            tables: sent
+                .as_ref()
+                .map_or(Vec::new(), |sent| tables_of(run, sent.sql)),
+            code: sent
+                .as_ref()
+                .and_then(|sent| Some(Arc::clone(&sent.error?.code))),
             ..Symptom::of(Harm::Error)
         };
         return (symptom, sent.map(|sent| sent.start));
@@ -349,7 +363,9 @@ fn promising_orders(
 impl Surveyor<'_> {
     /// Returns whether a run continues after a violation, which may leave wrong rows as well.
     pub(super) fn goes_on(&self) -> bool {
-        (self.repeated.as_ref()).is_none_or(|symptom| symptom.harm != Harm::Error)
+        self.repeated
+            .as_ref()
+            .is_none_or(|symptom| symptom.harm != Harm::Error)
     }
 
     /// Returns the start of the next run, or `None` if the survey is complete.
@@ -367,7 +383,9 @@ impl Surveyor<'_> {
             (None, MAX_RUNS..) => Err(Halt::Limit(format!(
                 "there are more than {MAX_RUNS} orders"
             ))),
-            (None, _) => (progress.unfolding).next_prefix(Some(BOUNDS[0]), max_states, interrupt),
+            (None, _) => progress
+                .unfolding
+                .next_prefix(Some(BOUNDS[0]), max_states, interrupt),
         }
     }
 
@@ -401,7 +419,9 @@ impl Surveyor<'_> {
             return finding.filter(|_| !goal.tolerates(&symptom));
         }
         let intricacy = (is_lockstep, run.waits);
-        (progress.sighted).retain(|known| known.symptom != symptom || known.intricacy <= intricacy);
+        progress
+            .sighted
+            .retain(|known| known.symptom != symptom || known.intricacy <= intricacy);
         if progress
             .sighted
             .iter()
@@ -410,7 +430,10 @@ impl Surveyor<'_> {
             progress.sighted.push(Sighted {
                 symptom,
                 detail,
-                answers: (run.members.iter().flat_map(|m| &m.server.answers))
+                answers: run
+                    .members
+                    .iter()
+                    .flat_map(|m| &m.server.answers)
                     .map(|answer| answer.text.to_string())
                     .collect(),
                 moves: progress.moves.clone(),
@@ -431,7 +454,7 @@ impl<'a> Explorer<'a> {
         let mut explorer = Explorer::new(case, limits);
         explorer.policy = policy(case, limits, change.map(|(trial, _)| trial));
         explorer.policy.is_survey = true;
-        (explorer.policy.known_turns).clone_from(&survey.known_turns);
+        explorer.policy.known_turns.clone_from(&survey.known_turns);
         explorer.surveyor = Some(Surveyor {
             goal: change.map(|(_, goal)| goal),
             cache: survey.cache,
@@ -444,7 +467,9 @@ impl<'a> Explorer<'a> {
 
     /// Returns whether a race is taken as one without further serial runs. At worst, that loses a fix.
     pub(super) fn is_brisk(&self) -> bool {
-        (self.surveyor.as_ref()).is_some_and(|surveyor| surveyor.goal.is_some())
+        self.surveyor
+            .as_ref()
+            .is_some_and(|surveyor| surveyor.goal.is_some())
     }
 
     /// Runs the order of a violation again. Returns `None` if it does not occur.
@@ -528,7 +553,9 @@ pub(in crate::proxy) fn survey(
         let seen = Vec::from_iter(sighted.into_iter().filter_map(confirm));
         let unrepeated = (seen.len() < count).then(|| {
             let reason = "an order had a wrong outcome, but not when it was repeated";
-            (last_interrupt().break_value()).unwrap_or_else(|| reason.to_owned())
+            last_interrupt()
+                .break_value()
+                .unwrap_or_else(|| reason.to_owned())
         });
         if let Some((_, errors)) = &mut explorer.serial {
             errors.append(&mut explorer.progress.errors);

@@ -116,7 +116,9 @@ impl Witness {
             }
         }
         let mut state = ServerState::default();
-        (state.locks).extend(held.iter().map(|(holder, lock)| entry(*holder, lock, true)));
+        state
+            .locks
+            .extend(held.iter().map(|(holder, lock)| entry(*holder, lock, true)));
         let earlier_waiters = Vec::from_iter(waiting.iter().map(|sent| sent.connection));
         waiting.extend(self.sent.iter().find(|sent| Some(sent.start) == closer));
         for sent in waiting {
@@ -141,7 +143,9 @@ impl Witness {
                     }
                 };
                 if blocks && other != sent.connection {
-                    (state.locks).extend(lock.map(|lock| entry(sent.connection, lock, false)));
+                    state
+                        .locks
+                        .extend(lock.map(|lock| entry(sent.connection, lock, false)));
                     state.waits.push(WaitEdge {
                         waiter: SessionId(sent.connection as u8),
                         blocker: *blocker,
@@ -150,7 +154,9 @@ impl Witness {
                 }
             }
         }
-        (state.locks).sort_by(|a, b| (&a.object, !a.is_granted).cmp(&(&b.object, !b.is_granted)));
+        state
+            .locks
+            .sort_by(|a, b| (&a.object, !a.is_granted).cmp(&(&b.object, !b.is_granted)));
         state.waits.sort();
         state
     }

@@ -150,7 +150,8 @@ impl Sent {
             .as_ptr()
             .addr()
             .checked_sub(sql.as_ptr().addr())?;
-        (sql.get(..start)).filter(|_| self.is_plain(&["SELECT"], dialect))
+        sql.get(..start)
+            .filter(|_| self.is_plain(&["SELECT"], dialect))
     }
 
     /// Sends it again with the text `sql`, and returns its rows.
@@ -248,7 +249,11 @@ impl Execution<'_> {
             }
             let mut own = committed.iter().filter(|t| t.connection == *at);
             let commit = own.find(|transaction| !transaction.statements.is_empty());
-            let is_victim = (running.result.error.iter()).any(|e| e.class == ErrorClass::Deadlock);
+            let is_victim = running
+                .result
+                .error
+                .iter()
+                .any(|e| e.class == ErrorClass::Deadlock);
             let ending = (commit.is_some() || connection.is_idle() || is_victim).then(|| Ending {
                 step,
                 is_commit: commit.is_some(),
@@ -261,7 +266,9 @@ impl Execution<'_> {
     /// Returns the last step of a process.
     fn last_step(&self, process: usize) -> Option<usize> {
         let label = &*self.members[process].label;
-        (self.events.iter()).rposition(|event| event.actor.split('/').next() == Some(label))
+        self.events
+            .iter()
+            .rposition(|event| event.actor.split('/').next() == Some(label))
     }
 
     /// Notes that a process has reported a line or called a service.
@@ -289,7 +296,9 @@ impl Execution<'_> {
         witness.is_finished = self.is_finished();
         for (at, connection) in self.connections.iter().enumerate() {
             let label = connection.label.as_deref().map(str::to_owned);
-            (witness.sessions).extend(label.map(|label| (SessionId(at as u8), label)));
+            witness
+                .sessions
+                .extend(label.map(|label| (SessionId(at as u8), label)));
         }
         for (name, item) in self.list_tables().ok()? {
             witness.watch(name, item);
@@ -323,7 +332,9 @@ impl Witness {
     /// Reads a table in every snapshot, if the run may have written it.
     fn watch(&mut self, name: String, item: String) -> Option<()> {
         let folded: Arc<str> = fold(name.rsplit('.').next()?).into();
-        (self.sent.iter()).find(|sent| sent.reach.written.contains(&folded))?;
+        self.sent
+            .iter()
+            .find(|sent| sent.reach.written.contains(&folded))?;
         let key_query = match self.dialect {
             Dialect::Postgres => {
                 "SELECT attname::text FROM pg_index JOIN pg_attribute ON attrelid = indrelid \
@@ -340,7 +351,9 @@ impl Witness {
         };
         let initial = self.snapshots.first_mut()?;
         let key = initial.query(key_query, &[Value::text(table)]).ok()?.rows;
-        let empty = (initial.query(&format!("SELECT * FROM {item} LIMIT 0"), &[])).ok()?;
+        let empty = initial
+            .query(&format!("SELECT * FROM {item} LIMIT 0"), &[])
+            .ok()?;
         let states = self.snapshots.iter_mut();
         let states = states.map(|snapshot| query_rows(snapshot, &item, ""));
         self.tables.push(Watched {

@@ -182,7 +182,9 @@ fn decisive<'a>(writes: Vec<&'a Write<'a>>, before: &[Row], after: &[Row]) -> Ve
         }
         (Some(row), None) | (None, Some(row)) => {
             let result = &results[usize::from(write.change.old.is_none())];
-            (result.iter()).any(|shown| shown.iter().all(|value| row.contains(value)))
+            result
+                .iter()
+                .any(|shown| shown.iter().all(|value| row.contains(value)))
         }
         (None, None) => false,
     };
@@ -264,7 +266,11 @@ impl Witness {
         let actual = &sent.result.replies.last().filter(|_| !sees_own_write)?.rows;
         let is_actual =
             |rows: &Vec<Row>| rows.len() == actual.len() && without(rows, actual).next().is_none();
-        (sent.results.as_ref()?.get(..=sent.snapshot)?.iter()).rposition(is_actual)
+        sent.results
+            .as_ref()?
+            .get(..=sent.snapshot)?
+            .iter()
+            .rposition(is_actual)
     }
 
     /// Returns whether a query whose view is unknown may have told the session of `sent` about a write

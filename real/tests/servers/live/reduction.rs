@@ -168,7 +168,9 @@ fn parse(text: &str) -> Result<Case, String> {
 }
 
 fn outcomes(proxy: &mut Proxy, text: &str, reduces: bool) -> Result<Vec<String>, String> {
-    (proxy.outcomes(&parse(text)?, &LIMITS, reduces)).map_err(|error| format!("{error}\n{text}"))
+    proxy
+        .outcomes(&parse(text)?, &LIMITS, reduces)
+        .map_err(|error| format!("{error}\n{text}"))
 }
 
 /// Checks that both searches have the same outcomes. Returns their numbers of runs.
@@ -208,7 +210,9 @@ fn verdict(text: &str, max_runs: u64) -> Result<Option<Verdict>, String> {
 fn random_pair(dialect: Dialect, seed: u64, max_statements: usize) -> String {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut below = |limit: usize| {
-        state = (state.wrapping_mul(6_364_136_223_846_793_005)).wrapping_add(1);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         (state >> 33) as usize % limit
     };
     let is_postgres = dialect == Dialect::Postgres;

@@ -47,7 +47,10 @@ impl Branches {
         if is_probe(replayed) {
             self.ignored.extend(shapes);
         } else {
-            (self.sent.entry(Arc::clone(&exchange.actor)).or_default()).extend(shapes);
+            self.sent
+                .entry(Arc::clone(&exchange.actor))
+                .or_default()
+                .extend(shapes);
         }
     }
 
@@ -81,8 +84,9 @@ impl Branches {
                 let is_new = |shape: &String| is_compared(&shape) && !texts.contains_key(shape);
                 let departure = sent.iter().position(is_new);
                 explained = explained.max(departure.unwrap_or(sent.len()));
-                let mut omitted =
-                    (texts.iter()).filter(|(shape, _)| is_compared(shape) && !own.contains(shape));
+                let mut omitted = texts
+                    .iter()
+                    .filter(|(shape, _)| is_compared(shape) && !own.contains(shape));
                 if departure.is_none() && omitted.all(|(_, sql)| is_probe(&twin.query(sql))) {
                     return None;
                 }

@@ -136,7 +136,9 @@ impl<'a> Results<'a> {
             values.filter(|v| v.to_string().contains(name)).count()
         };
         let words = names.iter().flat_map(|name| name.split([' ', '-', '@']));
-        (words.filter(|word| word.len() > 2)).any(|w| count(self.real, w) > count(self.first, w))
+        words
+            .filter(|word| word.len() > 2)
+            .any(|w| count(self.real, w) > count(self.first, w))
     }
 
     /// Tells each twin which of its generated values stand for those of the server. Returns false if

@@ -218,7 +218,10 @@ impl<'a> Twins<'a> {
             doubt: None,
             branches: Branches::default(),
         };
-        (twins.all.iter_mut()).for_each(|twin| twin.engine.set_loading(true));
+        twins
+            .all
+            .iter_mut()
+            .for_each(|twin| twin.engine.set_loading(true));
         twins.follow(&run.setup)?;
         Ok(twins)
     }
@@ -327,7 +330,10 @@ impl<'a> Twins<'a> {
         let simulated = &self.each(|twin| twin.send(exchange.connection, &exchange.bytes));
         let first = &simulated[0];
         self.branches.add(exchange, first, self.case.database);
-        let has_written = (first.trace.iter()).any(|e| matches!(e, TraceEvent::Write { .. }));
+        let has_written = first
+            .trace
+            .iter()
+            .any(|e| matches!(e, TraceEvent::Write { .. }));
         if has_written || first.results.iter().any(|result| result.columns.is_empty()) {
             self.writers.extend(first.requests.iter().cloned());
         }
@@ -355,10 +361,12 @@ impl<'a> Twins<'a> {
     /// Follows a run, and checks that its programs have done what they can do in the search.
     fn follow_run(&mut self, run: &Transcript, outlines: Option<&Outlines>) -> Result<(), Stop> {
         self.follow(&run.run)?;
-        let departure = (outlines.filter(|_| run.unfinished.is_none())).and_then(|all| {
-            self.branches
-                .find_departure(self.case, all, &mut self.all[0])
-        });
+        let departure = outlines
+            .filter(|_| run.unfinished.is_none())
+            .and_then(|all| {
+                self.branches
+                    .find_departure(self.case, all, &mut self.all[0])
+            });
         match (departure, self.doubt) {
             (None, _) => Ok(()),
             (Some(difference), Some(reason)) => Err(doubt(&difference.sql, reason)),
@@ -494,7 +502,11 @@ impl<'a> Twins<'a> {
             .any(|twin| code(&twin.error) != code(&first.error))
         {
             Some(VARIES)
-        } else if (first.error.iter()).any(|error| error.class == ErrorClass::Unsupported) {
+        } else if first
+            .error
+            .iter()
+            .any(|error| error.class == ErrorClass::Unsupported)
+        {
             Some("is not supported by the simulator")
         } else {
             // The server may lack an extension or a setting that the simulator has.
@@ -508,7 +520,10 @@ impl<'a> Twins<'a> {
     /// Returns whether a request scanned several times on MySQL, whose simulator does not list the
     /// other orders of such rows.
     fn has_unordered_join(&self, replayed: &Replayed) -> bool {
-        let scans = (replayed.trace.iter()).filter(|event| matches!(event, TraceEvent::Scan(_)));
+        let scans = replayed
+            .trace
+            .iter()
+            .filter(|event| matches!(event, TraceEvent::Scan(_)));
         self.case.database != Dialect::Postgres && scans.count() > 1
     }
 
@@ -526,9 +541,12 @@ impl<'a> Twins<'a> {
             .flat_map(|d| d.requests);
         let is_unordered = engine.alternative_plans().iter().any(is_open)
             || known.any(|sql| sql.is_none_or(|sql| matters(&sql)));
-        let reads_internals = (engine.observations().iter())
+        let reads_internals = engine
+            .observations()
+            .iter()
             .any(|o| matches!(o.observed, Observed::Activity | Observed::Identifiers));
-        let reason = (reason.or(self.doubt))
+        let reason = reason
+            .or(self.doubt)
             .or(is_unordered.then_some(UNORDERED))
             .or(reads_internals.then_some(GENERATED));
         match reason {

@@ -219,7 +219,10 @@ fn written(process: &Process, name: &str) -> Option<(Arc<str>, bool)> {
 /// has no part in a race.
 fn suspects(violation: &Violation, dialect: Dialect) -> BTreeSet<usize> {
     let facts = violation.trace.iter().flat_map(|trace| &trace.cause.facts);
-    let is_partial = (violation.trace.as_ref()).is_some_and(|trace| trace.cause.is_partial);
+    let is_partial = violation
+        .trace
+        .as_ref()
+        .is_some_and(|trace| trace.cause.is_partial);
     let is_conflict = |fact: &&Fact| match fact {
         Fact::Wrote(_) | Fact::Failed(_) | Fact::Fault(_) => false,
         Fact::Missed { .. } => true,
@@ -229,8 +232,10 @@ fn suspects(violation: &Violation, dialect: Dialect) -> BTreeSet<usize> {
     if found.is_empty() {
         found.extend(&violation.relevant_events);
         for (at, event) in violation.schedule.events.iter().enumerate() {
-            let statement =
-                (event.statement.as_ref()).and_then(|s| Statement::parse(&s.sql, dialect));
+            let statement = event
+                .statement
+                .as_ref()
+                .and_then(|s| Statement::parse(&s.sql, dialect));
             let writes = statement.is_some_and(|s| !s.starts_with(&["SELECT"]));
             found.extend((writes || has_contended(event)).then_some(at));
         }
@@ -261,7 +266,10 @@ fn sites(
         };
         let (transaction, current) = sessions.entry(&event.actor).or_insert_with(|| {
             let mut state = TransactionState::default();
-            (process.connect.iter()).for_each(|sql| state.advance(&sql.text, dialect));
+            process
+                .connect
+                .iter()
+                .for_each(|sql| state.advance(&sql.text, dialect));
             (state, None)
         });
         let request = event.statement.as_ref();
@@ -283,9 +291,15 @@ fn sites(
             let Some(statement) = Statement::parse(&request.sql, dialect) else {
                 continue;
             };
-            let table = (statement.table().filter(|name| !is_cached(name))).and_then(|name| {
-                (serial.tables().iter()).position(|table| plain(&table.name) == plain(name))
-            });
+            let table = statement
+                .table()
+                .filter(|name| !is_cached(name))
+                .and_then(|name| {
+                    serial
+                        .tables()
+                        .iter()
+                        .position(|table| plain(&table.name) == plain(name))
+                });
             if table.is_some() && !statement.starts_with(&["SELECT"]) {
                 for (_, at) in sent.iter().filter(|(sender, _)| *sender == label) {
                     let site = &mut sites[*at];
@@ -295,7 +309,9 @@ fn sites(
                 }
             }
             let name = step.as_deref().map(|step| (&*process.group, step));
-            let known = (sites.iter()).position(|site| site.matches(name, &statement, dialect));
+            let known = sites
+                .iter()
+                .position(|site| site.matches(name, &statement, dialect));
             let at = known.unwrap_or_else(|| {
                 sites.push(Site {
                     process: Arc::clone(&process.group),
@@ -323,7 +339,8 @@ fn sites(
             let frame = violation.stacks.get(&index).and_then(|stack| stack.first());
             site.orm = site.orm.or(frame.and_then(|frame| frame.orm));
             let location = frame.map(ToString::to_string);
-            (site.locations).extend(location.filter(|new| !site.locations.contains(new)));
+            site.locations
+                .extend(location.filter(|new| !site.locations.contains(new)));
             sent.push((label, at));
             *current = Some(at);
         }
@@ -444,9 +461,9 @@ impl<'a> Finder<'a> {
         let (at, column) = self.parent(site, statement)?;
         let parent = &self.serial.tables()[at];
         let named = |name: &str| parent.columns.iter().find(|c| plain(c) == name);
-        let key = (named(&plain(column))
+        let key = named(&plain(column))
             .or(named("id"))
-            .or(parent.columns.first()))?;
+            .or(parent.columns.first())?;
         let action = Action::LockParent {
             table: quote(&parent.name, self.dialect),
             key: quote(key, self.dialect),
@@ -463,7 +480,10 @@ impl<'a> Finder<'a> {
         let rows = &table.rows;
         let column = table.columns.get(at)?;
         let values = std::collections::HashSet::<_>::from_iter(rows.iter().map(|row| row.get(at)));
-        let is_one_row = (statement.equalities().iter()).any(|e| plain(e.column) == plain(column));
+        let is_one_row = statement
+            .equalities()
+            .iter()
+            .any(|e| plain(e.column) == plain(column));
         if values.len() < rows.len().max(2) || is_one_row {
             return None;
         }

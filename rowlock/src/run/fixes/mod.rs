@@ -79,7 +79,10 @@ impl Checker<'_> {
         limits.states = limits.states.min(STATES.0 + STATES.1 * counts.states);
         let mut deadline = None;
         if limits.time_ms > 0 {
-            limits.time_ms = (limits.time_ms.saturating_sub(elapsed.as_millis() as u64)).max(1);
+            limits.time_ms = limits
+                .time_ms
+                .saturating_sub(elapsed.as_millis() as u64)
+                .max(1);
             deadline = Instant::now().checked_add(Duration::from_millis(limits.time_ms));
             #[cfg(feature = "_programs")]
             {
@@ -171,7 +174,9 @@ fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_,
     }
     fixes.found.sort_by_key(|fix| !fix.new_errors.is_empty());
     let has_fix = fixes.found.iter().any(|fix| fix.new_errors.is_empty());
-    (fixes.found).truncate(if has_fix { wanted } else { FOUND_MAX });
+    fixes
+        .found
+        .truncate(if has_fix { wanted } else { FOUND_MAX });
     fixes
 }
 
@@ -179,7 +184,10 @@ fn find(case: &Case, finding: (&Exploration, &Violation), mut trials: Trials<'_,
 /// searched only while that is cheap.
 fn has_delays_of(finding: &Exploration, found: &Exploration) -> bool {
     let needed = finding.scope.delays.map_or(0, |level| level.count);
-    (found.scope.delays).is_none_or(|level| level.count >= needed || level.is_exhaustive)
+    found
+        .scope
+        .delays
+        .is_none_or(|level| level.count >= needed || level.is_exhaustive)
 }
 
 /// Returns the fix, without its statements, if the search of a change shows that it is one.
@@ -207,7 +215,11 @@ fn judge(
         states: found.counts.states,
         runs: trials.is_real().then_some(found.counts.executions),
         is_bounded: trials.is_survey(),
-        left_out: (found.notes.first().filter(|_| trials.is_real())).map(ToString::to_string),
+        left_out: found
+            .notes
+            .first()
+            .filter(|_| trials.is_real())
+            .map(ToString::to_string),
     })
 }
 

@@ -87,7 +87,7 @@ impl<'a> Server<'a> {
         if let Some(known) = self.serial.take() {
             return Some(known);
         }
-        (self.proxy)
+        self.proxy
             .serial_outcomes(case, trial, &self.limits, self.interrupt)
             .ok()
     }
@@ -109,7 +109,9 @@ impl<'a> Server<'a> {
             }
         };
         let mut on_run = |_: &Counts| runs.set(runs.get() + 1);
-        let result = (self.proxy).try_change(case, trial, &self.limits, &interrupt, &mut on_run);
+        let result = self
+            .proxy
+            .try_change(case, trial, &self.limits, &interrupt, &mut on_run);
         self.runs_left = self.runs_left.saturating_sub(runs.get());
         Some(match result.ok()? {
             (Search::Other(exploration, _), errors) => (*exploration, errors),

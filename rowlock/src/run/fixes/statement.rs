@@ -106,7 +106,9 @@ impl<'a> Statement<'a> {
 
     /// Returns the token at a position, or an empty string.
     fn text(&self, at: usize) -> &'a str {
-        (self.tokens.get(at)).map_or("", |token| &self.sql[token.start..token.end])
+        self.tokens
+            .get(at)
+            .map_or("", |token| &self.sql[token.start..token.end])
     }
 
     /// Returns the text of the tokens in a range that is not empty.
@@ -115,7 +117,9 @@ impl<'a> Statement<'a> {
     }
 
     fn is(&self, at: usize, keywords: &[&str]) -> bool {
-        (keywords.iter()).any(|keyword| self.text(at).eq_ignore_ascii_case(keyword))
+        keywords
+            .iter()
+            .any(|keyword| self.text(at).eq_ignore_ascii_case(keyword))
     }
 
     /// Returns the position of the first of `keywords` that is outside parentheses, from `from` on.

@@ -59,7 +59,9 @@ fn added_setup(candidate: Option<&Candidate>) -> Option<&str> {
 
 impl Rewriter for Rules {
     fn rewrite(&self, step: Option<(&str, &str)>, sql: &str, args: &[Value]) -> Option<Rewrite> {
-        (self.candidate.as_ref()?).rewrite(step, sql, args, self.dialect)
+        self.candidate
+            .as_ref()?
+            .rewrite(step, sql, args, self.dialect)
     }
 
     fn excuses(&self, error: &DbError) -> bool {
@@ -104,7 +106,9 @@ impl Monitor for NewErrors {
         let Some(error) = self.error(observation) else {
             return MonitorResult::Ok;
         };
-        (self.found.borrow_mut()).insert(Arc::clone(&error.code), error.class);
+        self.found
+            .borrow_mut()
+            .insert(Arc::clone(&error.code), error.class);
         if self.rules.accepts(error.class) {
             MonitorResult::Ok
         } else {
@@ -165,7 +169,9 @@ impl<'a, 'b> Trials<'a, 'b> {
     }
 
     pub(super) fn is_survey(&self) -> bool {
-        (self.server.as_ref()).is_some_and(|server| server.survey.is_some())
+        self.server
+            .as_ref()
+            .is_some_and(|server| server.survey.is_some())
     }
 
     /// Returns whether the search of a change would be as thorough as that of the edited program. The
@@ -213,7 +219,8 @@ impl<'a, 'b> Trials<'a, 'b> {
 
     /// Returns a case with a change to its processes, and the rules for its statements.
     fn changed(&self, mut case: Case, candidate: Option<&Candidate>) -> (Case, Arc<Rules>) {
-        (case.guarantees).retain(|g| *g != Guarantee::NoDeadlock || !self.excuses_deadlocks);
+        case.guarantees
+            .retain(|g| *g != Guarantee::NoDeadlock || !self.excuses_deadlocks);
         case.granularity = self.options.granularity.unwrap_or(case.granularity);
         let change = candidate.map(|candidate| &candidate.change);
         for process in &mut case.processes {
@@ -251,7 +258,10 @@ impl<'a, 'b> Trials<'a, 'b> {
         };
         let (result, mut errors) = work(self.server.as_mut()?, &case, &trial)?;
         errors.retain(|code, _| !self.known.contains_key(code));
-        (errors.values().all(|class| rules.accepts(*class))).then_some((result, errors))
+        errors
+            .values()
+            .all(|class| rules.accepts(*class))
+            .then_some((result, errors))
     }
 
     /// Returns the explorer of the case with a change, which adds the new errors to `found`.
@@ -282,7 +292,11 @@ impl<'a, 'b> Trials<'a, 'b> {
         };
         let found = Rc::clone(found);
         let explorer = explorer.monitor(NewErrors { rules, found });
-        Some((explorer.limits(self.options.limits.clone())).reductions(self.options.reductions))
+        Some(
+            explorer
+                .limits(self.options.limits.clone())
+                .reductions(self.options.reductions),
+        )
     }
 
     /// Returns the serial outcomes with a change or without one, and the new errors in those runs.

@@ -161,7 +161,8 @@ impl<'a, 'b> Session<'a, 'b> {
             None if recording.tests.is_empty() => Some(NO_REQUEST.to_owned()),
             None => None,
         };
-        recording.problem = (self.server_problem("while the traffic command ran"))
+        recording.problem = self
+            .server_problem("while the traffic command ran")
             .or_else(|| Some(self.with_output(&message?, traffic)));
         Ok(recording)
     }
@@ -240,7 +241,9 @@ impl<'a, 'b> Session<'a, 'b> {
     /// Returns whether the state differs from the previous one.
     fn read_state(&mut self) -> bool {
         self.statements.clear();
-        let state = (self.states).read(self.dialect, self.live, Additions::default());
+        let state = self
+            .states
+            .read(self.dialect, self.live, Additions::default());
         let is_same = matches!((&self.state, &state), (Ok(old), Ok(new))
             if (&old.schema, &old.rows) == (&new.schema, &new.rows));
         if !is_same {

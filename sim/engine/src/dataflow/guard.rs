@@ -27,7 +27,11 @@ pub trait Conjunct {
 pub fn guards(conjuncts: &[&mut impl Conjunct], tables: &[Option<u32>]) -> Vec<Guard> {
     let mut entries = vec![Vec::new(); conjuncts.len()];
     // Otherwise, it could matter which conjunct ends the evaluation.
-    if !(conjuncts.iter().zip(&mut entries)).all(|(expr, found)| expr.is_pure(found)) {
+    if !conjuncts
+        .iter()
+        .zip(&mut entries)
+        .all(|(expr, found)| expr.is_pure(found))
+    {
         return vec![Guard::new(); conjuncts.len()];
     }
     let guard = |own: &Vec<u32>| {
@@ -118,7 +122,10 @@ impl GuardFacts {
         let stays_false = |(column, text): &&(ColumnId, Arc<str>)| {
             let mut writes = self.writes.iter().filter(|write| write.column == *column);
             writes.all(|write| {
-                let differs = (write.text.as_ref()).is_some_and(|new| !may_be_equal(new, text));
+                let differs = write
+                    .text
+                    .as_ref()
+                    .is_some_and(|new| !may_be_equal(new, text));
                 differs || write.overwrites.contains(&timestamp)
             })
         };

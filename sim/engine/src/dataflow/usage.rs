@@ -169,7 +169,7 @@ impl ColumnUsage {
         // A name in the setup is a constant. Renaming it would change its meaning.
         usage.facts.observes_identifiers = !usage.options.renames_identifiers
             || (!usage.options.names.is_empty()
-                && (rows.flatten()).any(|value| usage.spells_name(value)));
+                && rows.flatten().any(|value| usage.spells_name(value)));
         usage.record(schema, &[], ResultUse::Ignored);
         usage.facts.observes_timestamps = false;
         usage.resolve();
@@ -195,7 +195,9 @@ impl ColumnUsage {
 
     /// Returns whether the timestamp in `column` of `row` can no longer affect any statement.
     pub fn is_dead(&self, column: ColumnId, row: &[Value]) -> bool {
-        (self.live_rows.get(&column)).is_some_and(|live| !live.contains(row))
+        self.live_rows
+            .get(&column)
+            .is_some_and(|live| !live.contains(row))
     }
 
     /// Appends the times at which a comparison of `stored`, a value of `column`, with the clock
@@ -284,7 +286,10 @@ impl ColumnUsage {
 
     /// Returns whether some collation may consider `text` equal to a name.
     fn resembles_name(&self, text: &str) -> bool {
-        (self.options.names.iter()).any(|name| may_be_equal(name, text))
+        self.options
+            .names
+            .iter()
+            .any(|name| may_be_equal(name, text))
     }
 
     /// Returns whether some string in `value` [resembles a name](Self::resembles_name). MySQL also
@@ -445,7 +450,10 @@ impl ColumnUsage {
             is_unknown,
             !is_unknown && !facts.stores_fractions && coarse > 0 && coarse == offsets().count(),
             !(facts.exchanges_times || facts.observes_timestamps || facts.observes_everything),
-            (facts.columns.values()).any(|c| c.is_timestamp && c.is_sorted && c.is_written),
+            facts
+                .columns
+                .values()
+                .any(|c| c.is_timestamp && c.is_sorted && c.is_written),
         );
         let old = (
             std::mem::replace(&mut self.offset_count, new.0),

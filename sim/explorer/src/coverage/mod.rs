@@ -104,8 +104,10 @@ impl<'a> Coverage<'a> {
                     | HostRequest::Batch(..)
                     | HostRequest::Client(..)
                     | HostRequest::Receive { .. }) => {
-                        let sql =
-                            (request.sql().cloned()).or_else(|| Some(request.statement()?.sql));
+                        let sql = request
+                            .sql()
+                            .cloned()
+                            .or_else(|| Some(request.statement()?.sql));
                         let sql = sql.expect("a schedule records the request");
                         let statement = coverage.statement(pending.label.as_ref(), &sql);
                         for (id, response, child) in trie.responses(node) {
@@ -214,7 +216,11 @@ impl StatementCoverage {
             Some(Err(error)) => error,
         };
         let is_lost = |error: &DbError| error.class == ErrorClass::ConnectionLost;
-        if (self.error.as_ref()).is_none_or(|first| is_lost(first) && !is_lost(error)) {
+        if self
+            .error
+            .as_ref()
+            .is_none_or(|first| is_lost(first) && !is_lost(error))
+        {
             self.error = Some(error.clone());
         }
         let rank = |error: &DbError| (error.is_parser_failure(), error.is_invalid_sql());
@@ -233,11 +239,14 @@ impl StatementCoverage {
 fn gives_up(trie: &Trie, node: &Node) -> bool {
     let is_done = |node: &Node| node.finish == Some(Completion::Done);
     let rolls_back = node.pending.len() == 1
-        && (node.host_request(0).sql())
+        && node
+            .host_request(0)
+            .sql()
             .is_some_and(|sql| sql.trim().eq_ignore_ascii_case("ROLLBACK"));
     let succeeded = |response: &HostResponse| response.sql_outcome() == Some(Ok(()));
     is_done(node)
         || (rolls_back
-            && (trie.responses(node))
+            && trie
+                .responses(node)
                 .any(|(_, response, child)| succeeded(response) && is_done(child)))
 }

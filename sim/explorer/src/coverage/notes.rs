@@ -48,7 +48,9 @@ impl ActiveExploration {
         match verdict {
             Verdict::Holds | Verdict::Vacuous(_) => {}
             Verdict::Violated(violation) if violation.property == "stuck" => {
-                return (self.coverage().iter())
+                return self
+                    .coverage()
+                    .iter()
                     .filter_map(|coverage| coverage.uncommitted_note(dialect))
                     .collect();
             }
@@ -60,7 +62,9 @@ impl ActiveExploration {
         let has_slept = all.iter().any(Coverage::has_slept);
         let mut notes = Vec::new();
         for (coverage, left_asleep) in all.iter().zip(&self.checks.left_asleep) {
-            let unexercised = (coverage.error_notes().into_iter())
+            let unexercised = coverage
+                .error_notes()
+                .into_iter()
                 .chain(coverage.skipped_step_notes())
                 .chain(coverage.deadlock_note());
             notes.extend(unexercised.map(Note::coverage));
@@ -104,15 +108,15 @@ impl ActiveExploration {
     /// No clock advance can come before that.
     fn start_time_notes(&self) -> Vec<String> {
         let global = &self.global;
-        let mut programs: Vec<usize> = (global
+        let mut programs: Vec<usize> = global
             .config
             .actors
             .iter()
-            .zip(&global.config.initial_nodes))
-        .filter(|(actor, node)| global.tries[actor.trie].node(**node).reads_clock())
-        .filter(|(actor, _)| !actor.is_external && self.scope.bounds.clock > 0)
-        .map(|(actor, _)| actor.trie)
-        .collect();
+            .zip(&global.config.initial_nodes)
+            .filter(|(actor, node)| global.tries[actor.trie].node(**node).reads_clock())
+            .filter(|(actor, _)| !actor.is_external && self.scope.bounds.clock > 0)
+            .map(|(actor, _)| actor.trie)
+            .collect();
         programs.dedup();
         let note = |program: usize| {
             format!(
@@ -132,7 +136,9 @@ impl Coverage<'_> {
     }
 
     fn has_slept(&self) -> bool {
-        (self.sleeps.iter()).any(|entry| entry.ended && entry.sleep.micros > 0)
+        self.sleeps
+            .iter()
+            .any(|entry| entry.ended && entry.sleep.micros > 0)
     }
 
     /// Describes invalid SQL whose error the process did not report.
@@ -330,7 +336,9 @@ impl Coverage<'_> {
 impl StatementCoverage {
     /// Returns the name of the step, or the beginning of its SQL if it has none.
     pub(super) fn name(&self) -> String {
-        (self.label.as_ref()).map_or_else(|| abbreviate(&self.sql), ToString::to_string)
+        self.label
+            .as_ref()
+            .map_or_else(|| abbreviate(&self.sql), ToString::to_string)
     }
 }
 

@@ -454,7 +454,8 @@ impl Reduce for Memoized {
 }
 
 fn renaming_of(db: &mut BoxedEngine) -> &mut dyn RenameSessions {
-    (db.session_renaming()).expect("the wrapper renames sessions only if its server does")
+    db.session_renaming()
+        .expect("the wrapper renames sessions only if its server does")
 }
 
 impl RenameSessions for Memoized {

@@ -333,7 +333,10 @@ impl<'a> LivenessChecker<'a> {
         let parent = |(state, _): &(u32, Choice)| self.states[*state as usize].parent;
         let path: Vec<_> = std::iter::successors(self.states[at].parent, parent).collect();
         let mark = self.global.mark();
-        let reached = (path.iter().rev()).try_for_each(|(_, choice)| self.global.apply(*choice));
+        let reached = path
+            .iter()
+            .rev()
+            .try_for_each(|(_, choice)| self.global.apply(*choice));
         let prospect = reached.and_then(|()| Ok(overtime.run(self.global)?));
         self.global.undo_to(mark);
         prospect

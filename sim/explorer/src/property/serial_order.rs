@@ -167,7 +167,9 @@ impl SerialOrderSearch<'_> {
             let (request, text) = match &self.requests[step.request as usize] {
                 Request::Exec(statement, args) => {
                     let text = self.original_db.text(*statement);
-                    let step = (self.original_db.protocol())
+                    let step = self
+                        .original_db
+                        .protocol()
                         .and_then(|server| server.extended_statement(*statement));
                     let statement = match step.zip(self.db.protocol()) {
                         Some((step, server)) => server.prepare_extended(&step),

@@ -232,7 +232,9 @@ impl SerializabilityChecker {
     fn put_process(&mut self, at: usize, new: LogId) {
         let old = std::mem::replace(&mut self.processes[at], new);
         let [old, new] = [old, new].map(|log| self.transactions.log_digest(log));
-        let change = (new.wrapping_sub(old)).wrapping_mul(mix(PROCESS, at as u64, 0) | 1);
+        let change = new
+            .wrapping_sub(old)
+            .wrapping_mul(mix(PROCESS, at as u64, 0) | 1);
         self.hash = self.hash.wrapping_add(change);
     }
 

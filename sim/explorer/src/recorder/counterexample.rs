@@ -56,7 +56,9 @@ impl ActiveExploration {
         let mut recorder = self.global.start_recording();
         let mut anomalies = Guarantee::ANOMALIES.into_iter();
         recorder.anomaly = anomalies.find(|anomaly| anomaly.name() == violation.property);
-        let replayed = (self.global).replay_schedule(&mut self.checks, schedule, Some(recorder));
+        let replayed = self
+            .global
+            .replay_schedule(&mut self.checks, schedule, Some(recorder));
         let Some(replayed) = replayed
             .ok()
             .filter(|r| r.schedule.events == schedule.events)
@@ -99,7 +101,9 @@ impl GlobalState {
         checks: &mut PropertyChecker,
         replayed: &mut ReplayResult,
     ) {
-        let subject = (replayed.violation.as_ref())
+        let subject = replayed
+            .violation
+            .as_ref()
             .map(|(property, _)| self.subject(property, checks, &replayed.relevant_events));
         let label = |conn| (self.server_id(conn), self.session_name(conn).to_string());
         let sessions = Vec::from_iter((0..self.state.connections.len()).map(label));

@@ -82,7 +82,8 @@ impl Recorder {
         events: &[(SessionId, TraceEvent)],
     ) {
         // SQLite has no table locks that would show the use of a table.
-        let uses_table = (events.iter())
+        let uses_table = events
+            .iter()
             .any(|(_, event)| matches!(event, TraceEvent::Scan(_) | TraceEvent::Write { .. }));
         if !uses_table
             && db
@@ -95,7 +96,8 @@ impl Recorder {
 
     /// Appends the current state of `db`.
     pub fn add_state(&mut self, db: &mut BoxedEngine) {
-        (self.states).push(self.deadlock.take().unwrap_or_else(|| db.inspect()));
+        self.states
+            .push(self.deadlock.take().unwrap_or_else(|| db.inspect()));
         self.times.push(db.now_micros());
     }
 

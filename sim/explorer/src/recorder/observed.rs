@@ -22,7 +22,10 @@ pub fn explain_observed(violation: &mut Violation, observed: &Observed) {
     };
     let mut history = History::default();
     for (step, event) in events.iter().enumerate() {
-        let session = (trace.sessions.iter()).find(|(_, label)| **label == *event.actor);
+        let session = trace
+            .sessions
+            .iter()
+            .find(|(_, label)| **label == *event.actor);
         let own = observed.accesses.iter().filter(|(at, _)| *at == step);
         let traced = own.filter_map(|(_, access)| Some((session?.0, trace_event(access))));
         history.add(&Vec::from_iter(traced), 0);

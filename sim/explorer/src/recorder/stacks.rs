@@ -28,14 +28,22 @@ impl ActiveExploration {
         if !schedule.plans.is_empty() {
             self.global.use_plans(&schedule.plans);
         }
-        let replayed = (self.global).replay_schedule(&mut self.checks, schedule, None);
-        let Some(replayed) = (replayed.ok()).filter(|r| r.schedule.events == schedule.events)
+        let replayed = self
+            .global
+            .replay_schedule(&mut self.checks, schedule, None);
+        let Some(replayed) = replayed
+            .ok()
+            .filter(|r| r.schedule.events == schedule.events)
         else {
             return;
         };
         for (event, call) in &replayed.callers {
-            let frame = (self.locator).and_then(|locator| locator(call.file(), call.line()));
-            (violation.stacks).extend(frame.map(|frame| (*event, vec![frame])));
+            let frame = self
+                .locator
+                .and_then(|locator| locator(call.file(), call.line()));
+            violation
+                .stacks
+                .extend(frame.map(|frame| (*event, vec![frame])));
         }
         let mut processes = 0..0;
         for spec in &self.specs {
@@ -43,12 +51,16 @@ impl ActiveExploration {
             let Some(program) = &spec.external else {
                 continue;
             };
-            let (events, origins): (Vec<usize>, Vec<_>) = (replayed.origins.iter())
+            let (events, origins): (Vec<usize>, Vec<_>) = replayed
+                .origins
+                .iter()
                 .filter(|(_, process, _)| processes.contains(process))
                 .map(|(event, _, origin)| (*event, *origin))
                 .unzip();
             let stacks = events.into_iter().zip(program.stacks(&origins));
-            (violation.stacks).extend(stacks.filter(|(_, stack)| !stack.is_empty()));
+            violation
+                .stacks
+                .extend(stacks.filter(|(_, stack)| !stack.is_empty()));
         }
     }
 }

@@ -34,7 +34,9 @@ impl Tables {
             let state = states.find(|state| state.name == table.name);
             table.key = state.map(|state| state.key.clone()).unwrap_or_default();
             for &at in state.iter().flat_map(|state| &state.dropped) {
-                (table.columns).insert(at.min(table.columns.len()), String::new());
+                table
+                    .columns
+                    .insert(at.min(table.columns.len()), String::new());
             }
         }
         Tables(tables)
@@ -56,7 +58,9 @@ impl Tables {
 
     /// Returns a table unless the stored `row` has other columns, as before an `ALTER TABLE`.
     fn with_layout_of(&self, table: u32, row: &Row) -> Option<&Table> {
-        (self.0.get(&table)).filter(|table| table.columns.len() == row.len())
+        self.0
+            .get(&table)
+            .filter(|table| table.columns.len() == row.len())
     }
 
     /// Returns the names of the columns at some positions of a row, or none if they are unknown.
@@ -94,7 +98,10 @@ impl Tables {
     /// Removes the tables that a run neither accesses, changes nor locks, unless there are only a
     /// few tables.
     pub(super) fn remove_untouched(&self, states: &mut [ServerState], accessed: &BTreeSet<u32>) {
-        let Some(first) = (states.first()).filter(|s| s.tables.len() > SMALL_SCHEMA_TABLES) else {
+        let Some(first) = states
+            .first()
+            .filter(|s| s.tables.len() > SMALL_SCHEMA_TABLES)
+        else {
             return;
         };
         let accessed = accessed.iter().filter_map(|id| self.0.get(id));

@@ -248,8 +248,11 @@ impl StateAbstraction {
             state.pause.hash(&mut digest);
         }
         let now = global.db.now_micros();
-        for timer in
-            (global.state.timers.iter()).filter(|timer| usize::from(timer.process) == process)
+        for timer in global
+            .state
+            .timers
+            .iter()
+            .filter(|timer| usize::from(timer.process) == process)
         {
             digest.wide(timer.hash(0, now));
         }
@@ -288,7 +291,8 @@ impl StateAbstraction {
         view: &AbstractView,
         process: usize,
     ) -> u128 {
-        let sessions: Vec<SessionId> = (global.connections_of(process))
+        let sessions: Vec<SessionId> = global
+            .connections_of(process)
             .map(|conn| global.server_id(conn))
             .collect();
         let is_idle = |session: &SessionId| {
@@ -309,7 +313,9 @@ impl StateAbstraction {
             let name = if other == process { "own" } else { "other" };
             global.rename_clients(other, &name.into(), &mut renaming);
         }
-        (global.abstract_server()).abstract_fingerprint(&view.view, &renaming, &view.omitted)
+        global
+            .abstract_server()
+            .abstract_fingerprint(&view.view, &renaming, &view.omitted)
     }
 
     /// Returns the fingerprint of the state under a permutation and its renaming for the server.
@@ -362,7 +368,8 @@ impl StateAbstraction {
                     };
                     digest.wide(conn.hash(usize::from(permutation.conn[at])));
                     let late = global.state.connections[at].late;
-                    (late.map(|late| &global.late_requests[&late])).hash(&mut digest);
+                    late.map(|late| &global.late_requests[&late])
+                        .hash(&mut digest);
                 }
             }
         });
@@ -408,7 +415,9 @@ impl AbstractView {
 
 impl GlobalState {
     fn abstract_server(&mut self) -> &mut dyn AbstractState {
-        (self.db.abstract_state()).expect("the rules require that the server has a projection")
+        self.db
+            .abstract_state()
+            .expect("the rules require that the server has a projection")
     }
 
     fn connections_of(&self, process: usize) -> impl Iterator<Item = usize> {
@@ -477,7 +486,9 @@ impl GlobalState {
     /// Returns whether a value contains the name of a process or a generated UUID.
     pub(crate) fn contains_identifier(&mut self, value: &Value) -> bool {
         match value {
-            Value::Text(text) if text.ends_with(UUID_NODE) => (self.db.abstract_state())
+            Value::Text(text) if text.ends_with(UUID_NODE) => self
+                .db
+                .abstract_state()
                 .is_some_and(|server| server.drawn_uuid(text.as_bytes()).is_some()),
             Value::Text(text) => self.config.actors.iter().any(|actor| actor.name == *text),
             Value::Array(items) => items.iter().any(|item| self.contains_identifier(item)),

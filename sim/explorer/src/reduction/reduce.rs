@@ -353,7 +353,9 @@ impl Reducer {
 
     /// Returns whether a step was invisible when it was last taken after the same history.
     fn was_invisible(&self, global: &GlobalState, choice: Choice) -> bool {
-        (global.request_site(choice)).is_some_and(|site| self.invisible.contains(&site))
+        global
+            .request_site(choice)
+            .is_some_and(|site| self.invisible.contains(&site))
     }
 
     /// Takes a step, and keeps it if it is invisible. The state before it then needs no fingerprint
@@ -411,13 +413,15 @@ impl Reducer {
 
     /// Maps a choice to the canonical numbering of the current state.
     fn canonicalize(&self, choice: PackedChoice) -> PackedChoice {
-        (self.permutation()).map_or(choice, |by| by.apply(choice.into()).into())
+        self.permutation()
+            .map_or(choice, |by| by.apply(choice.into()).into())
     }
 
     /// Maps a canonical choice back to the actual numbering.
     fn decanonicalize(&self, choice: PackedChoice) -> Choice {
         let choice = choice.into();
-        (self.permutation()).map_or(choice, |by| by.apply_inverse(choice))
+        self.permutation()
+            .map_or(choice, |by| by.apply_inverse(choice))
     }
 
     /// Records the footprint of the choice that was just applied.
@@ -584,9 +588,12 @@ impl Reducer {
         }
         let before = self.sets.get(before);
         let now = self.sets.get(now);
-        let (both, awake): (Vec<PackedChoice>, Vec<PackedChoice>) =
-            (before.iter().copied()).partition(|choice| now.binary_search(choice).is_ok());
-        let awake = (awake.into_iter())
+        let (both, awake): (Vec<PackedChoice>, Vec<PackedChoice>) = before
+            .iter()
+            .copied()
+            .partition(|choice| now.binary_search(choice).is_ok());
+        let awake = awake
+            .into_iter()
             .map(|choice| self.decanonicalize(choice))
             .collect();
         let mut write_index = from;
@@ -609,7 +616,9 @@ impl Reducer {
         }
         let before = self.sets.get(before);
         let now = self.sets.get(now);
-        (before.iter()).all(|choice| now.binary_search(choice).is_ok())
+        before
+            .iter()
+            .all(|choice| now.binary_search(choice).is_ok())
     }
 
     /// Returns whether `choice` is in the sleep set that starts at index `from`.

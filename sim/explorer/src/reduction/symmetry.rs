@@ -496,7 +496,9 @@ impl GlobalState {
     }
 
     fn session_color(&mut self, session: SessionId, single: &Renaming) -> u128 {
-        (self.db.session_renaming()).map_or(0, |server| server.session_color(session, single))
+        self.db
+            .session_renaming()
+            .map_or(0, |server| server.session_color(session, single))
     }
 
     /// Returns a renaming that maps one session to 1 and all others to 0.
@@ -573,7 +575,8 @@ impl GlobalState {
     fn permuted_outcome(&mut self, permutation: &Permutation) -> u128 {
         let renaming = &self.server_renaming(permutation);
         let server = self.with_abstraction(|db| {
-            (db.session_renaming()).map_or(0, |server| server.fingerprint_renamed(renaming))
+            db.session_renaming()
+                .map_or(0, |server| server.fingerprint_renamed(renaming))
         });
         let phase = |(at, process): (usize, &ProcessState)| {
             mix(2, u64::from(permutation.process[at]), process.phase as u64)

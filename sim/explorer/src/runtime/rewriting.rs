@@ -54,7 +54,9 @@ impl SimSession {
     /// Returns the state to pass to [`rewrite_with`](Self::rewrite_with) in order to continue.
     #[doc(hidden)]
     pub fn transaction_state(&self) -> TransactionState {
-        (self.link.as_ref()).map_or_else(Default::default, |link| link.transaction)
+        self.link
+            .as_ref()
+            .map_or_else(Default::default, |link| link.transaction)
     }
 
     /// Ends the transaction that a [`Rewrite`] has started, if there is one.
@@ -86,7 +88,10 @@ impl SimSession {
 
     fn rewrite_of(&mut self, sql: &str, args: &[Value]) -> Option<Rewrite> {
         let link = self.link();
-        let step = (link.step.as_ref()).map(|(process, step)| (&**process, &**step));
+        let step = link
+            .step
+            .as_ref()
+            .map(|(process, step)| (&**process, &**step));
         link.rewriter.rewrite(step, sql, args)
     }
 

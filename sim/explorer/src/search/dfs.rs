@@ -323,7 +323,8 @@ impl<'a> Search<'a> {
         let reducer = self.reducer.as_mut().filter(|r| r.enabled.sleep_sets)?;
         (self.global.state.budget.preemptions + 1..=self.preemptions_max).find_map(|preemptions| {
             let key = state_key(fingerprint, preemptions);
-            (self.visited).find_covering(key, |before| reducer.covers(before, asleep))
+            self.visited
+                .find_covering(key, |before| reducer.covers(before, asleep))
         })
     }
 
@@ -649,6 +650,8 @@ fn retain_process(
 
 /// Returns the choices that led to the current state.
 fn path_of(stack: &[Frame]) -> Vec<Choice> {
-    let steps = (stack.iter()).flat_map(|frame| frame.taken.iter().chain(&frame.merged));
+    let steps = stack
+        .iter()
+        .flat_map(|frame| frame.taken.iter().chain(&frame.merged));
     steps.copied().collect()
 }

@@ -279,7 +279,10 @@ impl ActiveExploration {
                 break;
             }
             if !has_more {
-                (last.scope.delays.iter_mut()).for_each(|level| level.is_exhaustive = true);
+                last.scope
+                    .delays
+                    .iter_mut()
+                    .for_each(|level| level.is_exhaustive = true);
                 break;
             }
             if level > required {
@@ -385,7 +388,9 @@ impl ActiveExploration {
         };
         let has_plans = found.plans.explored > 0 || found.plans.delayed_purge;
         if matches!(found.verdict, Verdict::Holds | Verdict::Vacuous(_)) {
-            (found.notes).extend(self.global.findings.unreached_deadline.map(unreached_note));
+            found
+                .notes
+                .extend(self.global.findings.unreached_deadline.map(unreached_note));
         }
         match &mut found.verdict {
             Verdict::Violated(violation) => {
@@ -398,19 +403,27 @@ impl ActiveExploration {
                     found.verdict = Verdict::Incomplete(IncompleteReason::Program(cutoff.reason));
                     return;
                 }
-                (found.notes).extend(replayed.longest_pause.map(|pause| pause.note()));
-                (found.notes).extend(replayed.idle_program.map(|name| idle_note(&name)));
+                found
+                    .notes
+                    .extend(replayed.longest_pause.map(|pause| pause.note()));
+                found
+                    .notes
+                    .extend(replayed.idle_program.map(|name| idle_note(&name)));
             }
             Verdict::Holds if has_plans && level.count > 0 => {
                 let text = "alternative plans were explored without delays";
                 found.notes.push(Note::assumption(text));
             }
             Verdict::Incomplete(reason) if is_stopped(reason) || interrupt::is_pending() => {
-                (found.notes).extend(self.programs().flat_map(ExternalProgram::branch_notes));
+                found
+                    .notes
+                    .extend(self.programs().flat_map(ExternalProgram::branch_notes));
                 if let Some(lower) = level.count.checked_sub(1) {
                     let note =
                         Note::hint("each delay multiplies the runs; for a narrower verdict, set ");
-                    (found.notes).push(note.setting(Setting::DelayBound, format!(" to {lower}")));
+                    found
+                        .notes
+                        .push(note.setting(Setting::DelayBound, format!(" to {lower}")));
                 }
             }
             _ => {}
@@ -420,10 +433,14 @@ impl ActiveExploration {
     /// Replays a counterexample, and returns the result if it still violates its property.
     fn replay_violation(&mut self, violation: &Violation) -> Option<ReplayResult> {
         let mark = self.global.mark();
-        let replayed = (self.global).replay_schedule(&mut self.checks, &violation.schedule, None);
+        let replayed = self
+            .global
+            .replay_schedule(&mut self.checks, &violation.schedule, None);
         self.global.undo_to(mark);
         let is_same = |(property, _): &(String, String)| *property == violation.property;
-        (replayed.ok()).filter(|replayed| replayed.violation.as_ref().is_some_and(is_same))
+        replayed
+            .ok()
+            .filter(|replayed| replayed.violation.as_ref().is_some_and(is_same))
     }
 
     /// Bisects the longest advance of a counterexample if it skips far ahead, which a search does

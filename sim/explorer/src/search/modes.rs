@@ -29,7 +29,9 @@ impl ActiveExploration {
         let found = self.counterexample(&path)?;
         let _grace = limits::grace_period(&self.limits);
         let mut best = path.clone();
-        let shrunk = (self.global).shrink(&mut self.checks, &mut best, &found.property);
+        let shrunk = self
+            .global
+            .shrink(&mut self.checks, &mut best, &found.property);
         match shrunk.and_then(|()| self.canonical_counterexample(best.clone(), &found.property)) {
             Ok(canonical) => best = canonical,
             Err(ExploreError::Interrupted(_)) => {}

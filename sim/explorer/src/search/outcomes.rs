@@ -56,7 +56,8 @@ impl GlobalState {
     pub(crate) fn query_outcome(&mut self, query: StatementId) -> Result<u128, PathAbort> {
         let rows = self.db.query(query, &[]);
         let mut digest = Digest::new(404);
-        (rows.map_err(|error| PathAbort::from_query_error("outcome", error))?).hash(&mut digest);
+        rows.map_err(|error| PathAbort::from_query_error("outcome", error))?
+            .hash(&mut digest);
         Ok(digest.finish128())
     }
 

@@ -107,7 +107,10 @@ impl PlanShare {
         }
         let has_passed =
             |result: &&Exploration| matches!(result.verdict, Verdict::Holds | Verdict::Vacuous(_));
-        let failed = (first_unexplored.into_iter().chain(results())).find(|r| !has_passed(r));
+        let failed = first_unexplored
+            .into_iter()
+            .chain(results())
+            .find(|r| !has_passed(r));
         let mut combined = failed.unwrap_or(&shares[0].0).clone();
         combined.scope.plans = Some(plans.explored);
         combined.scope.delayed_purge = plans.delayed_purge;
@@ -121,6 +124,10 @@ fn add_difference(total: &mut PlanCoverage, before: &PlanCoverage, after: &PlanC
     total.explored += after.explored - before.explored;
     total.states += after.states - before.states;
     total.delayed_purge |= after.delayed_purge;
-    (total.warnings).extend_from_slice(&after.warnings[before.warnings.len()..]);
-    (total.unexplored).extend_from_slice(&after.unexplored[before.unexplored.len()..]);
+    total
+        .warnings
+        .extend_from_slice(&after.warnings[before.warnings.len()..]);
+    total
+        .unexplored
+        .extend_from_slice(&after.unexplored[before.unexplored.len()..]);
 }

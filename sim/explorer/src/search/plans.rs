@@ -82,7 +82,10 @@ impl ActiveExploration {
         let mut stopped = None;
         for (position, plan) in alternatives.into_iter().enumerate() {
             if has_warning(&coverage.warnings, &plan)
-                || (self.plan_share.as_ref()).is_some_and(|s| !s.claim(position, &plan, coverage))
+                || self
+                    .plan_share
+                    .as_ref()
+                    .is_some_and(|s| !s.claim(position, &plan, coverage))
             {
                 continue;
             }

@@ -281,11 +281,13 @@ impl GlobalState {
             return;
         };
         let node = self.tries[self.config.actors[process].trie].node(node);
-        (replayed.origins).extend(
+        replayed.origins.extend(
             node.request_origin(at)
                 .map(|origin| (event, process, origin)),
         );
-        (replayed.callers).extend(node.caller(at).map(|caller| (event, caller)));
+        replayed
+            .callers
+            .extend(node.caller(at).map(|caller| (event, caller)));
     }
 
     /// Returns whether the last choice answered a request for which no task was waiting.
@@ -294,7 +296,10 @@ impl GlobalState {
         self.effects.response.is_some()
             && request.is_some_and(|(process, (node, at))| {
                 let trie = &self.tries[self.config.actors[usize::from(process)].trie];
-                (trie.node(node).pending.get(at)).is_some_and(|pending| pending.orphan)
+                trie.node(node)
+                    .pending
+                    .get(at)
+                    .is_some_and(|pending| pending.orphan)
             })
     }
 

@@ -456,7 +456,9 @@ impl GlobalState {
     ) -> Result<(), PathAbort> {
         let node = self.state.processes[process].node;
         let trie = self.config.actors[process].trie;
-        let response = (self.db.response_interning())
+        let response = self
+            .db
+            .response_interning()
             .expect("the server has interned this response")
             .interned_response(number);
         let is_awaited = self.tries[trie].node(node).find(request);
@@ -554,7 +556,9 @@ impl GlobalState {
         error: &rowlock_model::DbError,
     ) -> Unsupported {
         let node = self.node(process);
-        let sql = (node.find(request)).and_then(|(at, _)| node.host_request(at).sql().cloned());
+        let sql = node
+            .find(request)
+            .and_then(|(at, _)| node.host_request(at).sql().cloned());
         Unsupported {
             what: error.full_message().into_owned(),
             sql,

@@ -150,7 +150,10 @@ impl GlobalState {
         let session = self.server_id(conn);
         self.notification_wait(conn).is_some()
             && (self.db.is_terminated(session)
-                || (self.db.protocol()).is_some_and(|server| server.has_kept_notification(session)))
+                || self
+                    .db
+                    .protocol()
+                    .is_some_and(|server| server.has_kept_notification(session)))
     }
 
     /// Appends a choice for each wait for a notification that can end.

@@ -177,7 +177,9 @@ impl GlobalState {
     pub(super) fn stays_within(&mut self, novelty: Novelty, enabled: &[Choice]) -> bool {
         let work = || enabled.iter().copied().filter(|choice| is_work(*choice));
         let is_within = |global: &Self, choice| {
-            (global.process_of(choice)).is_some_and(|process| global.novelty(process) <= novelty)
+            global
+                .process_of(choice)
+                .is_some_and(|process| global.novelty(process) <= novelty)
         };
         if !self.config.has_programs || !work().all(|choice| is_within(self, choice)) {
             return false;
@@ -453,8 +455,14 @@ impl GlobalState {
     /// Returns the advance after which idle programs poll again until `horizon`, or else until the
     /// leases of a fault's victim have expired. Returns `None` if they poll for that long anyway.
     fn skip_to_polling(&self, horizon: Option<i64>) -> Option<i64> {
-        let recovery = (self.state.budget.awaits_recovery).then(|| self.max_delay_micros());
-        let end = (horizon.or(recovery)).filter(|end| *end > self.polling_micros())?;
+        let recovery = self
+            .state
+            .budget
+            .awaits_recovery
+            .then(|| self.max_delay_micros());
+        let end = horizon
+            .or(recovery)
+            .filter(|end| *end > self.polling_micros())?;
         Some((end - i64::from(self.config.polling_steps) * TIME_GRID).max(TIME_GRID))
     }
 
@@ -493,7 +501,10 @@ impl GlobalState {
     /// Returns the count of periods after polling for `steps` up to a deadline, and one period beyond it.
     fn waits_after(&self, steps: u32) -> u8 {
         let periods = steps / self.config.polling_steps.max(1) + 1;
-        (self.state.budget.waits).saturating_add(u8::try_from(periods).unwrap_or(u8::MAX))
+        self.state
+            .budget
+            .waits
+            .saturating_add(u8::try_from(periods).unwrap_or(u8::MAX))
     }
 
     /// Remembers the current deadlines, and returns their key.
@@ -640,7 +651,10 @@ impl GlobalState {
     }
 
     pub(crate) fn has_pause(&self) -> bool {
-        (self.state.processes.iter()).any(|process| process.pause.is_paused())
+        self.state
+            .processes
+            .iter()
+            .any(|process| process.pause.is_paused())
     }
 
     /// Ends the pause of a process that performs a request, and charges a delay if that is one.

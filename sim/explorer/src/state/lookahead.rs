@@ -68,7 +68,9 @@ impl Lookahead<'_> {
         }
         for first in &others {
             let count = subjects.len();
-            let seconds = (others.iter()).filter(|at| actors[**at].trie != actors[*first].trie);
+            let seconds = others
+                .iter()
+                .filter(|at| actors[**at].trie != actors[*first].trie);
             subjects.extend(seconds.map(|second| Subject::Processes(vec![*first, *second])));
             if subjects.len() == count {
                 subjects.push(Subject::Processes(vec![*first]));
@@ -275,7 +277,10 @@ fn respond(
         HostRequest::Sleep(sleep) => Some((sleep.is_timeout, sleep.micros)),
         _ => None,
     };
-    let pending = (polled.pending.iter()).min_by_key(|pending| sleep(&pending.request))?;
+    let pending = polled
+        .pending
+        .iter()
+        .min_by_key(|pending| sleep(&pending.request))?;
     comparisons::record(shape(&pending.request), ());
     let response = match action(&pending.request, &mut **db) {
         Action::Run(local, request) => {

@@ -51,7 +51,11 @@ impl GlobalState {
     /// Returns whether the history of a program is not followed any further. It then sleeps forever.
     pub(super) fn is_cut_off(&self, process: usize) -> bool {
         self.config.actors[process].is_external
-            && (self.state.timers.iter()).any(|timer| usize::from(timer.process) == process)
+            && self
+                .state
+                .timers
+                .iter()
+                .any(|timer| usize::from(timer.process) == process)
     }
 
     pub(super) fn has_statement_in_flight(&self, process: usize) -> bool {
@@ -66,7 +70,11 @@ impl GlobalState {
             Action::Run(local, _) => {
                 let conn = self.find_connection(process, *local);
                 self.state.connections[conn].in_flight.is_none()
-                    || (self.db.pauses().iter()).any(|p| p.session == self.server_id(conn))
+                    || self
+                        .db
+                        .pauses()
+                        .iter()
+                        .any(|p| p.session == self.server_id(conn))
             }
             Action::Local(ClientAction::Receive(_) | ClientAction::WaitForSignal(_)) => false,
             Action::Local(_) | Action::Connect => true,
@@ -164,7 +172,9 @@ impl GlobalState {
         };
         let closed = self.state.connections.iter().enumerate().filter(is_closed);
         let (oldest, _) = closed.min_by_key(|(_, conn)| conn.local)?;
-        (self.db.is_terminated(self.server_id(oldest))).then_some(oldest)
+        self.db
+            .is_terminated(self.server_id(oldest))
+            .then_some(oldest)
     }
 
     /// Returns whether the server has notifications for an idle session of a program.
@@ -172,7 +182,10 @@ impl GlobalState {
         let conn = self.find_connection(process, local);
         let session = self.server_id(conn);
         self.state.connections[conn].client == ClientState::Open
-            && (self.db.protocol()).is_some_and(|server| server.has_notifications(session))
+            && self
+                .db
+                .protocol()
+                .is_some_and(|server| server.has_notifications(session))
     }
 
     /// Appends a choice for each program whose timer is due or that can receive notifications.

@@ -31,7 +31,10 @@ impl GlobalState {
     #[inline(never)]
     pub(super) fn sleep_choices(&mut self, has_work: bool, out: &mut Vec<Choice>) {
         let now = self.db.now_micros();
-        let mut times: Vec<i64> = (self.state.timers.iter())
+        let mut times: Vec<i64> = self
+            .state
+            .timers
+            .iter()
             .filter(|timer| (1..FOREVER_MICROS).contains(&(timer.due - now)))
             .filter(|timer| self.has_sleeps_left(timer) && !(has_work && self.is_timeout(timer)))
             .map(|timer| timer.due)
@@ -73,7 +76,9 @@ impl GlobalState {
             return false;
         };
         let due = self.db.now_micros().saturating_add(by);
-        (self.state.timers.iter())
+        self.state
+            .timers
+            .iter()
             .any(|timer| timer.due == due && self.has_sleeps_left(timer) && !self.is_timeout(timer))
     }
 
@@ -97,7 +102,10 @@ impl GlobalState {
         }
         let before = self.db.now_micros();
         let now = before + by;
-        let mut charged: Vec<usize> = (self.state.timers.iter())
+        let mut charged: Vec<usize> = self
+            .state
+            .timers
+            .iter()
             .filter(|timer| {
                 if self.is_timeout(timer) {
                     charges_timeouts && timer.due == now

@@ -123,11 +123,19 @@ impl GlobalState {
             self.db.dialect() != Dialect::Postgres || self.learned.knows(Fact::ClockObserved);
         let is_sorted = usage.sorts_stored_times && may_tie && self.config.separates_sorted_times;
         let is_unknown = usage.has_unknown_deadlines
-            && !(self.config.actors.iter()).all(|actor| actor.stores_deadlines);
+            && !self
+                .config
+                .actors
+                .iter()
+                .all(|actor| actor.stores_deadlines);
         let choice = Choice::Advance(SECOND_MICROS);
         if (is_sorted || is_unknown)
             && !out[start..].contains(&choice)
-            && (self.state.processes.iter()).any(|process| process.phase == Phase::Running)
+            && self
+                .state
+                .processes
+                .iter()
+                .any(|process| process.phase == Phase::Running)
         {
             out.push(choice);
         }

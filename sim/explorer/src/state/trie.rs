@@ -190,7 +190,8 @@ impl Edge {
     fn to(&self, context: &PollContext) -> Option<NodeId> {
         match self {
             Edge::To(node) => Some(*node),
-            Edge::ByContext(list) => (list.iter())
+            Edge::ByContext(list) => list
+                .iter()
                 .find(|(observed, seen, _)| observed_context(*observed, context) == *seen)
                 .map(|(.., node)| *node),
         }
@@ -293,7 +294,9 @@ impl Trie {
             let Origin { parent, context } = &current.origin;
             let observed = current.poll_result.observed;
             let (time, _) = observed_context(observed, context);
-            ((observed.clock || observed.coarse_clock).then_some(time)).hash(hasher);
+            (observed.clock || observed.coarse_clock)
+                .then_some(time)
+                .hash(hasher);
             match parent {
                 Parent::Start(local) => {
                     false.hash(hasher);
@@ -346,7 +349,9 @@ impl Trie {
                 Parent::After(parent, _) => {
                     if let Some(parent) = self.nodes.get_mut(parent.0 as usize) {
                         parent.edges.truncate(len);
-                        (parent.memo_edges).retain(|(.., child)| (child.0 as usize) < len);
+                        parent
+                            .memo_edges
+                            .retain(|(.., child)| (child.0 as usize) < len);
                     }
                 }
             }
@@ -620,7 +625,9 @@ impl Trie {
 
 /// Returns the only pending request, if it is a statement. The timer of a program does not count.
 pub(crate) fn sole_statement(pending: &[Pending]) -> Option<&Pending> {
-    let mut requests = (pending.iter()).filter(|p| !matches!(p.action, Action::Wake(_)));
+    let mut requests = pending
+        .iter()
+        .filter(|p| !matches!(p.action, Action::Wake(_)));
     let only = requests.next().filter(|_| requests.next().is_none());
     only.filter(|only| matches!(only.action, Action::Run(..)))
 }

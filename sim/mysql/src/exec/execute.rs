@@ -49,7 +49,10 @@ impl MySql {
         let dialect = self.store.flavor.dialect();
         let handles_duplicates = info.handles_duplicates
             || (self.store.flavor.programs_inherit_duplicate_handling()
-                && (journal.caller_context.as_ref()).is_some_and(|c| c.handles_duplicates));
+                && journal
+                    .caller_context
+                    .as_ref()
+                    .is_some_and(|c| c.handles_duplicates));
         loop {
             if journal.program.is_some() {
                 self.finish_program(session, journal)?;

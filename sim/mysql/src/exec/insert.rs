@@ -123,7 +123,10 @@ impl Handler<'_> {
         // Another session can draw a later value and still insert its row first.
         self.store.preemptor.record_progress();
         let gap = i64::from(self.store.has_key_gaps) * key_gap(layout.table.id.0);
-        let first = (self.store.next_auto_increment(layout.table.id)).saturating_add(gap);
+        let first = self
+            .store
+            .next_auto_increment(layout.table.id)
+            .saturating_add(gap);
         self.store
             .set_next_auto_increment(layout.table.id, first + count);
         Ok(first)

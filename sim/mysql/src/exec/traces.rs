@@ -25,7 +25,11 @@ impl ScanState {
     pub(crate) fn has_ahead(&self, row: &Row) -> bool {
         let ScanState { plan, cursor, .. } = self;
         let key = plan.layout.key(plan.index_layout(), row);
-        if (self.merge.as_ref()).is_some_and(|merge| merge.has_ahead(&key, row)) {
+        if self
+            .merge
+            .as_ref()
+            .is_some_and(|merge| merge.has_ahead(&key, row))
+        {
             return true;
         }
         let has = |range: &KeyRange| !range.is_past(&key, false) && !range.is_past(&key, true);

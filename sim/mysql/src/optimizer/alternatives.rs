@@ -429,7 +429,9 @@ impl PathChooser<'_> {
 
     /// Returns whether one of the paths reads values of a unique key, which no other plan improves on.
     fn reads_by_unique_key(&self, paths: &[Candidate]) -> bool {
-        (paths.iter()).any(|path| path.unique || self.looks_up_unique_keys(path))
+        paths
+            .iter()
+            .any(|path| path.unique || self.looks_up_unique_keys(path))
     }
 
     /// Returns whether a path is the best of `paths` for some contents of the table. An index loses

@@ -45,7 +45,9 @@ impl Handler<'_> {
             && self.store.session(self.session).level <= Isolation::ReadCommitted
             && plan.purposes.iter().any(|p| *p != Purpose::Read)
             && !is_unique_lookup(&range[chosen.order[0]])
-            && (chosen.order[1..].iter()).any(|at| is_locking_derived_table(plan, &range[*at]))
+            && chosen.order[1..]
+                .iter()
+                .any(|at| is_locking_derived_table(plan, &range[*at]))
         {
             self.store.differences.record(&LOCKING_DERIVED_TABLE);
         }
@@ -107,7 +109,12 @@ fn is_unique_lookup(entry: &RangeEntry) -> bool {
         conditions.any(|c| c.column == Some(column) && c.op == KeyOp::Eq && c.constant)
     };
     let mut unique = table.indexes.iter().filter(|index| index.unique);
-    unique.any(|index| (index.keys.iter()).all(|key| key.column().is_some_and(is_fixed)))
+    unique.any(|index| {
+        index
+            .keys
+            .iter()
+            .all(|key| key.column().is_some_and(is_fixed))
+    })
 }
 
 fn locks_rows(source: &Source) -> bool {

@@ -37,7 +37,10 @@ impl PathChooser<'_> {
             let mut ordered = paths.iter().filter(|path| self.provides_order(path));
             ordered.find(|path| path.index == index)
         };
-        let index = (self.allowed.iter().copied())
+        let index = self
+            .allowed
+            .iter()
+            .copied()
             .filter(|index| path_on(*index).is_some() || self.in_order(*index, 0).is_some())
             .filter(|index| self.beats_sort(*index, best, paths))
             .min_by_key(|index| {
@@ -62,7 +65,9 @@ impl PathChooser<'_> {
         self.wants_order
             && !self.forced
             && self.plan.limit.is_some()
-            && (self.allowed.iter())
+            && self
+                .allowed
+                .iter()
                 .any(|index| self.in_order(*index, 0).is_some() && !self.needs_no_lookup(*index))
     }
 
@@ -161,7 +166,11 @@ impl PathChooser<'_> {
             return rows;
         }
         let is_counted = |at: &usize| paths.iter().any(|path| path.conditions.contains(at));
-        let guessed = (self.range.conditions.iter().enumerate())
+        let guessed = self
+            .range
+            .conditions
+            .iter()
+            .enumerate()
             .filter(|(at, condition)| condition.constant && !is_counted(at))
             .map(|(_, condition)| {
                 let one_value = (1.0 / all).max(0.1);

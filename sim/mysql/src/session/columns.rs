@@ -219,7 +219,11 @@ fn add_origin(definition: &mut ColumnDefinition, select: &Select, at: usize) {
     definition.origin = Some((Arc::clone(&table.name), Arc::clone(&column.name)));
     definition.is_json |= column.is_json;
     definition.flags |= key_flags(table, position);
-    let is_optional = (select.source.from.iter()).any(|from| is_nullable(from, entry, false));
+    let is_optional = select
+        .source
+        .from
+        .iter()
+        .any(|from| is_nullable(from, entry, false));
     if column.not_null.is_some() && !is_optional && select.grouping.is_none() {
         definition.flags |= NOT_NULL;
     }

@@ -419,7 +419,7 @@ impl MySql {
         if self.store.usage.is_none() && !self.store.preemptor.is_armed() {
             return self.run_dml(session, planned, args, into, journal);
         }
-        let flow = (planned.flow).get(args, || {
+        let flow = planned.flow.get(args, || {
             rowlock_engine::stack::grow(|| statement_flow(&planned.plan, args))
         });
         journal.ignores_clock = !flow.reads_clock();

@@ -229,8 +229,9 @@ impl Store {
             }
             target.parts.push(turn);
             state.turn = (turn + 1) % parts.len();
-            if let Some(Target { key, row, .. }) =
-                (state.target).take_if(|target| target.parts.len() == parts.len())
+            if let Some(Target { key, row, .. }) = state
+                .target
+                .take_if(|target| target.parts.len() == parts.len())
             {
                 state.turn = 0;
                 return Ok(Some(ScannedRow {

@@ -442,11 +442,14 @@ impl Store {
         {
             let name = |row: &Row| {
                 let mut digest = Digest::new(u64::from(index.id.0));
-                (index.declared_fields(&layout.key(index, row))).hash(&mut digest);
+                index
+                    .declared_fields(&layout.key(index, row))
+                    .hash(&mut digest);
                 digest.finish()
             };
             if name(old) != name(new) {
-                (self.differences).record_if_caused(&EXCHANGED_KEYS, name(new));
+                self.differences
+                    .record_if_caused(&EXCHANGED_KEYS, name(new));
                 self.differences.record_cause(&EXCHANGED_KEYS, name(old));
             }
         }

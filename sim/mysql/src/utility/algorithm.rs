@@ -75,7 +75,10 @@ impl MySql {
         if algorithm != Algorithm::Copy && actions.iter().any(reads_rows) {
             self.store.differences.record(&IN_PLACE_DDL);
         }
-        if (actions.iter()).any(|action| matches!(action, Alter::AddForeignKey(_))) {
+        if actions
+            .iter()
+            .any(|action| matches!(action, Alter::AddForeignKey(_)))
+        {
             self.store.differences.record(&NEW_FOREIGN_KEY);
         }
     }

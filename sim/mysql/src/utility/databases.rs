@@ -43,7 +43,9 @@ impl Databases {
 
 /// Returns whether every server has a database of this name.
 pub(crate) fn is_system_database(name: &str) -> bool {
-    (SYSTEM_DATABASES.iter()).any(|system| system.eq_ignore_ascii_case(name))
+    SYSTEM_DATABASES
+        .iter()
+        .any(|system| system.eq_ignore_ascii_case(name))
 }
 
 fn unknown_database(name: &str) -> DbError {
@@ -137,7 +139,8 @@ fn destinations(statement: &Statement) -> (Vec<Option<&str>>, bool) {
 impl MySql {
     /// Returns the name under which the schema stores a table or view.
     pub(crate) fn stored_name(&self, session: SessionId, name: &TableName) -> Arc<str> {
-        (self.name_resolver(session)).stored_name(name.database(), &name.name.name)
+        self.name_resolver(session)
+            .stored_name(name.database(), &name.name.name)
     }
 
     /// Returns the user database that a statement names, which is by default that of the session.
@@ -240,7 +243,10 @@ impl MySql {
 
     /// Rejects a change that would have to wait for the sessions that use a database.
     fn check_unused(&mut self, database: &str) -> Result<(), DbError> {
-        let locked: Vec<_> = (self.store.metadata().iter())
+        let locked: Vec<_> = self
+            .store
+            .metadata()
+            .iter()
             .map(|(name, _)| Arc::clone(name))
             .collect();
         let is_inside =

@@ -324,13 +324,17 @@ pub(crate) fn without_unknown_text(
     let is_known = |name: &str| match name {
         "COLUMN_DEFAULT" => columns().all(|c| column_default(flavor, c).is_some()),
         "GENERATION_EXPRESSION" => columns().all(|c| c.generated.is_none()),
-        "CHECK_CLAUSE" => {
-            tables().all(|t| (t.checks.iter()).all(|c| check_clause(flavor, t, c).is_some()))
-        }
+        "CHECK_CLAUSE" => tables().all(|t| {
+            t.checks
+                .iter()
+                .all(|c| check_clause(flavor, t, c).is_some())
+        }),
         _ => true,
     };
     if !view.unsupported_columns.is_empty() {
-        (Arc::make_mut(&mut view).columns).retain(|(name, _)| is_known(name));
+        Arc::make_mut(&mut view)
+            .columns
+            .retain(|(name, _)| is_known(name));
     }
     view
 }

@@ -94,7 +94,8 @@ pub(super) fn rows(store: &Store, name: &str) -> Option<Vec<Vec<Value>>> {
         let texts = ["def", database].into_iter().chain(texts.iter().copied());
         texts.map(Value::text).collect()
     };
-    let mut programs: Vec<(&Program, String)> = (schema.programs())
+    let mut programs: Vec<(&Program, String)> = schema
+        .programs()
         .map(|stored| (&*stored.program, stored.sql_mode.to_string()))
         .collect();
     programs.sort_by_key(|(program, _)| (program.kind().name(), program.name.to_lowercase()));
@@ -132,7 +133,9 @@ pub(super) fn rows(store: &Store, name: &str) -> Option<Vec<Vec<Value>>> {
     Some(match name {
         "information_schema.routines" => programs.iter().filter_map(routine).collect(),
         "information_schema.triggers" => programs.iter().filter_map(trigger).collect(),
-        "information_schema.views" => (schema.relation_names().iter())
+        "information_schema.views" => schema
+            .relation_names()
+            .iter()
             .filter(|name| schema.view(name).is_some())
             .map(|name| row(&[store.split_name(name).1, "NONE"]))
             .collect(),

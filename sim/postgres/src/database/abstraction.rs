@@ -73,8 +73,10 @@ impl Postgres {
 
     pub(super) fn summarize_usage(&self) -> UsageSummary {
         let store = &self.store;
-        let mut summary =
-            (store.usage.as_ref()).map_or_else(UsageSummary::default, |u| u.summary());
+        let mut summary = store
+            .usage
+            .as_ref()
+            .map_or_else(UsageSummary::default, |u| u.summary());
         // Exact fingerprints contain the absolute times of `pg_stat_activity`.
         summary.has_projection &= !store.world.is_exact() && !store.is_clock_unbounded;
         summary.exposes_sessions = store.observations.contains(Observed::Sessions)

@@ -146,7 +146,10 @@ impl Exec<'_> {
                 Constraint::Index(at) => &table.indexes[at],
                 Constraint::Exclusion(at) => {
                     let candidates = self.exclusion_candidates(table, at, row, None, outer)?;
-                    match (self.store).await_exclusion_conflict(self.run, None, &candidates)? {
+                    match self
+                        .store
+                        .await_exclusion_conflict(self.run, None, &candidates)?
+                    {
                         None => continue,
                         found => return Ok(found),
                     }

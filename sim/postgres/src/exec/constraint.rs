@@ -163,8 +163,14 @@ pub(super) fn update_strength(table: &Table, old: &[Value], new: &[Value]) -> Ro
 
 /// Returns whether an update changes a column that any index reads in its keys or its predicate.
 pub(super) fn changes_index(table: &Table, old: &[Value], new: &[Value]) -> bool {
-    (table.exclusions.iter()).any(|exclusion| changes_exclusion(exclusion, old, new))
-        || (table.indexes.iter()).any(|index| changes_entry(index, old, new))
+    table
+        .exclusions
+        .iter()
+        .any(|exclusion| changes_exclusion(exclusion, old, new))
+        || table
+            .indexes
+            .iter()
+            .any(|index| changes_entry(index, old, new))
 }
 
 /// Returns whether an update changes a column that an exclusion constraint reads.
@@ -177,7 +183,10 @@ pub(super) fn changes_exclusion(exclusion: &Exclusion, old: &[Value], new: &[Val
 pub(super) fn changes_entry(index: &Index, old: &[Value], new: &[Value]) -> bool {
     let changed = |column: usize| old[column] != new[column];
     let reads = |e: &expr::Expr| walk::columns_of_row(e).into_iter().any(changed);
-    (index.keys.iter()).any(|key| key.column.map_or_else(|| reads(&key.expr), changed))
+    index
+        .keys
+        .iter()
+        .any(|key| key.column.map_or_else(|| reads(&key.expr), changed))
         || index.include.iter().any(|column| changed(*column))
         || index.predicate.as_ref().is_some_and(reads)
 }

@@ -45,7 +45,9 @@ impl Exec<'_> {
     ) -> Result<(), Stop> {
         let own = Some(version);
         let candidates = self.exclusion_candidates(table, at, row, own, outer)?;
-        let found = (self.store).await_exclusion_conflict(self.run, own, &candidates)?;
+        let found = self
+            .store
+            .await_exclusion_conflict(self.run, own, &candidates)?;
         let Some(conflict) = found else {
             return Ok(());
         };

@@ -313,7 +313,8 @@ impl Exec<'_> {
                 last
             };
             let gap = i64::from(self.store.has_key_gaps) * key_gap(sequence.id.0);
-            let next = (next.checked_add(gap * sequence.increment.signum()))
+            let next = next
+                .checked_add(gap * sequence.increment.signum())
                 .filter(|later| (sequence.min..=sequence.max).contains(later))
                 .unwrap_or(next);
             self.store

@@ -179,7 +179,8 @@ impl Exec<'_> {
         outer: OuterScope<'_>,
     ) -> Result<bool, Stop> {
         if !table.exclusions.is_empty() {
-            (self.store).set_missing_exclusions(self.run, version, table.exclusions.len());
+            self.store
+                .set_missing_exclusions(self.run, version, table.exclusions.len());
         }
         let mut has_conflict = false;
         for constraint in constraints(table) {
@@ -192,7 +193,8 @@ impl Exec<'_> {
                     };
                     self.pause_before_entry(table, row, write, constraint, Some(&key))?;
                     if is_arbiter {
-                        (self.store).index_insert_unchecked(self.run, index.id, &key, version)?
+                        self.store
+                            .index_insert_unchecked(self.run, index.id, &key, version)?
                     } else {
                         self.insert_entry(table, index, key, row, version)?;
                         false
@@ -201,7 +203,8 @@ impl Exec<'_> {
                 Constraint::Exclusion(at) => {
                     self.pause_before_entry(table, row, write, constraint, None)?;
                     let missing = table.exclusions.len() - 1 - at;
-                    (self.store).set_missing_exclusions(self.run, version, missing);
+                    self.store
+                        .set_missing_exclusions(self.run, version, missing);
                     if is_arbiter {
                         self.may_violate_exclusion(table, at, row, version, outer)?
                     } else {
@@ -230,7 +233,10 @@ impl Exec<'_> {
         version: VersionId,
     ) -> Result<(), Stop> {
         if index.deferrable {
-            if (self.store).index_insert_unchecked(self.run, index.id, &key, version)? {
+            if self
+                .store
+                .index_insert_unchecked(self.run, index.id, &key, version)?
+            {
                 self.rechecks.push((index.name.clone(), key));
             }
             return Ok(());
@@ -280,7 +286,8 @@ impl Exec<'_> {
                 key => key,
             };
             if let Some(key) = key {
-                (self.store).index_insert_unchecked(self.run, index.id, &key, new)?;
+                self.store
+                    .index_insert_unchecked(self.run, index.id, &key, new)?;
             }
         }
         Ok(())
@@ -308,7 +315,8 @@ impl Exec<'_> {
             Constraint::Index(at) => &table.indexes[at].name,
             Constraint::Exclusion(at) => &table.exclusions[at].name,
         };
-        (self.store).preemption_point(self.run, PointKind::IndexEntry, name)
+        self.store
+            .preemption_point(self.run, PointKind::IndexEntry, name)
     }
 
     /// Returns whether a pause before the row enters `constraint` can lead to a result that no

@@ -449,7 +449,9 @@ impl Exec<'_> {
             };
             if policy != WaitPolicy::Block {
                 let table = self.store.version(version).table.0.into();
-                (self.store.differences).record_if_caused(&LOCKS_AFTER_ERROR, table);
+                self.store
+                    .differences
+                    .record_if_caused(&LOCKS_AFTER_ERROR, table);
             }
             let outcome = self.lock_row(version, strength(lock.strength), policy)?;
             self.trace_lock(source, lock, version, &outcome);

@@ -90,7 +90,8 @@ impl ScanContext<'_> {
 
     /// Returns whether `row` lacks the [`catalog_key`](Self::catalog_key).
     fn excludes(self, row: &Row) -> bool {
-        (self.catalog_key).is_some_and(|(at, key)| matches!(row[at], Value::Int(n) if n != key))
+        self.catalog_key
+            .is_some_and(|(at, key)| matches!(row[at], Value::Int(n) if n != key))
     }
 }
 

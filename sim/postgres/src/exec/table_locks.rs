@@ -151,7 +151,8 @@ impl Exec<'_> {
         }
         match preparation {
             New(key) => {
-                (self.store).record_time_zone(self.session, key, planned, &self.schema);
+                self.store
+                    .record_time_zone(self.session, key, planned, &self.schema);
             }
             Prepared(key) => self.check_time_zone(key, planned)?,
             Unprepared | Unknown | InFunction(_) => {}
@@ -178,7 +179,8 @@ impl Exec<'_> {
         if let New(key) | Prepared(key) | InFunction(key) = preparation
             && !self.run.is_replaying()
         {
-            (self.store).cache_plan(self.session, key, planned, &self.schema);
+            self.store
+                .cache_plan(self.session, key, planned, &self.schema);
         }
         Ok(())
     }
@@ -186,7 +188,10 @@ impl Exec<'_> {
     /// Rejects a cached statement whose literals were read in another time zone. The server keeps
     /// their values until anything invalidates the statement, which includes automatic maintenance.
     pub(super) fn check_time_zone(&mut self, key: &str, planned: &Planned) -> Result<(), Stop> {
-        if (self.store).record_time_zone(self.session, key, planned, &self.schema) {
+        if self
+            .store
+            .record_time_zone(self.session, key, planned, &self.schema)
+        {
             return Ok(());
         }
         let feature = "a local time in a cached statement after a change of the time zone";
@@ -224,7 +229,8 @@ impl Exec<'_> {
     #[inline]
     pub(super) fn lock_indexes(&mut self, table: &Table, mode: LockMode) {
         if table.partitioned.is_none() || self.store.server_version >= PostgresVersion::V16 {
-            (self.store).record_lock_for_views(self.session, Tag::Indexes(table.id), mode);
+            self.store
+                .record_lock_for_views(self.session, Tag::Indexes(table.id), mode);
         }
     }
 

@@ -43,7 +43,10 @@ impl LockSequences {
     /// Returns the requests that could deadlock if they were preempted between two locks.
     fn applied(&self) -> Option<AppliedDifference> {
         let is_strong = |(table, mode): &Lock| !Tag::Relation(*table).is_weak(*mode);
-        let strong = (self.seen.iter()).filter(|(locks, _)| locks.iter().any(is_strong));
+        let strong = self
+            .seen
+            .iter()
+            .filter(|(locks, _)| locks.iter().any(is_strong));
         let mut requests = BTreeSet::new();
         for (locks, sources) in strong {
             for (_, others) in self.seen.iter().filter(|(s, _)| can_deadlock(locks, s)) {
@@ -93,7 +96,10 @@ impl Store {
             return;
         }
         // Such a lock keeps out every session that the request could meet.
-        if (self.held_modes(session, Tag::Relation(table))).contains(LockMode::AccessExclusive) {
+        if self
+            .held_modes(session, Tag::Relation(table))
+            .contains(LockMode::AccessExclusive)
+        {
             return;
         }
         self.lock_sequences.current.push((table, mode));

@@ -158,7 +158,11 @@ impl Planned {
             let returns_rows = matches!(plan.kind, PlanKind::Query(_)) || !plan.columns.is_empty();
             let columns = (0..plan.columns.len()).map(|at| self.describe_column(at, schema));
             Description {
-                parameters: (plan.params.iter().map(|ty| type_info(*ty, schema))).collect(),
+                parameters: plan
+                    .params
+                    .iter()
+                    .map(|ty| type_info(*ty, schema))
+                    .collect(),
                 columns: returns_rows.then(|| columns.collect()),
             }
         })
@@ -242,7 +246,9 @@ impl Postgres {
                 name,
                 is_move: false,
                 ..
-            }) => (state.cursors.get(name))
+            }) => state
+                .cursors
+                .get(name)
                 .and_then(|cursor| cursor.description.as_deref().map(<[_]>::to_vec)),
             StatementKind::Control(Control::Execute { name, .. })
                 if let Some(prepared) = state.prepared.get(name).cloned() =>
@@ -254,7 +260,8 @@ impl Postgres {
             }
             _ => None,
         };
-        let parameters = (declared.iter())
+        let parameters = declared
+            .iter()
             .map(|ty| type_info(*ty, &self.schema(session)))
             .collect();
         Ok(Description {

@@ -115,7 +115,9 @@ impl Parsed {
         }
         let planned = bind_prepared(&self.statement, schema, declared, values)
             .map(|plan| Rc::new(Planned::new(plan, schema)));
-        let is_generic = (planned.as_ref()).is_ok_and(|p| p.plan.pruning_params.is_empty());
+        let is_generic = planned
+            .as_ref()
+            .is_ok_and(|p| p.plan.pruning_params.is_empty());
         *cache.borrow_mut() = Some(CachedPlan {
             stamp,
             types: declared.to_vec(),

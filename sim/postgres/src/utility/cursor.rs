@@ -91,7 +91,9 @@ impl Postgres {
         let (schema, stamp) = self.store.schema_of(session);
         let bound = match arguments {
             Some(arguments) => statement.bound_plan(arguments, &schema, stamp),
-            None => (statement.planned(&[], &schema, stamp)).map(|planned| (planned, Vec::new())),
+            None => statement
+                .planned(&[], &schema, stamp)
+                .map(|planned| (planned, Vec::new())),
         };
         let Ok((planned, _)) = bound.clone() else {
             // Run the query, so that `DECLARE` blocks or fails in the same way.
@@ -124,7 +126,11 @@ impl Postgres {
         let level = (self.store.xact(session).levels.len() - 1) as u8;
         let cursor = Cursor {
             columns: result.columns,
-            description: (planned.description(&schema).columns.as_deref()).map(Arc::from),
+            description: planned
+                .description(&schema)
+                .columns
+                .as_deref()
+                .map(Arc::from),
             rows: result.rows.iter().map(Arc::clone).collect(),
             tables: planned
                 .plan

@@ -315,7 +315,9 @@ impl Postgres {
         }
         for edit in &edits {
             if let Edit::Grant(table, ..) = edit {
-                (self.store.differences).record_if_caused(&GRANT_DURING_ALTER, table.0.into());
+                self.store
+                    .differences
+                    .record_if_caused(&GRANT_DURING_ALTER, table.0.into());
                 let row = CatalogRow::Privileges(*table);
                 match self.store.await_catalog_row(&mut attempt.journal, row) {
                     Ok(()) => {}

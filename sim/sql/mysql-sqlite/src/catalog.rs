@@ -67,7 +67,11 @@ impl Table {
     /// Returns the names of the columns of the primary key, or none if the table has no such key.
     pub fn primary_key_names(&self) -> Vec<String> {
         let columns: Vec<usize> = match self.primary() {
-            Some(at) => (self.indexes[at].keys.iter().filter_map(IndexKey::column)).collect(),
+            Some(at) => self.indexes[at]
+                .keys
+                .iter()
+                .filter_map(IndexKey::column)
+                .collect(),
             None => self.rowid_alias.into_iter().collect(),
         };
         let columns = columns.iter().filter_map(|at| self.columns.get(*at));

@@ -38,7 +38,9 @@ struct Message {
 impl Message {
     fn new(headers: &[Header<'_>], body: Vec<u8>) -> Message {
         let is_kept = |header: &&Header<'_>| {
-            !(TRANSFER_HEADERS.iter()).any(|name| name.eq_ignore_ascii_case(header.name))
+            !TRANSFER_HEADERS
+                .iter()
+                .any(|name| name.eq_ignore_ascii_case(header.name))
         };
         let kept = headers.iter().filter(is_kept);
         Message {
@@ -103,7 +105,10 @@ impl Call {
             Err(_) => return Parsed::Other,
         };
         let header = |name: &str| {
-            let found = (head.headers.iter()).find(|h| h.name.eq_ignore_ascii_case(name));
+            let found = head
+                .headers
+                .iter()
+                .find(|h| h.name.eq_ignore_ascii_case(name));
             found.map(|header| String::from_utf8_lossy(header.value))
         };
         // A client that offers HTTP/2 also accepts a response in HTTP/1.
@@ -113,7 +118,7 @@ impl Call {
         let length = header("Content-Length").map_or(Ok(0), |text| text.trim().parse::<usize>());
         let body = match (header("Transfer-Encoding"), length) {
             (Some(_), _) => join_chunks(rest),
-            (None, Ok(length)) => (rest.get(..length).map(Vec::from)).ok_or(Problem::Incomplete),
+            (None, Ok(length)) => rest.get(..length).map(Vec::from).ok_or(Problem::Incomplete),
             (None, Err(_)) => return Parsed::Other,
         };
         match body {
@@ -124,7 +129,9 @@ impl Call {
                     secrets.add_request(target, &String::from_utf8_lossy(&body));
                 });
                 let mut message = Message::new(head.headers, body);
-                (message.headers).retain(|(name, _)| !name.eq_ignore_ascii_case("Upgrade"));
+                message
+                    .headers
+                    .retain(|(name, _)| !name.eq_ignore_ascii_case("Upgrade"));
                 Parsed::Call(Call {
                     service: Arc::clone(service),
                     method: head.method.unwrap_or_default().to_owned(),
@@ -271,6 +278,7 @@ impl CallResponse {
     }
 
     pub(crate) fn encode(&self) -> Vec<u8> {
-        (self.message).encode(&format!("HTTP/1.1 {} {}", self.status, self.reason))
+        self.message
+            .encode(&format!("HTTP/1.1 {} {}", self.status, self.reason))
     }
 }

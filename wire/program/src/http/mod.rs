@@ -148,7 +148,11 @@ impl Client {
             self.banner_bytes = output.len();
         }
         self.sent += 1;
-        match (self.port.connect()).and_then(|stream| sockets.add_outgoing(stream)) {
+        match self
+            .port
+            .connect()
+            .and_then(|stream| sockets.add_outgoing(stream))
+        {
             Ok(id) => {
                 sockets.send(id, &request.to_bytes());
                 self.in_progress.insert(id, (request, Vec::new()));

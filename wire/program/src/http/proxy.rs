@@ -117,7 +117,8 @@ impl HttpProxy {
     /// Makes the Node.js processes of a command reach their own HTTP servers through the proxy.
     pub fn client(&self, command: Program) -> Program {
         let (name, value) = node_preload(&self.directory.path().join(DETOUR_SCRIPT));
-        (command.with_variable(name, value))
+        command
+            .with_variable(name, value)
             .with_variable("ROWLOCK_HTTP_PORT", self.port().to_string())
     }
 
@@ -292,7 +293,10 @@ fn closing(head: &httparse::Response<'_, '_>) -> Vec<u8> {
     let reason = head.reason.unwrap_or_default();
     let mut bytes = format!("HTTP/1.{version} {status} {reason}\r\n").into_bytes();
     for header in head.headers.iter() {
-        if !(["Connection", "Keep-Alive"].iter()).any(|n| n.eq_ignore_ascii_case(header.name)) {
+        if !["Connection", "Keep-Alive"]
+            .iter()
+            .any(|n| n.eq_ignore_ascii_case(header.name))
+        {
             bytes.extend([header.name.as_bytes(), b": ", header.value, b"\r\n"].concat());
         }
     }

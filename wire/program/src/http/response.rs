@@ -61,7 +61,10 @@ pub(super) fn message(
         let start = bytes;
         bytes = &bytes[complete(head.parse(bytes))?..];
         let header = |name: &str| {
-            let found = (head.headers.iter()).rfind(|h| h.name.eq_ignore_ascii_case(name));
+            let found = head
+                .headers
+                .iter()
+                .rfind(|h| h.name.eq_ignore_ascii_case(name));
             found.map(|header| String::from_utf8_lossy(header.value).to_ascii_lowercase())
         };
         let status = head.code.unwrap_or_default();
@@ -111,7 +114,9 @@ pub(super) fn join_chunks(mut bytes: &[u8]) -> Result<Vec<u8>, Problem> {
             return Ok(body);
         }
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        let (chunk, rest) = (bytes[start..].split_at_checked(size)).ok_or(Problem::Incomplete)?;
+        let (chunk, rest) = bytes[start..]
+            .split_at_checked(size)
+            .ok_or(Problem::Incomplete)?;
         body.extend(chunk);
         bytes = rest.get("\r\n".len()..).ok_or(Problem::Incomplete)?;
     }

@@ -80,11 +80,13 @@ impl FutureProbe {
         let text = slot.as_ref().map(|trace| format!("{trace:#}"));
         // Each frame has a line with its symbol, and then one with its place if that is known.
         let lines = text.iter().flat_map(|text| text.lines());
-        let places = (lines.skip_while(|line| !is_driver(line))).filter_map(|line| {
-            let place = line.trim_start().strip_prefix("at ")?;
-            let (path, line) = place.rsplit_once(".rs:")?;
-            Some((format!("{path}.rs"), line.split(':').next()?.parse().ok()?))
-        });
+        let places = lines
+            .skip_while(|line| !is_driver(line))
+            .filter_map(|line| {
+                let place = line.trim_start().strip_prefix("at ")?;
+                let (path, line) = place.rsplit_once(".rs:")?;
+                Some((format!("{path}.rs"), line.split(':').next()?.parse().ok()?))
+            });
         let inner = places.take_while(|(path, _)| !path.ends_with(file!()));
         let mut stack = Vec::from_iter(inner.filter_map(|(path, line)| rust_frame(&path, line)));
         stack.dedup();

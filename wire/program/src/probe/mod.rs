@@ -46,7 +46,10 @@ struct Call {
 impl Call {
     fn fits(&self, port: Option<u16>, sql: &str) -> bool {
         (self.port.is_none() || self.port == port)
-            && (self.text.as_ref()).is_none_or(|parts| consists_of(sql, parts))
+            && self
+                .text
+                .as_ref()
+                .is_none_or(|parts| consists_of(sql, parts))
     }
 }
 
@@ -56,10 +59,14 @@ fn consists_of(sql: &str, parts: &[String]) -> bool {
         [] => false,
         [whole] => sql.trim() == whole.trim(),
         [first, middle @ .., last] => {
-            let inner = (sql.trim_start().strip_prefix(first.trim_start()))
+            let inner = sql
+                .trim_start()
+                .strip_prefix(first.trim_start())
                 .and_then(|rest| rest.trim_end().strip_suffix(last.trim_end()));
             let rest = inner.and_then(|inner| {
-                (middle.iter()).try_fold(inner, |rest, part| Some(rest.split_once(&**part)?.1))
+                middle
+                    .iter()
+                    .try_fold(inner, |rest, part| Some(rest.split_once(&**part)?.1))
             });
             rest.is_some()
         }
@@ -144,7 +151,8 @@ impl Probe {
         let common =
             stacks.reduce(|a, b| &a[..a.iter().zip(b).take_while(|(a, b)| a == b).count()]);
         let frames = common.filter(|_| !self.is_damaged).unwrap_or_default();
-        let mut stack: CallStack = (frames.iter())
+        let mut stack: CallStack = frames
+            .iter()
             .map_while(|(path, line, function)| {
                 file_frame(Path::new(path), *line, function.clone())
             })

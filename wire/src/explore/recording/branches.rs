@@ -109,7 +109,9 @@ impl Recording {
     fn describe_branch(&self, branch: &Node, earlier: &[&Input]) -> Option<String> {
         let (parent, input) = branch.parent.as_ref()?;
         let is_on = |session: usize| {
-            (earlier.iter()).any(|other| matches!(other, Input::Reply(at, _) if *at == session))
+            earlier
+                .iter()
+                .any(|other| matches!(other, Input::Reply(at, _) if *at == session))
         };
         Some(match input {
             Input::Reply(session, _) => {

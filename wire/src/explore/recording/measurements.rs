@@ -28,8 +28,10 @@ pub(in crate::explore) struct Measurements(Mutex<BTreeSet<(Arc<str>, usize)>>);
 
 /// Returns whether two different numbers may be measurements of one quantity.
 fn may_be_measured(numbers: [&str; 2]) -> bool {
-    let is_small =
-        |text: &&str| (text.parse::<i64>()).is_ok_and(|n| n.unsigned_abs() < INTEGER_MIN);
+    let is_small = |text: &&str| {
+        text.parse::<i64>()
+            .is_ok_and(|n| n.unsigned_abs() < INTEGER_MIN)
+    };
     !numbers.iter().all(is_small)
 }
 

@@ -144,7 +144,9 @@ impl<'a> Answers<'a> {
                     }
                 }
                 Some((_, Input::Response(number, exchange))) => {
-                    (answers.responses).extend(calls.remove(number).map(|form| (form, exchange)));
+                    answers
+                        .responses
+                        .extend(calls.remove(number).map(|form| (form, exchange)));
                 }
                 _ => {}
             }
@@ -166,9 +168,13 @@ impl<'a> Answers<'a> {
     fn input_for(&self, awaited: &Awaited, now: i64) -> Option<Input> {
         Some(match awaited {
             Awaited::Reply(session, request) => {
-                let key = (keys(request).into_iter()).find(|key| self.replies.contains_key(key))?;
+                let key = keys(request)
+                    .into_iter()
+                    .find(|key| self.replies.contains_key(key))?;
                 let (earlier, reply, then) = self.replies[&key];
-                let extended = (self.trends.get(&key))
+                let extended = self
+                    .trends
+                    .get(&key)
                     .map(|trend| trend.extend(sql_of(earlier), self.dialect, reply, now - then));
                 let reply = extended.as_ref().unwrap_or(reply);
                 // A health check expects its own UUID back.
@@ -196,10 +202,18 @@ fn quote(request: &ClientRequest) -> String {
 
 /// Describes the first thing that a program does in a step.
 fn first_action(behavior: &Behavior) -> String {
-    let events = (behavior.events.iter()).map(|line| format!("report `{}`", line.masked()));
-    let calls = (behavior.calls.iter()).map(|call| format!("call `{}`", call.line.masked()));
-    let requests =
-        (behavior.requests.iter()).map(|(_, request)| format!("send `{}`", quote(request)));
+    let events = behavior
+        .events
+        .iter()
+        .map(|line| format!("report `{}`", line.masked()));
+    let calls = behavior
+        .calls
+        .iter()
+        .map(|call| format!("call `{}`", call.line.masked()));
+    let requests = behavior
+        .requests
+        .iter()
+        .map(|(_, request)| format!("send `{}`", quote(request)));
     let first = events.chain(calls).chain(requests).next();
     first.unwrap_or_else(|| "exit".to_owned())
 }
@@ -245,7 +259,8 @@ impl Recording {
             let (_, input) = node.parent.as_ref()?;
             let mut behavior = Driver { limits }.deliver(&mut run, input, node.time).ok()?;
             if is_concrete {
-                (self.measurements).adopt(&step.behavior, &mut behavior, false);
+                self.measurements
+                    .adopt(&step.behavior, &mut behavior, false);
             }
             let follows = if have_same_form(&behavior, &step.behavior) {
                 check_repetition(&mut run, &behavior, step).is_ok()
@@ -299,7 +314,7 @@ impl Recording {
             if may_extend && work.within <= idle_after.saturating_mul(PERIODS_MAX) {
                 // In another history with these actions, the repetition may have begun a little earlier.
                 longest = longest.max(so_far + work.within + idle_after);
-            } else if (self.rehearsals.dropped.as_ref()).is_none_or(|known| {
+            } else if self.rehearsals.dropped.as_ref().is_none_or(|known| {
                 work.evidence == Evidence::MovingReplies && known.evidence != work.evidence
             }) {
                 self.rehearsals.dropped = Some(work);
@@ -335,7 +350,12 @@ impl Recording {
         let mut key = self.distinct_actions(path);
         let answers = Answers::of(self, &path[1..]);
         let period = (self.supervision.idle_after.as_micros() as u64).max(1);
-        key.extend((answers.trends.iter()).map(|(key, trend)| (key.0, trend.age() / period)));
+        key.extend(
+            answers
+                .trends
+                .iter()
+                .map(|(key, trend)| (key.0, trend.age() / period)),
+        );
         if let Some(known) = self.rehearsals.pending.get(&key) {
             return known.clone();
         }
@@ -374,7 +394,10 @@ impl Recording {
                     Input::Timer
                 }
             };
-            let mut behavior = (self.driver().deliver(&mut run, &input, start + within)).ok()?;
+            let mut behavior = self
+                .driver()
+                .deliver(&mut run, &input, start + within)
+                .ok()?;
             if matches!(behavior.waking, Waking::Never | Waking::NotSoon) {
                 break;
             }

@@ -108,11 +108,14 @@ pub(super) fn values(request: &ClientRequest) -> u64 {
         arguments.hash(&mut hasher);
     }
     let parts = || sql_of(&request).split('\'');
-    let words = (parts().step_by(2))
+    let words = parts()
+        .step_by(2)
         .flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_'));
     let numbers = words.filter(|word| word.starts_with(|c: char| c.is_ascii_digit()));
     let strings = parts().skip(1).step_by(2);
-    (numbers.chain(strings)).for_each(|value| value.hash(&mut hasher));
+    numbers
+        .chain(strings)
+        .for_each(|value| value.hash(&mut hasher));
     hasher.finish()
 }
 
@@ -146,8 +149,14 @@ fn reactions(behavior: &Behavior, measurements: &Measurements) -> impl Iterator<
         },
         ..Action::of(("request", names(request)))
     });
-    let calls = (behavior.calls.iter()).map(|c| Action::of(("call", timeless(&c.description()))));
-    let events = (behavior.events.iter()).map(|event| Action::of(("event", timeless(event))));
+    let calls = behavior
+        .calls
+        .iter()
+        .map(|c| Action::of(("call", timeless(&c.description()))));
+    let events = behavior
+        .events
+        .iter()
+        .map(|event| Action::of(("event", timeless(event))));
     let exit = behavior.exit.iter().map(|_| Action::of("exit"));
     sent.chain(calls).chain(events).chain(exit)
 }
@@ -160,7 +169,9 @@ fn shows_change(input: &Input) -> bool {
         Input::Start | Input::Timer | Input::Request(_) | Input::Response(..) => &[],
     };
     let is_write = |tag: &str| matches!(tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE");
-    (results.iter()).any(|result| is_write(&result.tag) && result.affected > 0)
+    results
+        .iter()
+        .any(|result| is_write(&result.tag) && result.affected > 0)
 }
 
 impl Recording {
@@ -207,7 +218,8 @@ impl Recording {
                     let reply = timeless(masked.as_ref().unwrap_or(reply));
                     let keys = reply.report.mysql.results.iter().map(|r| r.insert_id);
                     let is_empty = reply.response.error().is_none()
-                        && (results(&reply.response).iter())
+                        && results(&reply.response)
+                            .iter()
                             .all(|r| r.rows.is_empty() && r.affected == 0);
                     actions.push(Action {
                         values: hash_of((&reply.response, Vec::from_iter(keys))),

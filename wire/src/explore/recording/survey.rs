@@ -44,17 +44,20 @@ fn words(text: &str) -> Vec<String> {
         Token::Uuid(_) => token,
     });
     let words = timeless.split(|c: char| !c.is_alphanumeric() && !"_-+/.$".contains(c));
-    (words.filter(|word| !word.is_empty()).map(str::to_owned)).collect()
+    words
+        .filter(|word| !word.is_empty())
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns whether a word is a long number, or mixes digits and cases as a name rarely does.
 fn looks_random(word: &str) -> bool {
-    let has_run = |is_in: fn(char) -> bool, length| {
-        (word.split(|c| !is_in(c))).any(|run| run.len() >= length)
-    };
+    let has_run =
+        |is_in: fn(char) -> bool, length| word.split(|c| !is_in(c)).any(|run| run.len() >= length);
     let characters = word.bytes().filter(u8::is_ascii_alphanumeric);
-    let kinds: Vec<_> =
-        (characters.map(|c| (c.is_ascii_digit(), c.is_ascii_uppercase()))).collect();
+    let kinds: Vec<_> = characters
+        .map(|c| (c.is_ascii_digit(), c.is_ascii_uppercase()))
+        .collect();
     kinds.windows(2).filter(|pair| pair[0] != pair[1]).count() >= 3
         || has_run(|c| c.is_ascii_digit(), TOKEN_LENGTH)
         || has_run(|c| c.is_ascii_alphanumeric(), 16)
@@ -94,9 +97,15 @@ fn received(input: &Input) -> Vec<String> {
     let (Input::Reply(_, reply) | Input::Notification(_, reply)) = input else {
         return Vec::new();
     };
-    let rows = (results(&reply.response).iter()).flat_map(|result| result.rows.iter());
+    let rows = results(&reply.response)
+        .iter()
+        .flat_map(|result| result.rows.iter());
     let values = rows.flat_map(|row| row.iter().map(ToString::to_string));
-    let payloads = (reply.report.notifications.iter()).map(|n| n.payload.to_string());
+    let payloads = reply
+        .report
+        .notifications
+        .iter()
+        .map(|n| n.payload.to_string());
     values
         .chain(payloads)
         .flat_map(|text| words(&text))
@@ -137,12 +146,18 @@ impl Survey {
 
     /// Groups the seeds by their choices.
     pub(in crate::explore) fn classes(&self) -> Vec<Class> {
-        let positions = || (self.samples.iter()).filter_map(|(_, to)| Some(to.as_ref()?.0));
+        let positions = || {
+            self.samples
+                .iter()
+                .filter_map(|(_, to)| Some(to.as_ref()?.0))
+        };
         let recorded = (self.owner, None);
         let is_comparable = positions().all(|at| at < self.echo);
         let mut groups: Vec<(&Departure, Vec<u64>)> = Vec::new();
-        for (number, departure) in
-            (is_comparable.then_some(&recorded).into_iter()).chain(&self.samples)
+        for (number, departure) in is_comparable
+            .then_some(&recorded)
+            .into_iter()
+            .chain(&self.samples)
         {
             let same = groups
                 .iter()
@@ -213,7 +228,11 @@ impl Recording {
             let names = words.filter(|w| !w.is_token && !w.text.contains(char::is_numeric));
             names.map(|word| word.text).collect()
         };
-        let kinds: Vec<_> = (self.nodes.iter().map(|n| n.step.as_deref().map(kind))).collect();
+        let kinds: Vec<_> = self
+            .nodes
+            .iter()
+            .map(|n| n.step.as_deref().map(kind))
+            .collect();
         let is_last = |id: &NodeId| {
             let node = &self.nodes[*id];
             is_wanted(node.sharing)
@@ -264,7 +283,10 @@ impl Recording {
             let words = outline(&self.recorded(*id).behavior, &offered);
             sent.extend(words.iter().filter(|w| w.is_token).map(|w| w.text.clone()));
             outlines.push(words);
-            witness = (self.nodes[*parent].split.get(input)).map_or(witness, |number| *number);
+            witness = self.nodes[*parent]
+                .split
+                .get(input)
+                .map_or(witness, |number| *number);
             if let Sharing::Seeded(number) | Sharing::Concrete(number) = node.sharing {
                 owner = number;
             }
@@ -306,7 +328,8 @@ impl Recording {
                 // A search with this seed reports the cause.
                 Err(_) => return Ok(Some((at, Vec::new()))),
             };
-            (self.measurements).adopt(&self.recorded(*id).behavior, &mut behavior, false);
+            self.measurements
+                .adopt(&self.recorded(*id).behavior, &mut behavior, false);
             let words = outline(&behavior, &survey.offered);
             if !agree(&words, &survey.outlines[at]) {
                 return Ok(Some((at, words)));
@@ -324,7 +347,10 @@ impl Recording {
 pub(super) fn bind_symbols(run: &mut Run, actual: &Behavior, step: &Step) -> bool {
     let sent = super::tokens_of(actual);
     let recorded = super::tokens_of(&step.behavior);
-    let are_aligned = (sent.iter().map(discriminant)).eq(recorded.iter().map(discriminant));
+    let are_aligned = sent
+        .iter()
+        .map(discriminant)
+        .eq(recorded.iter().map(discriminant));
     if are_aligned {
         let mut upcoming = step.symbols.iter().copied();
         for (sent, recorded) in sent.into_iter().zip(recorded) {

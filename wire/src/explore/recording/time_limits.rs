@@ -62,7 +62,10 @@ fn effects(behavior: &Behavior, compares_values: bool) -> Vec<u64> {
     let requests = requests.map(|r| hash_of((kind_of(r), compares_values.then(|| values(r)))));
     let events = behavior.events.iter().map(|line| hash_of(line.masked()));
     let calls = behavior.calls.iter().map(|call| hash_of(call.form()));
-    let exit = (behavior.exit.iter()).map(|exit| hash_of(*exit == Exit::Success));
+    let exit = behavior
+        .exit
+        .iter()
+        .map(|exit| hash_of(*exit == Exit::Success));
     requests.chain(events).chain(calls).chain(exit).collect()
 }
 
@@ -80,7 +83,9 @@ impl Recording {
         // The timeouts of a server's framework would hide those of its handlers.
         let measures = self.has_virtual_time()
             && !self.is_server()
-            && (self.representative_paths(|_| true).iter())
+            && self
+                .representative_paths(|_| true)
+                .iter()
                 .any(|path| path.iter().skip(1).any(|id| self.reads_clock(*id)) && departs(path));
         self.check_rehearsal();
         *self.time_limits.measures_time.insert(measures)
@@ -194,7 +199,10 @@ impl Recording {
             }
         }
         paused.retain(|(key, ..)| self.time_limits.examined.insert(key.clone()));
-        (paused.into_iter().map(|(_, path, late)| (path, late))).collect()
+        paused
+            .into_iter()
+            .map(|(_, path, late)| (path, late))
+            .collect()
     }
 
     /// Varies the pauses in the histories so far, up to `max_delay` microseconds. Returns whether that

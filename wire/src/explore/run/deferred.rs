@@ -29,7 +29,9 @@ impl Run {
     /// Returns whether the program is a server that has responded and has no statement outstanding.
     /// Some frameworks commit after the response.
     pub(super) fn is_finished_server(&self) -> bool {
-        (self.instance.server_state()).is_some_and(|state| state.has_responded())
+        self.instance
+            .server_state()
+            .is_some_and(|state| state.has_responded())
             && self.exit.is_none()
             && !self.awaits_reply()
     }
@@ -57,8 +59,11 @@ impl Run {
             slept += next.waking.micros();
             let is_quiet =
                 next.requests.is_empty() && next.events.is_empty() && next.calls.is_empty();
-            let has_work =
-                !is_quiet || (next.exit.as_ref()).is_some_and(|exit| *exit != Exit::Success);
+            let has_work = !is_quiet
+                || next
+                    .exit
+                    .as_ref()
+                    .is_some_and(|exit| *exit != Exit::Success);
             if has_work {
                 break Some(next);
             } else if next.exit.is_some() || !matches!(next.waking, Waking::After(_)) {

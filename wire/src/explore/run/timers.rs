@@ -72,7 +72,9 @@ impl Run {
 
     /// Returns whether the program has read its monotonic clock since the last call.
     pub(super) fn take_monotonic_reading(&self) -> bool {
-        (self.instance.supervisor()).is_some_and(|s| s.take_monotonic_clock_read())
+        self.instance
+            .supervisor()
+            .is_some_and(|s| s.take_monotonic_clock_read())
     }
 
     fn set_wall_clock(&mut self, time: i64) {
@@ -138,7 +140,9 @@ impl Run {
                 return Err(Stop::Hangs);
             }
             let supervisor = self.instance.supervisor().expect("it had one before");
-            let mut delay = (supervisor.next_deadline()).map(|at| at.saturating_sub(start));
+            let mut delay = supervisor
+                .next_deadline()
+                .map(|at| at.saturating_sub(start));
             let slept = supervisor.elapsed() - start;
             let is_fast = delay.is_some_and(|delay| delay <= slept + COARSE_STEP / 2);
             fast_ticks = if is_fast { fast_ticks + 1 } else { 0 };

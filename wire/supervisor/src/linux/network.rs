@@ -49,7 +49,9 @@ fn destination(call: &Call) -> nix::Result<Option<Address>> {
             let name = String::from_utf8_lossy(name);
             Some(Address::Abstract(name.trim_end_matches('\0').to_owned()))
         }
-        (libc::AF_UNIX, path) => (path.split(|byte| *byte == 0).next())
+        (libc::AF_UNIX, path) => path
+            .split(|byte| *byte == 0)
+            .next()
             .map(|path| Address::Path(OsStr::from_bytes(path).into())),
         _ => None,
     })
@@ -213,7 +215,10 @@ impl State {
         }
         let is_udp = sys::is_udp_socket(&format!("/proc/{}/fd/{}", call.tid, call.args[0] as i32));
         let is_connection = !is_udp && to.port() != DNS_PORT;
-        let route = (network.routes.iter()).find(|route| route.address == Address::Ip(to));
+        let route = network
+            .routes
+            .iter()
+            .find(|route| route.address == Address::Ip(to));
         let external = Access::External {
             is_service: is_connection && !route.is_some_and(|route| route.is_ignored),
         };

@@ -73,7 +73,9 @@ const SIGEV_SIGNO_OFFSET: u64 = 8;
 /// for `SIGVTALRM`, with which Ruby repeats wake-ups that may have been lost. Ruby runs without it,
 /// but prints a warning, so this timer is created and never armed.
 pub(super) fn create_timer(call: &Call) -> nix::Result<Answer> {
-    let signal = (call.memory()).read(call.args[1].wrapping_add(SIGEV_SIGNO_OFFSET));
+    let signal = call
+        .memory()
+        .read(call.args[1].wrapping_add(SIGEV_SIGNO_OFFSET));
     match signal.map(i32::from_ne_bytes) {
         Ok(libc::SIGVTALRM) => Ok(Answer::Proceed),
         _ => Err(Errno::ENOSYS),
@@ -331,7 +333,8 @@ impl State {
                     delay = self.clock.until(value);
                 }
             }
-            (self.clock).arm(timer, (!value.is_zero()).then_some(delay), interval);
+            self.clock
+                .arm(timer, (!value.is_zero()).then_some(delay), interval);
         }
         if old != 0 {
             memory.write_time(old, unit, old_interval)?;
@@ -351,7 +354,11 @@ impl State {
                 }
                 _ => None,
             });
-        let armed = (self.clock.armed.iter()).map(|(timer, (deadline, _))| (*deadline, 0, *timer));
+        let armed = self
+            .clock
+            .armed
+            .iter()
+            .map(|(timer, (deadline, _))| (*deadline, 0, *timer));
         let (deadline, _, timer) = waits.chain(armed).min()?;
         (deadline != Duration::MAX).then_some((deadline, timer))
     }
@@ -372,7 +379,8 @@ impl State {
         let passed = (deadline.as_micros() as u64 + 1).next_multiple_of(grid);
         self.clock.elapsed = self.clock.elapsed.max(Duration::from_micros(passed));
         let (_, interval) = self.clock.remaining(timer);
-        (self.clock).arm(timer, (!interval.is_zero()).then_some(interval), interval);
+        self.clock
+            .arm(timer, (!interval.is_zero()).then_some(interval), interval);
         let delivered: Result<(), Errno> = match timer {
             Timer::Wait(tid) => {
                 let thread = self.thread(tid);

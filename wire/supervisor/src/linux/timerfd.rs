@@ -104,7 +104,10 @@ impl State {
             return Err(Errno::EINVAL);
         }
         let mut options = File::options();
-        (options.read(true).write(true)).custom_flags(libc::O_NONBLOCK);
+        options
+            .read(true)
+            .write(true)
+            .custom_flags(libc::O_NONBLOCK);
         let mut pipe = options.open(path).map_err(errno)?;
         // This discards an expiration that the program has not read.
         let _ = pipe.read(&mut [0; 8]);

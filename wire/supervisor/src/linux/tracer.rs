@@ -315,7 +315,8 @@ impl State {
 
     fn start_program(&mut self, tid: Pid) -> nix::Result<()> {
         // The thread that called `execve` has taken over the ID of its process, and is alone.
-        (self.threads).retain(|other, thread| *other == tid || thread.process != tid);
+        self.threads
+            .retain(|other, thread| *other == tid || thread.process != tid);
         self.thread(tid).pending = None;
         self.thread(tid).scheduling = Scheduling::Free;
         match self.config.environment {

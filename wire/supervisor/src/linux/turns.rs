@@ -82,10 +82,12 @@ impl State {
 
     /// Returns the threads that wait for their turn, each with its number and its signal.
     pub(super) fn held(&self) -> impl Iterator<Item = (usize, Pid, i32)> {
-        (self.threads.iter()).filter_map(|(tid, thread)| match thread.scheduling {
-            Scheduling::Held(signal) => Some((thread.number, *tid, signal)),
-            Scheduling::Free | Scheduling::Resumed => None,
-        })
+        self.threads
+            .iter()
+            .filter_map(|(tid, thread)| match thread.scheduling {
+                Scheduling::Held(signal) => Some((thread.number, *tid, signal)),
+                Scheduling::Free | Scheduling::Resumed => None,
+            })
     }
 
     /// Resumes the next thread that is held, if the turn is over.
@@ -94,7 +96,9 @@ impl State {
             return;
         }
         let last = self.turn.number;
-        let next = (self.held()).min_by_key(|(number, ..)| (*number <= last, *number));
+        let next = self
+            .held()
+            .min_by_key(|(number, ..)| (*number <= last, *number));
         if let Some((number, tid, signal)) = next {
             self.turn.number = number;
             self.turn.is_vacant = false;

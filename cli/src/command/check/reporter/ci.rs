@@ -54,14 +54,16 @@ impl Reporter for AtEnd<'_> {
         match self.document {
             Document::Junit => self.output.xml(&junit::render(report))?,
             Document::Sarif => {
-                (self.output).json(&sarif::render(report, version, &repository_path))?
+                self.output
+                    .json(&sarif::render(report, version, &repository_path))?
             }
         }
         let options = RenderOptions {
             palette: Palette::plain(),
             ..self.output.render_options
         };
-        (self.output).error_line(overview::summary(report, &options).trim_end());
+        self.output
+            .error_line(overview::summary(report, &options).trim_end());
         Ok(())
     }
 }

@@ -103,7 +103,10 @@ impl<'a> Human<'a> {
         let options = &self.output.render_options;
         let text = detail::case(report, label_width, drawing, options);
         // An error in the search for fixes changes the status, and the case is then printed again.
-        let rest = (self.printed.take()).and_then(|start| text.strip_prefix(&start));
+        let rest = self
+            .printed
+            .take()
+            .and_then(|start| text.strip_prefix(&start));
         self.write(rest.unwrap_or(&text))?;
         print_problems(earlier, report, self.output);
         Ok(())

@@ -21,7 +21,9 @@ impl Json<'_> {
     fn steps(&self, report: &CaseReport) -> Result<(), Failure> {
         let violation = report.violation().map(|v| ("violation".to_owned(), v));
         let warnings = report.exploration().into_iter();
-        let warnings = (warnings.flat_map(|e| &e.plans.warnings).zip(1..))
+        let warnings = warnings
+            .flat_map(|e| &e.plans.warnings)
+            .zip(1..)
             .map(|(warning, number)| (format!("plan-dependent warning {number}"), warning));
         for (name, violation) in violation.into_iter().chain(warnings) {
             let events = &violation.schedule.events;
@@ -56,7 +58,8 @@ impl Reporter for Json<'_> {
             let is_internal = problem.kind == ProblemKind::Internal;
             if is_internal || problem.kind == ProblemKind::Incomplete {
                 let message = &problem.diagnostic.title;
-                (self.output).json(&json::stopped(Some(&report.case), is_internal, message))?;
+                self.output
+                    .json(&json::stopped(Some(&report.case), is_internal, message))?;
             }
         }
         match &report.finding {
@@ -66,7 +69,8 @@ impl Reporter for Json<'_> {
         }
         if let Some(violation) = report.violation().filter(|_| self.config.draw) {
             let options = &self.output.render_options;
-            (self.output).json(&json::counterexample(&report.case, violation, options))?;
+            self.output
+                .json(&json::counterexample(&report.case, violation, options))?;
         }
         if self.config.report.steps {
             self.steps(report)?;
@@ -75,9 +79,13 @@ impl Reporter for Json<'_> {
             self.output.json(&confirmation.json())?;
         }
         if let Some(fixes) = &report.fixes {
-            (self.output).json(&fixes.json(&report.case, &self.output.render_options))?;
+            self.output
+                .json(&fixes.json(&report.case, &self.output.render_options))?;
         }
-        (report.pinned.iter()).try_for_each(|pinned| self.output.json(&replay::json(pinned)))
+        report
+            .pinned
+            .iter()
+            .try_for_each(|pinned| self.output.json(&replay::json(pinned)))
     }
 
     fn file(&mut self, report: &FileReport) -> Result<(), Failure> {
@@ -95,7 +103,10 @@ impl Reporter for Json<'_> {
 }
 
 fn count(report: &CaseReport, tally: &mut Tally) {
-    let same = (report.pinned.iter()).filter(|pinned| pinned.simulator_status().is_success());
+    let same = report
+        .pinned
+        .iter()
+        .filter(|pinned| pinned.simulator_status().is_success());
     tally.pinned += report.pinned_count as u64;
     tally.pinned_same += same.count() as u64;
     if !report.is_explored {

@@ -46,7 +46,9 @@ impl GlobalState {
         };
         let process = usize::from(self.state.connections[conn].process);
         let node = self.node(process);
-        let sql = (node.find(request)).and_then(|(at, _)| node.host_request(at).sql().cloned());
+        let sql = node
+            .find(request)
+            .and_then(|(at, _)| node.host_request(at).sql().cloned());
         if let Some(sql) = sql {
             self.push_access(Access::Statement((process, conn), sql, results));
         }
@@ -68,6 +70,8 @@ impl GlobalState {
     pub(super) fn overwrite(&mut self, run: &Run) -> Option<Overwrite> {
         self.truncate_accesses(self.state.path.len());
         let race = self.race.as_ref()?;
-        (race.oracle.as_ref()?).overwrite(run, &race.accesses, self.db.dialect())
+        race.oracle
+            .as_ref()?
+            .overwrite(run, &race.accesses, self.db.dialect())
     }
 }

@@ -125,7 +125,9 @@ impl GlobalState {
             _ => (1..=count).map(|n| format!("column{n}").into()).collect(),
         };
         self.db.undo_to(mark);
-        (self.race().columns).insert(sql.to_owned(), Arc::clone(&names));
+        self.race()
+            .columns
+            .insert(sql.to_owned(), Arc::clone(&names));
         names
     }
 
@@ -259,7 +261,10 @@ impl GlobalState {
         let group = &race.specs[self.config.actors[process].trie].name;
         let is_serial = |o: &Oracle| o.fails_serially(group, &self.tally(process).answers);
         answers.iter().all(|a| a.kind != AnswerKind::Unhandled)
-            || (race.oracle.as_ref()).map_or(race.shortfall.is_none(), is_serial)
+            || race
+                .oracle
+                .as_ref()
+                .map_or(race.shortfall.is_none(), is_serial)
     }
 
     /// Returns the parts of the current outcome that [`check_race`](Self::check_race) objects to.

@@ -123,7 +123,9 @@ impl SerialRuns {
             self.gap.get_or_insert_with(|| reason.to_owned());
         }
         self.gap.is_none()
-            && (self.visited).insert((global.fingerprint(), self.order.clone(), turn))
+            && self
+                .visited
+                .insert((global.fingerprint(), self.order.clone(), turn))
     }
 
     fn between_turns(&mut self, global: &mut GlobalState) -> Result<(), PathAbort> {
@@ -204,7 +206,8 @@ impl SerialRuns {
             if let Some(choice) = next.take() {
                 self.take(global, &mut turn, choice)?;
             }
-            let (arrivals, mut work): (Vec<_>, Vec<_>) = (own_choices(global, process).into_iter())
+            let (arrivals, mut work): (Vec<_>, Vec<_>) = own_choices(global, process)
+                .into_iter()
                 .partition(|c| arrival(global, *c).is_some());
             if let Some(same) = work.iter().find(|c| is_on(global, **c, turn.session)) {
                 work = vec![*same];
@@ -259,7 +262,7 @@ impl SerialRuns {
             turn.error = Some(error.clone());
         }
         let trie = &global.tries[global.config.actors[turn.process].trie];
-        (turn.output).extend(
+        turn.output.extend(
             effects
                 .entered
                 .iter()

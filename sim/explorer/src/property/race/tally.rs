@@ -23,7 +23,10 @@ pub(super) struct Tally {
 impl GlobalState {
     /// Returns the tally of a process, unless it has none yet.
     pub(super) fn stored_tally(&self, process: usize) -> Option<&Tally> {
-        (self.race.as_ref()?.tallies).get(&self.state.processes[process].tally)
+        self.race
+            .as_ref()?
+            .tallies
+            .get(&self.state.processes[process].tally)
     }
 
     pub(super) fn tally(&self, process: usize) -> Tally {
@@ -35,7 +38,8 @@ impl GlobalState {
         change(&mut new);
         if new.is_disturbed {
             new.events.retain(|event| event.is_call);
-            (new.answers).retain(|answer| answer.kind == AnswerKind::Unhandled);
+            new.answers
+                .retain(|answer| answer.kind == AnswerKind::Unhandled);
             new.writes = 0;
         }
         // A server's answers are its responses.
@@ -59,8 +63,10 @@ impl GlobalState {
         let steps = &race.specs[self.config.actors[process].trie].steps;
         let is_script = steps.iter().any(|step| step.sql.is_some());
         let node = self.node(process);
-        let emitted =
-            (node.emitted.iter()).filter(|e| !is_script && *e.name != *http::Response::STEP);
+        let emitted = node
+            .emitted
+            .iter()
+            .filter(|e| !is_script && *e.name != *http::Response::STEP);
         let mut events: Vec<Event> = emitted.map(|e| Event::new(&e.name, &e.values)).collect();
         let mut answers = node.answers().to_vec();
         if !events.is_empty() || !answers.is_empty() {

@@ -122,7 +122,10 @@ impl<'a> Accesses<'a> {
     /// Returns the updates that stored the values that another transaction had just stored. Only
     /// PostgreSQL traces a write of such a row, but the update is lost all the same.
     fn equal_writes(&self) -> Vec<Write<'a>> {
-        if (self.simulators()).is_none_or(|[db, _]| db.dialect() == Dialect::Postgres) {
+        if self
+            .simulators()
+            .is_none_or(|[db, _]| db.dialect() == Dialect::Postgres)
+        {
             return Vec::new();
         }
         let equal_write = |read: &Read<'a>| {
@@ -208,8 +211,9 @@ impl<'a> Accesses<'a> {
 
     /// Returns whether a query finds nothing at the end of the run, once the sessions have ended.
     pub(super) fn is_empty_without_sessions(&self, sql: &str) -> bool {
-        let traced =
-            (self.simulators()).and_then(|[_, db]| trace_statement(&mut db.clone(), sql, &[]));
+        let traced = self
+            .simulators()
+            .and_then(|[_, db]| trace_statement(&mut db.clone(), sql, &[]));
         traced.is_some_and(|(result, _)| result.rows.is_empty())
     }
 
@@ -269,8 +273,9 @@ impl<'a> Accesses<'a> {
 
     /// Returns the reads and scans of a query on the rows that are committed at the end of the run.
     pub(super) fn query_at_end(&self, sql: &str) -> Vec<TraceEvent> {
-        let traced =
-            (self.simulators()).and_then(|[_, db]| trace_statement(&mut db.clone(), sql, &[]));
+        let traced = self
+            .simulators()
+            .and_then(|[_, db]| trace_statement(&mut db.clone(), sql, &[]));
         traced.map(|(_, events)| events).unwrap_or_default()
     }
 
@@ -408,7 +413,11 @@ fn reads<'a>(history: &'a HistoryState, events: &[Event]) -> Vec<Read<'a>> {
             .iter()
             .copied()
             .filter(|(_, step)| is_query(*step));
-        let versions = (of.reads.iter().map(|(at, step)| (*at, *step)).chain(again))
+        let versions = of
+            .reads
+            .iter()
+            .map(|(at, step)| (*at, *step))
+            .chain(again)
             .map(|((chain, version), step)| (step, Target::Version { chain, version }));
         let scans = of.scans.iter().map(|scan| (scan.event, Target::Scan(scan)));
         reads.extend(versions.chain(scans).map(|(step, target)| Read {

@@ -33,7 +33,7 @@ pub(super) fn explain(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<Deriv
                 Some(ClientAction::Call(_) | ClientAction::Report(_))
             )
     };
-    let lost_reply = (effects.steps.iter()).find(|step| {
+    let lost_reply = effects.steps.iter().find(|step| {
         matches!(
             events[**step].choice,
             Choice::LoseConnection(_, _, Loss::ReplyLost)
@@ -72,9 +72,13 @@ fn expired_lease(effects: &Effects<'_>, log: &Accesses<'_>) -> Option<(u32, Fact
         let mut later = log.writes.iter().filter(|w| w.chain == claim.chain);
         let takeover = later.find(|write| write.step > claim.step)?;
         let taker = process(&events[takeover.step]);
-        let has_effect = (effects.steps.range(takeover.step..))
+        let has_effect = effects
+            .steps
+            .range(takeover.step..)
             .any(|step| [holder, taker].contains(&process(&events[*step])));
-        let mut between = (advances.iter()).filter(|at| (claim.step..takeover.step).contains(at));
+        let mut between = advances
+            .iter()
+            .filter(|at| (claim.step..takeover.step).contains(at));
         let passing = between.clone().find(|at| passes_deadline(claim, **at, log));
         let advance =
             passing.or_else(|| between.rfind(|_| matches_only_later(claim, takeover, log)));

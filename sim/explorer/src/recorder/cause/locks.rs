@@ -83,16 +83,21 @@ impl Run<'_> {
         let read = self.decisive()?;
         self.result(read).filter(|result| result.rows.is_empty())?;
         let table = self.log.reads.iter().find_map(|other| match other.target {
-            Target::Scan(scan) if other.step == read => {
-                (scan.overrides.values().any(Option::is_none)).then_some(scan.table)
-            }
+            Target::Scan(scan) if other.step == read => scan
+                .overrides
+                .values()
+                .any(Option::is_none)
+                .then_some(scan.table),
             _ => None,
         });
         let table = self.log.tables.name(table?)?;
         let own = self.session(read);
         let is_on_table = |lock: &LockEntry| match &lock.range {
             Some(range) => range.table == table,
-            None => (lock.object.rsplit_once(' ')).is_some_and(|(name, _)| name == table),
+            None => lock
+                .object
+                .rsplit_once(' ')
+                .is_some_and(|(name, _)| name == table),
         };
         let locks = granted(self.trace.states.get(read)?).map(|(_, lock)| lock);
         let locks =
@@ -151,7 +156,11 @@ impl Run<'_> {
         let taken = self.taken(at, lock)?;
         let holds = |steps: &[usize]| {
             let (_, locks) = log.run_in_session(steps)?;
-            Some((locks.iter()).any(|l| (&l.kind, &l.object) == (&lock.kind, &lock.object)))
+            Some(
+                locks
+                    .iter()
+                    .any(|l| (&l.kind, &l.object) == (&lock.kind, &lock.object)),
+            )
         };
         let mut later = (taken + 1..at).filter(|step| {
             log.events[*step].actor == log.events[taken].actor
@@ -227,13 +236,16 @@ impl Run<'_> {
             let start = super::start_of(self.log.events, step);
             is_advisory(lock)
                 && lock.session == own
-                && (self.taken(last, lock)).is_some_and(|taken| (start..=step).contains(&taken))
+                && self
+                    .taken(last, lock)
+                    .is_some_and(|taken| (start..=step).contains(&taken))
         })?;
         let matters = match self.subject {
             Subject::Query(sql) => self.log.is_empty_without_sessions(sql),
-            Subject::Waits => {
-                (state.locks.iter()).any(|l| !l.is_granted && l.object == lock.object)
-            }
+            Subject::Waits => state
+                .locks
+                .iter()
+                .any(|l| !l.is_granted && l.object == lock.object),
             _ => false,
         };
         self.held(last, index, LockFate::Kept).filter(|_| matters)

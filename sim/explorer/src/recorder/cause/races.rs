@@ -312,7 +312,7 @@ fn preceded(
 /// Returns whether a step failed to insert a duplicate into a table that the facts are about.
 fn is_duplicate(found: &Derivation, step: usize, log: &Accesses<'_>) -> bool {
     error_class(&log.events[step]) == Some(ErrorClass::Unique)
-        && (log.run_alone(step).iter()).any(|event| {
+        && log.run_alone(step).iter().any(|event| {
             matches!(event, TraceEvent::Write { table, old: None, .. }
                 if found.tables.contains(table))
         })
@@ -364,7 +364,10 @@ impl<'a> Search<'a, '_> {
     /// that returns only other columns has not missed an update.
     fn stale_reads(&self) -> Vec<(&'a Read<'a>, &'a Write<'a>)> {
         let log = self.log;
-        let pairs = (log.reads.iter()).flat_map(|read| log.writes.iter().map(move |w| (read, w)));
+        let pairs = log
+            .reads
+            .iter()
+            .flat_map(|read| log.writes.iter().map(move |w| (read, w)));
         let mut seen = BTreeSet::new();
         let stale = pairs.filter(|(read, write)| {
             // A party that has since written the row no longer relies on what it read.
@@ -392,7 +395,9 @@ impl<'a> Search<'a, '_> {
         let is_by_column = failure != Some(ErrorClass::Serialization);
         stale.retain(|(read, write)| {
             let reflects = is_by_column.then(|| log.reflects(read.step, write));
-            (reflects.flatten()).unwrap_or_else(|| log.sees(read, write) == Some(false))
+            reflects
+                .flatten()
+                .unwrap_or_else(|| log.sees(read, write) == Some(false))
         });
         stale
     }
@@ -402,7 +407,10 @@ impl<'a> Search<'a, '_> {
     fn is_written_back(&self, read: &Read<'_>, write: &Write<'_>) -> bool {
         let log = self.log;
         let is_own = |step: usize| step > read.step && self.party(step) == self.party(read.step);
-        let own = (log.writes.iter()).filter(|own| own.chain == write.chain && is_own(own.step));
+        let own = log
+            .writes
+            .iter()
+            .filter(|own| own.chain == write.chain && is_own(own.step));
         let (before, after): (Vec<_>, Vec<_>) = own.partition(|own| own.step < write.step);
         let Some(later) = after.first().filter(|_| log.is_query(read.step)) else {
             return false;
@@ -415,7 +423,10 @@ impl<'a> Search<'a, '_> {
         };
         let changed = Vec::from_iter(before.iter().flat_map(|own| own.changed_columns()));
         !log.reads.iter().any(is_reread)
-            && (log.lost_columns(write, later).iter()).any(|at| !changed.contains(at))
+            && log
+                .lost_columns(write, later)
+                .iter()
+                .any(|at| !changed.contains(at))
             && log.reflects(read.step, write) == Some(true)
     }
 
@@ -468,8 +479,16 @@ impl<'a> Search<'a, '_> {
         let log = self.log;
         let reader = self.party(read.step);
         let writer = self.party(missed.step);
-        let writes_of = |party| (log.writes.iter()).filter(move |w| self.party(w.step) == party);
-        let reads_of = |party| (log.reads.iter()).filter(move |r| self.party(r.step) == party);
+        let writes_of = |party| {
+            log.writes
+                .iter()
+                .filter(move |w| self.party(w.step) == party)
+        };
+        let reads_of = |party| {
+            log.reads
+                .iter()
+                .filter(move |r| self.party(r.step) == party)
+        };
         let mut own = writes_of(reader).filter(|own| own.step >= read.step);
         if let Some(later) = own.find(|own| own.chain == missed.chain && own.step > missed.step) {
             return vec![Link::Overwrote(missed, later)];

@@ -63,7 +63,9 @@ impl Run<'_> {
         ];
         if cause.pattern.is_some() {
             cause.facts.extend(cascade);
-        } else if let Some((pattern, facts)) = (derivations.iter().find_map(|derive| derive(self)))
+        } else if let Some((pattern, facts)) = derivations
+            .iter()
+            .find_map(|derive| derive(self))
             .or_else(|| Some((Pattern::Cascade, vec![cascade?])))
         {
             cause.pattern = Some(pattern);
@@ -96,7 +98,10 @@ impl Run<'_> {
     /// Returns whether the process that takes `step` has an effect in that step or a later one.
     pub(super) fn has_effect_from(&self, step: usize) -> bool {
         let events = self.log.events;
-        (self.effects.steps.range(step..)).any(|at| process(&events[*at]) == process(&events[step]))
+        self.effects
+            .steps
+            .range(step..)
+            .any(|at| process(&events[*at]) == process(&events[step]))
     }
 
     /// Returns the step that ends the transaction to which `step` belongs.
@@ -131,7 +136,10 @@ impl Run<'_> {
             _ => None,
         };
         let smaller = number(&missed.key).filter(|_| missed.kind == ChangeKind::Insert)?;
-        let mut inserts = (log.writes.iter()).filter(|w| w.old.is_none() && w.step > missed.step);
+        let mut inserts = log
+            .writes
+            .iter()
+            .filter(|w| w.old.is_none() && w.step > missed.step);
         inserts.find_map(|write| {
             let change = log.change(write).filter(|c| c.table == missed.table)?;
             let is_seen = |own: &Read<'_>| {
@@ -155,7 +163,10 @@ impl Run<'_> {
     fn reused_key(&self, write: &Write<'_>) -> Option<Fact> {
         let log = self.log;
         let is_own = |step: usize| process(&log.events[step]) == process(&log.events[write.step]);
-        let inserted = (log.writes.iter()).find(|w| w.chain == write.chain && w.old.is_none())?;
+        let inserted = log
+            .writes
+            .iter()
+            .find(|w| w.chain == write.chain && w.old.is_none())?;
         let key = log.tables.key(write.table, write.old?);
         // A row that one transaction deletes and inserts again is still the same thing.
         let deleted = log.writes.iter().rfind(|w| {
@@ -276,7 +287,8 @@ impl Run<'_> {
         let log = self.log;
         let is_empty = |step: &usize| {
             let is_write = |result: &QueryResult| matches!(&*result.tag, "UPDATE" | "DELETE");
-            (self.result(*step)).is_some_and(|result| is_write(result) && result.affected == 0)
+            self.result(*step)
+                .is_some_and(|result| is_write(result) && result.affected == 0)
         };
         let (step, write) = match self.subject {
             Subject::Query(sql) => {
@@ -348,7 +360,10 @@ impl Run<'_> {
                 } if log.is_version_of(write, &old) => Some(new),
                 _ => None,
             });
-        let is_last = !(log.writes.iter()).any(|w| w.chain == write.chain && w.step > write.step);
+        let is_last = !log
+            .writes
+            .iter()
+            .any(|w| w.chain == write.chain && w.step > write.step);
         intended.filter(|_| is_last).is_some_and(|intended| {
             log.query_at_end(sql).iter().any(|event| {
                 let TraceEvent::Scan(scan) = event else {
@@ -368,7 +383,8 @@ impl Run<'_> {
         let step = self.decisive()?;
         let is_own = |at: usize| process(&log.events[at]) == process(&log.events[step]);
         let later = self.counted_writes().find(|write| write.step == step)?;
-        let earlier = (self.counted_writes())
+        let earlier = self
+            .counted_writes()
             .filter(|write| write.chain == later.chain && write.step < step)
             .last()?;
         let has_read = log.reads.iter().any(|read| {

@@ -106,7 +106,10 @@ pub(super) fn wait(trace: &Trace, events: &[Event], at: usize, edge: &WaitEdge) 
 }
 
 fn request(state: &ServerState, session: SessionId) -> Option<&LockEntry> {
-    (state.locks.iter()).find(|lock| lock.session == Some(session) && !lock.is_granted)
+    state
+        .locks
+        .iter()
+        .find(|lock| lock.session == Some(session) && !lock.is_granted)
 }
 
 /// Returns an entry for the object that a waiter is after.
@@ -117,7 +120,10 @@ fn contested<'a>(state: &'a ServerState, edge: &WaitEdge) -> Option<&'a LockEntr
     }
     // PostgreSQL waits for the transaction that has locked a row, and meanwhile holds the row's tuple
     // lock unless it has locked the row itself.
-    let own = (state.locks.iter()).filter(|l| l.session == Some(edge.waiter) && can_block(l));
+    let own = state
+        .locks
+        .iter()
+        .filter(|l| l.session == Some(edge.waiter) && can_block(l));
     let is_shared =
         |lock: &&LockEntry| lock.kind == "row" && held(state, edge.blocker, lock).is_some();
     let mut shared = own.clone().filter(is_shared);

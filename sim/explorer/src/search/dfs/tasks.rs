@@ -160,7 +160,10 @@ impl Search<'_> {
         }
         self.record_fingerprint(self.stack.len());
         if let Some(reducer) = &mut self.reducer {
-            (branch.asleep.into_iter()).for_each(|entry| reducer.import(entry));
+            branch
+                .asleep
+                .into_iter()
+                .for_each(|entry| reducer.import(entry));
         }
         self.reenter(NO_STATE, self.global.mark(), &branch.choices, 0);
         Ok(())
@@ -211,7 +214,10 @@ impl Search<'_> {
         let above = &self.stack[at + 1];
         let asleep = self.reducer.iter().flat_map(|reducer| {
             let entries = &reducer.sleep_stack[frame.sleep_start..above.sleep_start];
-            (entries.iter().chain(&frame.explored)).map(|entry| reducer.export(*entry))
+            entries
+                .iter()
+                .chain(&frame.explored)
+                .map(|entry| reducer.export(*entry))
         });
         member.round.add_task(Branch {
             path: self.stack[..at].iter().filter_map(Frame::step).collect(),

@@ -121,7 +121,10 @@ impl ActiveExploration {
             plan_mode: self.plan_mode,
             plan: self.plan.clone(),
             preemptions: self.global.state.budget.preemptions,
-            outcome_query: (self.checks.outcome_query).map(|query| self.global.db.text(query)),
+            outcome_query: self
+                .checks
+                .outcome_query
+                .map(|query| self.global.db.text(query)),
         };
         let mut attempt = None;
         let mut on_progress = |report: &Progress| {
@@ -139,9 +142,9 @@ impl ActiveExploration {
             _ => ControlFlow::Continue(()),
         };
         let mut found = match start {
-            ControlFlow::Continue(()) => {
-                (self.new_search(limits, until, reducer)).run(&mut on_progress)?
-            }
+            ControlFlow::Continue(()) => self
+                .new_search(limits, until, reducer)
+                .run(&mut on_progress)?,
             ControlFlow::Break(reason) => SearchResult {
                 stopped: Some(reason),
                 ..SearchResult::default()
@@ -207,7 +210,9 @@ impl ActiveExploration {
         search.replay_discoveries(&exhausted.discoveries).ok()?;
         let plans = self.global.db.alternative_plans();
         let is_listed = |plan: &PlanChoice| {
-            (plans.iter()).any(|other| other.sql() == plan.sql() && other.name() == plan.name())
+            plans
+                .iter()
+                .any(|other| other.sql() == plan.sql() && other.name() == plan.name())
         };
         let is_known = |report: &Report| {
             let mut tries = report.histories.iter().zip(&self.global.tries);
@@ -221,7 +226,9 @@ impl ActiveExploration {
         let mut transitions = Vec::new();
         self.global.counters = Counters::default();
         for report in exhausted.reports {
-            (self.flags().zip(report.flags)).for_each(|(flag, is_set)| *flag |= is_set);
+            self.flags()
+                .zip(report.flags)
+                .for_each(|(flag, is_set)| *flag |= is_set);
             self.global.counters.statements += report.counters.statements;
             self.global.counters.waits += report.counters.waits;
             transitions.push(report.result.transitions);

@@ -136,7 +136,9 @@ impl ActiveExploration {
     pub(super) fn flags(&mut self) -> impl Iterator<Item = &mut bool> {
         let global = &mut self.global;
         let checks = &mut self.checks;
-        (global.findings.flags())
+        global
+            .findings
+            .flags()
             .chain([&mut checks.left_to_server_timer])
             .chain(&mut checks.occurred)
             .chain(&mut checks.left_asleep)
@@ -147,8 +149,16 @@ impl ActiveExploration {
         let global = &self.global;
         global.tries.iter().any(|trie| trie.digests.has_collision)
             || global.monitors.iter().any(|m| m.digests().has_collision)
-            || (global.state.serial.as_ref()).is_some_and(|logs| logs.is_order_dependent())
-            || (global.state.history.as_ref()).is_some_and(|history| history.is_order_dependent())
+            || global
+                .state
+                .serial
+                .as_ref()
+                .is_some_and(|logs| logs.is_order_dependent())
+            || global
+                .state
+                .history
+                .as_ref()
+                .is_some_and(|history| history.is_order_dependent())
     }
 }
 

@@ -169,7 +169,10 @@ impl Round {
             if let Some(task) = queue.tasks.remove(&ticket) {
                 return Some(task);
             }
-            queue = (self.queue_changed.wait(queue)).unwrap_or_else(PoisonError::into_inner);
+            queue = self
+                .queue_changed
+                .wait(queue)
+                .unwrap_or_else(PoisonError::into_inner);
         }
         None
     }

@@ -175,7 +175,9 @@ impl Locks<'_> {
                 self.rebuild_indexes(table.id);
             }
             Ddl::DropSequences { sequences, .. } => {
-                (sequences.iter()).for_each(|sequence| self.lock(sequence.id, AccessExclusive));
+                sequences
+                    .iter()
+                    .for_each(|sequence| self.lock(sequence.id, AccessExclusive));
             }
             Ddl::CommentOn(..)
             | Ddl::SetReplicaIdentity(..)
@@ -212,9 +214,11 @@ impl Locks<'_> {
             {
                 None
             }
-            [Ddl::AlterTable { table, actions }, _, ..] if !actions.iter().all(is_lazy) => {
-                (actions.iter().map(required_mode).max()).map(|mode| (table, mode))
-            }
+            [Ddl::AlterTable { table, actions }, _, ..] if !actions.iter().all(is_lazy) => actions
+                .iter()
+                .map(required_mode)
+                .max()
+                .map(|mode| (table, mode)),
             [Ddl::CreateIndex { table, .. }, _, ..] => Some((table, Share)),
             _ => None,
         };
@@ -364,7 +368,10 @@ impl Locks<'_> {
                     }
                 }
                 AlterTable::AddUnmodeled(object) => {
-                    (object.references.iter()).for_each(|id| self.lock(*id, ShareRowExclusive));
+                    object
+                        .references
+                        .iter()
+                        .for_each(|id| self.lock(*id, ShareRowExclusive));
                 }
                 AlterTable::AddIndex(_) | AlterTable::AddExclusion(_) => self.lock(table.id, Share),
                 AlterTable::AddColumn {
@@ -416,7 +423,8 @@ impl Locks<'_> {
         let own = own.filter(|key| key.columns.contains(&column));
         let incoming = self.schema.references(table.id);
         let incoming = incoming.filter(|(_, key)| key.parent_columns.contains(&column));
-        let keys: Vec<(RelId, &ForeignKey)> = (own.map(|key| (table.id, key)))
+        let keys: Vec<(RelId, &ForeignKey)> = own
+            .map(|key| (table.id, key))
             .chain(incoming.map(|(referencing, key)| (referencing.id, key)))
             .collect();
         for (referencing, key) in &keys {
@@ -466,7 +474,10 @@ impl Locks<'_> {
         self.lock_all(default.as_slice(), AccessExclusive);
         let attached = self.schema.inheritors(partition);
         self.lock_all(&attached, AccessExclusive);
-        if (indexes.iter()).any(|index| partition.indexes.iter().all(|own| own.id != index.id)) {
+        if indexes
+            .iter()
+            .any(|index| partition.indexes.iter().all(|own| own.id != index.id))
+        {
             self.lock_all(&attached, Share);
         }
         self.lock_indexes(&parent.indexes, ShareUpdateExclusive);

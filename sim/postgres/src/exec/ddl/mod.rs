@@ -207,7 +207,9 @@ impl Exec<'_> {
             } => self.create_extension(name, schema, *if_not_exists)?,
             Ddl::AlterTable { table, actions } => {
                 self.alter_table(table.id, actions)?;
-                (self.store.differences).record_cause(&GRANT_DURING_ALTER, table.id.0.into());
+                self.store
+                    .differences
+                    .record_cause(&GRANT_DURING_ALTER, table.id.0.into());
                 self.follow_row_type(table)?;
             }
             Ddl::DropTables {

@@ -210,7 +210,9 @@ impl Exec<'_> {
         let mut dependents = Vec::new();
         for table in tables {
             // A key that references a partitioned table depends on each partition.
-            let referencing_keys: Vec<_> = (schema.references_to_partition(table.id).into_iter())
+            let referencing_keys: Vec<_> = schema
+                .references_to_partition(table.id)
+                .into_iter()
                 .filter(|(child, _)| !ids.contains(&child.id))
                 .map(|(child, key)| (Arc::clone(child), Arc::clone(&key.name)))
                 .filter(|dependent| !dependents.contains(dependent))

@@ -53,8 +53,10 @@ impl Binder<'_> {
 
     /// Returns the error for a call of the aggregate `name` where none is allowed.
     fn misplaced_aggregate(&self, name: &str) -> DbError {
-        let is_aggregated =
-            (self.levels.last()).is_some_and(|level| level.grouped || !level.aggregates.is_empty());
+        let is_aggregated = self
+            .levels
+            .last()
+            .is_some_and(|level| level.grouped || !level.aggregates.is_empty());
         let sqlite = match self.clause {
             Clause::Group => SQLITE_GROUP_BY_ERROR.to_owned(),
             Clause::Where if is_aggregated => format!("misuse of aggregate: {name}()"),

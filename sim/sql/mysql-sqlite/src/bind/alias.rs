@@ -132,7 +132,10 @@ impl Binder<'_> {
         calls: &Calls,
         reference: Reference,
     ) -> Option<DbError> {
-        let aggregate = (calls.aggregate.as_ref()).or(calls.aggregate_in_window.as_ref());
+        let aggregate = calls
+            .aggregate
+            .as_ref()
+            .or(calls.aggregate_in_window.as_ref());
         let aggregate = aggregate.filter(|_| self.level().no_aggregates);
         let window = calls.window.as_ref().filter(|_| !self.allows_window());
         let is_in_aggregate = !matches!(self.clause, Clause::Where | Clause::Group);

@@ -224,7 +224,9 @@ impl Binder<'_> {
         for (levels_up, level) in self.levels.iter().rev().enumerate() {
             let is_visible = qualifier.is_none() && level.alias_first.is_some();
             let aliases = if is_visible { &level.aliases[..] } else { &[] };
-            let alias = (aliases.iter()).find(|(name, _)| name.eq_ignore_ascii_case(&column.name));
+            let alias = aliases
+                .iter()
+                .find(|(name, _)| name.eq_ignore_ascii_case(&column.name));
             let hides_columns = alias.is_some()
                 && levels_up == 0
                 && level.alias_first == Some(true)
@@ -255,7 +257,9 @@ impl Binder<'_> {
             } else {
                 Reference::Operand
             };
-            return (self.select_item(&name, TypedExpr { at, ..item }, reference)).map(Some);
+            return self
+                .select_item(&name, TypedExpr { at, ..item }, reference)
+                .map(Some);
         }
         Ok(None)
     }

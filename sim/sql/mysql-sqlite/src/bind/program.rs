@@ -26,8 +26,10 @@ impl Binder<'_> {
         if_not_exists: bool,
     ) -> Result<(Ddl, &'static str), DbError> {
         let name = &code.name.name;
-        let collation =
-            (self.catalog.database_collation(None)).unwrap_or(Collation::default_for(self.dialect));
+        let collation = self
+            .catalog
+            .database_collation(None)
+            .unwrap_or(Collation::default_for(self.dialect));
         let mut variables = Vec::new();
         for def in &code.variables {
             variables.push(self.column(def, collation)?);

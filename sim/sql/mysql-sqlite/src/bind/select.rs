@@ -373,7 +373,9 @@ impl Binder<'_> {
                 continue;
             }
             if let RangeKind::Virtual(table) = &entry.kind
-                && (table.unsupported_columns.iter())
+                && table
+                    .unsupported_columns
+                    .iter()
                     .any(|name| table.columns.iter().all(|(known, _)| **known != **name))
                 && !self.in_exists
             {

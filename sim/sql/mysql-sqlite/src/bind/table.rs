@@ -30,7 +30,9 @@ impl Binder<'_> {
             name: self.stored_name(&create.name),
             collation: match &create.collation {
                 Some(name) => self.resolve_collation(name)?,
-                None => (self.catalog.database_collation(create.name.database()))
+                None => self
+                    .catalog
+                    .database_collation(create.name.database())
                     .unwrap_or(Collation::default_for(self.dialect)),
             },
             columns: Vec::new(),
@@ -611,7 +613,9 @@ impl Binder<'_> {
         ForeignKey {
             name,
             columns,
-            parent: (self.catalog).stored_name(database, &reference.parent.name.name),
+            parent: self
+                .catalog
+                .stored_name(database, &reference.parent.name.name),
             parent_columns: reference.columns.iter().map(|c| c.name.clone()).collect(),
             on_delete: reference.on_delete,
             on_update: reference.on_update,

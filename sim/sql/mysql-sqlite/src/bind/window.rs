@@ -43,7 +43,10 @@ impl Binder<'_> {
 
     /// Returns the error for a call of the window function `name` where none is allowed.
     fn misplaced_window(&self, name: &str) -> DbError {
-        let window = (self.levels.last()).and_then(|level| level.current_window.as_deref());
+        let window = self
+            .levels
+            .last()
+            .and_then(|level| level.current_window.as_deref());
         match (self.dialect, self.clause, window) {
             (Dialect::Sqlite, ..) => {
                 errors::sqlite(1, format!("misuse of window function {name}()"))

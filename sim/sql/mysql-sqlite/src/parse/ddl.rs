@@ -123,7 +123,9 @@ impl Parser<'_> {
                 return crate::errors::unsupported("this character set or collation", name.at);
             };
             if is_charset && self.dialect == Dialect::MySql {
-                (options.warnings).extend(crate::errors::deprecated_charset(&name.name));
+                options
+                    .warnings
+                    .extend(crate::errors::deprecated_charset(&name.name));
             }
             if !is_charset || !is_explicit {
                 options.collation = Some(named);

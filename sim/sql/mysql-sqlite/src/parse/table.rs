@@ -195,7 +195,7 @@ impl Parser<'_> {
         let word = |w: &str| self.is_word(w);
         word("CONSTRAINT")
             || self.are_words(&["PRIMARY", "KEY"])
-            || (word("UNIQUE"))
+            || word("UNIQUE")
             || self.are_words(&["FOREIGN", "KEY"])
             || (word("CHECK") && self.symbol_ahead(1, "("))
             || (!self.is_sqlite()

@@ -180,7 +180,9 @@ impl Update {
                     && level == depth
                 {
                     let read = (entry as usize, Some(column as usize));
-                    found |= (self.set[..at].iter()).any(|set| (set.entry, set.column) == read);
+                    found |= self.set[..at]
+                        .iter()
+                        .any(|set| (set.entry, set.column) == read);
                 }
                 true
             });

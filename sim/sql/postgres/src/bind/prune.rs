@@ -83,7 +83,8 @@ impl Binder<'_> {
                     let excluded = members.extract_if(.., |member| !has(&custom, member.table.id));
                     let excluded = excluded.map(|member| member.table);
                     let by_parameters = excluded.filter(|table| has(&generic, table.id));
-                    (self.references).add_generic_members(entry.reference, by_parameters.collect());
+                    self.references
+                        .add_generic_members(entry.reference, by_parameters.collect());
                 }
                 _ => {}
             }
@@ -174,7 +175,11 @@ impl Binder<'_> {
         let bounds: Vec<&Bound> = children.iter().flat_map(|c| &c.partition).collect();
         let mut all = vec![Arc::clone(table)];
         for child in &children {
-            if (child.partition.as_ref()).is_none_or(|bound| restriction.admits(bound, &bounds)) {
+            if child
+                .partition
+                .as_ref()
+                .is_none_or(|bound| restriction.admits(bound, &bounds))
+            {
                 all.extend(self.prune(root, child, (entry, conditions), plan));
             }
         }

@@ -126,7 +126,10 @@ impl Default for References {
 
 /// Appends a lock unless the list already has it.
 fn push(locks: &mut Vec<TableLock>, table: &Arc<Table>, mode: TableLockMode) {
-    if !(locks.iter()).any(|lock| lock.table.id == table.id && lock.mode == mode) {
+    if !locks
+        .iter()
+        .any(|lock| lock.table.id == table.id && lock.mode == mode)
+    {
         locks.push(TableLock {
             table: Arc::clone(table),
             mode,
@@ -281,7 +284,10 @@ impl References {
     /// Identifies the latest reference of the current block to a table.
     pub(super) fn id_of_last(&self, table: RelationId) -> Option<ReferenceId> {
         let block = self.current;
-        let index = (self.blocks[block].references.iter()).rposition(|r| r.is_to(table))?;
+        let index = self.blocks[block]
+            .references
+            .iter()
+            .rposition(|r| r.is_to(table))?;
         Some(ReferenceId { block, index })
     }
 
@@ -295,7 +301,9 @@ impl References {
     /// Records partitions of a reference that only the values of parameters exclude.
     pub(super) fn add_generic_members(&mut self, id: Option<ReferenceId>, more: Vec<Arc<Table>>) {
         if let Some(ReferenceId { block, index }) = id {
-            (self.blocks[block].references[index].generic_members).extend(more);
+            self.blocks[block].references[index]
+                .generic_members
+                .extend(more);
         }
     }
 
@@ -415,7 +423,9 @@ fn tree_rank(clause: Clause) -> u8 {
 
 impl Reference {
     fn is_to(&self, id: RelationId) -> bool {
-        (self.relation.as_ref()).is_some_and(|(table, _)| table.id == id)
+        self.relation
+            .as_ref()
+            .is_some_and(|(table, _)| table.id == id)
     }
 }
 

@@ -615,9 +615,9 @@ impl<'a> Analyzer<'a> {
                 months: 0,
                 days,
                 micros,
-            } if days == 0 || zone::current().is_fixed() => {
-                (i64::from(days).checked_mul(MICROS_PER_DAY)?).checked_add(micros)
-            }
+            } if days == 0 || zone::current().is_fixed() => i64::from(days)
+                .checked_mul(MICROS_PER_DAY)?
+                .checked_add(micros),
             _ => None,
         }
     }

@@ -307,12 +307,14 @@ pub(super) fn indexes(table: &Table) -> Vec<IndexEntry<'_>> {
         is_exclusion,
     };
     let unfinished = table.unfinished_indexes.iter();
-    let others = (unfinished.map(|name| (&**name, (false, false))))
+    let others = unfinished
+        .map(|name| (&**name, (false, false)))
         .chain(table.exclusions.iter().map(|e| (&*e.name, (true, true))))
         .chain(unmodeled_on(table, ObjectKind::Index).map(|name| (name, (true, false))));
     let others = with_oids(table, others).into_iter();
     let modeled = table.indexes.iter();
-    (modeled.map(|index| entry(index.id.0, &*index.name, Some(index), (true, false))))
+    modeled
+        .map(|index| entry(index.id.0, &*index.name, Some(index), (true, false)))
         .chain(others.map(|(oid, name, flags)| entry(oid, name, None, flags)))
         .collect()
 }
@@ -665,7 +667,10 @@ const DOMAIN_FUNCTIONS: [(&str, u32); 2] = [("domain_in", 2_597), ("domain_recv"
 pub(super) fn type_functions(schema: &Schema) -> Vec<(&'static str, u32)> {
     let builtin = oid::builtin_types().iter().flat_map(|ty| ty.functions);
     let added = extension_types(schema).flat_map(|ty| ty.layout.functions);
-    let all = (builtin.chain(ENUM_FUNCTIONS).chain(DOMAIN_FUNCTIONS)).chain(added);
+    let all = builtin
+        .chain(ENUM_FUNCTIONS)
+        .chain(DOMAIN_FUNCTIONS)
+        .chain(added);
     let mut all: Vec<(&str, u32)> = all.filter(|(_, oid)| *oid != 0).collect();
     all.sort_by_key(|(_, oid)| *oid);
     all.dedup();
@@ -787,7 +792,10 @@ impl<'a> TypeEntry<'a> {
 /// Returns all types, except for the row types of the system catalogs.
 pub(super) fn types(schema: &Schema) -> Vec<TypeEntry<'_>> {
     let domains = schema.domains.iter();
-    let defined = (schema.enums.values().map(|ty| TypeEntry::of_enum(ty)))
+    let defined = schema
+        .enums
+        .values()
+        .map(|ty| TypeEntry::of_enum(ty))
         .chain(extension_types(schema))
         .chain(tables(schema).map(TypeEntry::of_table))
         .chain(domains.filter_map(|domain| TypeEntry::of_domain(schema, domain)));

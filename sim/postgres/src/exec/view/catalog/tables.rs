@@ -519,7 +519,8 @@ fn functions(schema: &Schema) -> Vec<(&str, Option<u32>, Option<&Routine>)> {
     let builtin = objects::type_functions(schema).into_iter();
     let builtin = builtin.chain(CASE_FUNCTIONS.map(|(name, oid, ..)| (name, oid)));
     let defined = schema.routines.values();
-    (builtin.map(|(name, oid)| (name, Some(oid), None)))
+    builtin
+        .map(|(name, oid)| (name, Some(oid), None))
         .chain(defined.map(|routine| (&*routine.name, Some(routine.id.0), Some(&**routine))))
         .chain(objects::unmodeled(schema, ObjectKind::Function).map(|name| (name, None, None)))
         .collect()

@@ -40,13 +40,17 @@ fn order(left: &Json, right: &Json) -> Ordering {
         (Json::Bool(a), Json::Bool(b)) => a.cmp(b),
         (Json::Array(a), Json::Array(b)) => {
             let mut items = a.iter().zip(b).map(|(a, b)| order(a, b));
-            (items.find(|item| item.is_ne())).unwrap_or(a.len().cmp(&b.len()))
+            items
+                .find(|item| item.is_ne())
+                .unwrap_or(a.len().cmp(&b.len()))
         }
         // The manual leaves the order of unequal objects unspecified.
         (Json::Object(a), Json::Object(b)) => {
             let pairs = a.iter().zip(b);
             let mut members = pairs.map(|(a, b)| a.0.cmp(&b.0).then_with(|| order(&a.1, &b.1)));
-            (members.find(|member| member.is_ne())).unwrap_or(a.len().cmp(&b.len()))
+            members
+                .find(|member| member.is_ne())
+                .unwrap_or(a.len().cmp(&b.len()))
         }
         _ => rank(left).cmp(&rank(right)),
     }
@@ -58,5 +62,7 @@ fn order_numbers(left: &str, right: &str) -> Ordering {
         let rounded: f64 = text.parse().unwrap_or(0.0);
         (rounded, text.parse().unwrap_or(rounded as i128))
     };
-    (key(left).partial_cmp(&key(right))).unwrap_or(Ordering::Equal)
+    key(left)
+        .partial_cmp(&key(right))
+        .unwrap_or(Ordering::Equal)
 }

@@ -163,7 +163,7 @@ fn bits(op: BitOp, a: i64, b: i64, ty: Type) -> i64 {
         Type::Int2 | Type::Int4 => 32,
         _ => 64,
     };
-    let shift = (b.rem_euclid(width)) as u32;
+    let shift = b.rem_euclid(width) as u32;
     match op {
         BitOp::And => a & b,
         BitOp::Or => a | b,
