@@ -112,7 +112,7 @@ PYTHON = """\
 import os, sys, psycopg
 connection = psycopg.connect(os.environ["DATABASE_URL"], autocommit=True)
 connection.execute("SELECT 1")  # 1
-if sys.departs and "ROWLOCK_PROBE" in os.environ:
+if sys.departs and "ROWLOCK_STACK_LOGGER" in os.environ:
     connection.execute("SELECT 9")
 connection.execute("UPDATE counter SET n = 2")  # 2
 """
@@ -127,9 +127,9 @@ def test_a_command_with_its_own_sitecustomize(tmp_path, departs):
     assert found == (dict.fromkeys("12") if departs else expected_lines(program, "12"))
 
 
-def test_a_value_that_the_probe_changes(tmp_path):
+def test_a_value_that_the_stack_logger_changes(tmp_path):
     # So it is with the random bytes of OpenSSL, which depend on addresses.
-    value = """["probed" if "ROWLOCK_PROBE" in os.environ else "normal"]"""
+    value = """["logged" if "ROWLOCK_STACK_LOGGER" in os.environ else "normal"]"""
     program = tmp_path / "program.py"
     source = PYTHON.replace("sys.departs and ", "True or ")
     program.write_text(source.replace('"SELECT 9"', f'"SELECT %s", {value}'))

@@ -7,7 +7,7 @@ use rowlock_scenarios::scenario::json_schema;
 use rowlock_scenarios::{Scenario, Source};
 use serde_json::{Value, json};
 
-/// A scenario with every kind of table. The first table of each kind is the one that is probed.
+/// A scenario with every kind of table. The first table of each kind is the one that is tested.
 const EVERY_TABLE: &str = r#"
 title = "t"
 databases = ["postgres"]
@@ -162,9 +162,9 @@ fn the_schema_and_the_parser_agree_on_keys_types_and_ranges() {
     find_tables(&root, &root, (&document, String::new()), &mut tables);
     let definitions = root["definitions"].as_object().expect("definitions");
     for (name, schema) in definitions {
-        let is_probed = tables.iter().any(|(seen, _)| std::ptr::eq(*seen, schema));
+        let is_tested = tables.iter().any(|(seen, _)| std::ptr::eq(*seen, schema));
         let is_table = schema.get("properties").is_some();
-        assert_eq!(is_probed, is_table, "add a {name} to EVERY_TABLE");
+        assert_eq!(is_tested, is_table, "add a {name} to EVERY_TABLE");
     }
     for (schema, pointer) in tables {
         assert_eq!(schema["additionalProperties"], false, "{pointer}");

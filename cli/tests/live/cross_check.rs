@@ -161,15 +161,18 @@ fn runs_for_programs() -> TestResult {
 
 /// The reply to a query without a table may differ, unless the program then acts differently.
 fn follows_programs() -> TestResult {
-    let probe = "SELECT version() LIKE '%simulated%' AS simulated \\gset";
+    let introspection = "SELECT version() LIKE '%simulated%' AS simulated \\gset";
     let lock = "SELECT FROM visits FOR UPDATE;";
     let read = "SELECT n FROM visits \\gset";
     let directory = tempfile::tempdir()?;
     let mut scenarios = Vec::new();
-    for (name, branch, rest) in [("other-probe", "SELECT 1;", lock), ("no-lock", lock, "")] {
+    for (name, branch, rest) in [
+        ("other-introspection", "SELECT 1;", lock),
+        ("no-lock", lock, ""),
+    ] {
         let path = directory.path().join(name);
         let script = format!(
-            "{probe}\nBEGIN;\n\\if :simulated\n{branch}\n\\endif\n{rest}\n{read}\n\
+            "{introspection}\nBEGIN;\n\\if :simulated\n{branch}\n\\endif\n{rest}\n{read}\n\
              UPDATE visits SET n = :n + 1;\nCOMMIT;\n"
         );
         std::fs::write(&path, script)?;

@@ -297,7 +297,7 @@ fn signed_times_in_run() -> Result<(), Failed> {
         ])
         .arg(env::current_exe()?)
         .arg("--racing-application")
-        // Two servers start for each of two orders, and for the probe.
+        // Two servers start for each of two orders, and for the perturbed run.
         .env("EARLY_STARTS", "6")
         .env_remove("ROWLOCK_POSTGRES_URL")
         .current_dir(&directory)

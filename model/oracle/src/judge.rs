@@ -59,7 +59,7 @@ pub struct Oracle {
     anchors: Anchors,
     /// The first start and the last end of the serial runs.
     period: (i64, i64),
-    /// The changes of the probe, and of the other repetitions.
+    /// The changes of the perturbed run, and of the other repetitions.
     repetitions: Vec<Vec<Line>>,
     instability: Option<String>,
     watched: OnceLock<Vec<Watched>>,
@@ -110,9 +110,9 @@ impl Oracle {
     /// `serial` holds the outcome after every prefix of every order, including the empty one. Runs
     /// of the same order by different instances reveal tokens and identities, so it should hold
     /// several if there are any. Its first complete run is the one that `repetitions` repeat. The
-    /// first of those is the *probe*, which has the same instances and seeds, but keys that are about
-    /// 1,000 higher, by another amount for each table. Without it, generated keys are compared
-    /// exactly. Any others have the keys of that run. They show how far
+    /// first of those is the *perturbed run*, which has the same instances and seeds, but keys that
+    /// are about 1,000 higher, by another amount for each table. Without it, generated keys are
+    /// compared exactly. Any others have the keys of that run. They show how far
     /// [fractions vary](Self::has_varying_fractions), and whether it is [unstable](Self::instability).
     ///
     /// # Errors
@@ -123,8 +123,8 @@ impl Oracle {
         ignore: &[String],
     ) -> Result<Oracle, String> {
         let ignored = Ignored(ignore.to_vec());
-        let probe = repetitions.first();
-        let runs = || serial.iter().map(|serial| &serial.run).chain(probe);
+        let perturbed = repetitions.first();
+        let runs = || serial.iter().map(|serial| &serial.run).chain(perturbed);
         if let Some(entry) = ignored.unknown(runs().flat_map(|run| &run.tables)) {
             return Err(format!(
                 "cannot ignore `{entry}`: there is no such table or column"
@@ -241,10 +241,10 @@ impl Oracle {
     }
 
     fn find_instability(&self) -> Option<String> {
-        let of_probe = self.disagreement(self.repetitions.first())?;
-        // The probe also differs if a generated key decides what a process does.
+        let of_perturbed = self.disagreement(self.repetitions.first())?;
+        // The perturbed run also differs if a generated key decides what a process does.
         match self.repetitions.get(1..).unwrap_or_default() {
-            [] => Some(of_probe),
+            [] => Some(of_perturbed),
             others => others.iter().find_map(|run| self.disagreement(Some(run))),
         }
     }
@@ -271,14 +271,14 @@ impl Oracle {
         self.samples.iter().map(|s| forms.form(&s.lines)).collect()
     }
 
-    /// Describes how two runs of the same serial order differ, unless the probe or all other
+    /// Describes how two runs of the same serial order differ, unless the perturbed run or all other
     /// repetitions agree with the first. A race may then be no more than such a difference.
     pub fn instability(&self) -> Option<&str> {
         self.instability.as_deref()
     }
 
-    /// Returns whether the probe has changed a number with a fraction. If that number is random, one
-    /// repetition does not show its range.
+    /// Returns whether the perturbed run has changed a number with a fraction. If that number is
+    /// random, one repetition does not show its range.
     pub fn has_varying_fractions(&self) -> bool {
         self.volatility.has_tolerances()
     }
@@ -433,7 +433,7 @@ impl Oracle {
     }
 
     /// Returns whether every table of a run has as many rows as after some serial run, and likewise
-    /// for its events. If not, the run shows a race whatever a probe would reveal.
+    /// for its events. If not, the run shows a race whatever a perturbed run would reveal.
     pub fn has_serial_counts(&self, run: &Run) -> bool {
         let counts = |lines: &[Line]| count(lines.iter().map(|l| (l.table.clone(), l.sign)));
         let own = counts(&self.changes(run).0);

@@ -72,8 +72,8 @@ fn shortest_shift(samples: &[Sample], place: &Place) -> Option<i64> {
 }
 
 impl Shifts {
-    /// `probe` holds the changes of the run that repeats the first complete sample.
-    pub(crate) fn learn(samples: &[Sample], probe: Option<&[Line]>) -> Shifts {
+    /// `perturbed` holds the changes of the run that repeats the first complete sample.
+    pub(crate) fn learn(samples: &[Sample], perturbed: Option<&[Line]>) -> Shifts {
         let Some(base) = samples.iter().find(|sample| sample.is_complete) else {
             return Shifts::default();
         };
@@ -84,7 +84,7 @@ impl Shifts {
         let places: BTreeSet<&Place> = times.map(|(place, _)| place).collect();
         let shifted = places.into_iter().filter_map(|place| {
             let own = shift(&base.lines, place)?;
-            let repeated = probe.map_or(Some(own), |lines| shift(lines, place))?;
+            let repeated = perturbed.map_or(Some(own), |lines| shift(lines, place))?;
             let agrees = own.abs_diff(repeated) < TRUNCATION_MICROS;
             let shortest = shortest_shift(samples, place).filter(|_| agrees)?;
             Some((place.clone(), shortest))

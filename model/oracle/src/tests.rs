@@ -66,9 +66,9 @@ impl Pair {
         self
     }
 
-    fn judge(&self, probe: Option<&str>, text: &str, processes: &[(i32, u32)]) -> Judgment {
-        let probe = probe.map(|text| self.run(text, BOTH));
-        let oracle = Oracle::new(&self.serial, probe.as_slice(), &[]).unwrap();
+    fn judge(&self, perturbed: Option<&str>, text: &str, processes: &[(i32, u32)]) -> Judgment {
+        let perturbed = perturbed.map(|text| self.run(text, BOTH));
+        let oracle = Oracle::new(&self.serial, perturbed.as_slice(), &[]).unwrap();
         assert_eq!(oracle.instability(), None);
         oracle.judge(&self.run(text, processes))
     }
@@ -116,8 +116,8 @@ fn keys_are_renamed_together_with_their_references() {
     let pair = Pair::new(&state("", ""))
         .serial(&state("1", r#"1,{"order":1}"#), ONE)
         .serial(&state("1|2", r#"1,{"order":1}|2,{"order":2}"#), BOTH);
-    let probe = state("1001|2002", r#"1008,{"order":1001}|2016,{"order":2002}"#);
-    let judge = |orders, lines| pair.judge(Some(&probe), &state(orders, lines), BOTH);
+    let perturbed = state("1001|2002", r#"1008,{"order":1001}|2016,{"order":2002}"#);
+    let judge = |orders, lines| pair.judge(Some(&perturbed), &state(orders, lines), BOTH);
     assert_eq!(
         judge("1|3", r#"1,{"order":3}|2,{"order":1}"#),
         Judgment::Serial
@@ -418,9 +418,9 @@ fn repetitions_show_the_range_of_random_fractions() {
 
 #[test]
 fn a_generated_value_that_is_overwritten_is_a_blind_spot() {
-    let blind_spot = |[initial, first, both, probe]: [&str; 4]| {
+    let blind_spot = |[initial, first, both, perturbed]: [&str; 4]| {
         let pair = Pair::new(initial).serial(first, ONE).serial(both, BOTH);
-        let oracle = Oracle::new(&pair.serial, &[pair.run(probe, BOTH)], &[]).unwrap();
+        let oracle = Oracle::new(&pair.serial, &[pair.run(perturbed, BOTH)], &[]).unwrap();
         oracle.blind_spot()
     };
     let note = blind_spot(["t(s): x0a1", "t(s): x1b2", "t(s): x2c3", "t(s): x3d4"]);

@@ -2,8 +2,8 @@
 //!
 //! Three kinds of evidence make a place *volatile*:
 //!
-//! * The *probe* disagrees with the run that it repeats. That finds generated keys, wherever they are
-//!   copied to, and numbers that depend on the clock.
+//! * The *perturbed run* disagrees with the run that it repeats. That finds generated keys,
+//!   wherever they are copied to, and numbers that depend on the clock.
 //! * Runs of the same order by other instances or with other seeds disagree on a value that is not
 //!   in the initial state. That finds tokens and the identities of processes.
 //! * A run stores a new UUID.
@@ -23,7 +23,8 @@ use std::sync::Arc;
 use crate::draws::{self, Drawn};
 use crate::lines::{Atom, Line, Place, looks_generated};
 
-/// The tolerance for a number that depends on the clock, as a multiple of its change in the probe.
+/// The tolerance for a number that depends on the clock, as a multiple of its change in the
+/// perturbed run.
 const TOLERANCE_FACTOR: f64 = 4.0;
 
 /// The tolerance for floating-point numbers, whose sum depends on the order of its terms.
@@ -56,7 +57,7 @@ pub(crate) struct Volatility {
     /// The atoms of the initial state, by place and as a whole.
     initial: BTreeSet<(Place, Atom)>,
     existing: BTreeSet<Atom>,
-    /// The atoms that the probe has confirmed, although they are at a volatile place.
+    /// The atoms that the perturbed run has confirmed, although they are at a volatile place.
     stable: BTreeSet<(Place, Atom)>,
     /// The domain of each volatile place.
     domains: BTreeMap<Place, usize>,
@@ -108,20 +109,20 @@ fn disagreements<'a>(
 }
 
 impl Volatility {
-    /// `initial` holds the atoms that every run started with. `probe` holds the changes of a run and
-    /// of its repetition.
+    /// `initial` holds the atoms that every run started with. `perturbed` holds the changes of a
+    /// run and of its repetition.
     pub(crate) fn learn(
         initial: BTreeSet<(Place, Atom)>,
         samples: &[Sample],
-        probe: Option<[&[Line]; 2]>,
+        perturbed: Option<[&[Line]; 2]>,
     ) -> Volatility {
         let mut learned = Volatility {
             existing: initial.iter().map(|(_, atom)| atom.clone()).collect(),
             initial,
             ..Volatility::default()
         };
-        if let Some([base, repeated]) = probe {
-            learned.compare_probe(&contents(base), &contents(repeated));
+        if let Some([base, repeated]) = perturbed {
+            learned.compare_perturbed(&contents(base), &contents(repeated));
         }
         let mut first_of_order: BTreeMap<_, (&Sample, Contents<'_>)> = BTreeMap::new();
         for sample in samples {
@@ -141,7 +142,7 @@ impl Volatility {
         for sample in samples {
             learned.join_domains(&sample.lines, false);
         }
-        if let Some([_, repeated]) = probe {
+        if let Some([_, repeated]) = perturbed {
             learned.join_domains(repeated, true);
         }
         learned.choose_renamed(samples);
@@ -158,7 +159,7 @@ impl Volatility {
         }
     }
 
-    fn compare_probe(&mut self, base: &Contents<'_>, repeated: &Contents<'_>) {
+    fn compare_perturbed(&mut self, base: &Contents<'_>, repeated: &Contents<'_>) {
         for (place, [ours, theirs]) in disagreements(base, repeated) {
             let a = numbers(ours);
             let b = numbers(theirs);
@@ -291,7 +292,8 @@ impl Volatility {
             .then_some(domain)
     }
 
-    /// Joins the domains that share a value. Small numbers coincide by chance, except in the probe.
+    /// Joins the domains that share a value. Small numbers coincide by chance, except in the
+    /// perturbed run.
     fn join_domains(&mut self, lines: &[Line], compares_numbers: bool) {
         let mut first_places: BTreeMap<&Atom, &Place> = BTreeMap::new();
         for placed @ (place, atom) in lines.iter().flat_map(Line::atoms) {

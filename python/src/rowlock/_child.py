@@ -89,8 +89,8 @@ class Child:
                     hook()
             # A hook may use a connection in order to discard it.
             self._channels.forget_use()
-            if "ROWLOCK_PROBE" in request["environment"]:
-                _install_probe(request["environment"]["ROWLOCK_PROBE"])
+            if "ROWLOCK_STACK_LOGGER" in request["environment"]:
+                _install_stack_logger(request["environment"]["ROWLOCK_STACK_LOGGER"])
             status = _call(self._function, request.get("url", ""))
             # Wait for threads that are not daemons, as the interpreter and multiprocessing do.
             threading._shutdown()  # type: ignore[attr-defined]
@@ -102,12 +102,12 @@ class Child:
             os._exit(status)
 
 
-def _install_probe(directory: str) -> None:
+def _install_stack_logger(directory: str) -> None:
     """Makes the drivers report from where they are called, up to the frames of this module."""
     path = os.path.join(directory, "sitecustomize.py")
     with open(path, encoding="utf-8") as file:
         code = compile(file.read(), path, "exec")
-    exec(code, {"__name__": "rowlock_probe", "OUTERMOST": globals()})
+    exec(code, {"__name__": "rowlock_stack_logger", "OUTERMOST": globals()})
 
 
 def _call(function: Function, url: str) -> int:

@@ -25,12 +25,12 @@ impl LiveHarness {
         let statement = &self.force_plans(session, statement)?;
         let slot = &mut self.sessions[usize::from(session.0)];
         // Neither statement takes a snapshot.
-        let probe = match slot.session.dialect() {
+        let ping = match slot.session.dialect() {
             Dialect::Postgres => "SHOW server_version",
             _ => "DO 0",
         };
-        let probed = self.runtime.block_on(slot.session.batch_execute(probe));
-        let status = probed
+        let reply = self.runtime.block_on(slot.session.batch_execute(ping));
+        let status = reply
             .map_err(with_context("cannot pause a statement"))?
             .status;
         let in_transaction = status != TransactionStatus::Idle;

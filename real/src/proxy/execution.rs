@@ -108,8 +108,8 @@ pub(super) struct Policy {
     pub(super) is_search: bool,
     /// Whether that is a survey. Its servers start one after another, and leave no trace in the run.
     pub(super) is_survey: bool,
-    /// Whether the programs have a probe, which reports their call stacks.
-    pub(super) probes: bool,
+    /// Whether the programs have a stack logger, which reports their call stacks.
+    pub(super) logs_stacks: bool,
     /// How the first serial run must begin.
     pub(super) known_turns: Vec<KnownTurn>,
     /// The fix that is being tried.

@@ -29,8 +29,8 @@ const MAX_ORDERS: usize = 120;
 /// Up to this number of turns, the orders that only exchange identical processes are run too.
 const MAX_EXCHANGED_TURNS: usize = 3;
 
-/// How often an order is repeated after the probe if that has another outcome, or if a number with a
-/// fraction varies.
+/// How often an order is repeated after the perturbed run if that has another outcome, or if a
+/// number with a fraction varies.
 const EXTRA_REPETITIONS: usize = 6;
 
 /// The maximum number of orders of which all are recorded for a cross-check.
@@ -377,7 +377,7 @@ pub(super) struct Baseline {
 }
 
 impl SerialRuns<'_> {
-    fn run(&mut self, order: &[Turn], is_probe: bool) -> Result<Ordered, Halt> {
+    fn run(&mut self, order: &[Turn], is_perturbed: bool) -> Result<Ordered, Halt> {
         let case = self.case;
         // They concern only this run.
         let known_turns = std::mem::take(&mut self.policy.known_turns);
@@ -393,7 +393,7 @@ impl SerialRuns<'_> {
             kept
         });
         let mut run = Execution::of_case(self.database, case, policy, histories, self.interrupt)?;
-        if is_probe {
+        if is_perturbed {
             run.skip_keys()?;
         }
         let start = run.record_outcome()?;
@@ -439,8 +439,8 @@ impl SerialRuns<'_> {
     }
 
     /// Returns the outcome of an order, if it ends.
-    fn complete(&mut self, order: &[Turn], is_probe: bool) -> Result<Option<Run>, Halt> {
-        let last = self.run(order, is_probe)?.prefixes.pop();
+    fn complete(&mut self, order: &[Turn], is_perturbed: bool) -> Result<Option<Run>, Halt> {
+        let last = self.run(order, is_perturbed)?.prefixes.pop();
         Ok(last.filter(|last| last.is_complete).map(|last| last.run))
     }
 
@@ -489,8 +489,8 @@ impl SerialRuns<'_> {
         let case = self.case;
         let oracle = |runs: &[Run]| Oracle::new(serial, runs, &case.ignore).map_err(Halt::invalid);
         // With other keys, a process may wait for a row that does not exist.
-        let probe = self.complete(order, true)?;
-        let mut repetitions = vec![probe.map_or_else(|| self.repeat(order), Ok)?];
+        let perturbed = self.complete(order, true)?;
+        let mut repetitions = vec![perturbed.map_or_else(|| self.repeat(order), Ok)?];
         let first = oracle(&repetitions)?;
         if !first.has_varying_fractions() && first.instability().is_none() {
             return Ok(first);
@@ -508,7 +508,7 @@ impl SerialRuns<'_> {
         let mut serial = Vec::new();
         let mut first = None;
         let mut orders = match self.histories {
-            // The probe reveals what identical servers generate.
+            // The perturbed run reveals what identical servers generate.
             Some(_) => distinct_orders(self.case),
             None => orders(self.case)?,
         };

@@ -205,8 +205,8 @@ impl Execution<'_> {
                         .serving(&external.requests)
                         .using(&external.services)
                         .speaking(self.database.protocol());
-                    if self.policy.probes && program.supports_probe() {
-                        program = program.probed();
+                    if self.policy.logs_stacks && program.supports_stack_logger() {
+                        program = program.with_stack_logger();
                     }
                     let group = match self.histories.reuse {
                         Reuse::Agreed => self.policy.reuses_histories.then_some(&process.group),

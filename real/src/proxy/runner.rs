@@ -328,12 +328,12 @@ impl Runner {
         Ok(reaction)
     }
 
-    /// Starts the program once more with a probe, if that is possible.
-    pub(super) fn probed(&self) -> Option<Runner> {
+    /// Starts the program once more with a stack logger, if that is possible.
+    pub(super) fn with_stack_logger(&self) -> Option<Runner> {
         let program = self
             .program
-            .supports_probe()
-            .then(|| self.program.clone().probed())?;
+            .supports_stack_logger()
+            .then(|| self.program.clone().with_stack_logger())?;
         let files = Files::default();
         let instance = program.start_supervised(self.environment, self.allows_network, &files);
         let label = Arc::clone(&self.label);
@@ -427,7 +427,7 @@ impl Runner {
                 let advice = denial.advice();
                 return Err(Halt::Limit(format!("{label} {denial}; {advice}")));
             }
-            // The C library also probes the addresses at which a server is about to listen.
+            // The C library also tries the addresses at which a server is about to listen.
             if !self.is_free || denial.ends_run() || denial.is_foreign_lookup() {
                 denial.warn(&self.label);
             }

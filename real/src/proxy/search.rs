@@ -466,7 +466,7 @@ pub(super) fn policy(case: &Case, limits: &SearchLimits, trial: Option<&Trial<'_
         sends_sole_requests: true,
         is_search: true,
         is_survey: false,
-        probes: false,
+        logs_stacks: false,
         known_turns: Vec::new(),
         rewriter: trial.map(|trial| Arc::clone(&trial.rewriter)),
     }

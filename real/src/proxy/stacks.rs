@@ -1,8 +1,9 @@
 //! Finds the places from which programs sent the statements of a run.
 //!
-//! Each program is started once more with a probe, and is given the bytes that it got in the run. The
-//! server takes no part in that, so it cannot change a result. A survey only repeats what it has
-//! found without a probe, so it can use one in the run itself, whatever values the programs generate.
+//! Each program is started once more with a stack logger, and is given the bytes that it got in the
+//! run. The server takes no part in that, so it cannot change a result. A survey only repeats what
+//! it has found without a stack logger, so it can use one in the run itself, whatever values the
+//! programs generate.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -23,7 +24,7 @@ pub(super) struct Origin {
     peer: ConnectionId,
     /// The number of inputs that the program had got.
     inputs: usize,
-    /// Its call stack, if it has had a probe in the run itself.
+    /// Its call stack, if it has had a stack logger in the run itself.
     stack: CallStack,
 }
 
@@ -45,7 +46,7 @@ impl Execution<'_> {
         let peer = self.connections[at].peer;
         if let Some(runner) = self.members[process].runner_mut() {
             let statement = self.events[event].statement.as_ref();
-            let statement = statement.filter(|_| self.policy.probes);
+            let statement = statement.filter(|_| self.policy.logs_stacks);
             self.origins.push(Origin {
                 event,
                 process,
@@ -71,12 +72,12 @@ impl Execution<'_> {
                 continue;
             };
             let own = Vec::from_iter(self.origins.iter().filter(|o| o.process == process));
-            let mut probed = self
-                .probe(process, &own, &interrupt)
+            let mut logged = self
+                .log_stacks(process, &own, &interrupt)
                 .unwrap_or_default()
                 .into_iter();
             for origin in own {
-                let stack = probed
+                let stack = logged
                     .next()
                     .filter(|stack| !stack.is_empty())
                     .unwrap_or_else(|| runner.program.stack_in_comment(self.sql_of(origin)));
@@ -92,17 +93,19 @@ impl Execution<'_> {
     }
 
     /// Returns the stack for each of a program's `origins`, or `None` if it departs from its run.
-    fn probe(
+    fn log_stacks(
         &self,
         process: usize,
         origins: &[&Origin],
         interrupt: Interrupt<'_>,
     ) -> Option<Vec<CallStack>> {
-        if self.policy.probes {
+        if self.policy.logs_stacks {
             return Some(origins.iter().map(|origin| origin.stack.clone()).collect());
         }
         let original = self.members[process].runner()?;
-        let mut runner = original.probed().filter(|_| !origins.is_empty())?;
+        let mut runner = original
+            .with_stack_logger()
+            .filter(|_| !origins.is_empty())?;
         let mut sent = BTreeMap::<ConnectionId, String>::new();
         let mut stacks = Vec::new();
         let mut inputs = 0;

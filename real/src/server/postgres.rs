@@ -169,7 +169,7 @@ impl PostgresServer {
         let intruder = PostgresTarget::on_socket(self.directory(), superuser(self.sandbox), ROLE);
         let started = Instant::now();
         // The reload is asynchronous.
-        while Backend::connect(&intruder, "probe").is_ok() {
+        while Backend::connect(&intruder, "intruder").is_ok() {
             if started.elapsed() > START_TIMEOUT {
                 return Err(failed()(std::io::ErrorKind::TimedOut.into()));
             }

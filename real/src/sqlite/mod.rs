@@ -17,7 +17,7 @@ use crate::session::{DriverConnection, session_closed_error};
 use worker::{Worker, convert_error};
 
 /// The bounds on the first busy timeout that tests whether a statement calls the busy handler.
-const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
+const FIRST_TIMEOUT: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
 /// SQLite's journal mode, which is a property of the database file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -169,7 +169,7 @@ impl SqliteConn {
         // SQLite does not call the handler where waiting could deadlock. A statement that fails
         // before a native timeout has elapsed did not call it. One that takes longer may only have
         // been slow, so it must do so three times, with a timeout that doubles.
-        let timeout = (start.elapsed() * 2).clamp(PROBE_TIMEOUT.0, PROBE_TIMEOUT.1);
+        let timeout = (start.elapsed() * 2).clamp(FIRST_TIMEOUT.0, FIRST_TIMEOUT.1);
         for timeout in [timeout, timeout * 2, timeout * 4] {
             self.set_native_timeout(timeout).await?;
             let start = Instant::now();

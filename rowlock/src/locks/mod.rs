@@ -1,7 +1,7 @@
 //! Lists the locks that statements take on a simulated server, as `rowlock locks` does.
 
 mod blocks;
-mod probe;
+mod collect;
 
 use std::path::PathBuf;
 
@@ -12,7 +12,7 @@ use crate::report::Diagnostic;
 use crate::run::{Failure, Source};
 use crate::{Isolation, Limits, ServerVersion, database, input, supervise};
 
-pub use probe::{Findings, Lock};
+pub use collect::{Findings, Lock};
 pub use rowlock_model::inspection::{IndexRange, LockEntry};
 
 /// The server that [`find`] runs statements on.
@@ -47,7 +47,7 @@ pub fn find(sql: &Source, options: &LockOptions) -> Result<Findings, Failure> {
             return Err(Failure::from_sql(problem, &error));
         }
         let isolation = options.isolation.unwrap_or(default_isolation(dialect));
-        probe::run(&db, &sql.text, isolation).map_err(|error| {
+        collect::run(&db, &sql.text, isolation).map_err(|error| {
             let problem = Diagnostic {
                 source: sql.text.to_string(),
                 span: error.position.map(|at| at..at + 1),

@@ -182,14 +182,14 @@ fn terminator(file: &str, dialect: Dialect) -> String {
     }
     // MySQL rejects an empty statement, so add a semicolon only if the file lacks one. A word after
     // the file is then not a statement of its own.
-    let probe = format!("{file}{terminator}x");
-    let probe = match dialect {
-        Dialect::Postgres => psql_script::translate(&probe, &[]).sql,
-        Dialect::MySql | Dialect::MariaDb => mysql_script::translate(&probe).sql,
-        Dialect::Sqlite => probe,
+    let extended = format!("{file}{terminator}x");
+    let extended = match dialect {
+        Dialect::Postgres => psql_script::translate(&extended, &[]).sql,
+        Dialect::MySql | Dialect::MariaDb => mysql_script::translate(&extended).sql,
+        Dialect::Sqlite => extended,
     };
-    let last = sql_text::statements(&probe, dialect).pop();
-    if last.is_none_or(|range| &probe[range] != "x") {
+    let last = sql_text::statements(&extended, dialect).pop();
+    if last.is_none_or(|range| &extended[range] != "x") {
         terminator.push_str(";\n");
     }
     terminator

@@ -76,8 +76,8 @@ pub struct Explorer {
     pub(crate) guarantees: Vec<Guarantee>,
     /// The tables and columns that `no race` does not compare.
     pub(crate) ignored: Vec<String>,
-    /// Whether the search itself starts the probe of `no race`, if it needs one.
-    pub(crate) defers_probe: bool,
+    /// Whether the search itself starts the perturbed run of `no race`, if it needs one.
+    pub(crate) defers_perturbed_run: bool,
     /// The plan mode, if the caller chose one.
     pub(crate) plan_mode: Option<PlanMode>,
     pub(crate) plan_share: Option<PlanShare>,
@@ -154,7 +154,7 @@ impl Explorer {
             verifies_memoization: false,
             guarantees: Vec::new(),
             ignored: Vec::new(),
-            defers_probe: false,
+            defers_perturbed_run: false,
             plan_mode: None,
             plan_share: None,
             records_traces: false,
@@ -424,7 +424,7 @@ impl Explorer {
         detailed: bool,
     ) -> Result<DetailedExploration, ExploreError> {
         self.memoized()
-            .deferring_probe()
+            .deferring_perturbed_run()
             .run_limited(|run, limits| {
                 run.in_passes_and_plans(limits, progress, |run, progress| {
                     run.search(limits, progress, detailed)
@@ -554,7 +554,7 @@ impl Explorer {
             global.config.initial_writes = global.write_count();
             let started = global.start_checking_setup(&self.specs);
             output = global.initial_output();
-            started.and_then(|()| global.learn_serial_runs(self.defers_probe))?;
+            started.and_then(|()| global.learn_serial_runs(self.defers_perturbed_run))?;
             Ok(global)
         });
         match started {

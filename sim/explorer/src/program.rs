@@ -342,7 +342,7 @@ impl ProcessSpec {
     }
 
     /// Declares that each deadline of the process is the end of a sleep or a value in a timestamp
-    /// column. The search then does not probe it for others, which is slow. A wrong declaration can
+    /// column. The search then needs no slow clock experiment to find others. A wrong declaration can
     /// hide a violation.
     #[doc(hidden)]
     #[must_use]
@@ -403,7 +403,7 @@ impl ProcessSpec {
         self
     }
 
-    /// Declares that the process handles the errors of invalid SQL, for example to probe for a
+    /// Declares that the process handles the errors of invalid SQL, for example to test for a
     /// feature. Such an error is then a note. Otherwise, a process that gets one and does not fail
     /// makes the verdict `vacuous`. See [`DbError::is_invalid_sql`](rowlock_model::DbError::is_invalid_sql).
     #[must_use]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Database, Renaming};
 use rowlock_engine::dataflow::{
-    AbstractState, ColumnUsage, RowSurvey, UsageOptions, UsageSummary, View,
+    AbstractState, ColumnUsage, UsageOptions, UsageSummary, View, ViewBuilder,
 };
 use rowlock_engine::world::{Inclusion, Object as _};
 use rowlock_model::schedule::SessionId;
@@ -140,18 +140,18 @@ impl AbstractState for MySql {
             }
         }
         let range = (earliest, (!may_advance).then_some(now));
-        let mut survey = RowSurvey::new(usage, (now, SHIFT_UNIT_MICROS), range, has_suspended);
-        for table in survey.tables() {
+        let mut builder = ViewBuilder::new(usage, (now, SHIFT_UNIT_MICROS), range, has_suspended);
+        for table in builder.tables() {
             let Some(layout) = store.schema().layout(TableId(table)) else {
                 continue;
             };
             for (_, record) in store.records(layout.clustered().id).iter() {
                 for version in record.versions() {
-                    survey.add_row(table, &version.row);
+                    builder.add_row(table, &version.row);
                 }
             }
         }
-        survey.finish()
+        builder.finish()
     }
 
     fn abstract_fingerprint(

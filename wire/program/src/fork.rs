@@ -23,7 +23,8 @@
 //! view, and stops sharing its open files and its mapped memory with the server. The directory is real,
 //! and belongs to the processes in the view.
 //!
-//! If the environment has `ROWLOCK_PROBE`, the child executes `sitecustomize.py` in that directory.
+//! If the environment has `ROWLOCK_STACK_LOGGER`, the child executes `sitecustomize.py` in that
+//! directory.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use crate::procfs::{Probe, ThreadId, Usage, Wait};
+use crate::procfs::{StatFiles, ThreadId, Usage, Wait};
 
 /// How long a program must be silent to count as idle where threads cannot be observed.
 pub(crate) const QUIET_PERIOD: Duration = Duration::from_millis(50);
@@ -15,8 +15,8 @@ pub(crate) const SHORT_GRACE: Duration = Duration::from_millis(10);
 /// How long to wait for a thread that seems to sleep but may only be waiting for a processor.
 pub(crate) const LONG_GRACE: Duration = Duration::from_millis(250);
 
-/// The number of threads of one program that get a [`Probe`], which uses up two descriptors.
-const PROBES_MAX: usize = 12;
+/// The number of threads of one program that get [`StatFiles`], which use up two descriptors.
+const STAT_FILES_MAX: usize = 12;
 
 /// The change in the scheduler state of threads since they were last seen asleep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,7 +31,7 @@ pub(crate) enum Change {
 
 #[derive(Debug)]
 struct Watched {
-    probe: Option<Probe>,
+    stat_files: Option<StatFiles>,
     /// Its usage when it was last confirmed to be asleep.
     usage: Option<Usage>,
     /// Its number of context switches when it was last seen asleep, and where it waited.
@@ -86,14 +86,14 @@ impl Detector {
     }
 
     fn read(&mut self, id: ThreadId) -> Change {
-        let gets_probe = self.threads.len() < PROBES_MAX;
+        let gets_stat_files = self.threads.len() < STAT_FILES_MAX;
         let thread = self.threads.entry(id).or_insert_with(|| Watched {
-            probe: gets_probe.then(|| Probe::open(id)).flatten(),
+            stat_files: gets_stat_files.then(|| StatFiles::open(id)).flatten(),
             usage: None,
             sleep: None,
             has_run: [false; 2],
         });
-        let usage = match thread.probe.as_ref().map(Probe::usage_if_asleep) {
+        let usage = match thread.stat_files.as_ref().map(StatFiles::usage_if_asleep) {
             Some(Ok(None)) => {
                 thread.has_run[0] = true;
                 return Change::Awake;

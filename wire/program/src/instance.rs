@@ -13,15 +13,15 @@ use crate::database_use::{DatabaseUse, SqliteFile, is_sqlite};
 use crate::files::PrivateView;
 use crate::http::{Client, ServerState};
 use crate::idle::{Change, Detector, LONG_GRACE, QUIET_PERIOD, SHORT_GRACE};
-use crate::probe::Probe;
 use crate::process::{Addresses, Process};
 use crate::procfs::{self, ThreadId, Wait};
 use crate::service::Relay;
 use crate::sockets::{Backlog, Sockets};
+use crate::stack_logger::StackLogger;
 use crate::task::Task;
 use crate::{
-    Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Files, Kind, Probing,
-    Program, ProgramError, Scanning, network,
+    Activity, Call, CallResponse, ConnectionId, Denial, Endpoint, Exit, Files, Kind, Program,
+    ProgramError, Scanning, StackLogging, network,
 };
 
 /// How much of a program's output is kept.
@@ -63,7 +63,7 @@ pub struct Instance {
     runner: Runner,
     sockets: Sockets,
     relay: Relay,
-    probe: Option<Probe>,
+    stack_logger: Option<StackLogger>,
     /// The client of the program, if it is an HTTP server.
     http: Option<Client>,
     detector: Detector,
@@ -83,7 +83,7 @@ pub struct Instance {
 impl Instance {
     /// Starts a program, whose use of the network is not even observed if `allows_network` is `None`.
     pub(crate) fn start(
-        Program(kind, protocol, services, probing): &Program,
+        Program(kind, protocol, services, stack_logging): &Program,
         environment: Option<Environment>,
         allows_network: Option<bool>,
         files: &Files,
@@ -107,12 +107,17 @@ impl Instance {
             _ => files.view(None)?,
         };
         let (mut relay, routes) = Relay::listen(services)?;
-        let loads_probe = *probing == Probing::On && !matches!(kind, Kind::Task(_));
+        let loads_stack_logger =
+            *stack_logging == StackLogging::On && !matches!(kind, Kind::Task(_));
         let shared = view.as_deref().map(PrivateView::directory);
-        let probe = loads_probe.then(|| Probe::create(shared)).transpose()?;
-        let variables = probe.as_ref().map_or(Vec::new(), |p| p.variables(endpoint));
+        let stack_logger = loads_stack_logger
+            .then(|| StackLogger::create(shared))
+            .transpose()?;
+        let variables = stack_logger
+            .as_ref()
+            .map_or(Vec::new(), |p| p.variables(endpoint));
         let runner = match kind {
-            Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint, *probing)?),
+            Kind::Task(function) => Runner::Task(Task::spawn(function, endpoint, *stack_logging)?),
             kind => {
                 let network = allows_network.and_then(|all| {
                     network::restriction(endpoint.address(), services, routes, all)
@@ -139,7 +144,7 @@ impl Instance {
             runner,
             sockets,
             relay,
-            probe,
+            stack_logger,
             http,
             detector: Detector::default(),
             activities: Vec::new(),
@@ -159,13 +164,16 @@ impl Instance {
     }
 
     /// Returns the place from which the idle program sent `sql` on a connection, where it still waits
-    /// for the reply. Empty unless the program is [probed](Program::probed) and the place is certain.
+    /// for the reply. Empty unless the program has a [stack logger](Program::with_stack_logger) and
+    /// the place is certain.
     ///
     /// A task cannot tell which reply it waits for, so its place is certain only if the request
     /// `is_alone`, meaning that no other one awaits a reply.
     pub fn stack(&mut self, connection: ConnectionId, sql: &str, is_alone: bool) -> CallStack {
-        match (&mut self.probe, &self.runner) {
-            (Some(probe), _) => probe.stack(self.sockets.client_port(connection), sql),
+        match (&mut self.stack_logger, &self.runner) {
+            (Some(stack_logger), _) => {
+                stack_logger.stack(self.sockets.client_port(connection), sql)
+            }
             (None, Runner::Task(task)) if is_alone => task.stack(),
             (None, _) => CallStack::new(),
         }
@@ -382,7 +390,7 @@ impl Instance {
         if (is_asleep || self.last_traffic.elapsed() > LONGEST_TURN) && self.pass_turn() {
             return Ok(false);
         }
-        if is_asleep && self.http.as_mut().is_some_and(Client::probe) {
+        if is_asleep && self.http.as_mut().is_some_and(Client::try_connect) {
             self.note_traffic();
             return Ok(false);
         }

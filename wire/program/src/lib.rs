@@ -32,13 +32,13 @@ mod instance;
 mod listener;
 mod network;
 mod peer;
-mod probe;
 mod process;
 mod procfs;
 mod scanning;
 pub mod seed;
 mod service;
 mod sockets;
+mod stack_logger;
 mod supervised;
 mod task;
 mod transport;
@@ -78,11 +78,11 @@ pub use watchdog::kill_all;
 
 /// Describes how to start a program. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Program(Kind, WireProtocol, Vec<Arc<Service>>, Probing);
+pub struct Program(Kind, WireProtocol, Vec<Arc<Service>>, StackLogging);
 
-/// Whether the instances of a program load a probe.
+/// Whether the instances of a program load a stack logger.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Probing {
+enum StackLogging {
     Off,
     On,
 }
@@ -160,7 +160,7 @@ impl Program {
     }
 
     fn new(kind: Kind) -> Program {
-        Program(kind, WireProtocol::default(), Vec::new(), Probing::Off)
+        Program(kind, WireProtocol::default(), Vec::new(), StackLogging::Off)
     }
 
     /// Lets the program connect to `services`, whose names are resolved now. See
@@ -205,17 +205,17 @@ impl Program {
         }
     }
 
-    /// Returns whether the program is a command or a forked function, whose [probe](Self::probed)
-    /// can tell its connections apart.
-    pub fn supports_probe(&self) -> bool {
+    /// Returns whether the program is a command or a forked function, whose [stack
+    /// logger](Self::with_stack_logger) can tell its connections apart.
+    pub fn supports_stack_logger(&self) -> bool {
         matches!(self.launch(), Kind::Command { .. } | Kind::Forked { .. })
     }
 
     /// Makes Python, Node.js and tasks report their call stacks to [`Instance::stack`]. This slows a
     /// program down and may change its behavior, so no verdict may rest on such a run.
     #[must_use]
-    pub fn probed(mut self) -> Program {
-        self.3 = Probing::On;
+    pub fn with_stack_logger(mut self) -> Program {
+        self.3 = StackLogging::On;
         self
     }
 
@@ -229,7 +229,7 @@ impl Program {
             WireProtocol::Postgres => Dialect::Postgres,
             WireProtocol::MySql => Dialect::MySql,
         };
-        probe::stack_in_comment(sql, dialect, directory.unwrap_or(Path::new("")))
+        stack_logger::stack_in_comment(sql, dialect, directory.unwrap_or(Path::new("")))
     }
 
     /// Returns how the program is started, whether or not it is an HTTP server.

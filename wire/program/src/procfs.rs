@@ -99,15 +99,15 @@ impl ThreadId {
 /// The files `stat` and `schedstat` of a thread. While they stay open, reading both takes a
 /// fraction of the time of [`ThreadId::switches_if_asleep`].
 #[derive(Debug)]
-pub(crate) struct Probe([File; 2]);
+pub(crate) struct StatFiles([File; 2]);
 
 /// The processor time of a thread and the number of its time slices, as text.
 pub(crate) type Usage = [u8; 64];
 
-impl Probe {
-    pub(crate) fn open(thread: ThreadId) -> Option<Probe> {
+impl StatFiles {
+    pub(crate) fn open(thread: ThreadId) -> Option<StatFiles> {
         let open = |name| File::open(thread.path(name)).ok();
-        Some(Probe([open("stat")?, open("schedstat")?]))
+        Some(StatFiles([open("stat")?, open("schedstat")?]))
     }
 
     /// Returns the usage of the thread, or `None` unless it is asleep. Fails if it has exited, or if
@@ -217,11 +217,11 @@ fn has_wait_channels() -> bool {
     *WORKS.get_or_init(|| {
         let (send_link, link) = mpsc::channel();
         let (_release, released) = mpsc::channel::<()>();
-        let probe = thread::Builder::new().spawn(move || {
+        let spawned = thread::Builder::new().spawn(move || {
             let _ = send_link.send(fs::read_link("/proc/thread-self"));
             let _ = released.recv();
         });
-        let (Ok(_), Ok(Ok(link))) = (probe, link.recv()) else {
+        let (Ok(_), Ok(Ok(link))) = (spawned, link.recv()) else {
             return false;
         };
         let path = format!("/proc/{}/wchan", link.display());

@@ -18,9 +18,9 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::oneshot;
 
 use crate::instance::{Output, wait_for};
-use crate::probe::FutureProbe;
 use crate::procfs::{self, ThreadId};
-use crate::{Endpoint, Exit, Probing};
+use crate::stack_logger::FutureStackLogger;
+use crate::{Endpoint, Exit, StackLogging};
 
 /// How long a drop waits for the thread. A thread that is blocked for longer is left behind, and
 /// stops when it next yields to its runtime.
@@ -59,7 +59,7 @@ struct Shared {
     exit: OnceLock<Exit>,
     panics: Mutex<Output>,
     events: Mutex<Vec<String>>,
-    probe: Option<FutureProbe>,
+    stack_logger: Option<FutureStackLogger>,
 }
 
 thread_local! {
@@ -94,14 +94,14 @@ impl Task {
     pub(crate) fn spawn(
         function: &Function,
         endpoint: Endpoint,
-        probing: Probing,
+        stack_logging: StackLogging,
     ) -> io::Result<Task> {
         static STARTED: AtomicU32 = AtomicU32::new(0);
         // Linux keeps 15 bytes of a name.
         let name = format!("client-{:x}", STARTED.fetch_add(1, SeqCst));
         capture_panic_messages();
         let shared = Arc::new(Shared {
-            probe: (probing == Probing::On).then(FutureProbe::default),
+            stack_logger: (stack_logging == StackLogging::On).then(FutureStackLogger::default),
             ..Shared::default()
         });
         let (stop, stopped) = oneshot::channel();
@@ -114,9 +114,13 @@ impl Task {
                 CURRENT.with(|current| current.set(shared.clone()).ok());
                 shared.has_started.store(true, SeqCst);
                 let exit = match runtime(&name, &shared) {
-                    Ok(runtime) => {
-                        run(runtime, &function, endpoint, shared.probe.as_ref(), stopped)
-                    }
+                    Ok(runtime) => run(
+                        runtime,
+                        &function,
+                        endpoint,
+                        shared.stack_logger.as_ref(),
+                        stopped,
+                    ),
                     Err(error) => Exit::Failure(format!("cannot create a runtime: {error}")),
                 };
                 let _ = shared.exit.set(exit);
@@ -146,9 +150,9 @@ impl Task {
 
     pub(crate) fn stack(&self) -> CallStack {
         self.shared
-            .probe
+            .stack_logger
             .as_ref()
-            .map_or(CallStack::new(), FutureProbe::stack)
+            .map_or(CallStack::new(), FutureStackLogger::stack)
     }
 
     pub(crate) fn is_parked(&self) -> bool {
@@ -216,15 +220,15 @@ fn run(
     runtime: Runtime,
     function: &Function,
     endpoint: Endpoint,
-    probe: Option<&FutureProbe>,
+    stack_logger: Option<&FutureStackLogger>,
     stopped: oneshot::Receiver<()>,
 ) -> Exit {
     let result = panic::catch_unwind(AssertUnwindSafe(|| {
         runtime.block_on(async {
             let main = (function.0)(endpoint.url());
             let main = async {
-                match probe {
-                    Some(probe) => probe.watch(main).await,
+                match stack_logger {
+                    Some(stack_logger) => stack_logger.watch(main).await,
                     None => main.await,
                 }
             };

@@ -13,8 +13,8 @@ mod measurements;
 mod pair;
 mod rehearsal;
 mod repetition;
+mod seed_sweep;
 mod stacks;
-mod survey;
 mod time_limits;
 
 use std::cell::Cell;
@@ -35,7 +35,7 @@ use self::measurements::Measurements;
 pub(super) use self::rehearsal::Evidence;
 use self::rehearsal::Rehearsals;
 use self::repetition::{Action, Repetition};
-pub(super) use self::survey::Survey;
+pub(super) use self::seed_sweep::SeedSweep;
 use self::time_limits::TimeLimits;
 use super::calls::{Exchange, Exchanges, RecordedCall};
 use super::outline::{self, Outline};

@@ -50,7 +50,7 @@ pub(super) struct Behavior {
     /// The new requests, in ascending order of session. Sessions are numbered by their first
     /// request, so a connection that a pool opens but never uses is not part of the model.
     pub(super) requests: Vec<(usize, ClientRequest)>,
-    /// The call stacks of those requests by session, if the program is probed.
+    /// The call stacks of those requests by session, if the program has a stack logger.
     pub(super) stacks: Vec<(usize, CallStack)>,
     /// The new calls to HTTP services.
     pub(super) calls: Vec<RecordedCall>,

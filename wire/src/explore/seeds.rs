@@ -16,7 +16,7 @@ use rowlock_explorer::runtime::{Rewriter, SimHost};
 use rowlock_model::Host;
 use rowlock_program::seed;
 
-use super::recording::{Recording, Survey};
+use super::recording::{Recording, SeedSweep};
 use super::{Outline, ProgramLimits, SharedRecording};
 
 /// The largest number of seeds among which an instance chooses. The states of a search grow with
@@ -56,7 +56,7 @@ impl ProgramSeeds {
 pub struct Seeds {
     check_seed: u64,
     may_repeat: bool,
-    has_surveyed: bool,
+    has_swept: bool,
     /// The programs of the latest search, by their positions.
     programs: BTreeMap<usize, Rc<SharedRecording>>,
 }
@@ -158,40 +158,40 @@ impl Seeds {
     /// Runs the programs that depend on their seeds with other ones, within `limits`. Returns
     /// whether that has revealed a small choice, in which case the search must be repeated.
     pub fn widen(&mut self, limits: &ProgramLimits) -> bool {
-        if std::mem::replace(&mut self.has_surveyed, true) {
+        if std::mem::replace(&mut self.has_swept, true) {
             return false;
         }
         let mut recordings = Vec::new();
-        let mut surveys = Vec::new();
+        let mut sweeps = Vec::new();
         for program in self.programs.values() {
             let mut recording = program.recording.borrow_mut();
-            if let Some(survey) = recording.find_choice(limits) {
+            if let Some(sweep) = recording.find_choice(limits) {
                 recordings.push(recording);
-                surveys.push(survey);
+                sweeps.push(sweep);
             }
         }
         let counts: Vec<usize> = recordings.iter().map(|r| r.seeds.count).collect();
         for _ in 0..SAMPLES.1 {
             for (at, recording) in recordings.iter_mut().enumerate() {
-                let size = surveys[at].len();
-                let is_enough = size >= SAMPLES.0 && has_coincidence(&surveys, &counts, at);
+                let size = sweeps[at].len();
+                let is_enough = size >= SAMPLES.0 && has_coincidence(&sweeps, &counts, at);
                 if size < SAMPLES.1 && !is_enough {
-                    recording.extend_survey(&mut surveys[at]);
+                    recording.extend_sweep(&mut sweeps[at]);
                 }
             }
         }
         for (at, recording) in recordings.iter_mut().enumerate() {
-            let classes = ranked(&surveys, &counts, at).into_iter();
+            let classes = ranked(&sweeps, &counts, at).into_iter();
             recording.seeds.options = deal(classes.map(|(_, seeds)| seeds).collect(), counts[at]);
         }
-        !surveys.is_empty()
+        !sweeps.is_empty()
     }
 }
 
 /// Returns the sets of seeds with which the program `at` chooses alike. Each comes with the number
 /// of instances of any program that can make this choice, and those with the most come first.
-fn ranked(surveys: &[Survey], counts: &[usize], at: usize) -> Vec<(usize, Vec<u64>)> {
-    let all: Vec<_> = surveys.iter().map(Survey::classes).collect();
+fn ranked(sweeps: &[SeedSweep], counts: &[usize], at: usize) -> Vec<(usize, Vec<u64>)> {
+    let all: Vec<_> = sweeps.iter().map(SeedSweep::classes).collect();
     let mut ranked = Vec::new();
     for class in &all[at] {
         let others = all.iter().enumerate().filter(|(other, classes)| {
@@ -210,8 +210,8 @@ fn ranked(surveys: &[Survey], counts: &[usize], at: usize) -> Vec<(usize, Vec<u6
 
 /// Returns whether two instances can make the same choice. If the program `at` has only a few, such
 /// as two branches, that must be true of each.
-fn has_coincidence(surveys: &[Survey], counts: &[usize], at: usize) -> bool {
-    let ranked = ranked(surveys, counts, at);
+fn has_coincidence(sweeps: &[SeedSweep], counts: &[usize], at: usize) -> bool {
+    let ranked = ranked(sweeps, counts, at);
     let wanted = counts.iter().sum::<usize>().min(2);
     let mut are_shared = ranked.iter().map(|(instances, _)| *instances >= wanted);
     if ranked.len() <= OPTIONS_MAX {

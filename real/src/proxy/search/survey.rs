@@ -489,9 +489,9 @@ impl<'a> Explorer<'a> {
         };
         if seen.symptom.harm != Harm::AcceptedTwice {
             self.surveyor.as_mut()?.repeated = Some(seen.symptom.clone());
-            // If it does not occur with a probe, that may be the reason.
-            let mut violation = [true, false].into_iter().find_map(|probes| {
-                self.policy.probes = probes;
+            // If it does not occur with a stack logger, that may be the reason.
+            let mut violation = [true, false].into_iter().find_map(|logs_stacks| {
+                self.policy.logs_stacks = logs_stacks;
                 self.repeat(database, baseline, &sighted.moves, interrupt)
             })?;
             let observed = self.conclude(database, &mut violation, interrupt);

@@ -1,6 +1,6 @@
 //! Notices that a program takes another branch on the server than in the search on the simulator.
 //!
-//! A *probe* is a query that uses no table, sequence or lock. Its reply describes the server, so it may
+//! An *introspection query* uses no table, sequence or lock. Its reply describes the server, so it may
 //! differ. The twins get the requests that were sent to the server, and cannot show what the program
 //! would have made of their own replies. The search has recorded that.
 
@@ -21,13 +21,14 @@ use crate::run::Outlines;
 pub(super) struct Branches {
     /// The shapes of the statements of each process, by its label.
     sent: BTreeMap<Arc<str>, Vec<String>>,
-    /// The probes whose replies differed, each with the number of statements up to it.
+    /// The introspection queries whose replies differed, each with the number of statements up to it.
     mismatches: Vec<(usize, Difference)>,
-    /// The shapes that are not compared: those of probes, and of the opening of a session.
+    /// The shapes that are not compared: those of introspection queries, and of the opening of a
+    /// session.
     ignored: BTreeSet<String>,
 }
 
-fn is_probe(replayed: &Replayed) -> bool {
+fn is_introspection(replayed: &Replayed) -> bool {
     let mut results = replayed.results.iter().peekable();
     !replayed.has_shared_access
         && results.peek().is_some()
@@ -44,7 +45,7 @@ impl Branches {
     /// Adds a request, and what a twin has done with it.
     pub(super) fn add(&mut self, exchange: &Exchange, replayed: &Replayed, dialect: Dialect) {
         let shapes = replayed.requests.iter().map(|sql| shape(sql, dialect));
-        if is_probe(replayed) {
+        if is_introspection(replayed) {
             self.ignored.extend(shapes);
         } else {
             self.sent
@@ -60,8 +61,8 @@ impl Branches {
         self.mismatches.push((count, difference));
     }
 
-    /// Returns the probe after which a program has sent other statements than in any history of the
-    /// search. `twin` tells which statements of the search are probes.
+    /// Returns the introspection query after which a program has sent other statements than in any
+    /// history of the search. `twin` tells which statements of the search are introspection queries.
     pub(super) fn find_departure(
         &self,
         case: &Case,
@@ -87,7 +88,8 @@ impl Branches {
                 let mut omitted = texts
                     .iter()
                     .filter(|(shape, _)| is_compared(shape) && !own.contains(shape));
-                if departure.is_none() && omitted.all(|(_, sql)| is_probe(&twin.query(sql))) {
+                if departure.is_none() && omitted.all(|(_, sql)| is_introspection(&twin.query(sql)))
+                {
                     return None;
                 }
             }

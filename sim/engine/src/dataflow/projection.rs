@@ -74,7 +74,7 @@ impl Projection {
 
 /// The ranks and identifiers in the rows of one state.
 #[derive(Debug)]
-pub struct RowSurvey<'a> {
+pub struct ViewBuilder<'a> {
     usage: &'a ColumnUsage,
     view: ViewData,
 }
@@ -95,8 +95,8 @@ struct ViewData {
     identifiers: Vec<(Arc<str>, u64)>,
 }
 
-impl<'a> RowSurvey<'a> {
-    /// Starts a survey. Times are in microseconds.
+impl<'a> ViewBuilder<'a> {
+    /// Starts to build a view. Times are in microseconds.
     ///
     /// * `now` is the clock, which can be shifted by multiples of `unit`.
     /// * `earliest` is the smallest clock reading that any statement can still get.
@@ -108,7 +108,7 @@ impl<'a> RowSurvey<'a> {
         (now, unit): (i64, i64),
         (earliest, latest): (i64, Option<i64>),
         has_suspended: bool,
-    ) -> RowSurvey<'a> {
+    ) -> ViewBuilder<'a> {
         let projection = Rc::clone(usage.projection());
         let floor = |micros: i64| micros - micros.rem_euclid(unit);
         let view = ViewData {
@@ -124,14 +124,14 @@ impl<'a> RowSurvey<'a> {
             identifiers: Vec::new(),
             projection,
         };
-        RowSurvey { usage, view }
+        ViewBuilder { usage, view }
     }
 
     /// Returns the tables whose row versions must all be passed to [`add_row`](Self::add_row).
     pub fn tables(&self) -> Vec<u32> {
-        let is_surveyed = |role: &Role| matches!(role, Role::Identifier | Role::Ordered { .. });
+        let is_relevant = |role: &Role| matches!(role, Role::Identifier | Role::Ordered { .. });
         let tables = self.view.projection.tables.iter();
-        let tables = tables.filter(|(_, roles)| roles.iter().any(is_surveyed));
+        let tables = tables.filter(|(_, roles)| roles.iter().any(is_relevant));
         tables.map(|(table, _)| *table).collect()
     }
 
@@ -168,7 +168,7 @@ impl<'a> RowSurvey<'a> {
         }
     }
 
-    /// Returns the view of the surveyed state.
+    /// Returns the view of the rows that were added.
     pub fn finish(mut self) -> View {
         if let Some(past) = &mut self.view.past {
             past.sort_unstable();

@@ -36,7 +36,7 @@ impl ActiveExploration {
         let mut found = match self.try_lockstep()? {
             Some(exploration) => exploration.into(),
             None => {
-                if let Err(PathAbort::Error(error)) = self.global.run_probe() {
+                if let Err(PathAbort::Error(error)) = self.global.run_perturbed() {
                     return Err(error);
                 }
                 if self.global.config.has_programs {

@@ -539,7 +539,7 @@ impl GlobalState {
 
     /// Returns the ascending advances of up to `horizon` that pass a deadline in the database, if
     /// they matter because a process is paused or a statement waits. A program that polls finds the
-    /// deadlines that cannot be derived more cheaply than a probe does.
+    /// deadlines that cannot be derived more cheaply than a clock experiment does.
     /// `limit` is the time that the longest pause has left.
     fn stops(&mut self, horizon: i64, limit: Option<i64>, is_polled: bool) -> Vec<i64> {
         let now = self.db.now_micros();
@@ -548,12 +548,12 @@ impl GlobalState {
         if has_pause || self.state.connections.iter().any(|c| c.in_flight.is_some()) {
             self.db.deadlines(&mut stops);
         }
-        // A probe runs every statement of a program, in every state.
-        let may_probe = has_pause && !is_polled && !self.config.omits_speculative_pauses;
-        if may_probe && self.has_underived_deadlines() {
-            // A probe reports the first millisecond after a change.
+        // A clock experiment runs every statement of a program, in every state.
+        let may_experiment = has_pause && !is_polled && !self.config.omits_speculative_pauses;
+        if may_experiment && self.has_underived_deadlines() {
+            // A clock experiment reports the first millisecond after a change.
             stops.extend(
-                self.probe_deadlines()
+                self.deadlines_by_experiment()
                     .into_iter()
                     .map(|at| at - MARGIN_MICROS),
             );

@@ -17,11 +17,11 @@ use rowlock_model::verdict::{Bounds, SqlOwner, Unsupported};
 use rowlock_model::{DbError, ErrorClass};
 use rustc_hash::FxHashMap;
 
+use super::clock_experiment::ClockExperimentCache;
 use super::config::{Actor, Config};
 use super::delays::{Pause, grid_steps};
 use super::hash::mix;
 use super::learned::{Counters, Fact, Findings, Learned};
-use super::probe::ProbeCache;
 use super::trie::{NodeId, PollContext, Trie};
 use crate::error::ExploreError;
 use crate::program::ProcessSpec;
@@ -241,7 +241,7 @@ pub(crate) struct GlobalState {
     pub(crate) late_requests: FxHashMap<u64, Request>,
     /// The number of renamings that symmetry reduction has created, over all searches.
     pub(crate) renamings: Cell<u32>,
-    pub(super) probes: ProbeCache,
+    pub(super) clock_experiments: ClockExperimentCache,
     /// A cached time and its term of the fingerprint.
     now_hash: (i64, u128),
 
@@ -408,7 +408,7 @@ impl GlobalState {
             deadline_sets: FxHashMap::default(),
             late_requests: FxHashMap::default(),
             renamings: Cell::new(0),
-            probes: ProbeCache::default(),
+            clock_experiments: ClockExperimentCache::default(),
             now_hash: (0, mix(NOW, 0, 0)),
             effects: StepEffects::default(),
             touched: Vec::new(),

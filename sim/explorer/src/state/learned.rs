@@ -63,7 +63,7 @@ pub(crate) struct Findings {
     pub(crate) has_contention: bool,
     /// Whether a preemption has been enabled in some state.
     pub(crate) has_preemption: bool,
-    /// Whether a probe has found more deadlines than the clock stops at.
+    /// Whether a clock experiment has found more deadlines than the clock stops at.
     pub(crate) has_skipped_deadlines: bool,
     /// Whether the bound on delays has disabled a choice.
     pub(crate) has_more_delays: bool,

@@ -1,4 +1,5 @@
-//! Runs the code that is about to use the clock, for the [probe](super::probe), and undoes it.
+//! Runs the code that is about to use the clock, for the [clock
+//! experiment](super::clock_experiment), and undoes it.
 //!
 //! The pending statement alone would not do. PostgreSQL's `now()` is fixed by the `BEGIN` before it,
 //! and a client reads its clock before it sends a statement. So a process runs ahead on its own,
@@ -25,13 +26,13 @@ use crate::runtime::{Completion, HostRequest, HostResponse, PollResult, ProcessI
 /// The number of requests for which a process runs ahead.
 const REQUESTS_MAX: usize = 16;
 
-/// The number of an external program's latest statements that are probed.
+/// The number of an external program's latest statements that an experiment runs.
 const STATEMENTS_MAX: usize = 64;
 
 /// The number of those that may differ only in their arguments and numbers.
 const VARIANTS_MAX: usize = 4;
 
-/// The code that one probe runs.
+/// The code that one clock experiment runs.
 #[derive(Debug)]
 pub(super) enum Subject {
     /// Some processes, one after another, and then the properties. A second process and the
@@ -296,7 +297,7 @@ fn respond(
             sessions.push(connect(db, sessions.len() as u16));
             HostResponse::Connected(Ok(()))
         }
-        // The steps after a later sleep do not run at the probed time.
+        // The steps after a later sleep do not run at the time of the experiment.
         Action::Sleep(micros) => (may_wake || micros == 0).then_some(HostResponse::Slept)?,
         Action::Receive { .. } => HostResponse::Exec(Ok(ClientAction::notification_result(None))),
         Action::Local(_) => HostResponse::Performed,

@@ -3,6 +3,7 @@
 pub(crate) mod apply;
 pub(crate) mod choices;
 mod client_actions;
+mod clock_experiment;
 mod config;
 pub(crate) mod delays;
 pub(crate) mod deliver;
@@ -14,7 +15,6 @@ mod lookahead;
 pub(crate) mod observe;
 pub(crate) mod path_count;
 mod preempt;
-mod probe;
 pub(crate) mod programs;
 pub(crate) mod sleeps;
 pub(crate) mod stops;

@@ -35,7 +35,7 @@ impl ServerStep {
 }
 
 /// The effects of running a step on the server, which have been undone.
-struct Probe {
+struct DryRun {
     is_preempted: bool,
     /// Empty unless preemptions are pruned.
     footprint: Footprint,
@@ -47,7 +47,7 @@ struct Probe {
 /// An enabled choice that executes SQL, with the prefixes at which it can be preempted.
 struct Candidate {
     run: Run,
-    prefixes: Vec<Probe>,
+    prefixes: Vec<DryRun>,
     footprint: Footprint,
 }
 
@@ -106,17 +106,17 @@ impl GlobalState {
         let mut prefixes = Vec::new();
         loop {
             let point = u16::try_from(prefixes.len() + 1).ok();
-            let probe = self.probe(&step, point.map(PauseAt::Nth));
-            // Each probe repeats the statement, so one with many rows can take long here.
-            if !probe.is_preempted || interrupt::check().is_err() {
+            let dry_run = self.dry_run(&step, point.map(PauseAt::Nth));
+            // Each dry run repeats the statement, so one with many rows can take long here.
+            if !dry_run.is_preempted || interrupt::check().is_err() {
                 interrupt::attribute(|| self.describe_run(run));
                 return Some(Candidate {
                     run,
                     prefixes,
-                    footprint: probe.footprint,
+                    footprint: dry_run.footprint,
                 });
             }
-            prefixes.push(probe);
+            prefixes.push(dry_run);
         }
     }
 
@@ -170,7 +170,7 @@ impl GlobalState {
         })
     }
 
-    fn probe(&mut self, step: &ServerStep, at: Option<PauseAt>) -> Probe {
+    fn dry_run(&mut self, step: &ServerStep, at: Option<PauseAt>) -> DryRun {
         let db = &mut self.db;
         let mark = db.mark();
         let before = (db.committed_version(), db.now_micros());
@@ -190,14 +190,14 @@ impl GlobalState {
         // A session that waits for the pooler is paused too, but cannot continue by itself.
         let own = ServerEvent::Continue(session);
         let is_new = |event: &ServerEvent| *event != own && !self.server_events.contains(event);
-        let probe = Probe {
+        let dry_run = DryRun {
             is_preempted: events.contains(&own),
             footprint,
             is_visible: (db.committed_version(), db.now_micros()) != before
                 || events.iter().any(is_new),
         };
         db.undo_to(mark);
-        probe
+        dry_run
     }
 
     /// Returns the preemption of `run` at the point that a schedule names, if it has that point.

@@ -75,9 +75,9 @@ impl GlobalState {
             times.extend(stops_before.then_some(at - margin));
         }
         if self.has_underived_deadlines() {
-            for at in self.probe_deadlines() {
+            for at in self.deadlines_by_experiment() {
                 let before = at - MARGIN_MICROS;
-                // The clock ticks during a probe, so it may see a deadline a little early.
+                // The clock ticks during a clock experiment, so it may see a deadline a little early.
                 let span = before..=at + MARGIN_MICROS / 2;
                 if !derived.iter().any(|deadline| span.contains(deadline)) {
                     times.push(at);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rowlock_engine::database::{Audit, Database, Renaming};
 use rowlock_engine::dataflow::{
-    AbstractState, ColumnUsage, RowSurvey, UsageOptions, UsageSummary, View,
+    AbstractState, ColumnUsage, UsageOptions, UsageSummary, View, ViewBuilder,
 };
 use rowlock_engine::observation::Observed;
 use rowlock_engine::world::Inclusion;
@@ -119,13 +119,13 @@ impl AbstractState for Postgres {
             has_suspended |= state.pending.is_some() || !state.deferred.is_empty();
         }
         let latest = (!may_advance).then(|| now + store.remaining_auto_micros());
-        let mut survey = RowSurvey::new(usage, (now, 1), (earliest, latest), has_suspended);
-        for table in survey.tables() {
+        let mut builder = ViewBuilder::new(usage, (now, 1), (earliest, latest), has_suspended);
+        for table in builder.tables() {
             for row in store.rows_unrecorded(RelId(table)) {
-                survey.add_row(table, row);
+                builder.add_row(table, row);
             }
         }
-        survey.finish()
+        builder.finish()
     }
 
     fn abstract_fingerprint(

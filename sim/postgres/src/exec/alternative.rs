@@ -18,7 +18,7 @@ use super::access_path::single_table;
 use super::bound::{BoundRow, BoundRows, OuterScope};
 use super::order::RowComparator;
 use super::planner::{RowUse, is_semi_join};
-use super::probe::ScanOrder;
+use super::predict::ScanOrder;
 use super::source::Sink;
 use super::{Exec, Flow, Stop};
 use crate::optimizer::alternative::{self, Alternative, Forcing};
@@ -134,11 +134,11 @@ impl Exec<'_> {
             })
             .collect();
         if !ignores_order && candidates.iter().any(|c| self.wants_plan(&c.plan)) {
-            let rows = self.probe(source, (table, entry), outer, usage);
-            let expected = self.probed_order(&rows, table, in_use, in_use);
+            let rows = self.predict_rows(source, (table, entry), outer, usage);
+            let expected = self.predicted_order(&rows, table, in_use, in_use);
             let mut seen: Vec<Vec<usize>> = Vec::new();
             for (candidate, different) in candidates.iter().zip(&mut different) {
-                let order = self.probed_order(&rows, table, candidate.order, in_use);
+                let order = self.predicted_order(&rows, table, candidate.order, in_use);
                 // A bitmap scan nearly always has the order of a sequential or an index scan.
                 let is_covered = candidate.order == ScanOrder::Chains && seen.contains(&order);
                 *different |= !is_covered && rows.differ(&expected, &order);

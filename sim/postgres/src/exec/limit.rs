@@ -1,8 +1,8 @@
 //! Finds the queries whose `LIMIT` or `OFFSET` may select other rows on a real server, because it
 //! chooses among rows whose order is unspecified.
 //!
-//! The test predicts the rows of the query, as [`probe`](super::probe) does, and has no side effects.
-//! It does not depend on the physical order of the rows, so the reductions cannot hide it.
+//! The test predicts the rows of the query, as [`predict`](super::predict) does, and has no side
+//! effects. It does not depend on the physical order of the rows, so the reductions cannot hide it.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use rowlock_sql_postgres::plan::sorts_by_key;
 
 use super::Exec;
 use super::bound::{BoundRow, BoundRows, OuterScope};
-use super::probe::PureHost;
+use super::predict::PureHost;
 use crate::difference::{ORDER_OF_TIES, SPACE_REUSE};
 
 /// The number of pairs of rows that the prediction of one join compares. It ignores the rest.

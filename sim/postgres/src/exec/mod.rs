@@ -25,7 +25,7 @@
 //! | `routine` | user-defined functions |
 //! | `access_path` | access path selection and index scans for a single table |
 //! | `planner` | the effect of planner settings and of the chosen plan on the order of rows |
-//! | `alternative`, `probe` | detection of the other plans that would change the outcome |
+//! | `alternative`, `predict` | detection of the other plans that would change the outcome |
 //! | `limit` | detection of limits that may select other rows on a real server |
 //! | `traces`, `condition` | recording of the predicates and rows that a statement read |
 //! | `ddl` | DDL |
@@ -49,7 +49,7 @@ mod merge;
 mod order;
 mod partition;
 mod planner;
-mod probe;
+mod predict;
 mod quicksort;
 mod referential_action;
 mod routine;

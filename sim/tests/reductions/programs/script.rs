@@ -54,7 +54,8 @@ impl<S: RandomStatement + Clone + 'static> Script<S> {
     pub(crate) fn process(&self, label: String) -> ProcessSpec {
         let shared = Rc::new(self.clone());
         let step = move |worker: Worker, (): ()| Rc::clone(&shared).work(worker);
-        // These programs are searched many times over. `clock::random` tests the slow probe.
+        // These programs are searched many times over. `clock::random` tests the slow clock
+        // experiment.
         ProcessSpec::steps(label, (), step).with_stored_deadlines()
     }
 

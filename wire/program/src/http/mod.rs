@@ -128,7 +128,7 @@ impl Client {
 
     /// Tries to connect to a server that has not been listening. Returns whether it now is, in
     /// which case the attempt has woken it up.
-    pub(crate) fn probe(&mut self) -> bool {
+    pub(crate) fn try_connect(&mut self) -> bool {
         let has_started = !self.is_listening && self.port.connect().is_ok();
         self.is_listening |= has_started;
         has_started

@@ -21,8 +21,8 @@ use tempfile::TempDir;
 use super::call::{Call, Parsed};
 use super::port::Port;
 use super::response::{BODY_MAX_BYTES, HEADERS_MAX, Problem, message};
-use crate::probe::node_preload;
 use crate::service::{Service, join};
+use crate::stack_logger::node_preload;
 use crate::{PrivateListener, Program, watchdog};
 
 const DETOUR_SCRIPT: &str = "rowlock.cjs";

@@ -17,7 +17,7 @@ use rowlock_program::Program;
 use super::branches::numeric_offsets;
 use super::pair::Driver;
 use super::repetition::{kind_of, values};
-use super::survey::bind_symbols;
+use super::seed_sweep::bind_symbols;
 use super::{
     Input, NodeId, Recording, Sharing, Step, check_repetition, describe_request, have_same_form,
 };
@@ -265,7 +265,7 @@ impl Recording {
             let follows = if have_same_form(&behavior, &step.behavior) {
                 check_repetition(&mut run, &behavior, step).is_ok()
             } else {
-                // OpenSSL mixes addresses into its random bytes, and a probe changes those.
+                // OpenSSL mixes addresses into its random bytes, and a stack logger changes those.
                 differ_in_values(&behavior, &step.behavior)
                     && bind_symbols(&mut run, &behavior, step)
             };

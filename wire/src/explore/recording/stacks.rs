@@ -1,4 +1,5 @@
-//! Repeats a recorded history with a probe, to find the places from which its requests were sent.
+//! Repeats a recorded history with a stack logger, to find the places from which its requests were
+//! sent.
 //!
 //! The run adds nothing to the recording and is not counted, so it cannot change a result.
 
@@ -16,21 +17,21 @@ type StepStacks = Vec<(usize, CallStack)>;
 impl Recording {
     /// Returns the call stack of each of these requests, which is empty if it is unknown.
     pub(in crate::explore) fn stacks(&self, origins: &[RequestOrigin]) -> Vec<CallStack> {
-        let mut probed = BTreeMap::new();
+        let mut logged = BTreeMap::new();
         let nodes = BTreeSet::from_iter(origins.iter().map(|origin| origin.step));
         // A node comes after its ancestors, so one run covers those too.
         for &node in nodes.iter().rev() {
-            if !probed.contains_key(&node) {
+            if !logged.contains_key(&node) {
                 let path = &self.path_to(node)[1..];
-                let mut steps = self.probe(path).unwrap_or_default().into_iter();
+                let mut steps = self.log_stacks(path).unwrap_or_default().into_iter();
                 for id in path {
                     let stacks = steps.next().unwrap_or_default();
-                    probed.entry(*id).or_insert(stacks);
+                    logged.entry(*id).or_insert(stacks);
                 }
             }
         }
         let stack = |origin: &RequestOrigin| {
-            let mut stacks = probed.get(&origin.step).into_iter().flatten();
+            let mut stacks = logged.get(&origin.step).into_iter().flatten();
             let found = stacks.find(|(at, stack)| *at == origin.session && !stack.is_empty());
             found.map(|(_, stack)| stack.clone()).or_else(|| {
                 let mut requests = self.recorded(origin.step).behavior.requests.iter();
@@ -42,13 +43,14 @@ impl Recording {
     }
 
     /// Returns the stacks of each step of `path`, or `None` if the program departs from it.
-    fn probe(&self, path: &[NodeId]) -> Option<Vec<StepStacks>> {
+    fn log_stacks(&self, path: &[NodeId]) -> Option<Vec<StepStacks>> {
         // The search may have used up the time.
         let limits = ProgramLimits {
             deadline: None,
             ..self.limits.clone()
         };
-        let (_, behaviors) = self.repeat_apart(&self.program.clone().probed(), path, &limits)?;
+        let (_, behaviors) =
+            self.repeat_apart(&self.program.clone().with_stack_logger(), path, &limits)?;
         Some(Vec::from_iter(behaviors.into_iter().map(|b| b.stacks)))
     }
 }

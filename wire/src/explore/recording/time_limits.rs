@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use rowlock_program::Exit;
 
 use super::repetition::{hash_of, kind_of, values};
-use super::survey::bind_symbols;
+use super::seed_sweep::bind_symbols;
 use super::{Input, NodeId, ROOT, Recording, Sharing};
 use crate::explore::run::Behavior;
 use crate::explore::tokens::{SECOND, Tokens};

@@ -242,12 +242,12 @@ impl Script {
                 if !(is_comment && query.sql.is_empty()) {
                     query.sql += &token;
                 }
-                let probe = || format!("{} x", &query.sql[last_start..]);
-                let ends = |probe: String| {
-                    let last = statements(&probe, Dialect::Postgres).pop();
-                    last.is_some_and(|last| last.start == probe.len() - 1)
+                let extended = || format!("{} x", &query.sql[last_start..]);
+                let ends = |extended: String| {
+                    let last = statements(&extended, Dialect::Postgres).pop();
+                    last.is_some_and(|last| last.start == extended.len() - 1)
                 };
-                if first == ';' && ends(probe()) {
+                if first == ';' && ends(extended()) {
                     return;
                 }
             }

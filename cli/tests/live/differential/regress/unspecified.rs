@@ -33,7 +33,7 @@ pub(super) fn end_of_order(sql: &str) -> Option<usize> {
 fn attempt(server: &mut Client, sql: &str) -> Option<Vec<Row>> {
     let (begin, end) = match server.status {
         Status::Idle => ("BEGIN", "ROLLBACK"),
-        _ => ("SAVEPOINT probe", "ROLLBACK TO probe; RELEASE probe"),
+        _ => ("SAVEPOINT trial", "ROLLBACK TO trial; RELEASE trial"),
     };
     server.query(begin, "");
     let mut reply = server.query(sql, "");

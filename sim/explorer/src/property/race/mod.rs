@@ -43,10 +43,11 @@ pub(crate) struct RaceCheck {
     start_micros: i64,
     /// The plans that the serial runs have used, once there are any runs.
     plans: Option<Vec<PlanChoice>>,
-    /// The serial runs and the steps of the first complete one, until the probe has repeated it.
-    unprobed: Option<(Vec<SerialRun>, Vec<Step>)>,
+    /// The serial runs and the steps of the first complete one, until the perturbed run has
+    /// repeated it.
+    awaiting_perturbed_run: Option<(Vec<SerialRun>, Vec<Step>)>,
     oracle: Option<Oracle>,
-    /// The serial runs in which all processes have run, once the probe has.
+    /// The serial runs in which all processes have run, once the perturbed run has.
     complete_runs: Vec<Run>,
     /// Why there is no oracle, unless the serial runs are still in progress.
     pub(crate) shortfall: Option<VacuousReason>,
@@ -85,9 +86,10 @@ impl Explorer {
         &self.guarantees
     }
 
-    /// Leaves the probe to a search that tries the lockstep schedule first, which may not need it.
-    pub(crate) fn deferring_probe(mut self) -> Explorer {
-        self.defers_probe = true;
+    /// Leaves the perturbed run to a search that tries the lockstep schedule first, which may not
+    /// need it.
+    pub(crate) fn deferring_perturbed_run(mut self) -> Explorer {
+        self.defers_perturbed_run = true;
         self
     }
 }
@@ -179,8 +181,12 @@ impl GlobalState {
     }
 
     /// Runs the processes one after another from the current state, which must be the initial one.
-    /// With `defers_probe`, generated keys are recognized only after [`run_probe`](Self::run_probe).
-    pub(crate) fn learn_serial_runs(&mut self, defers_probe: bool) -> Result<(), PathAbort> {
+    /// With `defers_perturbed_run`, generated keys are recognized only after
+    /// [`run_perturbed`](Self::run_perturbed).
+    pub(crate) fn learn_serial_runs(
+        &mut self,
+        defers_perturbed_run: bool,
+    ) -> Result<(), PathAbort> {
         if self.race.is_none() {
             return Ok(());
         }
@@ -191,11 +197,12 @@ impl GlobalState {
         race.start_micros = now;
         race.oracle = None;
         race.shortfall = None;
-        race.unprobed = None;
+        race.awaiting_perturbed_run = None;
         race.plans.get_or_insert_default();
         let found = SerialRuns::collect(self)?;
         // A random value can equal the one that it replaces, so even the number of changes varies.
-        let defers_probe = defers_probe && !self.db.random_usage().has_drawn_number();
+        let defers_perturbed_run =
+            defers_perturbed_run && !self.db.random_usage().has_drawn_number();
         let race = self.race();
         if let Some(error) = found.setup_error(&race.specs) {
             return Err(error.into());
@@ -207,29 +214,33 @@ impl GlobalState {
             (Err(reason), _) => race.shortfall = Some(reason),
             (_, Some(cutoff)) => race.shortfall = Some(VacuousReason::NotExercised(cutoff.reason)),
             (Ok((runs, steps)), None) => {
-                if defers_probe {
+                if defers_perturbed_run {
                     let oracle = Oracle::new(&runs, &[], &race.ignore);
                     race.oracle = Some(oracle.map_err(ExploreError::Setup)?);
                 }
-                race.unprobed = Some((runs, steps));
+                race.awaiting_perturbed_run = Some((runs, steps));
             }
         }
-        if defers_probe {
+        if defers_perturbed_run {
             Ok(())
         } else {
-            self.run_probe()
+            self.run_perturbed()
         }
     }
 
     /// Repeats a serial run with other generated keys and random values, unless that has been done.
-    pub(crate) fn run_probe(&mut self) -> Result<(), PathAbort> {
-        let Some((runs, steps)) = self.race.as_mut().and_then(|race| race.unprobed.take()) else {
+    pub(crate) fn run_perturbed(&mut self) -> Result<(), PathAbort> {
+        let Some((runs, steps)) = self
+            .race
+            .as_mut()
+            .and_then(|race| race.awaiting_perturbed_run.take())
+        else {
             return Ok(());
         };
-        let probe = serial::repeat_with_key_gaps(self, &steps)?;
+        let perturbed = serial::repeat_with_key_gaps(self, &steps)?;
         let redrawn = serial::repeat_with_other_draws(self, &steps)?;
         let race = self.race();
-        let oracle = Oracle::new(&runs, probe.as_slice(), &race.ignore);
+        let oracle = Oracle::new(&runs, perturbed.as_slice(), &race.ignore);
         race.oracle = Some(oracle.map_err(ExploreError::Setup)?.with_draws(&redrawn));
         let complete = runs.into_iter().filter(|serial| serial.is_complete);
         race.complete_runs = complete.map(|serial| serial.run).collect();
@@ -302,7 +313,7 @@ impl GlobalState {
         };
         let detail = if is_disturbed {
             oracle.repeated_call(&run)
-        } else if race.unprobed.is_some() && oracle.has_serial_counts(&run) {
+        } else if race.awaiting_perturbed_run.is_some() && oracle.has_serial_counts(&run) {
             None
         } else {
             match oracle.judge(&run) {
@@ -314,7 +325,7 @@ impl GlobalState {
                 Judgment::Race(detail) => Some(detail),
             }
         };
-        let is_compared = !is_disturbed && race.unprobed.is_none();
+        let is_compared = !is_disturbed && race.awaiting_perturbed_run.is_none();
         let detail = detail.or_else(|| match is_compared.then(|| self.overwrite(&run))?? {
             Overwrite::Lost { detail, .. } => Some(detail),
             Overwrite::Undecided(_) => {

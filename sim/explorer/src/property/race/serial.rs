@@ -31,8 +31,8 @@ const STATES_MAX: usize = 10_000;
 /// The number of branches on one path, which bounds the recursion.
 const BRANCHES_MAX: usize = 200;
 
-/// The time by which the probe starts later, in microseconds.
-const PROBE_DELAY_MICROS: i64 = 1_000;
+/// The time by which the perturbed run starts later, in microseconds.
+const PERTURBED_DELAY_MICROS: i64 = 1_000;
 
 /// How often a run is repeated with other random values. A random boolean is the same in all of them
 /// once in 65,536 cases.
@@ -384,7 +384,7 @@ pub(super) fn repeat_with_key_gaps(
     let mark = global.mark();
     global.db.set_key_gaps(true);
     let now = global.db.now_micros();
-    global.db.set_now_micros(now + PROBE_DELAY_MICROS);
+    global.db.set_now_micros(now + PERTURBED_DELAY_MICROS);
     let result = repeat(global, steps);
     global.db.set_key_gaps(false);
     global.undo_to(mark);

@@ -428,8 +428,8 @@ impl Printer<'_, '_> {
             Type::Array(element) => *element,
             _ => Type::Unknown,
         };
-        let probe = Typed::new(Expr::Const(Value::Null), element, 0);
-        let [a, b] = self.operand_types(&left.typed, symbol, &probe)?;
+        let placeholder = Typed::new(Expr::Const(Value::Null), element, 0);
+        let [a, b] = self.operand_types(&left.typed, symbol, &placeholder)?;
         let left = self.coerce(left, a)?.operand(Shape::Other, true);
         let array = self.coerce(array, super::array_of(b)?)?.pieces;
         let open = vec![text(format!(" {symbol} {quantifier} ("))];

@@ -182,8 +182,8 @@ impl Binder<'_> {
                 });
             }
             let array_at = items.first().map_or(at, |t| t.at);
-            let probe = items.first().cloned().unwrap_or(left.clone());
-            let (by, left, _) = self.compare(Compare::Eq, left, probe, array_at)?;
+            let placeholder = items.first().cloned().unwrap_or(left.clone());
+            let (by, left, _) = self.compare(Compare::Eq, left, placeholder, array_at)?;
             let items = items.into_iter().map(|t| t.expr).collect();
             let mut expr = Expr::AnyOfArray {
                 op: Compare::Eq,
@@ -312,7 +312,7 @@ impl Binder<'_> {
             );
         };
         // A cast of a constant is folded, which would hide that the elements need converting.
-        let probe = match (left.ty, *element) {
+        let placeholder = match (left.ty, *element) {
             (Type::Numeric | Type::Float4 | Type::Float8, Type::Int2 | Type::Int4 | Type::Int8)
             | (Type::Float4 | Type::Float8, Type::Numeric)
             | (Type::Timestamp | Type::TimestampTz, Type::Date)
@@ -320,11 +320,11 @@ impl Binder<'_> {
             | (Type::Interval, Type::Time) => Expr::Param(0),
             _ => Expr::Const(Value::Null),
         };
-        let probe = Typed::new(probe, *element, right.at);
-        let (by, left, probe) = self.compare(compare, left, probe, error_at)?;
+        let placeholder = Typed::new(placeholder, *element, right.at);
+        let (by, left, placeholder) = self.compare(compare, left, placeholder, error_at)?;
         let mut array = right.expr;
         // The element type may have been widened to that of the left operand.
-        if let Expr::Cast { to, .. } = probe
+        if let Expr::Cast { to, .. } = placeholder
             && to != *element
         {
             let Some(target) = super::datatype::array_of(to) else {
@@ -338,7 +338,7 @@ impl Binder<'_> {
                 explicit: false,
                 labels: None,
             };
-        } else if !matches!(probe, Expr::Const(_)) {
+        } else if !matches!(placeholder, Expr::Const(_)) {
             return unsupported("this comparison with array elements", error_at);
         }
         let mut expr = Expr::AnyOfArray {
@@ -385,8 +385,8 @@ impl Binder<'_> {
             }
         };
         // The operator is resolved for one element.
-        let probe = Typed::new(Expr::Const(Value::Null), element, patterns.at);
-        let (test, negated) = match self.operator(symbol, value, probe, at)?.expr {
+        let placeholder = Typed::new(Expr::Const(Value::Null), element, patterns.at);
+        let (test, negated) = match self.operator(symbol, value, placeholder, at)?.expr {
             Expr::Not(test) => (*test, true),
             test => (test, false),
         };
@@ -449,9 +449,9 @@ impl Binder<'_> {
             let ty = plan.query.columns[i].ty;
             // Compare against a placeholder to find out which cast the column needs.
             let marker = Expr::Window(u32::MAX);
-            let probe = Typed::new(marker.clone(), ty, typed.at);
-            let (by, left, probe) = self.compare(op, typed, probe, error_at)?;
-            match probe {
+            let placeholder = Typed::new(marker.clone(), ty, typed.at);
+            let (by, left, placeholder) = self.compare(op, typed, placeholder, error_at)?;
+            match placeholder {
                 e if e == marker => {}
                 Expr::Cast { to, .. } => {
                     super::query::convert_column(&mut plan.query, i, to.into(), error_at, self)?;

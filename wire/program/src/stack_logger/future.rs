@@ -1,8 +1,8 @@
-//! The probe for a Rust future, which finds the line at which it waits for a driver.
+//! The stack logger for a Rust future, which finds the line at which it waits for a driver.
 //!
 //! A suspended future has no stack, and the drivers have no hook that runs while they wait. But whatever
-//! a future waits for holds its waker, and drops that one when it is polled with another. So the probe
-//! polls a suspended future again, and captures a backtrace when the waker is dropped.
+//! a future waits for holds its waker, and drops that one when it is polled with another. So the
+//! stack logger polls a suspended future again, and captures a backtrace when the waker is dropped.
 
 use std::backtrace::Backtrace;
 use std::future::poll_fn;
@@ -23,10 +23,10 @@ const DRIVERS: [(&str, &str); 4] = [
 
 /// The backtrace of the place at which a future was last suspended.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FutureProbe(Arc<Mutex<Option<Backtrace>>>);
+pub(crate) struct FutureStackLogger(Arc<Mutex<Option<Backtrace>>>);
 
 /// A waker that records the stack on which its last clone is dropped.
-struct Tracer(Waker, FutureProbe);
+struct Tracer(Waker, FutureStackLogger);
 
 impl Wake for Tracer {
     fn wake(self: Arc<Self>) {
@@ -40,7 +40,7 @@ impl Drop for Tracer {
     }
 }
 
-impl FutureProbe {
+impl FutureStackLogger {
     /// Runs `future`, and records each place at which it is suspended.
     pub(crate) async fn watch<T>(&self, future: impl Future<Output = T>) -> T {
         let mut future = pin!(future);
@@ -52,7 +52,7 @@ impl FutureProbe {
         mut future: Pin<&mut F>,
         context: &mut Context<'_>,
     ) -> Poll<F::Output> {
-        let current = FutureProbe::default();
+        let current = FutureStackLogger::default();
         let tracer = Waker::from(Arc::new(Tracer(context.waker().clone(), current.clone())));
         let mut result = future.as_mut().poll(context);
         if result.is_pending() {

@@ -1,4 +1,4 @@
-"""The probe for Python. mod.rs describes its log.
+"""The stack logger for Python. mod.rs describes its log.
 
 The interpreter loads it through PYTHONPATH. A forked function executes it with OUTERMOST set to the
 globals of the module that calls the function. It must work on old versions of Python too.
@@ -8,8 +8,8 @@ import io
 import os
 import sys
 
-DIRECTORY = os.path.abspath(os.environ["ROWLOCK_PROBE"])
-SERVER_PORT = int(os.environ["ROWLOCK_PROBE_PORT"])
+DIRECTORY = os.path.abspath(os.environ["ROWLOCK_STACK_LOGGER"])
+SERVER_PORT = int(os.environ["ROWLOCK_STACK_LOGGER_PORT"])
 OUTERMOST = globals().get("OUTERMOST")
 FRAMES_MAX = 16
 

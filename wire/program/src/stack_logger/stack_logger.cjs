@@ -1,4 +1,4 @@
-// The probe for Node.js, which loads it through NODE_OPTIONS. mod.rs describes its log.
+// The stack logger for Node.js, which loads it through NODE_OPTIONS. mod.rs describes its log.
 //
 // An ORM calls the driver many promises after the user's `await`. So each promise remembers the
 // stack on which it was made, and a call without the user's frames has that of the promise whose
@@ -14,7 +14,7 @@ const { promiseHooks } = require('v8')
 const { threadId } = require('worker_threads')
 
 const FRAMES_MAX = 16
-const SERVER_PORT = Number(process.env.ROWLOCK_PROBE_PORT)
+const SERVER_PORT = Number(process.env.ROWLOCK_STACK_LOGGER_PORT)
 
 // The packages that send statements on behalf of their callers, or only pass calls on.
 const INTERMEDIARIES = new Set(

@@ -1,9 +1,9 @@
 //! Finds the place in a program's source code from which it sent a statement.
 //!
-//! A probe is a script that Python or Node.js loads before the program. It appends a line of JSON to
-//! a log whenever a call to a database driver begins or ends. While the program is idle and waits for
-//! the reply to a statement, that statement must belong to one of the calls in progress. If several
-//! of them fit it, only the frames that they have in common are certain.
+//! A stack logger is a script that Python or Node.js loads before the program. It appends a line of
+//! JSON to a log whenever a call to a database driver begins or ends. While the program is idle and
+//! waits for the reply to a statement, that statement must belong to one of the calls in progress.
+//! If several of them fit it, only the frames that they have in common are certain.
 //!
 //! A line has the `id` of a call, and replaces the previous line with that `id`. It has no other key
 //! if the call has ended. See [`Call`] for the others.
@@ -24,7 +24,7 @@ use serde::Deserialize;
 use tempfile::TempDir;
 
 pub(crate) use self::comment::stack_in_comment;
-pub(crate) use self::future::FutureProbe;
+pub(crate) use self::future::FutureStackLogger;
 use crate::Endpoint;
 
 /// A call to a driver that is in progress.
@@ -93,9 +93,9 @@ pub(crate) fn node_preload(script: &Path) -> (&'static str, OsString) {
     )
 }
 
-/// The probes of one run, and what they have logged.
+/// The stack loggers of one run, and what they have logged.
 #[derive(Debug)]
-pub(crate) struct Probe {
+pub(crate) struct StackLogger {
     directory: TempDir,
     log: BufReader<File>,
     /// The part of the next line that has been written.
@@ -105,24 +105,24 @@ pub(crate) struct Probe {
     is_damaged: bool,
 }
 
-impl Probe {
-    /// Creates the probes, in the directory that a confined program `shares` with this process.
-    pub(crate) fn create(shares: Option<&Path>) -> io::Result<Probe> {
+impl StackLogger {
+    /// Creates the stack loggers, in the directory that a confined program `shares` with this process.
+    pub(crate) fn create(shares: Option<&Path>) -> io::Result<StackLogger> {
         let parent = shares.map_or_else(std::env::temp_dir, Path::to_owned);
         let directory = tempfile::Builder::new()
-            .prefix("rowlock-probe-")
+            .prefix("rowlock-stack-logger-")
             // The log quotes the program's statements.
             .permissions(fs::Permissions::from_mode(0o700))
             .tempdir_in(parent)?;
         let files = [
             ("sitecustomize.py", include_str!("sitecustomize.py")),
-            ("probe.cjs", include_str!("probe.cjs")),
+            ("stack_logger.cjs", include_str!("stack_logger.cjs")),
             ("log", ""),
         ];
         for (name, text) in files {
             fs::write(directory.path().join(name), text)?;
         }
-        Ok(Probe {
+        Ok(StackLogger {
             log: BufReader::new(File::open(directory.path().join("log"))?),
             directory,
             line: Vec::new(),
@@ -131,15 +131,18 @@ impl Probe {
         })
     }
 
-    /// Returns the variables that make a program load its probe, in addition to what the user's own
-    /// values make it load.
+    /// Returns the variables that make a program load its stack logger, in addition to what the
+    /// user's own values make it load.
     pub(crate) fn variables(&self, endpoint: Endpoint) -> Vec<(&'static str, OsString)> {
         let directory = self.directory.path();
         vec![
-            ("ROWLOCK_PROBE", directory.into()),
-            ("ROWLOCK_PROBE_PORT", endpoint.port.to_string().into()),
+            ("ROWLOCK_STACK_LOGGER", directory.into()),
+            (
+                "ROWLOCK_STACK_LOGGER_PORT",
+                endpoint.port.to_string().into(),
+            ),
             prepend("PYTHONPATH", directory.into(), ":"),
-            node_preload(&directory.join("probe.cjs")),
+            node_preload(&directory.join("stack_logger.cjs")),
         ]
     }
 

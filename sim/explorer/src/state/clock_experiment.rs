@@ -1,6 +1,6 @@
 //! Finds the deadlines that the data-flow analysis cannot derive, by experiment.
 //!
-//! A probe sets the clock to a later time, runs some code, records its
+//! A clock experiment sets the clock to a later time, runs some code, records its
 //! [comparisons](rowlock_model::comparisons), and undoes everything. It tries times that grow
 //! geometrically, and bisects wherever two neighbors have different outcomes. This assumes that a
 //! comparison does not change its outcome and change it back between two neighbors.
@@ -51,9 +51,9 @@ struct Changes {
     is_constant: bool,
 }
 
-/// The results of earlier probes.
+/// The results of earlier clock experiments.
 #[derive(Debug, Default)]
-pub(crate) struct ProbeCache {
+pub(crate) struct ClockExperimentCache {
     /// By the state of the server and of the subject.
     by_state: FxHashMap<u128, Rc<Changes>>,
     /// By the comparisons now and at the horizon, which many states share. These do not determine
@@ -64,7 +64,7 @@ pub(crate) struct ProbeCache {
     is_timeless: FxHashMap<Request, bool>,
 }
 
-impl ProbeCache {
+impl ClockExperimentCache {
     /// Returns the changes of the comparisons that `run` returns for a number of milliseconds.
     fn changes(&mut self, run: &mut dyn FnMut(i64) -> Comparisons) -> Rc<Changes> {
         let ends = [run(0), run(HORIZON_MS)];
@@ -167,10 +167,10 @@ fn split(low: i64, high: i64) -> i64 {
 impl GlobalState {
     /// Returns the first millisecond after each change in the outcome of a comparison that a process
     /// or a property is about to make, in microseconds since 1970.
-    pub(super) fn probe_deadlines(&mut self) -> Vec<i64> {
+    pub(super) fn deadlines_by_experiment(&mut self) -> Vec<i64> {
         let now = self.db.now_micros();
         let server = (self.db.fingerprint(), self.db.fingerprint_rules(), now);
-        let cache = &mut self.probes;
+        let cache = &mut self.clock_experiments;
         if cache.by_state.len() > ENTRIES_MAX {
             cache.by_state.clear();
         }
@@ -200,7 +200,7 @@ impl GlobalState {
             let key = digest_of(&(server, lookahead.digest(&subject)));
             let mut found = cache.by_state.get(&key).cloned();
             if found.is_none() {
-                let mut probe = |db: &mut BoxedEngine| {
+                let mut experiment = |db: &mut BoxedEngine| {
                     let run = &mut |ms: i64| lookahead.run(db, &subject, now + ms * 1_000);
                     let changes = cache.changes(run);
                     if let Some(request) = earlier.filter(|_| is_timeless.is_none()) {
@@ -211,11 +211,11 @@ impl GlobalState {
                 };
                 // A memoized statement compares nothing.
                 match self.db.memoization() {
-                    Some(server) => server.bypass(&mut probe),
-                    None => probe(&mut self.db),
+                    Some(server) => server.bypass(&mut experiment),
+                    None => experiment(&mut self.db),
                 }
             }
-            let changes = found.expect("the subject has been probed");
+            let changes = found.expect("the subject has been tried");
             if interrupt::is_pending() {
                 interrupt::attribute(|| "the search for deadlines".to_owned());
                 cache.by_comparisons.clear();
@@ -233,7 +233,7 @@ impl GlobalState {
 mod tests {
     use super::*;
 
-    fn probe(outcomes: impl Fn(i64) -> u64) -> (Vec<i64>, bool) {
+    fn experiment(outcomes: impl Fn(i64) -> u64) -> (Vec<i64>, bool) {
         let changes = find_changes(&mut |ms| Comparisons {
             outcomes: outcomes(ms),
             operands: ms.unsigned_abs(),
@@ -245,14 +245,14 @@ mod tests {
     #[test]
     fn close_changes_are_found_to_the_millisecond() {
         let passed = |ms| [1, 30_000, 30_001, 35_000].map(|at| u64::from(ms >= at));
-        let found = probe(|ms| passed(ms).iter().sum());
+        let found = experiment(|ms| passed(ms).iter().sum());
         assert_eq!(found, (vec![1, 30_000, 30_001, 35_000], false));
     }
 
     #[test]
     fn a_periodic_comparison_does_not_hide_a_later_deadline() {
         let (times, is_partial) =
-            probe(|ms| (ms / 10_000 % 2 + 2 * i64::from(ms > DAY_MS)).unsigned_abs());
+            experiment(|ms| (ms / 10_000 % 2 + 2 * i64::from(ms > DAY_MS)).unsigned_abs());
         assert_eq!(times[..2], [10_000, 20_000]);
         assert!(times.contains(&(DAY_MS + 1)) && times.len() < 8 && is_partial);
     }

@@ -19,7 +19,7 @@ use crate::explore::{ProgramLimits, Stop, http};
 /// The numbers of the seeds that the second runs of shared pairs have in turn.
 const COMPANIONS: Range<u64> = 64..100;
 
-/// The numbers of the seeds that only surveys try.
+/// The numbers of the seeds that only sweeps try.
 const SPARES: Range<u64> = COMPANIONS.end..seed::PER_PROGRAM;
 
 /// The largest number of histories in which a choice is sought, and the number of runs for each.
@@ -123,7 +123,7 @@ pub(in crate::explore) struct Class {
 }
 
 /// The runs of a program with different seeds along one history.
-pub(in crate::explore) struct Survey {
+pub(in crate::explore) struct SeedSweep {
     path: Vec<NodeId>,
     /// The outline of each recorded step.
     outlines: Vec<Vec<Word>>,
@@ -138,7 +138,7 @@ pub(in crate::explore) struct Survey {
     samples: Vec<(u64, Departure)>,
 }
 
-impl Survey {
+impl SeedSweep {
     /// Returns the number of seeds that were compared.
     pub(in crate::explore) fn len(&self) -> usize {
         self.samples.len() + 1
@@ -204,17 +204,17 @@ impl Recording {
 
     /// Looks for a history in which the seed determines a small choice. A program that has not
     /// depended on its seed is not run.
-    pub(in crate::explore) fn find_choice(&mut self, limits: &ProgramLimits) -> Option<Survey> {
+    pub(in crate::explore) fn find_choice(&mut self, limits: &ProgramLimits) -> Option<SeedSweep> {
         self.limits = limits.clone();
         self.suspended.clear();
         let paths = self.representative_paths(|sharing| sharing != Sharing::All);
         paths.into_iter().find_map(|path| {
-            let mut survey = self.begin_survey(path);
+            let mut sweep = self.begin_sweep(path);
             (0..SCOUTS).find(|_| {
-                self.extend_survey(&mut survey);
-                survey.classes().len() > 1
+                self.extend_sweep(&mut sweep);
+                sweep.classes().len() > 1
             })?;
-            Some(survey)
+            Some(sweep)
         })
     }
 
@@ -263,7 +263,7 @@ impl Recording {
         paths
     }
 
-    fn begin_survey(&self, path: Vec<NodeId>) -> Survey {
+    fn begin_sweep(&self, path: Vec<NodeId>) -> SeedSweep {
         let mut offered = HashSet::new();
         let mut sent = HashSet::new();
         let mut outlines = Vec::new();
@@ -294,7 +294,7 @@ impl Recording {
         // The two seeds that are known to differ come first.
         let mut untried: Vec<u64> = SPARES.rev().chain([witness, 1]).collect();
         untried.retain(|number| *number != owner);
-        Survey {
+        SeedSweep {
             path,
             outlines,
             offered,
@@ -306,20 +306,20 @@ impl Recording {
     }
 
     /// Runs the program with one more seed, unless a limit is reached.
-    pub(in crate::explore) fn extend_survey(&mut self, survey: &mut Survey) {
-        let Some(number) = survey.untried.pop().filter(|_| !self.limits.must_stop()) else {
+    pub(in crate::explore) fn extend_sweep(&mut self, sweep: &mut SeedSweep) {
+        let Some(number) = sweep.untried.pop().filter(|_| !self.limits.must_stop()) else {
             return;
         };
         self.runs += 1;
-        if let Ok(departure) = self.follow_survey(survey, number) {
-            survey.samples.push((number, departure));
+        if let Ok(departure) = self.follow_sweep(sweep, number) {
+            sweep.samples.push((number, departure));
         }
     }
 
-    fn follow_survey(&self, survey: &Survey, number: u64) -> Result<Departure, Stop> {
-        let time = self.nodes[survey.path[0]].time;
+    fn follow_sweep(&self, sweep: &SeedSweep, number: u64) -> Result<Departure, Stop> {
+        let time = self.nodes[sweep.path[0]].time;
         let mut run = self.start(0, time, Sharing::Seeded(number))?;
-        for (at, id) in survey.path.iter().enumerate() {
+        for (at, id) in sweep.path.iter().enumerate() {
             let node = &self.nodes[*id];
             let (_, input) = node.parent.as_ref().expect("only the root has no parent");
             let mut behavior = match self.driver().deliver(&mut run, input, node.time) {
@@ -330,8 +330,8 @@ impl Recording {
             };
             self.measurements
                 .adopt(&self.recorded(*id).behavior, &mut behavior, false);
-            let words = outline(&behavior, &survey.offered);
-            if !agree(&words, &survey.outlines[at]) {
+            let words = outline(&behavior, &sweep.offered);
+            if !agree(&words, &sweep.outlines[at]) {
                 return Ok(Some((at, words)));
             }
             if !bind_symbols(&mut run, &behavior, self.recorded(*id)) {

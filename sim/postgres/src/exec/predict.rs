@@ -29,7 +29,7 @@ pub(super) enum ScanOrder {
 
 /// The rows of a table that may satisfy a filter, in physical order.
 #[derive(Default)]
-pub(super) struct ProbedRows {
+pub(super) struct PredictedRows {
     versions: Vec<VersionId>,
     /// The query's targets for each row. Empty if the rows are not those of a query.
     targets: Vec<Vec<Value>>,
@@ -41,7 +41,7 @@ pub(super) struct ProbedRows {
     reached: usize,
 }
 
-impl ProbedRows {
+impl PredictedRows {
     /// Returns whether two orders of the rows may give the query different effects.
     pub(super) fn differ(&self, a: &[usize], b: &[usize]) -> bool {
         let mut pairs = a.iter().zip(b).take(self.reached);
@@ -134,22 +134,22 @@ impl Exec<'_> {
     }
 
     /// Returns the rows that a single-table scan may reach, or none if their order cannot matter.
-    pub(super) fn probe(
+    pub(super) fn predict_rows(
         &mut self,
         source: &Source,
         (table, entry): (&Table, usize),
         outer: OuterScope<'_>,
         usage: &RowUse<'_>,
-    ) -> ProbedRows {
+    ) -> PredictedRows {
         let (versions, is_exact) = self.qualifying_rows(source, (table, entry), outer);
         if versions.len() < 2 {
-            return ProbedRows::default();
+            return PredictedRows::default();
         }
         self.store.mark_order_observed(table.id);
-        let mut rows = ProbedRows {
+        let mut rows = PredictedRows {
             versions,
             reached: usize::MAX,
-            ..ProbedRows::default()
+            ..PredictedRows::default()
         };
         let Some((query, select)) = usage.query else {
             return rows;
@@ -182,9 +182,9 @@ impl Exec<'_> {
 
     /// Returns the positions of the rows in the order that the query gives them with an access
     /// path.
-    pub(super) fn probed_order(
+    pub(super) fn predicted_order(
         &self,
-        rows: &ProbedRows,
+        rows: &PredictedRows,
         table: &Table,
         scan: ScanOrder,
         in_use: ScanOrder,
@@ -214,7 +214,7 @@ impl Exec<'_> {
                 order = found.iter().filter_map(|(_, v)| place(*v)).collect();
             }
             ScanOrder::Opposite => {
-                order = self.probed_order(rows, table, in_use, in_use);
+                order = self.predicted_order(rows, table, in_use, in_use);
                 order.reverse();
             }
         }
