@@ -3,6 +3,7 @@
 mod features;
 mod public_api;
 mod structure;
+mod style;
 
 use std::collections::BTreeSet;
 use std::fs;
