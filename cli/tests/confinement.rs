@@ -71,3 +71,21 @@ fn a_signal_reaches_only_the_program() {
         &["denied a signal"],
     );
 }
+
+#[test]
+fn a_descriptor_that_rowlock_has_inherited_leads_nowhere() {
+    let project = directory();
+    let command = format!("echo line >&7 && {}", shell_command("SELECT 1"));
+    let status = Command::new("sh")
+        .args([
+            "-c",
+            r#""$0" run --count=1 --real-server=never -- sh -c "$1" 7>log"#,
+        ])
+        .args([env!("CARGO_BIN_EXE_rowlock"), &command])
+        .current_dir(project.path())
+        .output()
+        .unwrap()
+        .status;
+    assert!(status.success());
+    assert_eq!(fs::read(project.path().join("log")).unwrap(), b"");
+}

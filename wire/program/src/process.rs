@@ -138,6 +138,9 @@ impl Process {
             .stderr(writer)
             .process_group(0);
         let events = Events::create(view.as_deref().map(PrivateView::directory))?;
+        if let Some(private) = &view {
+            private.view.disable_inherited_descriptors(&mut command)?;
+        }
         events.configure(&mut command)?;
         config.view = view.as_ref().map(|private| Arc::clone(&private.view));
         let mut process = Process::launch(command, config, events)?;

@@ -37,6 +37,7 @@ pub(crate) use linux::*;
 #[cfg(all(target_os = "linux", target_arch = "x86_64", not(feature = "disabled")))]
 mod linux {
     use std::ffi::{CStr, CString};
+    use std::fs::{self, File};
     use std::io;
     use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd};
     use std::os::unix::process::CommandExt;
@@ -68,6 +69,32 @@ mod linux {
 
     /// The size of the stack of a helper process.
     const HELPER_STACK_BYTES: usize = 1 << 20;
+
+    /// Makes the descriptors that the process of `command` would inherit from this one lead to
+    /// `/dev/null`, apart from the standard ones.
+    pub(crate) fn disable_inherited_descriptors(command: &mut Command) -> io::Result<()> {
+        let null = File::options().read(true).write(true).open("/dev/null")?;
+        let names = fs::read_dir("/proc/self/fd")?
+            .flatten()
+            .map(|entry| entry.file_name());
+        let numbers = names.filter_map(|name| name.to_str()?.parse::<RawFd>().ok());
+        let numbers = Vec::from_iter(numbers.filter(|number| *number > libc::STDERR_FILENO));
+        let disable = move || -> io::Result<()> {
+            for &number in &numbers {
+                // SAFETY: Both calls take integers. The child executes a program next, and until then
+                // uses only descriptors that are closed on exec.
+                unsafe {
+                    if libc::fcntl(number, libc::F_GETFD) == 0 {
+                        Errno::result(libc::dup2(null.as_raw_fd(), number))?;
+                    }
+                }
+            }
+            Ok(())
+        };
+        // SAFETY: The closure makes only system calls.
+        unsafe { command.pre_exec(disable) };
+        Ok(())
+    }
 
     /// Makes the process that `command` starts the first member of a new user namespace.
     pub(crate) fn unshare_user_on_exec(command: &mut Command) {

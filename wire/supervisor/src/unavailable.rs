@@ -50,6 +50,10 @@ impl View {
         match self.0 {}
     }
 
+    pub fn disable_inherited_descriptors(&self, _: &mut Command) -> io::Result<()> {
+        match self.0 {}
+    }
+
     pub fn open(&self, _: &Path) -> io::Result<File> {
         match self.0 {}
     }

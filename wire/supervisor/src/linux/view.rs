@@ -161,6 +161,15 @@ impl View {
         open_in(self.root.as_fd(), path, flags)
     }
 
+    /// Keeps the process that `command` starts from using the descriptors that this process has
+    /// inherited, which lead out of the view. Call it before the command is given any on purpose.
+    ///
+    /// # Errors
+    /// Fails if the system is out of resources.
+    pub fn disable_inherited_descriptors(&self, command: &mut Command) -> io::Result<()> {
+        sys::disable_inherited_descriptors(command)
+    }
+
     /// Makes the process that `command` starts enter the view.
     pub(super) fn enter_on_exec(&self, command: &mut Command) -> io::Result<()> {
         match &self.method {
