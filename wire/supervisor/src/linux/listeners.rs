@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Metadata};
+use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -118,45 +119,39 @@ pub(super) fn is_datagram_socket(call: &Call) -> bool {
 /// These differ between systems, but each has its path compiled into the C library or into one of
 /// the modules that it loads for lookups; see nss(5).
 pub(super) fn is_system_socket(tid: Pid, address: &Address) -> bool {
-    static PATHS: Mutex<BTreeMap<String, BTreeSet<PathBuf>>> = Mutex::new(BTreeMap::new());
+    static ANSWERS: Mutex<BTreeMap<(String, PathBuf), bool>> = Mutex::new(BTreeMap::new());
     let Address::Path(socket) = address else {
         return false;
     };
-    let mut paths = PATHS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut answers = ANSWERS.lock().unwrap_or_else(PoisonError::into_inner);
     let mappings = read(format!("/proc/{tid}/maps"));
-    let mut files = mappings
+    let files = mappings
         .lines()
         .filter_map(|line| Some(&line[line.find('/')?..]));
-    files.any(|file| {
-        let name = file.rsplit('/').next().unwrap_or(file);
-        let is_module = name.starts_with("libnss_");
-        let is_library = ["libc.so", "libc-", "ld-musl-"]
-            .iter()
-            .any(|start| name.starts_with(start));
-        if !is_module && !is_library {
-            return false;
-        }
-        let load = || compiled_paths(&fs::read(file).unwrap_or_default());
-        let named = paths.entry(file.to_owned()).or_insert_with(load);
-        // A module may ask every socket in a directory, as that of systemd does.
-        named.contains(socket) || is_module && socket.parent().is_some_and(|d| named.contains(d))
+    files.filter(|file| is_c_library(file)).any(|file| {
+        let search = || contains_path(&fs::read(file).unwrap_or_default(), socket);
+        *answers
+            .entry((file.to_owned(), socket.clone()))
+            .or_insert_with(search)
     })
 }
 
-/// Returns the absolute paths among the strings of a binary file, apart from the directories at the
-/// top, which belong to nobody in particular.
-fn compiled_paths(file: &[u8]) -> BTreeSet<PathBuf> {
-    let pieces = file.split(|byte| !byte.is_ascii_graphic());
-    let texts = pieces.filter_map(|piece| {
-        let start = piece.iter().position(|byte| *byte == b'/')?;
-        str::from_utf8(&piece[start..]).ok()
-    });
-    let is_specific = |path: &&Path| path.parent().and_then(Path::parent).is_some();
-    texts
-        .map(Path::new)
-        .filter(is_specific)
-        .map(Path::to_owned)
-        .collect()
+fn is_c_library(file: &str) -> bool {
+    let name = file.rsplit('/').next().unwrap_or(file);
+    let starts = ["libc.so", "libc-", "ld-musl-", "libnss_"];
+    starts.iter().any(|start| name.starts_with(start))
+}
+
+/// Returns whether a binary file has the beginning of an absolute path among its constants.
+///
+/// A compiler may copy a string from pieces of a word each, and a module may add the name of a socket
+/// to that of a directory. So this looks only for the first two words of the path.
+fn contains_path(file: &[u8], path: &Path) -> bool {
+    let (words, _) = path.as_os_str().as_bytes().as_chunks::<8>();
+    let occurs = |word: &[u8; 8]| file.windows(word.len()).any(|window| window == word);
+    // A single word would also match any socket directly in a directory such as `/var/run`.
+    let is_distinct = words.len() > 1 || path.as_os_str().len() == 8;
+    path.is_absolute() && is_distinct && words.iter().take(2).all(occurs)
 }
 
 #[cfg(test)]
@@ -169,15 +164,18 @@ mod tests {
         assert!(is_system("/dev/log"));
         assert!(is_system("/var/run/nscd/socket"));
         assert!(!is_system("/var/run/docker.sock"));
+        assert!(!is_system("/var/run/queue"));
         assert!(!is_system("/tmp/broker.sock"));
     }
 
     #[test]
-    fn paths_are_found_between_other_bytes() {
-        let paths = compiled_paths(b"\x01/tmp/\0/run/userdb/\0unix:path=/run/bus\0text");
-        assert_eq!(
-            Vec::from_iter(paths),
-            ["/run/bus", "/run/userdb"].map(PathBuf::from)
-        );
+    fn a_path_is_found_in_pieces_and_by_its_directory() {
+        let contains = |file: &[u8], path: &str| contains_path(file, Path::new(path));
+        assert!(contains(b"H/var/runH/nscd/soHcket", "/var/run/nscd/socket"));
+        assert!(contains(
+            b"/run/systemd/userdb/\0",
+            "/run/systemd/userdb/io.systemd.Home"
+        ));
+        assert!(!contains(b"/run/systemd/userdb/\0", "/run/systemd/private"));
     }
 }
