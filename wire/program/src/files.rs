@@ -50,6 +50,18 @@ impl Files {
         }
     }
 
+    /// Shows the programs the real files that others have created or replaced in the meantime.
+    ///
+    /// # Errors
+    /// Fails if the system is out of resources.
+    pub fn refresh(&self) -> Result<(), ProgramError> {
+        let view = self.view.lock().unwrap_or_else(PoisonError::into_inner);
+        let refreshed = view
+            .as_ref()
+            .map_or(Ok(()), |private| private.view.refresh());
+        refreshed.map_err(ProgramError::View)
+    }
+
     /// Returns the view for a program that runs in `directory`, or `None` if it gets the real files.
     pub(crate) fn view(
         &self,

@@ -54,6 +54,10 @@ impl View {
         match self.0 {}
     }
 
+    pub fn refresh(&self) -> io::Result<()> {
+        match self.0 {}
+    }
+
     pub fn open(&self, _: &Path) -> io::Result<File> {
         match self.0 {}
     }

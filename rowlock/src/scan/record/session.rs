@@ -66,6 +66,8 @@ pub(super) struct Session<'a, 'b> {
     /// The command that starts the application, with `{port}` in it.
     command: Arc<[String]>,
     server: ProgramId,
+    /// The files that the server sees.
+    files: Files,
     /// The program that handles the latest request. That may be the traffic command itself.
     handler: ProgramId,
     /// The statements since the state was read.
@@ -95,8 +97,10 @@ impl<'a, 'b> Session<'a, 'b> {
         dialect: Dialect,
         (server, command): (Program, Arc<[String]>),
     ) -> Result<Session<'a, 'b>, Failure> {
-        let server = live.add("the server", server, Files::for_recording());
+        let files = Files::for_recording();
+        let server = live.add("the server", server, files.clone());
         let mut session = Session {
+            files,
             server,
             handler: server,
             live,
@@ -181,6 +185,10 @@ impl<'a, 'b> Session<'a, 'b> {
             self.server
         };
         let earlier_denials = self.live.denials(self.server).len();
+        // The traffic command may have written a file for this request.
+        self.files
+            .refresh()
+            .map_err(|error| Failure::Environment(error.to_string()))?;
         exchange.forward();
         self.pause = PAUSES.0;
         let mut ending = None;

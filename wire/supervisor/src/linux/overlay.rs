@@ -216,6 +216,25 @@ impl Overlay {
         self.covered.iter().any(|root| path.starts_with(root))
     }
 
+    /// Makes the overlays forget what they have looked up. The kernel does that on a remount.
+    pub(super) fn refresh(&self) -> io::Result<()> {
+        sys::in_helper_process(|| {
+            setns(&self.user.descriptor, CloneFlags::CLONE_NEWUSER)?;
+            setns(&self.mounts, CloneFlags::CLONE_NEWNS)?;
+            for path in &self.covered {
+                // It fails if the real directory has been removed, and the overlay with it.
+                let _ = mount(
+                    None::<&str>,
+                    path,
+                    None::<&str>,
+                    MsFlags::MS_REMOUNT,
+                    None::<&str>,
+                );
+            }
+            Ok(())
+        })
+    }
+
     /// Mounts the real file at `path` over its copy.
     pub(super) fn expose(&self, path: &Path) -> io::Result<()> {
         self.user.with_new_mounts(None, || {

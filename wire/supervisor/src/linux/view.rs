@@ -149,6 +149,14 @@ impl View {
         }
     }
 
+    /// Shows the real files that have been created or replaced since the view last looked for them.
+    ///
+    /// # Errors
+    /// Fails if the system is out of resources.
+    pub fn refresh(&self) -> io::Result<()> {
+        self.overlay().map_or(Ok(()), Overlay::refresh)
+    }
+
     /// Opens a file of the view for reading. It does not wait if that is a named pipe.
     ///
     /// # Errors
