@@ -25,15 +25,12 @@ _COPY_BYTES_MAX = 16 << 20
 
 _STATELESS_DEVICES = ("/dev/null", "/dev/zero", "/dev/random", "/dev/urandom")
 
-# The name of a file that takes the place of a real one. The digest is that of the real path.
-_SUBSTITUTE = re.compile(r"rowlock-file-[0-9a-f]{32}")
+# The name of a copy. Its digest identifies the real file, also in a copy of the copy.
+_COPY_NAME = re.compile(r"rowlock-file-[0-9a-f]{32}")
 
 # See proc_pid_maps(5). The groups are the range, permissions, offset, inode and path.
 _SHARED_MAPPING = re.compile(rb"^(\w+)-(\w+) (r..)s (\w+) \S+ (\d+) *(.*)$", re.MULTILINE)
 _MAP_FIXED = 0x10
-
-# The inode and the path of a file, which are the same for a descriptor and for a mapping.
-_FileKey = tuple[int, str]
 
 
 def descriptors() -> Iterator[tuple[int, os.stat_result]]:
@@ -55,26 +52,76 @@ def make_private(directory: str | None, keep: Collection[int] = ()) -> None:
     """Replaces the shared mappings, and the descriptors other than sockets and pipes.
 
     Args:
-        directory: Holds the files that the processes of one run share, if there is a run.
+        directory: Holds the copies, if this is a process of a run. They share them, as the workers
+            of a server would, so that locks in files and in shared memory work.
         keep: The descriptors to leave alone, besides the standard ones.
     """
     stateless = {os.stat(path).st_rdev for path in _STATELESS_DEVICES}
-    copies: dict[_FileKey, int] = {}
-    large: dict[_FileKey, int] = {}
-    for descriptor, status in list(descriptors()):
-        mode = status.st_mode
-        if descriptor < STANDARD_DESCRIPTORS or descriptor in keep:
-            continue
-        if stat.S_ISREG(mode) or stat.S_ISDIR(mode):
-            _replace_file(descriptor, status, directory, copies, large)
-        elif stat.S_ISCHR(mode) and status.st_rdev in stateless:
-            continue
-        elif not stat.S_ISSOCK(mode) and not stat.S_ISFIFO(mode):
-            disable(descriptor)
-    if sys.platform == "linux":
-        _replace_mappings(copies, large)
-    for descriptor in [*copies.values(), *large.values()]:
-        os.close(descriptor)
+    with contextlib.closing(_Copies(directory)) as copies:
+        for descriptor, status in list(descriptors()):
+            mode = status.st_mode
+            if descriptor < STANDARD_DESCRIPTORS or descriptor in keep:
+                continue
+            if stat.S_ISREG(mode) or stat.S_ISDIR(mode):
+                _replace_file(descriptor, status, copies)
+            elif stat.S_ISCHR(mode) and status.st_rdev in stateless:
+                continue
+            elif not stat.S_ISSOCK(mode) and not stat.S_ISFIFO(mode):
+                disable(descriptor)
+        if sys.platform == "linux":
+            _replace_mappings(copies)
+
+
+def large_files() -> list[str]:
+    """Returns the open files that a fork cannot use."""
+    return [
+        _path(descriptor)
+        for descriptor, status in descriptors()
+        if stat.S_ISREG(status.st_mode)
+        and status.st_size > _COPY_BYTES_MAX
+        and fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDWR
+    ]
+
+
+class _Copies:
+    """The files that take the place of real ones, by name.
+
+    Attributes:
+        opened: A descriptor for each copy.
+        new: The copies that no other process of the run has filled already.
+        large: A descriptor for each real file that is too large to copy.
+    """
+
+    def __init__(self, directory: str | None) -> None:
+        self._directory = directory
+        self.opened: dict[str, int] = {}
+        self.new: set[str] = set()
+        self.large: dict[str, int] = {}
+
+    @staticmethod
+    def name(inode: int, path: str) -> str:
+        """Returns the name of the copy of a file. A descriptor and a mapping give the same one."""
+        if found := _COPY_NAME.search(path):
+            return found[0]
+        return "rowlock-file-" + hashlib.sha256(os.fsencode(f"{inode} {path}")).hexdigest()[:32]
+
+    def open(self, name: str) -> int:
+        if name in self.opened:
+            return self.opened[name]
+        if self._directory is None:
+            self.opened[name] = _unnamed_file(name)
+            self.new.add(name)
+        else:
+            # The processes of a run start one after another.
+            path = os.path.join(self._directory, name)
+            if not os.path.exists(path):
+                self.new.add(name)
+            self.opened[name] = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        return self.opened[name]
+
+    def close(self) -> None:
+        for descriptor in [*self.opened.values(), *self.large.values()]:
+            os.close(descriptor)
 
 
 def _replace(descriptor: int, replacement: int) -> None:
@@ -82,39 +129,29 @@ def _replace(descriptor: int, replacement: int) -> None:
     os.close(replacement)
 
 
-def _replace_file(
-    descriptor: int,
-    status: os.stat_result,
-    directory: str | None,
-    copies: dict[_FileKey, int],
-    large: dict[_FileKey, int],
-) -> None:
-    """Adds a file that it copies to `copies`, and one that it cannot copy to `large`."""
+def _replace_file(descriptor: int, status: os.stat_result, copies: _Copies) -> None:
     flags = fcntl.fcntl(descriptor, fcntl.F_GETFL)
-    path = _path(descriptor)
-    key = (status.st_ino, path)
     access = flags & os.O_ACCMODE
+    name = copies.name(status.st_ino, _path(descriptor))
     try:
         offset = os.lseek(descriptor, 0, os.SEEK_CUR)
     except OSError:
         offset = 0
-    is_named = status.st_nlink > 0 or _SUBSTITUTE.search(path)
 
     if access == os.O_RDONLY:
         replacement = _reopen_for_reading(descriptor, status, flags)
-    elif is_named and (access == os.O_WRONLY or status.st_size == 0):
-        # A log or a lock file. Its contents are of no use, but its locks have to work.
-        replacement, offset = _substitute(path, directory), 0
     elif access == os.O_WRONLY:
-        replacement = _unnamed_file()
+        # This is a log or a lock file, whose contents are of no use.
+        replacement = _reopen(copies.open(name), access)
+        offset = 0
     elif status.st_size <= _COPY_BYTES_MAX:
-        if key not in copies:
-            copies[key] = _unnamed_file()
-            _write_all(copies[key], os.pread(descriptor, status.st_size, 0))
-        replacement = _reopen(copies[key], os.O_RDWR)
+        copy = copies.open(name)
+        if name in copies.new:
+            _write_all(copy, os.pread(descriptor, status.st_size, 0), 0)
+        replacement = _reopen(copy, access)
     else:
-        if key not in large:
-            large[key] = os.dup(descriptor)
+        if name not in copies.large:
+            copies.large[name] = os.dup(descriptor)
         # Every read and every write fails on it.
         replacement = os.open("/", os.O_RDONLY)
 
@@ -152,19 +189,8 @@ def _reopen_for_reading(descriptor: int, status: os.stat_result, flags: int) -> 
             return _reopen(descriptor, access)
     copy = _unnamed_file()
     with contextlib.suppress(OSError):
-        _write_all(copy, os.pread(descriptor, _COPY_BYTES_MAX, 0))
+        _write_all(copy, os.pread(descriptor, _COPY_BYTES_MAX, 0), 0)
     return copy
-
-
-def _substitute(path: str, directory: str | None) -> int:
-    """Opens an empty file that is the same for all processes with this `directory` and `path`."""
-    if found := _SUBSTITUTE.search(path):
-        name = found[0]
-    else:
-        name = "rowlock-file-" + hashlib.sha256(os.fsencode(path)).hexdigest()[:32]
-    if directory is not None:
-        return os.open(os.path.join(directory, name), os.O_RDWR | os.O_CREAT, 0o600)
-    return _unnamed_file(name)
 
 
 def _unnamed_file(label: str = "rowlock") -> int:
@@ -174,35 +200,37 @@ def _unnamed_file(label: str = "rowlock") -> int:
         return os.dup(file.fileno())
 
 
-def _write_all(descriptor: int, data: bytes | memoryview) -> None:
+def _write_all(descriptor: int, data: bytes | memoryview, offset: int) -> None:
     rest = memoryview(data)
     while rest:
-        rest = rest[os.write(descriptor, rest) :]
+        count = os.pwrite(descriptor, rest, offset)
+        rest = rest[count:]
+        offset += count
 
 
-def _replace_mappings(copies: dict[_FileKey, int], large: dict[_FileKey, int]) -> None:
+def _replace_mappings(copies: _Copies) -> None:
     """Maps a copy over each shared mapping. Its file's descriptors lead to the same copy."""
     with open("/proc/self/maps", "rb") as table:
         mappings = _SHARED_MAPPING.findall(table.read())
-    for start, end, permissions, offset, inode, path in mappings:
+    copied_whole = set(copies.opened)
+    for start, end, permissions, position, inode, path in mappings:
         address = int(start, 16)
         length = int(end, 16) - address
-        key = (int(inode), os.fsdecode(path))
+        offset = int(position, 16)
+        name = copies.name(int(inode), os.fsdecode(path))
         protection = mmap.PROT_READ
         protection |= mmap.PROT_WRITE if b"w" in permissions else 0
         protection |= mmap.PROT_EXEC if b"x" in permissions else 0
-        if key in copies:
-            _map(address, length, protection, mmap.MAP_SHARED, copies[key], int(offset, 16))
-        elif key in large:
-            _map(address, length, protection, mmap.MAP_PRIVATE, large[key], int(offset, 16))
-        elif protection & mmap.PROT_WRITE:
-            copy = _unnamed_file()
-            os.ftruncate(copy, length)
-            # The write stops at the end of a mapped file, where a direct read would be fatal.
-            with contextlib.suppress(OSError):
-                _write_all(copy, memoryview((ctypes.c_char * length).from_address(address)))
-            _map(address, length, protection, mmap.MAP_SHARED, copy, 0)
-            os.close(copy)
+        if name in copies.large:
+            _map(address, length, protection, mmap.MAP_PRIVATE, copies.large[name], offset)
+        elif name in copied_whole or protection & mmap.PROT_WRITE:
+            copy = copies.open(name)
+            if name in copies.new and name not in copied_whole:
+                # The write stops at the end of a mapped file, where a direct read would be fatal.
+                memory = (ctypes.c_char * length).from_address(address)
+                with contextlib.suppress(OSError):
+                    _write_all(copy, memoryview(memory), offset)
+            _map(address, length, protection, mmap.MAP_SHARED, copy, offset)
 
 
 def _map(address: int, length: int, protection: int, flags: int, file: int, offset: int) -> None:

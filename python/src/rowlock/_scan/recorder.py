@@ -32,6 +32,7 @@ from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any
 
+from rowlock import _inherited
 from rowlock._scan import paused
 from rowlock._scan.client import Client, ScanError
 from rowlock._scan.contents import Contents
@@ -246,6 +247,9 @@ class Request:
         client.target()
         self.fork = PausedFork(client, prepare, replay)
         self._written_bytes = paused.written_bytes()
+        with paused.unmocked():
+            for path in _inherited.large_files():
+                session.notes.add(f"The races cannot use {path}, which is open and exceeds 16 MiB.")
 
     def read_state(self, database: Database) -> None:
         """Has the command read the rows and the schema. Call it within `guard`."""
