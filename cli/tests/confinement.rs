@@ -30,9 +30,17 @@ fn each_run_changes_its_own_copies_of_the_files() {
     fs::write(&outside, "1\n").unwrap();
     symlink(&outside, project.path().join("link")).unwrap();
     let worker = shell_command("SELECT 1");
-    let command = format!("mkdir once && echo 2 >>link && grep -q 2 link && rm made && {worker}");
+    let changes = "mkdir once && echo 2 >>link && grep -q 2 link && rm made";
+    let command = format!("({worker}) && {changes}");
     let options = ["--count=1", "--setup-command=touch made"];
-    assert_reports(&run(project.path(), &options, &command), 0, &[" holds "]);
+    assert_reports(
+        &run(project.path(), &options, &command),
+        0,
+        &[" holds ", "/once,"],
+    );
+    let options = ["--count=1", "--never-reports=done"];
+    let command = format!("({worker}) && mkdir once && echo done >&3");
+    assert_reports(&run(project.path(), &options, &command), 1, &["/once,"]);
     assert_eq!(fs::read_to_string(outside).unwrap(), "1\n");
     assert!(project.path().join("made").exists());
     assert!(!project.path().join("once").exists());

@@ -146,7 +146,8 @@ pub trait ExternalProgram {
     /// Returns the reason why some histories of the program were not followed to their end, if any.
     fn cutoff(&self) -> Option<Cutoff>;
 
-    /// Returns the assumptions to state beside a verdict without a violation, one sentence each.
+    /// Returns the assumptions to state beside a verdict without a violation, one sentence each. Those that
+    /// are hints also stand beside a violation.
     fn notes(&self) -> Vec<Note>;
 
     /// Returns whether its timers are explored.

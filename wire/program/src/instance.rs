@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use rowlock_model::call_stack::CallStack;
@@ -259,7 +260,14 @@ impl Instance {
     /// Returns whether the program has done something to its files that another one in the same view
     /// could notice.
     pub fn shares_files(&self) -> bool {
-        self.supervisor().is_some_and(|s| s.usage().shares_files)
+        let usage = self.supervisor().map(Supervisor::usage);
+        usage.is_some_and(|usage| usage.changed_file.is_some() || usage.has_locked_file)
+    }
+
+    /// Returns the first file that the program has changed in its view after its start, other than by
+    /// appending to it.
+    pub fn changed_file(&self) -> Option<PathBuf> {
+        self.supervisor()?.usage().changed_file
     }
 
     fn view(&self) -> Option<&PrivateView> {

@@ -1,6 +1,7 @@
 //! States the assumptions under which a supervised program was explored.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use rowlock_explorer::Cutoff;
@@ -21,6 +22,8 @@ struct NetworkLog {
     /// The addresses of the services that were used without being scheduled.
     unscheduled: BTreeSet<String>,
     database: DatabaseUse,
+    /// The first file that a run has changed.
+    changed_file: Option<PathBuf>,
 }
 
 impl Denials {
@@ -33,6 +36,7 @@ impl Denials {
         let all = log.denial.take().into_iter().chain(instance.denials());
         log.denial = all.min_by_key(|denial| !denial.ends_run());
         log.unscheduled.extend(instance.unscheduled_services());
+        log.changed_file = log.changed_file.take().or_else(|| instance.changed_file());
         log.database = instance.database_use().max(log.database.clone());
     }
 
@@ -60,6 +64,16 @@ impl Denials {
                     .setting(Setting::IgnoreService, ""),
             ]),
         )
+    }
+
+    /// Returns a note if the program has changed a file, which its other instances have not seen.
+    fn note_on_files(&self, name: &str) -> Option<Note> {
+        let path = self.log().changed_file.clone()?;
+        Some(Note::hint(format!(
+            "`{name}` changes {}, and on the simulator each process has its own copy of the files; \
+             if they share data or a lock through a file, only a check on a real server is right",
+            path.display()
+        )))
     }
 
     /// Returns a note if the program was denied access to the network.
@@ -129,6 +143,7 @@ pub(super) fn premature_end(name: &str, recording: &Recording) -> Option<Cutoff>
 /// Returns the notes for a verdict without a violation.
 pub(super) fn notes(name: &str, recording: &Recording) -> Vec<Note> {
     let mut notes = Vec::from_iter(recording.denials.note(name));
+    notes.extend(recording.denials.note_on_files(name));
     let note = |text: &str| Note::assumption(format!("`{name}` {text}"));
     let busy = format!(
         "was still changing rows, reporting events, sending new values or being notified when it \

@@ -165,9 +165,11 @@ pub struct Usage {
     pub services: Vec<Address>,
     /// The distinct attempts that were denied, in order.
     pub denied: Vec<Attempt>,
-    /// Whether it has changed its view since [`Supervisor::begin_work`], other than by appending to a
-    /// file, or has locked a file in it. Another process in the same view could notice that.
-    pub shares_files: bool,
+    /// The first file that it has changed since [`Supervisor::begin_work`], other than by appending.
+    /// Another process in the same view could notice that.
+    pub changed_file: Option<PathBuf>,
+    /// Whether it has locked a file since then.
+    pub has_locked_file: bool,
 }
 
 /// Returns whether programs can be supervised. The first call tries it, because a container or a

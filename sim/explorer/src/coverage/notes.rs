@@ -1,6 +1,6 @@
 //! Turns coverage into the reasons for a `vacuous` verdict and into notes.
 
-use rowlock_model::note::{Note, Setting};
+use rowlock_model::note::{Note, NoteKind, Setting};
 use rowlock_model::sql_text::statements;
 use rowlock_model::verdict::{Bounds, Verdict};
 use rowlock_model::{DbError, Dialect, ErrorClass};
@@ -53,6 +53,14 @@ impl ActiveExploration {
                     .iter()
                     .filter_map(|coverage| coverage.uncommitted_note(dialect))
                     .collect();
+            }
+            Verdict::Violated(_) => {
+                let coverage = self.coverage();
+                let programs = coverage
+                    .iter()
+                    .filter_map(|each| each.spec.external.as_ref());
+                let notes = programs.flat_map(|program| program.notes());
+                return notes.filter(|note| note.kind == NoteKind::Hint).collect();
             }
             Verdict::Incomplete(_) => return self.reduction_notes(),
             _ => return Vec::new(),

@@ -348,14 +348,16 @@ impl State {
         if let Some(flags) = change.flags {
             let is_ordinary = file.is_some_and(|file| file.is_file());
             if is_ordinary && !change.path.starts_with("/proc") {
-                self.usage.shares_files |= self.is_working && flags & libc::O_APPEND == 0;
+                if result >= 0 && flags & libc::O_APPEND == 0 {
+                    self.note_change(&change.path);
+                }
                 let written = &mut self.files.written;
                 if written.len() < WRITTEN_MAX && !written.contains(&change.path) {
                     written.push(change.path.clone());
                 }
             }
         } else if result == 0 {
-            self.usage.shares_files |= self.is_working;
+            self.note_change(&change.path);
             let is_new = matches!(call.number, libc::SYS_mknod | libc::SYS_mknodat);
             let pipe = file.filter(|file| is_new && file.file_type().is_fifo());
             self.files
@@ -363,6 +365,12 @@ impl State {
                 .extend(pipe.map(|pipe| (pipe.dev(), pipe.ino())));
         }
         self.explain_failure(change.obstacle(&view), result)
+    }
+
+    fn note_change(&mut self, path: &Path) {
+        if self.is_working && self.usage.changed_file.is_none() {
+            self.usage.changed_file = Some(path.to_owned());
+        }
     }
 
     /// Records a denial if a change has failed only because of the view. Returns the result for the
@@ -389,7 +397,7 @@ impl State {
     /// Answers a call that locks or unlocks a file.
     pub(super) fn note_lock(&mut self) -> Answer {
         self.files.has_locked = true;
-        self.usage.shares_files |= self.is_working;
+        self.usage.has_locked_file |= self.is_working;
         Answer::Proceed
     }
 
