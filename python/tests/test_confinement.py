@@ -94,6 +94,7 @@ class World:
         self._peer = stack.enter_context(
             subprocess.Popen([sys.executable, "-c", SIGNAL_STUB], **pipes)
         )
+        stack.callback(self._peer.kill)
         self._peer.stdout.readline()
 
     def start(self, command, routes=ROUTES):
@@ -244,3 +245,11 @@ def has_race(world):
         with contextlib.suppress(psutil.Error):
             servers += any(each.status == "LISTEN" for each in process.net_connections())
     return servers >= 2
+
+
+def test_a_request_that_finds_its_own_file_is_not_taken_to_be_raced(real_server):
+    with contextlib.ExitStack() as stack:
+        world = World(stack)
+        scan = world.start(world.pytest_scan(), ["/once"])
+        assert scan.wait() == 3
+        assert "wrote `quota` in the test, but not" in world.results("cut-short")["/once"]["reason"]

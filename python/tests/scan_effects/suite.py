@@ -25,7 +25,19 @@ def handle():
     return "", 201
 
 
-for route in ROUTES:
+@app.post("/once")
+def charge_for_a_new_file():
+    with engine.begin() as connection:
+        if not os.path.exists("stored"):
+            connection.execute(quota.insert())
+            Path("stored").touch()
+        connection.execute(visit.insert())
+    return "", 201
+
+
+quota = sa.Table("quota", metadata, sa.Column("id", sa.Integer, primary_key=True))
+visit = sa.Table("visit", metadata, sa.Column("id", sa.Integer, primary_key=True))
+for route in effects.BY_ROUTE:
     sa.Table(route[1:], metadata, sa.Column("id", sa.Text, primary_key=True))
     app.post(route)(handle)
 metadata.create_all(engine)

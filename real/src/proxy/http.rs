@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
-use rowlock_model::redact;
 use rowlock_model::schedule::Choice;
+use rowlock_model::{redact, sql_text};
 use rowlock_oracle::Answer;
 use rowlock_program::ServerState;
 use rowlock_scenarios::Case;
@@ -21,7 +21,7 @@ use super::restore::SavedRows;
 use super::runner::Input;
 
 /// The result of a request in its test, which it must have again in the same order.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub struct KnownTurn {
     /// The index of its process.
     pub process: usize,
@@ -29,6 +29,8 @@ pub struct KnownTurn {
     pub status: u16,
     /// Whether it must commit a statement that writes.
     pub writes: bool,
+    /// The tables that its writes named. If it no longer writes one, its race is not complete.
+    pub targets: Vec<String>,
     /// Where in a serial order it must have this result.
     pub position: TurnPosition,
 }
@@ -177,7 +179,15 @@ impl Execution<'_> {
         });
         let response = self.members[process].server.responses.first().cloned();
         let outcome = match response.as_ref().map(|response| &response.status) {
-            Some(Ok(status)) if *status == known && (has_written || !turn.writes) => return Ok(()),
+            Some(Ok(status)) if *status == known && (has_written || !turn.writes) => {
+                if let Some(table) = self.unwritten_table(turn) {
+                    self.histories.doubt_with(format!(
+                        "{title} wrote `{table}` in the test, but not when it was sent again; only the \
+                         database is reset before a race, and not files or services"
+                    ));
+                }
+                return Ok(());
+            }
             Some(Ok(status)) if *status == known => {
                 return Err(Halt::invalid(format!(
                     "{title} wrote in the test, but committed nothing when it was sent again"
@@ -205,6 +215,24 @@ impl Execution<'_> {
             "{title} got status {known} in the test, but {outcome} when it was sent \
              again{separator}{detail}"
         )))
+    }
+
+    /// Returns a table that a request wrote in its test, and that no write of this run has named.
+    fn unwritten_table<'t>(&self, turn: &'t KnownTurn) -> Option<&'t String> {
+        let dialect = self.dialect();
+        let statements = self
+            .events
+            .iter()
+            .filter_map(|event| event.statement.as_ref());
+        let mut named = BTreeSet::new();
+        for sql in statements.map(|statement| &*statement.sql) {
+            // A write can also be part of a query, as in `WITH moved AS (DELETE ...)`.
+            if sql_text::words(sql, dialect).any(|word| is_write(word, dialect)) {
+                let parts = sql_text::tokens(sql, dialect).flat_map(|token| token.split('.'));
+                named.extend(parts.map(|part| part.trim_matches(['"', '`']).to_lowercase()));
+            }
+        }
+        turn.targets.iter().find(|table| !named.contains(*table))
     }
 
     /// Returns the titles of the requests that can arrive at a process now.

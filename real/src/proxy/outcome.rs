@@ -515,8 +515,8 @@ impl SerialRuns<'_> {
         let known = &mut self.policy.known_turns;
         let independent = known
             .iter()
-            .copied()
-            .find(|turn| turn.position != TurnPosition::AsListed);
+            .find(|turn| turn.position != TurnPosition::AsListed)
+            .cloned();
         known.retain(|turn| turn.position != TurnPosition::First);
         orders.sort_by_key(|order| {
             order
@@ -527,7 +527,9 @@ impl SerialRuns<'_> {
         for order in orders {
             let is_first =
                 |turn: &KnownTurn| order.first().is_some_and(|t| t.process == turn.process);
-            self.policy.known_turns.extend(independent.filter(is_first));
+            self.policy
+                .known_turns
+                .extend(independent.clone().filter(is_first));
             let mut ordered = self.run(&order, false)?;
             serial.append(&mut ordered.prefixes);
             baseline.errors.append(&mut ordered.errors);

@@ -137,8 +137,9 @@ pub(super) struct Histories {
     shares_files: bool,
     /// The labels of the processes whose reactions have not sufficed for the current order.
     pub(super) exhausted: BTreeSet<Arc<str>>,
-    /// Why a search without a violation is incomplete, if a program used an unscheduled service.
-    service_doubt: Option<String>,
+    /// Why a search without a violation is incomplete, if a program used an unscheduled service or took
+    /// another path than in its test.
+    doubt: Option<String>,
     /// The database that the programs under test have used in all runs.
     database: DatabaseUse,
 }
@@ -151,8 +152,13 @@ impl Histories {
             DatabaseUse::OnlySqlite(file) => {
                 Some(format!("the program {file}; {}", SqliteFile::ADVICE))
             }
-            _ => self.service_doubt.clone(),
+            _ => self.doubt.clone(),
         }
+    }
+
+    /// Records a reason for [`doubt`](Self::doubt).
+    pub(super) fn doubt_with(&mut self, reason: String) {
+        self.doubt = Some(reason);
     }
 
     fn add(&mut self, reaction: Reaction) -> usize {
@@ -392,7 +398,7 @@ impl Runner {
             .iter()
             .flat_map(Instance::unscheduled_services);
         if let Some(address) = services.next() {
-            histories.service_doubt = Some(format!(
+            histories.doubt_with(format!(
                 "{} used a service that Rowlock does not schedule: {address}; if it cannot affect \
                  the result, name it in `--ignore-service` or `ignore_services`",
                 self.label

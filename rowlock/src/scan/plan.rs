@@ -76,6 +76,7 @@ impl Candidate {
             position: TurnPosition::AsListed,
             // A refusal may roll back.
             writes: status < 400 && !self.usage.written.is_empty(),
+            targets: self.usage.targets.iter().cloned().collect(),
         }
     }
 
@@ -387,6 +388,7 @@ impl<'a> Planner<'a> {
                 TurnPosition::AsListed
             },
             writes: false,
+            targets: Vec::new(),
             ..second.first_turn(1)
         };
         let mut starts = vec![(before_first, vec![first.first_turn(0), next_turn])];

@@ -78,6 +78,8 @@ pub(super) struct Usage {
     pub(super) writes: BTreeSet<Shape>,
     /// The tables that it has written, apart from ignored ones. A routine may write any.
     pub(super) written: BTreeSet<String>,
+    /// Those of them that a statement has named as its target.
+    pub(super) targets: BTreeSet<String>,
     /// Those of them that it has written with `UPDATE`.
     pub(super) updated: BTreeSet<String>,
     /// The tables that it has read or written.
@@ -134,7 +136,10 @@ impl Usage {
                 shape.insert(word.clone());
                 match target {
                     Some(table) if sets_only_ignored(&words[at..], table, known) => {}
-                    Some(table) => written.push(table),
+                    Some(table) => {
+                        written.push(table);
+                        usage.targets.insert(table.clone());
+                    }
                     // A routine or a view can write anywhere.
                     None => written.extend(known.tables.keys()),
                 }
@@ -155,6 +160,7 @@ impl Usage {
         usage
             .written
             .retain(|table| !known.tables[table].is_empty());
+        usage.targets.retain(|table| usage.written.contains(table));
         usage.touched.extend(usage.written.iter().cloned());
         usage
     }
