@@ -64,8 +64,8 @@ impl Denial {
             Target::Socket(address) => self.advice_on_socket(address),
             Target::Process(_) => "every run would send that signal again",
             Target::File(_) if self.has_copies => {
-                "Rowlock cannot give it a private copy of that, and every run would change it again. \
-                 Use an ordinary file in the project or in the temporary directory"
+                "Rowlock cannot give it a private copy of a pipe, a device, a renamed directory, or a \
+                 file in a directory that has a mount point below it or belongs to another user or group"
             }
             Target::File(_) | Target::IpcObject => {
                 "Rowlock can give it a private copy only where user namespaces are allowed, which \
