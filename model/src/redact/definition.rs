@@ -10,8 +10,8 @@ const CREDENTIALS: &str = "accesskey apikey authorization credential dbpass pass
 
 /// The names of a [`Kind::Token`], without separators.
 const TOKENS: &str = "accesscode auth authcode authkey authorizationcode backupcode bearer cookie \
-    csrf hmac jwt key licensekey otp pepper recoverycode resetcode salt session sessionid sessionkey \
-    sid sig signature signingkey token totp verificationcode webhookurl xsrf";
+    csrf hmac jwt key licensekey otp pat pepper recoverycode resetcode salt session sessionid sessionkey \
+    sid sig signature signingkey sk token totp verificationcode webhookurl xsrf";
 
 /// The words that may follow the name of a secret to say in which form it is stored.
 const FORMS: &str = "b base confirm confirmation data digest enc encrypted hash hashed header hex \
@@ -62,7 +62,21 @@ impl Kind {
     /// Returns the kind of secret that a column holds. One that is only called `key` or `value` holds
     /// what its table is named after. `table` is empty if it is unknown.
     pub(super) fn of_column(table: &str, column: &str) -> Option<Kind> {
-        Kind::of(if is_generic(column) { table } else { column })
+        if is_generic(column) {
+            Kind::of(table)
+        } else if column.eq_ignore_ascii_case("id") {
+            // The ID of a session is its cookie.
+            Kind::of(table).map(|_| Kind::Mention)
+        } else {
+            Kind::of(column)
+        }
+    }
+
+    /// Returns the kind of secret in a table of settings, where the name of a value is in the cell
+    /// before it.
+    pub(super) fn of_setting(column: &str, previous_cell: &str) -> Option<Kind> {
+        let is_setting = is_generic(column) && !previous_cell.contains(' ');
+        is_setting.then(|| Kind::of(previous_cell)).flatten()
     }
 
     /// Returns the kind that the last words of a name stand for.
@@ -84,7 +98,7 @@ impl Kind {
             Some(Kind::Credential)
         } else if is_in(IDENTIFIERS, previous) && (is_last("key") || is_last("token")) {
             None
-        } else if others.is_empty() && is_last("key") {
+        } else if others.is_empty() && (is_last("key") || is_last("code")) {
             Some(Kind::Mention)
         } else {
             TOKENS.split(' ').any(is_last).then_some(Kind::Token)

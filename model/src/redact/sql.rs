@@ -4,7 +4,7 @@
 //! A statement may be one that no simulator supports, so only its tokens are examined.
 
 use super::Secrets;
-use super::definition::{Kind, is_generic};
+use super::definition::Kind;
 use crate::inspection::TableState;
 use crate::verdict::Violation;
 use crate::{Dialect, Outcome, QueryResult, Value, sql_text};
@@ -41,9 +41,9 @@ impl Token {
 }
 
 /// A column of an `INSERT`.
-struct Target {
+struct Target<'a> {
     kind: Option<Kind>,
-    is_generic: bool,
+    name: &'a str,
 }
 
 impl Secrets {
@@ -77,9 +77,14 @@ impl Secrets {
     pub fn add_table(&mut self, table: &TableState) {
         for (at, column) in table.columns.iter().enumerate() {
             let kind = Kind::of_column(&table.name, column);
-            let values = table.versions.iter().filter_map(|row| row.values.get(at));
-            for value in values.flatten() {
-                self.add_data(kind, value);
+            for row in &table.versions {
+                let previous = at
+                    .checked_sub(1)
+                    .and_then(|before| row.values.get(before)?.as_deref());
+                let setting = || Kind::of_setting(column, previous?);
+                if let Some(Some(value)) = row.values.get(at) {
+                    self.add_data(kind.or_else(setting), value);
+                }
             }
         }
     }
@@ -157,7 +162,7 @@ impl Secrets {
             let name = tokens.first().and_then(Token::name).unwrap_or_default();
             Target {
                 kind: Kind::of_column(table, name),
-                is_generic: is_generic(name),
+                name,
             }
         }));
         let has_rows = |token: &Token| token.is("values") || token.is("unnest");
@@ -178,13 +183,13 @@ impl Secrets {
         }
     }
 
-    fn add_row(&mut self, columns: &[Target], cells: &[&[Token]]) {
+    fn add_row(&mut self, columns: &[Target<'_>], cells: &[&[Token]]) {
         let mut previous = "";
         for (column, cell) in columns.iter().zip(cells) {
-            // In a table of settings, the name of a value is in the column before it.
-            let is_setting = column.is_generic && !previous.contains(' ');
-            let setting = is_setting.then(|| Kind::of(previous)).flatten();
-            if let Some(kind) = column.kind.or(setting) {
+            if let Some(kind) = column
+                .kind
+                .or_else(|| Kind::of_setting(column.name, previous))
+            {
                 self.add_values(Some(kind), cell);
             }
             previous = match cell.first() {

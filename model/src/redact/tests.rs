@@ -291,3 +291,20 @@ fn the_secrets_of_an_application_can_be_told_apart() {
     assert_ne!(first, last);
     assert_eq!(secrets.mask(&first), first);
 }
+
+#[test]
+fn the_ids_of_sessions_and_the_values_of_secret_settings_are_secrets() {
+    const ID: &str = "Zq9aaBBccDDeeFF11";
+    let is_secret = |kind: Option<Kind>| kind.is_some_and(|kind| kind.admits(ID));
+    assert!(is_secret(Kind::of_column("sessions", "id")));
+    assert!(!is_secret(Kind::of_column("orders", "id")));
+    assert!(is_secret(Kind::of_setting("value", "smtp_password")));
+    assert!(!is_secret(Kind::of_setting("value", "site_title")));
+    assert!(
+        ["code", "GH_PAT", "STRIPE_SK"]
+            .map(Kind::of)
+            .into_iter()
+            .all(is_secret)
+    );
+    assert!(!is_secret(Kind::of("country_code")));
+}
