@@ -4,21 +4,19 @@
 use std::thread;
 
 use rowlock::supervise;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The conventional exit code of a process terminated by Ctrl-C (128 + SIGINT).
 const SIGINT_EXIT_CODE: i32 = 130;
 
 /// Installs the Ctrl-C handler. Without it, Ctrl-C terminates the process as usual.
 pub(crate) fn install_handler() {
-    in_background(async {
-        if tokio::signal::ctrl_c().await.is_ok() {
-            supervise::interrupt();
-        }
-        if tokio::signal::ctrl_c().await.is_ok() {
-            supervise::kill_programs();
-            std::process::exit(SIGINT_EXIT_CODE);
-        }
+    on_signal(SignalKind::interrupt(), |mut signals| async move {
+        signals.recv().await;
+        supervise::interrupt();
+        signals.recv().await;
+        supervise::kill_programs();
+        std::process::exit(SIGINT_EXIT_CODE);
     });
 }
 
@@ -27,17 +25,23 @@ pub(crate) fn install_handler() {
 /// Unlike a second Ctrl-C, a second SIGTERM is ignored. A signal to the process group can arrive twice:
 /// once directly, and once from a launcher such as npx.
 pub(crate) fn stop_on_termination() {
-    in_background(async {
-        if let Ok(mut signals) = signal(SignalKind::terminate()) {
-            signals.recv().await;
-            supervise::interrupt();
-        }
+    on_signal(SignalKind::terminate(), |mut signals| async move {
+        signals.recv().await;
+        supervise::interrupt();
     });
 }
 
-fn in_background(work: impl Future<Output = ()> + Send + 'static) {
+/// Runs `react` on another thread. The handler is installed before this returns, because a background
+/// job of a shell would ignore an earlier signal.
+fn on_signal<F>(kind: SignalKind, react: impl FnOnce(Signal) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
     let mut builder = tokio::runtime::Builder::new_current_thread();
-    if let Ok(runtime) = builder.enable_io().build() {
-        thread::spawn(move || runtime.block_on(work));
+    if let Ok(runtime) = builder.enable_io().build()
+        && let Ok(signals) = runtime.block_on(async { signal(kind) })
+    {
+        let reaction = react(signals);
+        thread::spawn(move || runtime.block_on(reaction));
     }
 }
