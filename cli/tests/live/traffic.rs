@@ -200,11 +200,11 @@ fn explains_a_sqlite_file() -> TestResult {
     let file = directory.path().join("store");
     fs::write(&file, "SQLite format 3\0")?;
     let expected = format!("uses the SQLite file {}", file.display());
-    let server = format!("{} {}", role("without-database"), file.display());
+    let server = format!("exec 7<>{}; {}", file.display(), role("without-database"));
     scan(&server, "true", 3, &[&expected])?;
 
     let output = crate::rowlock_command()
-        .args(["run", "--on", "postgres", "--count", "1", "--", "true"])
+        .args(["run", "--on", "postgres", "--count", "1", "--", "tee", "-a"])
         .arg(&file)
         .output()?;
     let text = String::from_utf8([output.stdout, output.stderr].concat())?;

@@ -233,16 +233,16 @@ mod tests {
     const MOUNTS: &str = "\
         1 0 8:1 / / rw,relatime shared:1 - ext4 /dev/sda1 rw\n\
         2 1 0:5 / /proc rw - proc proc rw\n\
-        3 1 0:6 / /home/ann/cloud\\040drive rw - fuse.rclone drive rw\n\
+        3 1 0:6 / /people/ann/cloud\\040drive rw - fuse.rclone drive rw\n\
         4 1 8:2 / /media ro - ext4 /dev/sda2 ro\n\
         5 1 0:7 / /tmp rw - tmpfs tmpfs rw";
 
     const DIRECTORIES: [&str; 14] = [
-        "/home",
-        "/home/ann",
-        "/home/ann/cloud drive",
-        "/home/ann/shop",
-        "/home/ann/shop/media",
+        "/people",
+        "/people/ann",
+        "/people/ann/cloud drive",
+        "/people/ann/shop",
+        "/people/ann/shop/media",
         "/media",
         "/proc",
         "/srv",
@@ -269,8 +269,8 @@ mod tests {
 
     #[test]
     fn an_overlay_stops_short_of_other_mounts() {
-        let expected = ["/home/ann/shop", "/srv", "/tmp", "/var"];
-        assert_eq!(roots("/home/ann/shop", |_| true), expected);
+        let expected = ["/people/ann/shop", "/srv", "/tmp", "/var"];
+        assert_eq!(roots("/people/ann/shop", |_| true), expected);
     }
 
     #[test]
@@ -283,7 +283,7 @@ mod tests {
 
     #[test]
     fn a_remote_file_system_gets_an_overlay_if_the_program_runs_in_it() {
-        let place = "/home/ann/cloud drive";
+        let place = "/people/ann/cloud drive";
         assert_eq!(roots(place, |_| true)[0], place);
     }
 }
