@@ -87,7 +87,7 @@ pub struct Route {
     pub address: Address,
     /// The IPv4 address to which its TCP connections lead instead, if any.
     pub redirect: Option<SocketAddr>,
-    /// Whether to leave its connections out of [`NetworkUse::services`].
+    /// Whether to leave its connections out of [`Usage::services`].
     pub is_ignored: bool,
 }
 
