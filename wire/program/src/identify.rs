@@ -25,8 +25,11 @@ const GREETING_TIMEOUT: Duration = Duration::from_millis(200);
 /// the rest of a line, but may make a tunnel discard the reply.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long to wait for the connection, and for a reaction to the end of the stream.
-const TIMEOUT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// How long to wait for a reaction to the end of the stream. Other services close the connection at
+/// once, so this is the time that a database gets to wake up behind a tunnel.
+const LAST_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What answers at an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,7 +56,7 @@ fn connect(address: &Address) -> io::Result<Socket> {
         Address::Abstract(name) => SockAddr::unix(format!("\0{name}"))?,
     };
     let socket = Socket::new(address.domain(), Type::STREAM, None)?;
-    socket.connect_timeout(&address, TIMEOUT)?;
+    socket.connect_timeout(&address, CONNECT_TIMEOUT)?;
     Ok(socket)
 }
 
@@ -68,7 +71,7 @@ fn converse(socket: &Socket) -> io::Result<Identity> {
     let mut reply = receive(socket, REPLY_TIMEOUT)?;
     if reply.is_none() {
         socket.shutdown(Shutdown::Write)?;
-        reply = receive(socket, TIMEOUT)?;
+        reply = receive(socket, LAST_TIMEOUT)?;
     }
     Ok(reply.map_or(Identity::Unknown, |reply| classify(&reply)))
 }
@@ -161,5 +164,15 @@ mod tests {
             stream.write_all(b"\x49\0\0\0\x0a9.7.0\0").unwrap();
         });
         assert_eq!(identity, MYSQL);
+    }
+
+    #[test]
+    fn a_database_that_wakes_up_slowly_is_recognized() {
+        let (identity, ()) = identify_stub(|mut stream| {
+            thread::sleep(Duration::from_secs(5));
+            stream.read_exact(&mut [0; SSL_REQUEST.len()]).unwrap();
+            stream.write_all(b"N").unwrap();
+        });
+        assert_eq!(identity, POSTGRES);
     }
 }
