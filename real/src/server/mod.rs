@@ -21,7 +21,6 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use rowlock_model::{DbError, Dialect, ServerVersion};
-use rowlock_program::cache_directory;
 
 use crate::session::DriverConnection;
 use process::{SupervisedProcess, run_tool};
@@ -210,4 +209,13 @@ fn create_sandbox<C: DriverConnection>(
         .map_err(ServerError::system(
             "create the sandbox (--no-sandbox runs without it)",
         ))
+}
+
+/// Returns the directory that caches data directory templates between runs, if there is one.
+fn cache_directory() -> Option<PathBuf> {
+    let base = match std::env::var_os("XDG_CACHE_HOME") {
+        Some(cache) if !cache.is_empty() => PathBuf::from(cache),
+        _ => PathBuf::from(std::env::var_os("HOME")?).join(".cache"),
+    };
+    base.is_absolute().then(|| base.join("rowlock"))
 }

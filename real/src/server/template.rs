@@ -16,9 +16,8 @@ use std::path::{Path, PathBuf};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use super::user::User;
-use rowlock_program::cache_directory;
 
-use super::ServerError;
+use super::{ServerError, cache_directory};
 use crate::directory::CleanupGuard;
 
 /// The file in a template that holds the checksum of the others.

@@ -1,11 +1,10 @@
 //! Keeps the programs that Rowlock repeats from changing files.
 
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder};
+use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, Weak};
 
 use rowlock_supervisor::{Layer, View, ViewConfig};
 use tempfile::TempDir;
@@ -181,25 +180,17 @@ impl PrivateView {
     }
 }
 
-/// Returns the directory in which Python keeps its bytecode, unless it keeps none. A view would discard
-/// it, and a framework starts several times as slowly from its sources.
+/// Returns the directory in which Python keeps its bytecode until this process ends, unless it keeps
+/// none. A view would discard it, and a framework starts several times as slowly from its sources.
 fn bytecode_directory() -> Option<PathBuf> {
-    if std::env::var_os("PYTHONDONTWRITEBYTECODE").is_some_and(|value| !value.is_empty()) {
-        return None;
-    }
-    let directory = cache_directory()?.join("bytecode");
-    let created = DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(&directory);
-    created.ok().map(|()| directory)
-}
-
-/// Returns the directory in which Rowlock keeps what it could make again, if there is one.
-pub fn cache_directory() -> Option<PathBuf> {
-    let base = match std::env::var_os("XDG_CACHE_HOME") {
-        Some(cache) if !cache.is_empty() => PathBuf::from(cache),
-        _ => PathBuf::from(std::env::var_os("HOME")?).join(".cache"),
-    };
-    base.is_absolute().then(|| base.join("rowlock"))
+    static DIRECTORY: LazyLock<Option<TempDir>> = LazyLock::new(|| {
+        let variable = std::env::var_os("PYTHONDONTWRITEBYTECODE");
+        let is_kept = variable.is_none_or(|value| value.is_empty());
+        is_kept
+            .then(|| watchdog::temporary_directory().ok())
+            .flatten()
+    });
+    DIRECTORY
+        .as_ref()
+        .map(|directory| directory.path().to_owned())
 }

@@ -61,7 +61,7 @@ use crate::service::Service;
 
 pub use database_use::{DatabaseUse, SqliteFile};
 pub use endpoint::{Endpoint, WireProtocol};
-pub use files::{Files, cache_directory, is_confined};
+pub use files::{Files, is_confined};
 pub use http::ServerState;
 pub use http::call::{Call, CallResponse};
 pub use http::proxy::{Exchange, HttpProxy};
