@@ -27,6 +27,7 @@ const MAX_NAME_LEN: usize = 80;
 pub(super) fn find(text: &str) -> Vec<Range<usize>> {
     let mut found = private_keys(text);
     find_named(text, &mut found);
+    find_elements(text, &mut found);
     find_words(text, KEY_PREFIXES, is_key_char, &mut found);
     let is_hash_char = |c: char| is_key_char(c) || "$:,/+=".contains(c);
     find_words(text, HASH_PREFIXES, is_hash_char, &mut found);
@@ -144,6 +145,21 @@ fn find_named(text: &str, found: &mut Vec<Range<usize>>) {
         };
         if !is_expression && kind.admits(content) {
             found.push(value);
+        }
+    }
+}
+
+/// Finds the contents of XML elements such as `<password>` and `<auth:token>`.
+fn find_elements(text: &str, found: &mut Vec<Range<usize>>) {
+    for (end, opening) in text.match_indices("</") {
+        let name = &text[run(text, end + opening.len(), |c| is_key_char(c) || c == ':')];
+        let start = text[..end]
+            .rfind(['<', '>'])
+            .filter(|at| text[*at..].starts_with('>'));
+        if let (Some(start), Some(kind)) = (start, Kind::of(name))
+            && kind.admits(&text[start + 1..end])
+        {
+            found.push(start + 1..end);
         }
     }
 }

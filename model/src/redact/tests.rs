@@ -308,3 +308,9 @@ fn the_ids_of_sessions_and_the_values_of_secret_settings_are_secrets() {
     );
     assert!(!is_secret(Kind::of("country_code")));
 }
+
+#[test]
+fn the_elements_of_xml_are_fields() {
+    let text = format!("<a><name>order-77-visible</name><x:password>{SECRET}</x:password></a>");
+    assert_eq!(Secrets::none().mask(&text), text.replace(SECRET, MASK));
+}
