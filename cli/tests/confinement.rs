@@ -63,6 +63,25 @@ fn without_user_namespaces_a_denied_change_is_named() {
     assert_reports(&check(format!("touch {path}; {worker}")), 0, &[&denied]);
     assert_reports(&check(format!("mktemp -d && {worker}")), 0, &[" holds "]);
     assert!(!elsewhere.path().join("upload").exists());
+
+    // Landlock covers neither the mode of a file nor its flags. 16 is `ioctl`.
+    fs::write(&path, "").unwrap();
+    let set_flags =
+        r#"open($f, shift); syscall(16, fileno($f), 0x40086602, $flags = pack("q", 64))"#;
+    for change in ["chmod 0".to_owned(), format!("perl -e '{set_flags}'")] {
+        assert_reports(
+            &check(format!("({worker}); {change} {path}; true")),
+            3,
+            &[&denied],
+        );
+    }
+
+    fs::write(&path, "SQLite format 3\0").unwrap();
+    assert_reports(
+        &check(format!("echo row >>{path}")),
+        3,
+        &[&denied, "SQLite file"],
+    );
 }
 
 #[test]

@@ -46,7 +46,14 @@ impl Denials {
     pub(super) fn explain(&self, name: &str, cutoff: Option<Cutoff>) -> Option<Cutoff> {
         let log = self.log();
         if let Some(denial) = log.denial.as_ref().filter(|denial| denial.ends_run()) {
-            return Some(describe_denial(name, denial));
+            let cutoff = describe_denial(name, denial);
+            return Some(match &log.database {
+                DatabaseUse::OnlySqlite(file) => cutoff.hint(&format!(
+                    "if it has no other database, it {file}; {}",
+                    SqliteFile::ADVICE
+                )),
+                _ => cutoff,
+            });
         }
         if let DatabaseUse::OnlySqlite(file) = &log.database {
             return Some(Cutoff::new(&format!("`{name}` {file}")).hint(SqliteFile::ADVICE));

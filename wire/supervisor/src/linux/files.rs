@@ -34,6 +34,10 @@ pub(super) const LOCK_COMMANDS: [i32; 4] = [
     libc::F_OFD_SETLKW,
 ];
 
+/// The requests of `ioctl` that change the flags of a file: `FS_IOC_SETFLAGS` and `FS_IOC_FSSETXATTR`.
+/// The filter lets all others through.
+pub(super) const FLAG_REQUESTS: [i32; 2] = [0x4008_6602, 0x401c_5820];
+
 /// The number of files that [`FileLog::written`] holds.
 const WRITTEN_MAX: usize = 256;
 
@@ -77,7 +81,7 @@ const OF_LINK: Operation = Operation::Attributes {
 };
 
 /// The calls that change a file.
-pub(super) const CHANGES: [(i64, Operation, Operand); 39] = [
+pub(super) const CHANGES: [(i64, Operation, Operand); 40] = [
     (libc::SYS_open, Operation::Open(1), Named(0)),
     (libc::SYS_openat, Operation::Open(2), Relative(0)),
     (libc::SYS_openat2, Operation::OpenHow(2), Relative(0)),
@@ -104,6 +108,7 @@ pub(super) const CHANGES: [(i64, Operation, Operand); 39] = [
         Operation::Rename(Relative(2)),
         Relative(0),
     ),
+    (libc::SYS_ioctl, OF_FILE, Opened),
     (libc::SYS_truncate, OF_FILE, Named(0)),
     (libc::SYS_chmod, OF_FILE, Named(0)),
     (libc::SYS_fchmod, OF_FILE, Opened),

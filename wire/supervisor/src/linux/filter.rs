@@ -9,7 +9,7 @@ use seccompiler::{
     SeccompFilter, SeccompRule, TargetArch,
 };
 
-use super::files::{CHANGES, LOCK_COMMANDS, OPEN_FLAGS, Operation};
+use super::files::{CHANGES, FLAG_REQUESTS, LOCK_COMMANDS, OPEN_FLAGS, Operation};
 use super::identity::TAKES_PID;
 use super::ipc::{IPC, SIGNALS};
 use super::time::{Timeout, UNAVAILABLE, WAITS};
@@ -92,6 +92,11 @@ fn view_rules() -> Result<BTreeMap<i64, Vec<SeccompRule>>, BackendError> {
         if let Operation::Open(at) = operation {
             for flag in OPEN_FLAGS {
                 alternatives.push(rule(at, SeccompCmpOp::MaskedEq(flag as u64), flag)?);
+            }
+        }
+        if number == libc::SYS_ioctl {
+            for request in FLAG_REQUESTS {
+                alternatives.push(rule(1, SeccompCmpOp::Eq, request)?);
             }
         }
         rules.insert(number, alternatives);
