@@ -59,6 +59,12 @@ impl Kind {
         (is_mentioned && !is_attribute).then_some(Kind::Mention)
     }
 
+    /// Returns the kind of secret that a parameter of a query or a form holds. There, `code` is also
+    /// OAuth's authorization code (RFC 6749, section 4.1.2).
+    pub(super) fn of_parameter(name: &str) -> Option<Kind> {
+        Kind::of(name).or((name == "code").then_some(Kind::Mention))
+    }
+
     /// Returns the kind of secret that a column holds. One that is only called `key` or `value` holds
     /// what its table is named after. `table` is empty if it is unknown.
     pub(super) fn of_column(table: &str, column: &str) -> Option<Kind> {
@@ -98,7 +104,7 @@ impl Kind {
             Some(Kind::Credential)
         } else if is_in(IDENTIFIERS, previous) && (is_last("key") || is_last("token")) {
             None
-        } else if others.is_empty() && (is_last("key") || is_last("code")) {
+        } else if others.is_empty() && is_last("key") {
             Some(Kind::Mention)
         } else {
             TOKENS.split(' ').any(is_last).then_some(Kind::Token)

@@ -76,7 +76,7 @@ fn fields(body: &str) -> Vec<Field> {
 fn form_fields(form: &str) -> Vec<Field> {
     let decode = |text: &str| percent_decode(&text.replace('+', " "));
     let pairs = form.split('&').filter_map(|pair| pair.split_once('='));
-    Vec::from_iter(pairs.map(|(name, value)| (Kind::of(&decode(name)), decode(value))))
+    Vec::from_iter(pairs.map(|(name, value)| (Kind::of_parameter(&decode(name)), decode(value))))
 }
 
 /// Parses a part of `multipart/form-data` (RFC 7578, section 4.2).

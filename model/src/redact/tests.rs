@@ -301,12 +301,13 @@ fn the_ids_of_sessions_and_the_values_of_secret_settings_are_secrets() {
     assert!(is_secret(Kind::of_setting("value", "smtp_password")));
     assert!(!is_secret(Kind::of_setting("value", "site_title")));
     assert!(
-        ["code", "GH_PAT", "STRIPE_SK"]
+        ["GH_PAT", "STRIPE_SK"]
             .map(Kind::of)
             .into_iter()
             .all(is_secret)
     );
-    assert!(!is_secret(Kind::of("country_code")));
+    assert!(is_secret(Kind::of_parameter("code")));
+    assert!(!is_secret(Kind::of("code")));
 }
 
 #[test]
