@@ -107,8 +107,8 @@ impl Live<'_> {
 
     /// Returns the database that a program has used so far.
     pub fn database_use(&mut self, program: ProgramId) -> DatabaseUse {
-        let runner = self.run.members[program.0].runner_mut();
-        runner.map_or(DatabaseUse::Unknown, |runner| runner.database_use())
+        self.instance(program)
+            .map_or(DatabaseUse::Unknown, |instance| instance.database_use())
     }
 
     /// See [`Instance::begin_work`].

@@ -330,7 +330,7 @@ fn remember_secrets(selected: &SelectedCase<'_>, exploration: &Exploration) {
                 secrets.add_violation(violation, case.database);
                 continue;
             }
-            // A script can get a secret only from its setup. What the server generates for it is none.
+            // A script can get a secret only from its setup. Values that the server generates are not secrets.
             let initial = violation
                 .trace
                 .as_ref()

@@ -25,7 +25,7 @@ pub enum DatabaseUse {
 pub struct SqliteFile(pub(crate) PathBuf);
 
 impl SqliteFile {
-    /// What the user can do about it.
+    /// The advice for the user.
     pub const ADVICE: &str = "let it connect to the PostgreSQL or MySQL database in DATABASE_URL, \
         which Rowlock provides; a pytest suite on SQLite can be scanned as it is, with \
         `pytest --rowlock-scan`";

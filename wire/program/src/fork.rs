@@ -59,7 +59,7 @@ enum Message {
     Signaled(i32),
 }
 
-/// What a fork server is asked to start.
+/// A request to a fork server to start a function.
 #[derive(Debug)]
 pub(crate) struct ForkRequest<'a> {
     pub(crate) function: &'a str,

@@ -444,7 +444,7 @@ impl Instance {
             DatabaseUse::OnlySqlite(file) if has_failed => file.output_line(),
             _ => String::new(),
         };
-        // Each line goes where the output grows, since callers take what is new from its end.
+        // Callers read new output from the end, so each line is added where the output grows.
         match &self.http {
             Some(client) => {
                 let denials: String = self.denials().iter().map(Denial::output_line).collect();

@@ -58,10 +58,9 @@ impl WarmForkServer {
         let start = Instant::now();
         while !process.events.read()? {
             process.read_output();
-            if process.leader_exit()?.is_some() || start.elapsed() > TIMEOUT || should_stop() {
-                return Ok(None);
-            }
-            if was_denied(&process) {
+            let has_stopped =
+                process.leader_exit()?.is_some() || start.elapsed() > TIMEOUT || should_stop();
+            if has_stopped || was_denied(&process) {
                 return Ok(None);
             }
             let mut interests = Vec::new();

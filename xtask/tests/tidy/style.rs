@@ -97,7 +97,7 @@ fn is_word(c: char) -> bool {
     c.is_ascii_alphanumeric() || c == '_'
 }
 
-/// Splits code that starts with a bracket into the content of that bracket and what follows it.
+/// Splits code that starts with a bracket into the content of that bracket and the remaining code.
 fn split_group(code: &str) -> (&str, &str) {
     let mut depth = 0;
     for (at, byte) in code.bytes().enumerate() {

@@ -321,7 +321,7 @@ impl State {
         Ok(Answer::Change(*call, OnExit::EndChange))
     }
 
-    /// Returns whether what is written to a file leaves the view even on a read-only mount.
+    /// Returns whether data written to a file leaves the view even on a read-only mount.
     fn leads_outside(&self, path: &Path, file: &Metadata) -> bool {
         let kind = file.file_type();
         if kind.is_fifo() {

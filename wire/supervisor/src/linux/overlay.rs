@@ -216,7 +216,7 @@ impl Overlay {
         self.covered.iter().any(|root| path.starts_with(root))
     }
 
-    /// Makes the overlays forget what they have looked up. The kernel does that on a remount.
+    /// Drops the cached directory entries of the overlays, which the kernel does on a remount.
     pub(super) fn refresh(&self) -> io::Result<()> {
         sys::in_helper_process(|| {
             setns(&self.user.descriptor, CloneFlags::CLONE_NEWUSER)?;
