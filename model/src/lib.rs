@@ -29,7 +29,7 @@
 //! * [`setup_script`] marks the files of which a setup script consists.
 //! * [`redact`] masks secrets in text.
 //! * [`server_id`] describes the identifiers that a server assigns, such as process IDs.
-//! * [`sql_text`] splits a script into statements without parsing it, and [`psql_script`]
+//! * [`sql_text`] splits and reads statements without parsing them, and [`psql_script`]
 //!   translates a script written for `psql` into plain SQL.
 //!
 //! The job queue, advisory-lock guard and retry code built on these traits is in `rowlock_claims`.

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use crate::preemption::{PausePoint, PreemptionPoint};
+use crate::sql_text::Verb;
 use crate::{DbError, QueryResult};
 
 /// The outcome of one step. Its `Display` form is the text that scenario and schedule files
@@ -48,11 +49,6 @@ impl Outcome {
     }
 }
 
-/// Returns whether a command with this tag reports the number of rows that it changed.
-fn counts_rows(tag: &str) -> bool {
-    matches!(tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE")
-}
-
 impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -71,7 +67,7 @@ impl fmt::Display for Outcome {
                 }
                 Ok(())
             }
-            Outcome::Done(result) if counts_rows(&result.tag) => {
+            Outcome::Done(result) if Verb::of_tag(&result.tag).is_write() => {
                 write!(f, "{} affected", result.affected)
             }
             Outcome::Done(_) => f.write_str("ok"),

@@ -66,7 +66,7 @@ pub fn command_tag(sql: &str, dialect: Dialect) -> Arc<str> {
         }
         "LOCK" | "UNLOCK" => format!("{verb} TABLES").into(),
         "TRUNCATE" | "RENAME" => format!("{verb} TABLE").into(),
-        "WITH" => verb_after_with(sql, dialect).into(),
+        "WITH" => sql_text::Verb::of(sql, dialect).keyword().into(),
         "VALUES" => "SELECT".into(),
         verb => verb.into(),
     }
@@ -87,26 +87,6 @@ pub fn controls_transaction(sql: &str, dialect: Dialect) -> bool {
 pub fn is_rollback_to_savepoint(sql: &str, dialect: Dialect) -> bool {
     let words = leading_tokens(sql, dialect, 3);
     words.first().is_some_and(|word| word == "ROLLBACK") && words.iter().any(|word| word == "TO")
-}
-
-/// Returns the main command of a `WITH` statement: the first command keyword outside parentheses.
-fn verb_after_with(sql: &str, dialect: Dialect) -> &'static str {
-    let mut depth = 0i32;
-    for token in tokens(sql, dialect) {
-        match token {
-            "(" => depth += 1,
-            ")" => depth -= 1,
-            word if depth == 0 => {
-                let verbs = ["SELECT", "INSERT", "UPDATE", "DELETE", "REPLACE"];
-                let verb = verbs.iter().find(|v| word.eq_ignore_ascii_case(v));
-                if let Some(verb) = verb {
-                    return verb;
-                }
-            }
-            _ => {}
-        }
-    }
-    "SELECT"
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use rowlock_model::{Dialect, QueryResult, Value, sql_text};
+use rowlock_model::sql_text::Statement;
+use rowlock_model::{Dialect, QueryResult, Value};
 
 use crate::Table;
 use crate::lines::without;
@@ -35,49 +36,6 @@ struct Read<'a> {
     /// The number of changes that it has seen.
     seen: usize,
     results: &'a [QueryResult],
-}
-
-fn name(token: &str) -> String {
-    match token.chars().next() {
-        Some(quote @ ('"' | '`')) => sql_text::unquote(token, quote),
-        _ => token.rsplit('.').next().unwrap_or(token).to_owned(),
-    }
-}
-
-/// Returns whether some SQL selects the column, or returns it without having assigned it.
-fn selects(sql: &str, dialect: Dialect, column: &Column) -> bool {
-    let table = column.table.rsplit('.').next().unwrap_or_default();
-    let is_blank = |t: &str| t.trim().is_empty() || t.starts_with("/*") || t.starts_with("--");
-    let mut has_table = false;
-    let mut is_selected = false;
-    let mut is_named = false;
-    let mut is_output = false;
-    let mut outer = Vec::new();
-    let mut previous = String::new();
-    for token in sql_text::tokens(sql, dialect).filter(|token| !is_blank(token)) {
-        let word = token.to_ascii_lowercase();
-        match &*word {
-            "(" => outer.push(is_output),
-            ")" => is_output = outer.pop().unwrap_or_default(),
-            "select" => is_output = true,
-            "returning" => is_output = !is_named,
-            "from" | ";" => is_output = false,
-            "*" => {
-                let is_item = matches!(&*previous, "select" | "returning" | "distinct" | ",");
-                is_selected |= is_output && (is_item || previous.ends_with('.'));
-            }
-            _ => {
-                let name = name(token);
-                has_table |= name.eq_ignore_ascii_case(table);
-                if name.eq_ignore_ascii_case(&column.name) {
-                    is_named = true;
-                    is_selected = is_selected || is_output;
-                }
-            }
-        }
-        previous = word;
-    }
-    has_table && is_selected
 }
 
 fn values(tables: &[Table], column: &Column) -> Option<Vec<Value>> {
@@ -109,7 +67,8 @@ pub(crate) fn is_overwritten(
         let (client, after) = match access {
             Access::Commit(client, tables) => (*client, values(tables, column)),
             Access::Statement(client, sql, results) => {
-                if selects(sql, dialect, column) {
+                let mut batch = Statement::batch(sql, dialect);
+                if batch.any(|statement| statement.selects(&column.table, &column.name)) {
                     // An old snapshot shows a value that has been replaced.
                     let is_old = |v: &Value| returns(results, column, v) && !current.contains(v);
                     let missed = changes.iter().position(|c| c.removed.iter().any(is_old));

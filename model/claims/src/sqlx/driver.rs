@@ -122,7 +122,7 @@ pub(super) async fn run<DB: Driver>(
                     tag = "ROLLBACK".into();
                 }
                 // SQLite reports the count of the most recent write, even for a later statement.
-                let is_write = matches!(&*tag, "INSERT" | "UPDATE" | "DELETE" | "REPLACE");
+                let is_write = sql_text::Verb::of_tag(&tag).is_write();
                 let has_count = is_write || state.dialect != Dialect::Sqlite;
                 let columns = rows.first().map(columns::<DB>).unwrap_or_default();
                 let decoded: Result<_, _> = rows.drain(..).map(|row| values::<DB>(&row)).collect();

@@ -1,7 +1,24 @@
-//! Lexical analysis of SQL text: finds quoted tokens, comments and statement boundaries without
-//! parsing.
+//! Reads SQL text without parsing it. Everything outside the simulators reads SQL through this
+//! module.
+//!
+//! The functions find quoted tokens, comments and statement boundaries. [`Statement`] finds the
+//! command of a statement, the tables that it writes, and its clauses.
+
+mod name;
+mod statement;
+#[cfg(test)]
+mod statement_tests;
+mod token;
+mod verb;
+mod write;
 
 use std::ops::Range;
+
+pub use name::{TableName, fold, is_named};
+pub use statement::Statement;
+pub use token::{Token, tokenize, top_level};
+pub use verb::{TransactionControl, Verb};
+pub use write::Write;
 
 use crate::Dialect;
 

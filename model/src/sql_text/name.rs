@@ -1,0 +1,41 @@
+//! Compares the names in a statement with those in a catalog.
+
+/// Returns the form in which names are looked up. Names that a server may equate have the same one.
+pub fn fold(name: &str) -> String {
+    /// PostgreSQL truncates longer names (manual, "Identifiers and Key Words").
+    const MAX_NAME_BYTES: usize = 63;
+    if name.is_ascii() {
+        return name[..name.len().min(MAX_NAME_BYTES)].to_ascii_lowercase();
+    }
+    let fits = |(at, c): &(usize, char)| at + c.len_utf8() <= MAX_NAME_BYTES;
+    let kept = name.char_indices().take_while(fits);
+    kept.flat_map(|(_, c)| c.to_lowercase()).collect()
+}
+
+/// Returns whether the name of a table, which may have a schema, can stand for a [folded](fold) one.
+pub fn is_named(name: &str, folded: &str) -> bool {
+    let starts = name.match_indices('.').map(|(at, _)| at + 1);
+    starts.chain([0]).any(|at| fold(&name[at..]) == folded)
+}
+
+/// A table as a statement names it. Both parts are unquoted and [folded](fold).
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TableName {
+    /// The schema, or on MySQL the database, if the statement gives one.
+    pub schema: Option<String>,
+    /// The name within the schema.
+    pub name: String,
+}
+
+impl TableName {
+    /// Returns whether it can refer to `table`, which is an unquoted `name` or `schema.name`.
+    ///
+    /// The search path is not known, so schemas are compared only if both sides have one.
+    pub fn matches(&self, table: &str) -> bool {
+        let is_qualified = |(at, _): (usize, &str)| {
+            let schema = self.schema.as_ref();
+            fold(&table[at + 1..]) == self.name && schema.is_none_or(|s| *s == fold(&table[..at]))
+        };
+        fold(table) == self.name || table.match_indices('.').any(is_qualified)
+    }
+}

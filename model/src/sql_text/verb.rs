@@ -1,0 +1,104 @@
+//! The commands that Rowlock tells apart without parsing a statement.
+
+use super::Statement;
+use crate::Dialect;
+
+/// The command of a statement, or of a command tag.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Verb {
+    /// `SELECT`, `VALUES` or `TABLE`.
+    Select,
+    /// `INSERT`, also as an upsert.
+    Insert,
+    /// `UPDATE`.
+    Update,
+    /// `DELETE`.
+    Delete,
+    /// `MERGE`.
+    Merge,
+    /// `REPLACE`.
+    Replace,
+    /// `COPY`, in either direction.
+    Copy,
+    /// `TRUNCATE`.
+    Truncate,
+    /// `CALL`.
+    Call,
+    /// Any other command. See also [`Statement::transaction_control`].
+    Other,
+}
+
+const KEYWORDS: [(&str, Verb); 11] = [
+    ("SELECT", Verb::Select),
+    ("INSERT", Verb::Insert),
+    ("UPDATE", Verb::Update),
+    ("DELETE", Verb::Delete),
+    ("MERGE", Verb::Merge),
+    ("REPLACE", Verb::Replace),
+    ("COPY", Verb::Copy),
+    ("TRUNCATE", Verb::Truncate),
+    ("CALL", Verb::Call),
+    ("VALUES", Verb::Select),
+    ("TABLE", Verb::Select),
+];
+
+impl Verb {
+    /// Returns the command of the first statement in `sql`.
+    pub fn of(sql: &str, dialect: Dialect) -> Verb {
+        let first = Statement::batch(sql, dialect).next();
+        first.map_or(Verb::Other, |statement| statement.verb())
+    }
+
+    /// Returns the command of a tag such as `UPDATE` or `INSERT 0 1`, or of a keyword in any case.
+    pub fn of_tag(tag: &str) -> Verb {
+        let first = tag.split_once(' ').map_or(tag, |(first, _)| first);
+        let found = KEYWORDS
+            .iter()
+            .find(|(keyword, _)| keyword.eq_ignore_ascii_case(first));
+        found.map_or(Verb::Other, |(_, verb)| *verb)
+    }
+
+    /// Returns its keyword in uppercase. [`Other`](Verb::Other) has an empty one.
+    pub fn keyword(self) -> &'static str {
+        let found = KEYWORDS.iter().find(|(_, verb)| *verb == self);
+        found.map_or("", |(keyword, _)| keyword)
+    }
+
+    /// Returns whether the command writes rows and reports their number.
+    ///
+    /// `COPY` may only read, and `TRUNCATE` reports no number. [`Statement::writes`] covers both.
+    pub fn is_write(self) -> bool {
+        matches!(
+            self,
+            Verb::Insert | Verb::Update | Verb::Delete | Verb::Merge | Verb::Replace
+        )
+    }
+
+    /// Returns whether the number in the command's tag can be one of written rows.
+    pub fn is_write_or_copy(self) -> bool {
+        self.is_write() || self == Verb::Copy
+    }
+}
+
+/// What a statement asks of its transaction. The names of savepoints are [folded](super::fold).
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum TransactionControl {
+    /// `BEGIN` or `START TRANSACTION`.
+    Begin,
+    /// `COMMIT` or `END`.
+    Commit {
+        /// Whether `AND CHAIN` starts the next transaction at once.
+        chains: bool,
+    },
+    /// `ROLLBACK` or `ABORT`.
+    Rollback {
+        /// Whether `AND CHAIN` starts the next transaction at once.
+        chains: bool,
+    },
+    /// `SAVEPOINT`.
+    Savepoint(String),
+    /// `ROLLBACK TO SAVEPOINT`.
+    RollbackTo(String),
+    /// `RELEASE SAVEPOINT`.
+    Release(String),
+}
