@@ -6,7 +6,8 @@
 //! * [`server`] starts temporary servers that are removed on drop.
 //! * [`LiveSpecHarness`] runs PostgreSQL's isolation specs.
 //! * [`LiveHarness`] runs schedules, querying the server to find out which sessions are blocked.
-//! * [`proxy`] schedules the requests of unmodified programs on PostgreSQL.
+//! * [`proxy`] schedules the requests of unmodified programs on PostgreSQL or MySQL.
+//! * [`search`] chooses their orders, and checks the runs.
 //!
 //! The harnesses only use databases that this crate created or that are marked as disposable (see
 //! [`Target`]). On the former, SQL runs in a [`Sandbox`]. No error message contains a password.
@@ -21,6 +22,7 @@ mod mysql;
 mod postgres;
 pub mod proxy;
 mod sandbox;
+pub mod search;
 pub mod server;
 mod session;
 mod spec_harness;

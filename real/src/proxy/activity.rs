@@ -6,25 +6,25 @@ use std::collections::BTreeMap;
 use rowlock_model::{DbError, Dialect, ErrorClass, sql_text};
 
 use super::Errors;
-use super::commits::WRITING_COMMANDS;
 use super::connection::Running;
 use super::execution::Execution;
+use crate::search::commits::WRITING_COMMANDS;
 
 /// What the completed requests of a run have done.
 #[derive(Debug, Default)]
-pub(super) struct Activity {
-    pub(super) has_sent_write: bool,
+pub(crate) struct Activity {
+    pub(crate) has_sent_write: bool,
     /// Whether a write has matched a row.
-    pub(super) has_matched: bool,
+    pub(crate) has_matched: bool,
     /// The last error of each process, apart from those that only follow from an earlier one.
-    pub(super) last_errors: BTreeMap<usize, DbError>,
-    pub(super) errors: Errors,
+    pub(crate) last_errors: BTreeMap<usize, DbError>,
+    pub(crate) errors: Errors,
     /// Describes the first invalid SQL that a program has sent.
-    pub(super) invalid_sql: Option<String>,
+    pub(crate) invalid_sql: Option<String>,
 }
 
 /// Returns whether a statement or a command tag starts with a command that writes.
-pub(super) fn is_write(text: &str, dialect: Dialect) -> bool {
+pub(crate) fn is_write(text: &str, dialect: Dialect) -> bool {
     let first = sql_text::words(text, dialect).next().unwrap_or_default();
     WRITING_COMMANDS
         .iter()
@@ -33,7 +33,7 @@ pub(super) fn is_write(text: &str, dialect: Dialect) -> bool {
 
 impl Execution<'_> {
     /// Returns the dialect in which the words of a statement are read.
-    pub(super) fn dialect(&self) -> Dialect {
+    pub(crate) fn dialect(&self) -> Dialect {
         match self.database.mysql() {
             Some(_) => Dialect::MySql,
             None => Dialect::Postgres,
@@ -41,7 +41,7 @@ impl Execution<'_> {
     }
 
     /// Records a request that has completed on a connection.
-    pub(super) fn note_activity(&mut self, at: usize, running: &Running) {
+    pub(crate) fn note_activity(&mut self, at: usize, running: &Running) {
         let dialect = self.dialect();
         let is_write = |text: &str| is_write(text, dialect);
         let activity = &mut self.activity;

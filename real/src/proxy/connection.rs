@@ -25,24 +25,24 @@ use crate::postgres::types::TypeNames;
 
 /// A request that the server is executing.
 #[derive(Debug)]
-pub(super) struct Running {
-    pub(super) request: Request,
+pub(crate) struct Running {
+    pub(crate) request: Request,
     /// When it was sent, in microseconds since 1970-01-01 UTC.
-    pub(super) start_micros: i64,
-    pub(super) result: BatchResult,
+    pub(crate) start_micros: i64,
+    pub(crate) result: BatchResult,
     rows: Vec<Row>,
-    pub(super) is_complete: bool,
+    pub(crate) is_complete: bool,
     /// Whether MySQL reported that an `UPDATE` matched a row, which it need not have changed.
-    pub(super) has_matched: bool,
+    pub(crate) has_matched: bool,
     /// The index of its event, until that event has an outcome.
-    pub(super) event: Option<usize>,
-    pub(super) has_waited: bool,
+    pub(crate) event: Option<usize>,
+    pub(crate) has_waited: bool,
     /// The process IDs of the backends that block it.
-    pub(super) blockers: Vec<i32>,
+    pub(crate) blockers: Vec<i32>,
 }
 
 impl Running {
-    pub(super) fn outcome(&self) -> Outcome {
+    pub(crate) fn outcome(&self) -> Outcome {
         // A message can quote a result of any run, not only of the counterexample.
         for reply in &self.result.replies {
             redact::remember(|secrets| secrets.add_result(reply));
@@ -55,61 +55,61 @@ impl Running {
 }
 
 #[derive(Debug)]
-pub(super) struct Connection {
-    pub(super) process: usize,
+pub(crate) struct Connection {
+    pub(crate) process: usize,
     /// The process's name for the connection. For a script, it is the number of the session.
-    pub(super) peer: ConnectionId,
+    pub(crate) peer: ConnectionId,
     /// The name in events. It is assigned at the connection's first event.
-    pub(super) label: Option<Arc<str>>,
-    pub(super) frontend: Frontend,
+    pub(crate) label: Option<Arc<str>>,
+    pub(crate) frontend: Frontend,
     /// The parameters of PostgreSQL's startup message.
-    pub(super) parameters: Vec<(String, String)>,
+    pub(crate) parameters: Vec<(String, String)>,
     /// Those with everything else that its backend was opened with.
-    pub(super) login: String,
+    pub(crate) login: String,
     /// The state of a MySQL connection, which uses only the buffer of `frontend`.
-    pub(super) mysql: Option<mysql::Session>,
+    pub(crate) mysql: Option<mysql::Session>,
     /// `None` before the startup message, and after the backend has exited.
-    pub(super) backend: Option<Backend>,
-    pub(super) held: Option<Request>,
+    pub(crate) backend: Option<Backend>,
+    pub(crate) held: Option<Request>,
     /// The requests that follow `held`, if a fix has added some.
-    pub(super) queued: VecDeque<Request>,
+    pub(crate) queued: VecDeque<Request>,
     /// Its transaction, while a fix is being tried.
-    pub(super) transaction: TransactionState,
+    pub(crate) transaction: TransactionState,
     /// Whether its script has ended or its HTTP server has responded, which ends an added transaction.
-    pub(super) has_finished: bool,
+    pub(crate) has_finished: bool,
     /// Whether the client has already seen the held request fail with a connection error.
-    pub(super) is_late: bool,
-    pub(super) running: Option<Running>,
+    pub(crate) is_late: bool,
+    pub(crate) running: Option<Running>,
     /// The outcome of the last request.
-    pub(super) outcome: Option<Outcome>,
+    pub(crate) outcome: Option<Outcome>,
     /// The results that preceded `outcome`, if the request had several statements.
-    pub(super) earlier_results: Vec<QueryResult>,
+    pub(crate) earlier_results: Vec<QueryResult>,
     /// The replies that the client has not received yet.
-    pub(super) output: Vec<u8>,
+    pub(crate) output: Vec<u8>,
     /// Whether the replies are kept until the rest of their pipeline has run.
-    pub(super) withholds_output: bool,
+    pub(crate) withholds_output: bool,
     /// Whether the client has closed or lost the connection, or has crashed.
-    pub(super) is_orphan: bool,
+    pub(crate) is_orphan: bool,
     /// Whether the orphan was found to hold a transaction or a lock, which closing it releases.
-    pub(super) awaits_close: bool,
+    pub(crate) awaits_close: bool,
     /// Whether it was still open when its program exited.
-    pub(super) is_left_open: bool,
-    pub(super) status: TransactionStatus,
+    pub(crate) is_left_open: bool,
+    pub(crate) status: TransactionStatus,
     /// Whether a statement has been executed since the last `Sync`.
-    pub(super) is_in_pipeline: bool,
+    pub(crate) is_in_pipeline: bool,
     /// Whether the server skips messages until the next `Sync`, because of an error.
     skips: bool,
-    pub(super) listens: bool,
+    pub(crate) listens: bool,
     /// Whether it may use an isolation level at which the first statement takes the only snapshot.
-    pub(super) may_keep_snapshot: bool,
+    pub(crate) may_keep_snapshot: bool,
     /// Whether it may use an isolation level at which a plain read involves more than a snapshot.
-    pub(super) may_exceed_snapshots: bool,
+    pub(crate) may_exceed_snapshots: bool,
     /// Whether it may have set a timeout that ends a wait.
-    pub(super) may_time_out: bool,
+    pub(crate) may_time_out: bool,
     /// Whether the other sessions proceed without waiting until its request completes or blocks.
-    pub(super) is_racing: bool,
+    pub(crate) is_racing: bool,
     /// Whether its request runs in a transaction block that the proxy opened and has yet to commit.
-    pub(super) defers_commit: bool,
+    pub(crate) defers_commit: bool,
 }
 
 /// Returns the words of a single statement in uppercase, or `None` if there are several statements.
@@ -126,7 +126,7 @@ fn words(sql: &str) -> Option<Vec<String>> {
 
 impl Request {
     /// Returns whether it is an empty query.
-    pub(super) fn is_ping(&self) -> bool {
+    pub(crate) fn is_ping(&self) -> bool {
         let words = self.statement.as_ref().and_then(|s| words(&s.sql));
         words.is_some_and(|words| words.is_empty())
     }
@@ -145,7 +145,7 @@ impl Request {
     }
 
     /// Returns the statement that represents the request in a schedule.
-    pub(super) fn step(&self) -> Statement {
+    pub(crate) fn step(&self) -> Statement {
         match (&self.statement, &self.analyzes) {
             (Some(statement), _) => statement.clone(),
             _ if self.continues => Statement::protocol(ProtocolStep::Fetch, None),
@@ -157,15 +157,15 @@ impl Request {
 
 /// The kinds of request that are released without being scheduled.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Unscheduled {
+pub(crate) struct Unscheduled {
     /// Statements such as `BEGIN` and `SET`, which involve only their own session.
-    pub(super) local_statements: bool,
+    pub(crate) local_statements: bool,
     /// Requests that only parse a statement, where that takes no lasting snapshot.
-    pub(super) parses: bool,
+    pub(crate) parses: bool,
 }
 
 impl Connection {
-    pub(super) fn new(process: usize, peer: ConnectionId) -> Connection {
+    pub(crate) fn new(process: usize, peer: ConnectionId) -> Connection {
         Connection {
             process,
             peer,
@@ -201,28 +201,28 @@ impl Connection {
     }
 
     /// Returns the process ID of the backend, or 0 if there is none.
-    pub(super) fn pid(&self) -> i32 {
+    pub(crate) fn pid(&self) -> i32 {
         self.backend.as_ref().map_or(0, |backend| backend.pid)
     }
 
     /// Returns whether the server is executing a request.
-    pub(super) fn is_busy(&self) -> bool {
+    pub(crate) fn is_busy(&self) -> bool {
         self.running.as_ref().is_some_and(|r| !r.is_complete)
     }
 
     /// Returns whether it has no transaction, not even the implicit one of a pipeline.
-    pub(super) fn is_idle(&self) -> bool {
+    pub(crate) fn is_idle(&self) -> bool {
         self.status == TransactionStatus::Idle && !self.is_in_pipeline
     }
 
     /// Returns whether the proxy can send a request of its own without disturbing the client's.
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         let is_in_copy = self.frontend.copy.is_some();
         self.running.is_none() && !self.is_in_pipeline && !self.skips && !is_in_copy
     }
 
     /// Runs a statement of the proxy. A simple query would destroy the unnamed prepared statement.
-    pub(super) fn run_hidden(
+    pub(crate) fn run_hidden(
         &mut self,
         sql: &str,
         args: &[Value],
@@ -237,7 +237,7 @@ impl Connection {
 
     /// Makes the server [cache](crate::harness::cached) the plans of the functions and triggers that
     /// these statements run, if the client cannot notice.
-    pub(super) fn cache(
+    pub(crate) fn cache(
         &mut self,
         runtime: &Runtime,
         statements: &[Statement],
@@ -263,7 +263,7 @@ impl Connection {
     }
 
     /// Returns whether the held request is released at once.
-    pub(super) fn holds_unscheduled(&self, unscheduled: Unscheduled) -> bool {
+    pub(crate) fn holds_unscheduled(&self, unscheduled: Unscheduled) -> bool {
         let Some(request) = &self.held else {
             return false;
         };
@@ -286,7 +286,7 @@ impl Connection {
     }
 
     /// Looks for settings that matter to the scheduler in a statement or in startup options.
-    pub(super) fn scan_settings(&mut self, text: &str) {
+    pub(crate) fn scan_settings(&mut self, text: &str) {
         let text = text.to_ascii_lowercase();
         self.may_keep_snapshot |= text.contains("repeatable") || text.contains("serializable");
         self.may_exceed_snapshots |= text.contains("serializable") || text.contains("uncommitted");
@@ -294,7 +294,7 @@ impl Connection {
     }
 
     /// Looks for such settings in a statement, and in the arguments that it passes to `set_config`.
-    pub(super) fn scan_statement(&mut self, statement: &Statement) {
+    pub(crate) fn scan_statement(&mut self, statement: &Statement) {
         self.scan_settings(&statement.sql);
         let mut words = sql_text::words(&statement.sql, Dialect::Postgres);
         if words.any(|word| word.eq_ignore_ascii_case("set_config")) {
@@ -304,8 +304,8 @@ impl Connection {
     }
 
     /// Sends a request to the server.
-    pub(super) fn start(&mut self, mut request: Request, event: Option<usize>) {
-        let start_micros = super::outcome::now_micros();
+    pub(crate) fn start(&mut self, mut request: Request, event: Option<usize>) {
+        let start_micros = crate::search::outcome::now_micros();
         if let Some(statement) = &request.statement {
             self.scan_statement(statement);
             self.is_in_pipeline |= !request.has_local_statement();
@@ -338,7 +338,7 @@ impl Connection {
     }
 
     /// Reads what the server has sent. Returns whether that completed a request.
-    pub(super) fn pump(&mut self) -> bool {
+    pub(crate) fn pump(&mut self) -> bool {
         let was_busy = self.is_busy();
         if self.mysql.is_some() {
             self.pump_mysql();
@@ -360,7 +360,7 @@ impl Connection {
     }
 
     /// Queues a message for the client, and adds it to the result of the running request.
-    pub(super) fn accept(&mut self, received: &Message) {
+    pub(crate) fn accept(&mut self, received: &Message) {
         let Message { kind, body } = received;
         match *kind {
             message::NOTIFICATION => self.output.extend(frame(*kind, body)),
@@ -443,7 +443,7 @@ impl Connection {
     /// Fetches the notifications that committed transactions have sent to an idle listener. The
     /// server delivers pending notifications before `ReadyForQuery`, so the round trip makes the
     /// time of their arrival reproducible.
-    pub(super) fn fetch_notifications(&mut self) {
+    pub(crate) fn fetch_notifications(&mut self) {
         if self.listens
             && self.status == TransactionStatus::Idle
             && self.is_ready()
@@ -456,7 +456,7 @@ impl Connection {
     }
 
     /// Disconnects the client, and discards the requests that have not reached the server.
-    pub(super) fn abandon(&mut self) {
+    pub(crate) fn abandon(&mut self) {
         self.is_orphan = true;
         self.held = None;
         self.queued.clear();

@@ -12,15 +12,15 @@ use tokio::runtime::Runtime;
 
 use super::dump::global_variables;
 use super::execution::Execution;
-use super::reduction::Analysis;
 use super::restore::{SavedRows, insert_rows, rewrite_tables};
-use super::transcript::Recording;
 use super::{Halt, Interrupt, ProxyError};
 use crate::client::Backend;
 use crate::harness::mysql::MySqlHarness;
 use crate::harness::postgres::PostgresHarness;
 use crate::harness::{DeadlockTimeouts, runtime, start_postgres};
 use crate::sandbox::Sandbox;
+use crate::search::reduction::Analysis;
+use crate::search::transcript::Recording;
 use crate::server::MySqlServer;
 use crate::target::Target;
 
@@ -38,36 +38,36 @@ enum Harness {
 }
 
 #[derive(Debug)]
-pub(super) struct Database {
+pub(crate) struct Database {
     // Field order matters: connections must be dropped before their server and their runtime.
     /// A connection to another database, which exists only on a throwaway PostgreSQL server.
     admin: Option<Backend>,
     /// The initial rows, while no run has them and restoring them is enough to reset the database.
-    pub(super) saved: RefCell<Option<SavedRows>>,
+    pub(crate) saved: RefCell<Option<SavedRows>>,
     /// The session for the queries of the next run, if the last one has left it usable.
-    pub(super) observer: RefCell<Option<Backend>>,
+    pub(crate) observer: RefCell<Option<Backend>>,
     /// Sessions that programs have used and that have been reset, each with how it was opened.
     spare_backends: RefCell<Vec<(String, Backend)>>,
     harness: Harness,
-    pub(super) runtime: Runtime,
+    pub(crate) runtime: Runtime,
     /// The requests of the setup command or of a run, if they are being recorded.
-    pub(super) recording: RefCell<Option<Recording>>,
+    pub(crate) recording: RefCell<Option<Recording>>,
     has_template: bool,
     /// Whether the next [`forget_setup`](Self::forget_setup) has no effect.
-    pub(super) keeps_setup: bool,
+    pub(crate) keeps_setup: bool,
     /// The names and values of the global variables that MySQL had before any setup.
-    pub(super) initial_variables: OnceCell<Vec<Vec<String>>>,
+    pub(crate) initial_variables: OnceCell<Vec<Vec<String>>>,
     /// Whether runs may be reset by restoring tables. The setup then ends with [`rewrite_tables`],
     /// and clears this if that fails.
     restores_tables: bool,
     /// The catalog of the current search, unless no steps are known to commute.
-    pub(super) analysis: Option<Arc<Analysis>>,
+    pub(crate) analysis: Option<Arc<Analysis>>,
     /// Whether the next reset of the search is followed by reading the catalog and saving the rows.
     wants_analysis: bool,
     /// The script of the last setup.
-    pub(super) setup: Option<Arc<str>>,
+    pub(crate) setup: Option<Arc<str>>,
     /// A script that inserts the initial rows of a search into the empty tables of the setup.
-    pub(super) rows: Option<Arc<str>>,
+    pub(crate) rows: Option<Arc<str>>,
     /// Whether the tables of the template have been rewritten.
     is_rewritten: bool,
     /// A statement that follows every [`reset`](Self::reset), and is not part of the template.
@@ -75,7 +75,7 @@ pub(super) struct Database {
 }
 
 impl Database {
-    pub(super) fn open(target: &Target, sandbox: Sandbox) -> Result<Database, ProxyError> {
+    pub(crate) fn open(target: &Target, sandbox: Sandbox) -> Result<Database, ProxyError> {
         let runtime = runtime()?;
         let timeouts = DeadlockTimeouts::default();
         let failed = |error: &dyn std::fmt::Display| ProxyError::Server(error.to_string());
@@ -126,14 +126,14 @@ impl Database {
         })
     }
 
-    pub(super) fn version(&self) -> String {
+    pub(crate) fn version(&self) -> String {
         match &self.harness {
             Harness::Postgres(harness) => harness.version(),
             Harness::MySql(harness) => harness.borrow().version(),
         }
     }
 
-    pub(super) fn protocol(&self) -> WireProtocol {
+    pub(crate) fn protocol(&self) -> WireProtocol {
         match self.harness {
             Harness::Postgres(_) => WireProtocol::Postgres,
             Harness::MySql(_) => WireProtocol::MySql,
@@ -141,7 +141,7 @@ impl Database {
     }
 
     /// Returns the harness of a server that is known to be PostgreSQL.
-    pub(super) fn postgres(&self) -> &PostgresHarness {
+    pub(crate) fn postgres(&self) -> &PostgresHarness {
         match &self.harness {
             Harness::Postgres(harness) => harness,
             Harness::MySql(_) => unreachable!("the server is not PostgreSQL"),
@@ -149,7 +149,7 @@ impl Database {
     }
 
     /// Returns the harness if the server is MySQL or MariaDB.
-    pub(super) fn mysql(&self) -> Option<&RefCell<MySqlHarness>> {
+    pub(crate) fn mysql(&self) -> Option<&RefCell<MySqlHarness>> {
         match &self.harness {
             Harness::Postgres(_) => None,
             Harness::MySql(harness) => Some(harness),
@@ -157,13 +157,13 @@ impl Database {
     }
 
     /// Returns whether each session has a process on this machine that may be suspended.
-    pub(super) fn can_suspend_backends(&self) -> bool {
+    pub(crate) fn can_suspend_backends(&self) -> bool {
         self.admin.is_some()
     }
 
     /// Opens the session for the queries of a run. One that stayed in a lock queue would block the
     /// processes, so they time out. A serializable one could cause their serialization failures.
-    pub(super) fn connect_observer(&self) -> Result<Backend, DbError> {
+    pub(crate) fn connect_observer(&self) -> Result<Backend, DbError> {
         let (mut observer, sql) = match &self.harness {
             Harness::Postgres(harness) => (
                 Backend::connect(harness.target(), "observer")?,
@@ -183,7 +183,7 @@ impl Database {
     }
 
     /// Discards the saved initial state, so that the next [`reset`](Self::reset) runs the setup.
-    pub(super) fn forget_setup(&mut self) -> Result<(), ProxyError> {
+    pub(crate) fn forget_setup(&mut self) -> Result<(), ProxyError> {
         self.close_sessions();
         if !std::mem::take(&mut self.keeps_setup)
             && let Some(admin) = &mut self.admin
@@ -210,7 +210,7 @@ impl Database {
 
     /// Ends a program's session on PostgreSQL as a pooler does. A new backend would spend most of its
     /// time on filling its caches.
-    pub(super) fn keep_spare_backend(&self, login: &str, mut backend: Backend) {
+    pub(crate) fn keep_spare_backend(&self, login: &str, mut backend: Backend) {
         let mut spare = self.spare_backends.borrow_mut();
         let mut reset = ["ROLLBACK", "DISCARD ALL"].into_iter();
         if spare.len() < SPARE_BACKENDS_MAX && reset.all(|sql| backend.query(sql, &[]).is_ok()) {
@@ -221,14 +221,14 @@ impl Database {
     }
 
     /// Returns a session that was opened in the same way, if one has been kept.
-    pub(super) fn take_spare_backend(&self, login: &str) -> Option<Backend> {
+    pub(crate) fn take_spare_backend(&self, login: &str) -> Option<Backend> {
         let mut spare = self.spare_backends.borrow_mut();
         let at = spare.iter().rposition(|(own, _)| own == login)?;
         Some(spare.remove(at).1)
     }
 
     /// Does `work` with a statement that follows every reset.
-    pub(super) fn with_added_setup<T>(
+    pub(crate) fn with_added_setup<T>(
         &mut self,
         sql: Option<&str>,
         work: impl FnOnce(&mut Database) -> T,
@@ -245,7 +245,7 @@ impl Database {
     }
 
     /// Does `work`, whose runs [`restore`](Self::restore) the database.
-    pub(super) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
+    pub(crate) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
         self.restores_tables = true;
         self.wants_analysis = true;
         let result = work(self);
@@ -260,7 +260,7 @@ impl Database {
     }
 
     /// Like [`reset`](Self::reset), but a search restores only the written tables if it can.
-    pub(super) fn restore(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+    pub(crate) fn restore(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         if let Some(result) = self.restore_saved(case) {
             return result;
         }
@@ -298,7 +298,7 @@ impl Database {
     /// Puts the database into the initial state of `case`. A throwaway PostgreSQL server copies it
     /// from a template. Otherwise the database is emptied and set up again, because MySQL has no
     /// templates, and no other database of an existing server may be touched.
-    pub(super) fn reset(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+    pub(crate) fn reset(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         self.close_sessions();
         self.setup = None;
         self.reset_to_setup(case, interrupt)?;
@@ -351,7 +351,7 @@ impl Database {
     }
 
     /// Runs the setup of `case` in an empty database, and leaves the saved initial state as it is.
-    pub(super) fn set_up(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
+    pub(crate) fn set_up(&mut self, case: &Case, interrupt: Interrupt<'_>) -> Result<(), Halt> {
         self.close_sessions();
         match self.harness {
             Harness::Postgres(_) => self.set_up_postgres(case, interrupt),

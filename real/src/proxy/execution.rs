@@ -13,19 +13,19 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::activity::Activity;
-use super::commits::CommitLog;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
 use super::http::KnownTurn;
 use super::process::{Member, Phase};
-use super::reduction::Tracker;
 use super::request::RequestEnd;
 use super::runner::Histories;
-use super::witness::Witness;
 use super::{Halt, Interrupt, check_interrupt};
 use crate::client::{self, Backend};
 use crate::harness::postgres::blockers_query;
 use crate::harness::suspend::SuspendedBackends;
+use crate::search::commits::CommitLog;
+use crate::search::reduction::Tracker;
+use crate::search::witness::Witness;
 
 /// The maximum time that a statement may run without completing or blocking.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -65,7 +65,7 @@ const PLAIN_COMMANDS: &[&str] = &[
 
 /// Something that has happened and that a property may concern. The numbers are process indexes.
 #[derive(Debug)]
-pub(super) enum Observation {
+pub(crate) enum Observation {
     Emitted(usize, PropertyEvent),
     Ended(usize),
     /// A program exited unsuccessfully or responded with an unhandled error, for this reason.
@@ -80,44 +80,44 @@ pub(super) enum Observation {
 
 /// The behavior of a run that differs between a search and a confirmation.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Policy {
-    pub(super) unscheduled: Unscheduled,
+pub(crate) struct Policy {
+    pub(crate) unscheduled: Unscheduled,
     /// How long to wait for a program that is idle without having a request outstanding.
-    pub(super) patience: Duration,
+    pub(crate) patience: Duration,
     /// How long a process may be idle in a serial run, if not for the default time.
-    pub(super) idle_timeout: Option<Duration>,
+    pub(crate) idle_timeout: Option<Duration>,
     /// The `deadlock_timeout` of each process. It applies only if the user may set it.
-    pub(super) deadlock_timeouts: Vec<Duration>,
+    pub(crate) deadlock_timeouts: Vec<Duration>,
     /// Whether a cycle of waits counts as running until the server has broken it.
-    pub(super) awaits_deadlocks: bool,
+    pub(crate) awaits_deadlocks: bool,
     /// Whether the reactions of programs are recorded and reused.
-    pub(super) reuses_histories: bool,
+    pub(crate) reuses_histories: bool,
     /// Whether the timers of programs expire only on demand.
-    pub(super) controls_timers: bool,
+    pub(crate) controls_timers: bool,
     /// Whether a serial run omits the sleeps of scripts, and gives up early on a process that waits.
-    pub(super) skips_waits: bool,
+    pub(crate) skips_waits: bool,
     /// Whether PostgreSQL prefers nested loops and sorts, whose rows come in a predictable order.
-    pub(super) avoids_hashing: bool,
+    pub(crate) avoids_hashing: bool,
     /// The programs that start only when they are told to.
-    pub(super) late_starts: Vec<usize>,
+    pub(crate) late_starts: Vec<usize>,
     /// The seed of each process. Without one, a program has real randomness and real timers.
-    pub(super) seeds: Vec<u64>,
+    pub(crate) seeds: Vec<u64>,
     /// Whether an HTTP server with only one request gets it as soon as it listens.
-    pub(super) sends_sole_requests: bool,
+    pub(crate) sends_sole_requests: bool,
     /// Whether a run is part of a search, which tracks its accesses.
-    pub(super) is_search: bool,
+    pub(crate) is_search: bool,
     /// Whether that is a survey. Its servers start one after another, and leave no trace in the run.
-    pub(super) is_survey: bool,
+    pub(crate) is_survey: bool,
     /// Whether the programs have a stack logger, which reports their call stacks.
-    pub(super) logs_stacks: bool,
+    pub(crate) logs_stacks: bool,
     /// How the first serial run must begin.
-    pub(super) known_turns: Vec<KnownTurn>,
+    pub(crate) known_turns: Vec<KnownTurn>,
     /// The fix that is being tried.
-    pub(super) rewriter: Option<Arc<dyn Rewriter>>,
+    pub(crate) rewriter: Option<Arc<dyn Rewriter>>,
 }
 
 /// The session for the queries of a run, which may pass it on when it ends.
-pub(super) struct Observer(Option<Backend>);
+pub(crate) struct Observer(Option<Backend>);
 
 impl Deref for Observer {
     type Target = Backend;
@@ -133,43 +133,43 @@ impl DerefMut for Observer {
     }
 }
 
-pub(super) struct Execution<'a> {
+pub(crate) struct Execution<'a> {
     /// Declared first, so that the backends resume before anything waits for them.
-    pub(super) suspended: SuspendedBackends,
-    pub(super) members: Vec<Member>,
-    pub(super) connections: Vec<Connection>,
-    pub(super) observer: Observer,
-    pub(super) database: &'a Database,
-    pub(super) policy: Policy,
-    pub(super) histories: &'a mut Histories,
-    pub(super) interrupt: Interrupt<'a>,
-    pub(super) events: Vec<Event>,
+    pub(crate) suspended: SuspendedBackends,
+    pub(crate) members: Vec<Member>,
+    pub(crate) connections: Vec<Connection>,
+    pub(crate) observer: Observer,
+    pub(crate) database: &'a Database,
+    pub(crate) policy: Policy,
+    pub(crate) histories: &'a mut Histories,
+    pub(crate) interrupt: Interrupt<'a>,
+    pub(crate) events: Vec<Event>,
     /// Whether the events that programs report are held until the caller releases them.
-    pub(super) holds_reports: bool,
+    pub(crate) holds_reports: bool,
     /// The origin of each event that is a statement of a program.
-    pub(super) origins: Vec<super::stacks::Origin>,
+    pub(crate) origins: Vec<super::stacks::Origin>,
     /// The observations that the caller has not consumed.
-    pub(super) observations: Vec<Observation>,
+    pub(crate) observations: Vec<Observation>,
     /// The process ID of the session that holds statements at gates, if there is one.
-    pub(super) gate_keeper: Option<i32>,
+    pub(crate) gate_keeper: Option<i32>,
     /// The number of times that a statement has blocked.
-    pub(super) waits: u64,
+    pub(crate) waits: u64,
     /// Whether a statement may have changed the schema or locked a whole table.
-    pub(super) has_locked_table: bool,
+    pub(crate) has_locked_table: bool,
     /// Whether a session has been terminated as a fault.
-    pub(super) has_killed: bool,
+    pub(crate) has_killed: bool,
     /// The committed transactions, if they are recorded.
-    pub(super) commits: Option<CommitLog>,
+    pub(crate) commits: Option<CommitLog>,
     /// The accesses of the steps, if they are recorded.
-    pub(super) tracker: Option<Tracker>,
-    pub(super) activity: Activity,
+    pub(crate) tracker: Option<Tracker>,
+    pub(crate) activity: Activity,
     /// The observations that explain a violation, if they are made.
-    pub(super) witness: Option<Witness>,
+    pub(crate) witness: Option<Witness>,
 }
 
 impl<'a> Execution<'a> {
     /// Creates a run without processes.
-    pub(super) fn new(
+    pub(crate) fn new(
         database: &'a Database,
         policy: Policy,
         histories: &'a mut Histories,
@@ -205,7 +205,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Creates a run of `case` after [`Database::restore`]. Its processes have yet to be started.
-    pub(super) fn of_case(
+    pub(crate) fn of_case(
         database: &'a Database,
         case: &Case,
         policy: Policy,
@@ -224,7 +224,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the label of a connection, such as `worker-1/2`, assigning it if necessary.
-    pub(super) fn label(&mut self, at: usize) -> Arc<str> {
+    pub(crate) fn label(&mut self, at: usize) -> Arc<str> {
         if let Some(label) = &self.connections[at].label {
             return Arc::clone(label);
         }
@@ -246,14 +246,14 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the indexes of a process's connections.
-    pub(super) fn connections_of(&self, process: usize) -> impl Iterator<Item = usize> + use<> {
+    pub(crate) fn connections_of(&self, process: usize) -> impl Iterator<Item = usize> + use<> {
         let all = self.connections.iter().enumerate();
         let own = all.filter_map(|(at, connection)| (connection.process == process).then_some(at));
         own.collect::<Vec<usize>>().into_iter()
     }
 
     /// Appends an event without an outcome, and returns its index.
-    pub(super) fn record(
+    pub(crate) fn record(
         &mut self,
         choice: Choice,
         actor: Arc<str>,
@@ -276,14 +276,14 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the identifiers of a process's next request.
-    pub(super) fn next_request(&mut self, process: usize) -> (ProcessId, RequestId) {
+    pub(crate) fn next_request(&mut self, process: usize) -> (ProcessId, RequestId) {
         let member = &mut self.members[process];
         member.requests += 1;
         (ProcessId(process as u8), RequestId(member.requests - 1))
     }
 
     /// Sends the held request of a connection to the server, and waits until everything is idle.
-    pub(super) fn release(&mut self, at: usize) -> Result<(), Halt> {
+    pub(crate) fn release(&mut self, at: usize) -> Result<(), Halt> {
         self.start(at, true);
         self.settle()
     }
@@ -308,7 +308,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Breaks a connection while its held request is in flight.
-    pub(super) fn lose(&mut self, at: usize, loss: Loss) -> Result<(), Halt> {
+    pub(crate) fn lose(&mut self, at: usize, loss: Loss) -> Result<(), Halt> {
         let Some(request) = self.connections[at].held.take() else {
             return Ok(());
         };
@@ -339,7 +339,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Kills a process. Its connections become orphans.
-    pub(super) fn crash(&mut self, process: usize) -> Result<(), Halt> {
+    pub(crate) fn crash(&mut self, process: usize) -> Result<(), Halt> {
         let actor = Arc::clone(&self.members[process].label);
         self.record(Choice::Crash(ProcessId(process as u8)), actor, None);
         self.members[process].kill();
@@ -351,7 +351,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Lets the server detect that the client of an orphan is gone.
-    pub(super) fn disconnect(&mut self, at: usize) -> Result<(), Halt> {
+    pub(crate) fn disconnect(&mut self, at: usize) -> Result<(), Halt> {
         let actor = self.label(at);
         let choice = Choice::DetectDisconnect(SessionId(at as u8));
         self.record(choice, Arc::clone(&actor), None);
@@ -372,7 +372,7 @@ impl<'a> Execution<'a> {
         self.settle()
     }
 
-    pub(super) fn close_backend(&mut self, at: usize) -> Result<(), Halt> {
+    pub(crate) fn close_backend(&mut self, at: usize) -> Result<(), Halt> {
         self.connections[at].awaits_close = false;
         self.transcribe_close(at);
         if let Some(mut backend) = self.connections[at].backend.take() {
@@ -396,7 +396,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Ends the session with this process ID, and waits until its locks are released.
-    pub(super) fn terminate(&mut self, pid: i32) -> Result<(), Halt> {
+    pub(crate) fn terminate(&mut self, pid: i32) -> Result<(), Halt> {
         match self.database.mysql() {
             Some(harness) => self
                 .database
@@ -408,7 +408,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Adds a connection of a process, and returns its index.
-    pub(super) fn add_connection(&mut self, process: usize, peer: ConnectionId) -> usize {
+    pub(crate) fn add_connection(&mut self, process: usize, peer: ConnectionId) -> usize {
         let mut connection = Connection::new(process, peer);
         if let Some(harness) = self.database.mysql() {
             connection.greet(&harness.borrow());
@@ -418,14 +418,14 @@ impl<'a> Execution<'a> {
     }
 
     /// Runs a query of the proxy itself.
-    pub(super) fn query(&mut self, sql: &str) -> Result<QueryResult, Halt> {
+    pub(crate) fn query(&mut self, sql: &str) -> Result<QueryResult, Halt> {
         self.observer
             .query(sql, &[])
             .map_err(Halt::server("cannot query the server"))
     }
 
     /// Describes what a connection holds that other sessions can wait for, if anything.
-    pub(super) fn held_resource(&mut self, at: usize) -> Result<Option<&'static str>, Halt> {
+    pub(crate) fn held_resource(&mut self, at: usize) -> Result<Option<&'static str>, Halt> {
         if self.database.mysql().is_some() {
             return self.held_mysql_resource(at);
         }
@@ -440,7 +440,7 @@ impl<'a> Execution<'a> {
 
     /// Runs the server and the processes until each process is waiting for the scheduler, is
     /// blocked, is asleep or has ended.
-    pub(super) fn settle(&mut self) -> Result<(), Halt> {
+    pub(crate) fn settle(&mut self) -> Result<(), Halt> {
         loop {
             self.await_server()?;
             let mut has_progressed = self.deliver()?;
@@ -530,7 +530,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Reads from all backends. Returns whether a request completed.
-    pub(super) fn pump(&mut self) -> bool {
+    pub(crate) fn pump(&mut self) -> bool {
         let connections = self.connections.iter_mut();
         connections.fold(false, |any, connection| connection.pump() | any)
     }
@@ -569,7 +569,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns the labels of the sessions that block a connection.
-    pub(super) fn blocker_labels(&mut self, at: usize) -> Vec<String> {
+    pub(crate) fn blocker_labels(&mut self, at: usize) -> Vec<String> {
         let running = self.connections[at].running.iter();
         let pids = running.flat_map(|running| &running.blockers);
         let position = |pid: &i32| self.connections.iter().position(|c| c.pid() == *pid);
@@ -583,7 +583,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Records outcomes and passes replies to the clients. Returns whether there were any replies.
-    pub(super) fn deliver(&mut self) -> Result<bool, Halt> {
+    pub(crate) fn deliver(&mut self) -> Result<bool, Halt> {
         let mut completed: Vec<(usize, Running)> = Vec::new();
         for at in 0..self.connections.len() {
             let connection = &mut self.connections[at];
@@ -668,7 +668,7 @@ impl<'a> Execution<'a> {
     }
 
     /// Returns whether every process has ended.
-    pub(super) fn is_finished(&self) -> bool {
+    pub(crate) fn is_finished(&self) -> bool {
         let mut members = self.members.iter();
         members.all(|member| member.phase == Phase::Ended)
             && !self.connections.iter().any(Connection::is_busy)
@@ -676,7 +676,7 @@ impl<'a> Execution<'a> {
 
     /// Waits up to `timeout` until a blocked statement completes or a program acts on its own.
     /// Returns whether that happened.
-    pub(super) fn await_activity(&mut self, timeout: Duration) -> Result<bool, Halt> {
+    pub(crate) fn await_activity(&mut self, timeout: Duration) -> Result<bool, Halt> {
         let start = Instant::now();
         while start.elapsed() < timeout {
             check_interrupt(self.interrupt)?;

@@ -48,17 +48,17 @@ pub enum TurnPosition {
 
 /// The state of a process as an HTTP server. It stays empty for any other process.
 #[derive(Debug, Default)]
-pub(super) struct Server {
-    pub(super) state: Option<ServerState>,
+pub(crate) struct Server {
+    pub(crate) state: Option<ServerState>,
     has_sole_request: bool,
     events: Arc<[Event]>,
-    pub(super) responses: Vec<Response>,
+    pub(crate) responses: Vec<Response>,
     /// What each response meant when it arrived.
-    pub(super) answers: Vec<Answer>,
+    pub(crate) answers: Vec<Answer>,
 }
 
 impl Server {
-    pub(super) fn new(process: &Process) -> Server {
+    pub(crate) fn new(process: &Process) -> Server {
         Server {
             has_sole_request: process.http_requests().len() == 1,
             events: Arc::clone(&process.events),
@@ -66,17 +66,17 @@ impl Server {
         }
     }
 
-    pub(super) fn is_listening(&self) -> bool {
+    pub(crate) fn is_listening(&self) -> bool {
         self.state.as_ref().is_some_and(|state| state.is_listening)
     }
 
     /// Stores the state. Returns whether it has changed.
-    pub(super) fn update(&mut self, state: Option<ServerState>) -> bool {
+    pub(crate) fn update(&mut self, state: Option<ServerState>) -> bool {
         std::mem::replace(&mut self.state, state) != self.state
     }
 
     /// Stores a response, and returns the events of properties that it causes.
-    pub(super) fn record(
+    pub(crate) fn record(
         &mut self,
         label: &str,
         response: &Response,
@@ -93,20 +93,20 @@ impl Server {
     }
 
     /// Describes the first response that was an unhandled error, apart from `skipped` responses.
-    pub(super) fn failure(&self, skipped: usize) -> Option<String> {
+    pub(crate) fn failure(&self, skipped: usize) -> Option<String> {
         let mut judged = self.responses.iter().zip(&self.answers).skip(skipped);
         let (response, _) = judged.find(|(_, answer)| answer.is_failure())?;
         response.failure()
     }
 
     /// Returns the responses, one per line.
-    pub(super) fn transcript(&self) -> String {
+    pub(crate) fn transcript(&self) -> String {
         let lines = self.responses.iter().map(|r| r.to_string() + "\n");
         lines.collect()
     }
 
     /// Returns the titles of the requests that the server has accepted.
-    pub(super) fn accepted(&self) -> impl Iterator<Item = Arc<str>> {
+    pub(crate) fn accepted(&self) -> impl Iterator<Item = Arc<str>> {
         let accepted = self.responses.iter().filter(|r| r.is_accepted());
         accepted.map(|response| Arc::clone(&response.request))
     }
@@ -115,7 +115,7 @@ impl Server {
 impl Execution<'_> {
     /// Starts the servers one after another, and forgets what they have done until they listen. The
     /// initial rows already include its effects, so they are restored.
-    pub(super) fn start_servers(
+    pub(crate) fn start_servers(
         &mut self,
         case: &Case,
         saved: &mut Option<SavedRows>,
@@ -149,7 +149,7 @@ impl Execution<'_> {
     }
 
     /// Judges the responses of a server that have just arrived. Describes the first unhandled error.
-    pub(super) fn judge_responses(&mut self, process: usize) -> Result<Option<String>, Halt> {
+    pub(crate) fn judge_responses(&mut self, process: usize) -> Result<Option<String>, Halt> {
         let server = &self.members[process].server;
         let judged = server.answers.len();
         // Reading the log starts a program whose reactions have come from an earlier run.
@@ -166,7 +166,7 @@ impl Execution<'_> {
     }
 
     /// Fails with an explanation unless a server has done what it did in a test.
-    pub(super) fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<(), Halt> {
+    pub(crate) fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<(), Halt> {
         const DETAIL_CHARS_MAX: usize = 200;
         let process = turn.process;
         let known = turn.status;
@@ -236,7 +236,7 @@ impl Execution<'_> {
     }
 
     /// Returns the titles of the requests that can arrive at a process now.
-    pub(super) fn arrivals(&self, process: usize) -> &[Arc<str>] {
+    pub(crate) fn arrivals(&self, process: usize) -> &[Arc<str>] {
         let member = &self.members[process];
         let state = member.server.state.as_ref();
         let state = state.filter(|_| member.phase != Phase::Ended);
@@ -244,7 +244,7 @@ impl Execution<'_> {
     }
 
     /// Sends the request with this title to a server.
-    pub(super) fn send_request(&mut self, process: usize, title: Arc<str>) -> Result<(), Halt> {
+    pub(crate) fn send_request(&mut self, process: usize, title: Arc<str>) -> Result<(), Halt> {
         let (id, number) = self.next_request(process);
         let actor = Arc::clone(&self.members[process].label);
         let statement = ClientAction::Receive(Arc::clone(&title)).to_statement();
@@ -253,13 +253,13 @@ impl Execution<'_> {
     }
 
     /// Returns whether a process is a server that has answered all its requests, and awaits no reply.
-    pub(super) fn has_responded(&self, process: usize) -> bool {
+    pub(crate) fn has_responded(&self, process: usize) -> bool {
         let state = self.members[process].server.state.as_ref();
         state.is_some_and(|state| state.has_responded()) && !self.has_outstanding(process)
     }
 
     /// Does what an idle server needs that is not a choice. Returns whether there was anything.
-    pub(super) fn drive_server(&mut self, process: usize) -> Result<bool, Halt> {
+    pub(crate) fn drive_server(&mut self, process: usize) -> Result<bool, Halt> {
         let member = &self.members[process];
         if member.server.state.is_none() || member.phase != Phase::Asleep {
             return Ok(false);
@@ -279,7 +279,7 @@ impl Execution<'_> {
 
 /// Names a request that is not among the `accepted` ones, although its server must not fail.
 /// Each element of `accepted` has the index of a process and the title of a request.
-pub(super) fn rejected_request(
+pub(crate) fn rejected_request(
     case: &Case,
     accepted: &BTreeSet<(usize, Arc<str>)>,
 ) -> Option<String> {

@@ -14,7 +14,7 @@ use crate::client;
 /// A database with programs whose requests are released as they arrive, but only during
 /// [`advance`](Self::advance). Dropping it kills the programs.
 pub struct Live<'a> {
-    pub(super) run: Execution<'a>,
+    pub(crate) run: Execution<'a>,
 }
 
 impl std::fmt::Debug for Live<'_> {

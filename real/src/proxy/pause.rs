@@ -21,7 +21,7 @@ use crate::session::LiveSession;
 const CANNOT_PAUSE: &str = "cannot pause a statement";
 
 /// Returns whether a statement can be held at this point.
-pub(super) fn can_pause(database: &Database, point: &PreemptionPoint) -> bool {
+pub(crate) fn can_pause(database: &Database, point: &PreemptionPoint) -> bool {
     // A MySQL client would see the proxy's transaction in the status flags of its reply.
     let can_defer_commit = database.mysql().is_none();
     has_gate(point)
@@ -29,14 +29,14 @@ pub(super) fn can_pause(database: &Database, point: &PreemptionPoint) -> bool {
 }
 
 /// The means of pausing statements in one run.
-pub(super) struct Pauses<'a> {
+pub(crate) struct Pauses<'a> {
     gates: Option<Gates>,
     runtime: &'a Runtime,
 }
 
 impl<'a> Pauses<'a> {
     /// Adds the gates for `points` to the schema.
-    pub(super) fn install(
+    pub(crate) fn install(
         run: &mut Execution<'_>,
         runtime: &'a Runtime,
         points: &[PreemptionPoint],
@@ -70,7 +70,7 @@ impl<'a> Pauses<'a> {
     }
 
     /// Selects the gate at which a connection stops next, if any.
-    pub(super) fn select(
+    pub(crate) fn select(
         &mut self,
         run: &Execution<'_>,
         at: usize,
@@ -92,7 +92,7 @@ impl<'a> Pauses<'a> {
     }
 
     /// Lets a paused statement continue.
-    pub(super) fn proceed(&mut self, run: &mut Execution<'_>, at: usize) -> Result<(), Halt> {
+    pub(crate) fn proceed(&mut self, run: &mut Execution<'_>, at: usize) -> Result<(), Halt> {
         let is_at_gate = match &mut self.gates {
             Some(gates) => self.runtime.block_on(gates.open(SessionId(at as u8)))?,
             None => false,
@@ -106,7 +106,7 @@ impl<'a> Pauses<'a> {
 
 impl Connection {
     /// Makes the held request stop before its implicit commit, if it has one.
-    pub(super) fn defer_commit(&mut self) -> Result<(), Halt> {
+    pub(crate) fn defer_commit(&mut self) -> Result<(), Halt> {
         let end = self.held.as_ref().map(|request| request.end);
         if self.status == TransactionStatus::Idle
             && matches!(end, Some(RequestEnd::Query | RequestEnd::Sync))
@@ -119,7 +119,7 @@ impl Connection {
     }
 
     /// Ends the block that [`defer_commit`](Self::defer_commit) opened, once its request is complete.
-    pub(super) fn commit_deferred(&mut self) -> Result<(), Halt> {
+    pub(crate) fn commit_deferred(&mut self) -> Result<(), Halt> {
         if self.is_busy() || !std::mem::take(&mut self.defers_commit) {
             return Ok(());
         }

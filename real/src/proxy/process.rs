@@ -31,7 +31,7 @@ const LISTENER_PATIENCE: Duration = Duration::from_millis(250);
 const SETUP_PATIENCE: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Phase {
+pub(crate) enum Phase {
     Running,
     /// A program that has no request outstanding, and did not send one in the time that it was given.
     Asleep,
@@ -58,27 +58,27 @@ enum Client {
 
 /// A process of a run.
 #[derive(Debug)]
-pub(super) struct Member {
-    pub(super) label: Arc<str>,
+pub(crate) struct Member {
+    pub(crate) label: Arc<str>,
     /// The name that it shares with the processes that are identical to it.
-    pub(super) group: Arc<str>,
-    pub(super) phase: Phase,
+    pub(crate) group: Arc<str>,
+    pub(crate) phase: Phase,
     /// The number of requests that have been recorded as events.
-    pub(super) requests: u32,
+    pub(crate) requests: u32,
     /// How its program has exited.
-    pub(super) exit: Option<Exit>,
+    pub(crate) exit: Option<Exit>,
     /// The messages of the errors that the server has sent it, while commits are recorded.
-    pub(super) errors: Vec<Arc<str>>,
-    pub(super) server: Server,
-    pub(super) reports: Reports,
+    pub(crate) errors: Vec<Arc<str>>,
+    pub(crate) server: Server,
+    pub(crate) reports: Reports,
     client: Client,
-    pub(super) isolation: Isolation,
-    pub(super) connect: Option<Arc<str>>,
+    pub(crate) isolation: Isolation,
+    pub(crate) connect: Option<Arc<str>>,
 }
 
 impl Member {
     /// Creates the process of a program that is not under test.
-    pub(super) fn unchecked(label: Arc<str>, runner: Runner, database: &Database) -> Member {
+    pub(crate) fn unchecked(label: Arc<str>, runner: Runner, database: &Database) -> Member {
         Member {
             group: Arc::clone(&label),
             label,
@@ -100,18 +100,18 @@ impl Member {
         }
     }
 
-    pub(super) fn runner_mut(&mut self) -> Option<&mut Runner> {
+    pub(crate) fn runner_mut(&mut self) -> Option<&mut Runner> {
         match &mut self.client {
             Client::Program { runner, .. } => Some(runner),
             Client::Script(_) => None,
         }
     }
 
-    pub(super) fn is_program(&self) -> bool {
+    pub(crate) fn is_program(&self) -> bool {
         matches!(self.client, Client::Program { .. })
     }
 
-    pub(super) fn runner(&self) -> Option<&Runner> {
+    pub(crate) fn runner(&self) -> Option<&Runner> {
         match &self.client {
             Client::Program { runner, .. } => Some(runner),
             Client::Script(_) => None,
@@ -119,7 +119,7 @@ impl Member {
     }
 
     /// Returns whether it is a live program whose timers cannot be made to expire.
-    pub(super) fn has_real_timers(&self) -> bool {
+    pub(crate) fn has_real_timers(&self) -> bool {
         self.phase != Phase::Ended
             && matches!(&self.client, Client::Program { runner, .. } if !runner.has_virtual_time())
     }
@@ -131,7 +131,7 @@ impl Member {
         }
     }
 
-    pub(super) fn step_name(&self) -> Option<Arc<str>> {
+    pub(crate) fn step_name(&self) -> Option<Arc<str>> {
         self.current().map(|next| Arc::clone(&next.step))
     }
 
@@ -153,19 +153,19 @@ impl Member {
     }
 
     /// Returns whether it is a script whose next step does not involve the server.
-    pub(super) fn has_local_step(&self) -> bool {
+    pub(crate) fn has_local_step(&self) -> bool {
         let action = self.current().map(|next| &next.action);
         matches!(action, Some(Action::Sleep(_) | Action::App(_)))
     }
 
     /// Accepts an unsuccessful exit. After a lost connection, it is like a crash.
-    pub(super) fn allow_failure(&mut self) {
+    pub(crate) fn allow_failure(&mut self) {
         if let Client::Program { may_fail, .. } = &mut self.client {
             *may_fail = true;
         }
     }
 
-    pub(super) fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.phase = Phase::Ended;
         self.reports.held.clear();
         if let Client::Program { runner, .. } = &mut self.client {
@@ -183,7 +183,7 @@ fn clock(skew_micros: i64) -> impl Fn() -> i64 {
 
 impl Execution<'_> {
     /// Starts the processes of a case, and waits until each has made its first request.
-    pub(super) fn start_processes(&mut self, case: &Case) -> Result<(), Halt> {
+    pub(crate) fn start_processes(&mut self, case: &Case) -> Result<(), Halt> {
         if self.policy.is_survey && !self.members.is_empty() {
             return self.settle();
         }
@@ -264,7 +264,7 @@ impl Execution<'_> {
     }
 
     /// Runs a setup command to its end, releasing each request as it arrives.
-    pub(super) fn run_setup_command(
+    pub(crate) fn run_setup_command(
         database: &Database,
         command: &Launch,
         case: &Case,
@@ -306,7 +306,7 @@ impl Execution<'_> {
     }
 
     /// Returns the label of each program that has printed something, with its output.
-    pub(super) fn outputs(&mut self) -> Result<Vec<(String, String)>, Halt> {
+    pub(crate) fn outputs(&mut self) -> Result<Vec<(String, String)>, Halt> {
         let mut outputs = Vec::new();
         for process in 0..self.members.len() {
             let text = self.members[process].server.transcript() + &self.log(process)?;
@@ -317,7 +317,7 @@ impl Execution<'_> {
     }
 
     /// Returns what a process has printed.
-    pub(super) fn log(&mut self, process: usize) -> Result<String, Halt> {
+    pub(crate) fn log(&mut self, process: usize) -> Result<String, Halt> {
         match &mut self.members[process].client {
             Client::Program { runner, .. } => runner.output(self.histories, self.interrupt),
             Client::Script(_) => Ok(String::new()),
@@ -325,7 +325,7 @@ impl Execution<'_> {
     }
 
     /// Returns whether a process is waiting for a reply.
-    pub(super) fn has_outstanding(&self, process: usize) -> bool {
+    pub(crate) fn has_outstanding(&self, process: usize) -> bool {
         let mut own = self.connections_of(process).map(|at| &self.connections[at]);
         own.any(|c| {
             let has_request = c.held.is_some()
@@ -337,7 +337,7 @@ impl Execution<'_> {
     }
 
     /// Passes an input to a program and distributes its reaction. Returns whether it reacted.
-    pub(super) fn feed(
+    pub(crate) fn feed(
         &mut self,
         process: usize,
         input: Input,
@@ -427,7 +427,7 @@ impl Execution<'_> {
     }
 
     /// Waits for the next request of a program that has none outstanding. Returns whether it waited.
-    pub(super) fn await_request(&mut self, process: usize) -> Result<bool, Halt> {
+    pub(crate) fn await_request(&mut self, process: usize) -> Result<bool, Halt> {
         let member = &self.members[process];
         if !member.is_program() || member.phase != Phase::Running || self.has_outstanding(process) {
             return Ok(false);
@@ -437,7 +437,7 @@ impl Execution<'_> {
     }
 
     /// Ends the sleep of a program whose timers are virtual. Returns whether it acted.
-    pub(super) fn wake(&mut self, process: usize) -> Result<bool, Halt> {
+    pub(crate) fn wake(&mut self, process: usize) -> Result<bool, Halt> {
         let mut has_acted = self.feed(process, Input::Wake, false)?;
         if !has_acted && self.has_responded(process) {
             has_acted = self.feed(process, Input::Stop, false)?;
@@ -446,7 +446,7 @@ impl Execution<'_> {
     }
 
     /// Starts a program that the policy starts late, unless it has started.
-    pub(super) fn start_late(&mut self, process: usize) -> Result<(), Halt> {
+    pub(crate) fn start_late(&mut self, process: usize) -> Result<(), Halt> {
         let member = &mut self.members[process];
         if let Client::Program { runner, .. } = &mut member.client
             && std::mem::take(&mut runner.is_late)
@@ -459,7 +459,7 @@ impl Execution<'_> {
     }
 
     /// Waits in real time, and moves the virtual clocks of the programs that have started.
-    pub(super) fn advance(&mut self, duration: Duration) -> Result<(), Halt> {
+    pub(crate) fn advance(&mut self, duration: Duration) -> Result<(), Halt> {
         self.sleep(duration)?;
         for member in &mut self.members {
             if let Client::Program { runner, .. } = &mut member.client
@@ -472,12 +472,12 @@ impl Execution<'_> {
     }
 
     /// Collects what a program has done on its own. Returns whether there is anything.
-    pub(super) fn poll_program(&mut self, process: usize) -> Result<bool, Halt> {
+    pub(crate) fn poll_program(&mut self, process: usize) -> Result<bool, Halt> {
         self.feed(process, Input::Wait, false)
     }
 
     /// Processes the next thing that a client has sent. Returns whether there was one.
-    pub(super) fn read_request(&mut self, at: usize) -> Result<bool, Halt> {
+    pub(crate) fn read_request(&mut self, at: usize) -> Result<bool, Halt> {
         let connection = &mut self.connections[at];
         let process = connection.process;
         let peer = connection.peer;
@@ -598,7 +598,7 @@ impl Execution<'_> {
     }
 
     /// Sends a connection's pending replies to its program. Returns whether there were any.
-    pub(super) fn flush(&mut self, at: usize) -> Result<bool, Halt> {
+    pub(crate) fn flush(&mut self, at: usize) -> Result<bool, Halt> {
         let connection = &mut self.connections[at];
         if connection.running.is_some() || connection.withholds_output {
             return Ok(false);
@@ -642,7 +642,7 @@ impl Execution<'_> {
     }
 
     /// Passes the result of a request to its script. A program gets the server's bytes instead.
-    pub(super) fn report_result(&mut self, at: usize, running: Running) -> Result<(), Halt> {
+    pub(crate) fn report_result(&mut self, at: usize, running: Running) -> Result<(), Halt> {
         let connection = &mut self.connections[at];
         let process = connection.process;
         if connection.is_orphan || self.members[process].is_program() {
@@ -668,7 +668,7 @@ impl Execution<'_> {
     }
 
     /// Tells a client that its connection is lost.
-    pub(super) fn report_loss(&mut self, at: usize, error: DbError) -> Result<(), Halt> {
+    pub(crate) fn report_loss(&mut self, at: usize, error: DbError) -> Result<(), Halt> {
         let Connection { process, peer, .. } = self.connections[at];
         if self.members[process].is_program() {
             self.members[process].allow_failure();
@@ -679,7 +679,7 @@ impl Execution<'_> {
     }
 
     /// Performs the sleep or the application step that a script is at.
-    pub(super) fn run_local_step(&mut self, process: usize, sleeps: bool) -> Result<(), Halt> {
+    pub(crate) fn run_local_step(&mut self, process: usize, sleeps: bool) -> Result<(), Halt> {
         let action = self.members[process].current().map(|next| &next.action);
         if let (Some(&Action::Sleep(duration)), true) = (action, sleeps) {
             self.sleep(duration)?;
@@ -693,7 +693,7 @@ impl Execution<'_> {
     }
 
     /// Lets real time pass.
-    pub(super) fn sleep(&self, duration: Duration) -> Result<(), Halt> {
+    pub(crate) fn sleep(&self, duration: Duration) -> Result<(), Halt> {
         let start = Instant::now();
         while let Some(remaining) = duration.checked_sub(start.elapsed()) {
             check_interrupt(self.interrupt)?;

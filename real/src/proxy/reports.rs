@@ -12,20 +12,20 @@ use super::execution::{Execution, Observation};
 
 /// The reports of one process.
 #[derive(Debug, Default)]
-pub(super) struct Reports {
+pub(crate) struct Reports {
     events: Arc<[Event]>,
     /// The reports that the properties have not seen yet. A schedule can delay a process before an
     /// event, or crash it there, which is the same to them. `None` stands for a `GET` call, which
     /// is a step without an event.
-    pub(super) held: VecDeque<Option<Report>>,
+    pub(crate) held: VecDeque<Option<Report>>,
     /// What it has contributed to the events of the run's outcome.
-    pub(super) effects: Vec<rowlock_oracle::Event>,
+    pub(crate) effects: Vec<rowlock_oracle::Event>,
     /// The idempotency keys that the process was the first to use, each with a property that saw it.
     keys: BTreeSet<(usize, Arc<str>)>,
 }
 
 impl Reports {
-    pub(super) fn new(process: &Process) -> Reports {
+    pub(crate) fn new(process: &Process) -> Reports {
         Reports {
             events: Arc::clone(&process.events),
             ..Reports::default()
@@ -35,7 +35,7 @@ impl Reports {
 
 impl Execution<'_> {
     /// Passes up to `count` held reports of a process to the properties.
-    pub(super) fn release_reports(&mut self, process: usize, count: usize) -> Result<(), Halt> {
+    pub(crate) fn release_reports(&mut self, process: usize, count: usize) -> Result<(), Halt> {
         let held = &mut self.members[process].reports.held;
         let released: Vec<Report> = held.drain(..count.min(held.len())).flatten().collect();
         for report in released {

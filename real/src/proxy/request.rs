@@ -20,7 +20,7 @@ const CANCEL_REQUEST: u32 = 80_877_102;
 const SSL_REQUEST: u32 = 80_877_103;
 const GSS_REQUEST: u32 = 80_877_104;
 
-pub(super) const FIRST_USER_OID: u32 = 16_384;
+pub(crate) const FIRST_USER_OID: u32 = 16_384;
 
 /// The server's limits on the length of a startup message and of any other message, in bytes.
 const MAX_STARTUP_LENGTH: usize = 10_004;
@@ -28,7 +28,7 @@ const MAX_LENGTH: usize = 1 << 30;
 
 /// Something that a client has sent in full.
 #[derive(Debug)]
-pub(super) enum Incoming {
+pub(crate) enum Incoming {
     /// A request for TLS or GSSAPI encryption.
     Encryption,
     /// The protocol version and the startup parameters.
@@ -46,7 +46,7 @@ pub(super) enum Incoming {
 
 /// The message that ends a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum RequestEnd {
+pub(crate) enum RequestEnd {
     /// A simple query or a function call.
     Query,
     #[default]
@@ -58,34 +58,34 @@ pub(super) enum RequestEnd {
 
 /// The messages that are released together.
 #[derive(Debug, Default)]
-pub(super) struct Request {
-    pub(super) bytes: Vec<u8>,
-    pub(super) end: RequestEnd,
+pub(crate) struct Request {
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) end: RequestEnd,
     /// The statement that it starts, if any.
-    pub(super) statement: Option<Statement>,
+    pub(crate) statement: Option<Statement>,
     /// PostgreSQL's messages that run this statement in a session that has not prepared it.
-    pub(super) standalone: Vec<u8>,
+    pub(crate) standalone: Vec<u8>,
     /// Whether it continues a statement, with `COPY` data or by fetching more rows from a portal.
-    pub(super) continues: bool,
+    pub(crate) continues: bool,
     /// The last statement that it parses or binds.
-    pub(super) analyzes: Option<Arc<str>>,
+    pub(crate) analyzes: Option<Arc<str>>,
     /// One entry for each reply that ends an extended-protocol message. For a `Describe`, the entry
     /// is the name of the prepared statement.
-    pub(super) replies: VecDeque<Option<String>>,
+    pub(crate) replies: VecDeque<Option<String>>,
     /// The result columns, as far as they are known.
-    pub(super) columns: Vec<FieldDescription>,
+    pub(crate) columns: Vec<FieldDescription>,
     /// The format codes of the result columns.
-    pub(super) formats: Vec<u16>,
+    pub(crate) formats: Vec<u16>,
     /// Whether the fix that is being tried has been applied to it, and whether that fix has added it.
-    pub(super) is_rewritten: bool,
-    pub(super) is_added: bool,
+    pub(crate) is_rewritten: bool,
+    pub(crate) is_added: bool,
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Prepared {
+pub(crate) struct Prepared {
     sql: Arc<str>,
-    pub(super) parameter_types: Vec<u32>,
-    pub(super) columns: Vec<FieldDescription>,
+    pub(crate) parameter_types: Vec<u32>,
+    pub(crate) columns: Vec<FieldDescription>,
 }
 
 #[derive(Debug, Default)]
@@ -120,12 +120,12 @@ impl Portal {
 
 /// The client's side of a connection.
 #[derive(Debug, Default)]
-pub(super) struct Frontend {
-    pub(super) buffer: Vec<u8>,
-    pub(super) has_started: bool,
+pub(crate) struct Frontend {
+    pub(crate) buffer: Vec<u8>,
+    pub(crate) has_started: bool,
     /// If the server is waiting for `COPY` data, how the request with the `COPY` ended.
-    pub(super) copy: Option<RequestEnd>,
-    pub(super) statements: BTreeMap<String, Prepared>,
+    pub(crate) copy: Option<RequestEnd>,
+    pub(crate) statements: BTreeMap<String, Prepared>,
     portals: BTreeMap<String, Portal>,
 }
 
@@ -139,7 +139,7 @@ fn format_of(codes: &[u16], index: usize) -> Format {
 
 impl Frontend {
     /// Removes the next complete item from the buffer. The previous request must have completed.
-    pub(super) fn next(&mut self) -> Option<Incoming> {
+    pub(crate) fn next(&mut self) -> Option<Incoming> {
         if !self.has_started {
             return self.next_startup();
         }
@@ -298,7 +298,7 @@ impl Frontend {
 }
 
 /// Reads a count and that many values, as in `Bind` and `DataRow`. `oid` gives each value's type.
-pub(super) fn read_values(
+pub(crate) fn read_values(
     body: &mut Reader<'_>,
     formats: &[u16],
     oid: impl Fn(usize) -> Option<u32>,

@@ -6,12 +6,12 @@ use std::time::Duration;
 use rowlock_model::{DbError, Dialect, Row, Value};
 use rowlock_oracle::Table;
 
-use super::reduction::fold;
 use super::tables::postgres_checksum;
 use crate::client::Backend;
 use crate::harness::restore::{
     SavedTable, copy_mysql_rows, copy_mysql_rows_back, empty_mysql_tables,
 };
+use crate::search::reduction::fold;
 
 /// The maximum time that a session may take to drop its temporary tables and exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -82,7 +82,7 @@ enum Saved {
 
 /// The initial rows, in temporary tables of a session that stays open.
 #[derive(Debug)]
-pub(super) struct SavedRows {
+pub(crate) struct SavedRows {
     session: Backend,
     saved: Saved,
     /// The state before the first [`load`](Self::load).
@@ -91,11 +91,11 @@ pub(super) struct SavedRows {
     loaded: Option<Arc<str>>,
     loads: u32,
     /// The name and the `FROM` item of each table, once they have been listed.
-    pub(super) items: Option<Arc<[(String, String)]>>,
+    pub(crate) items: Option<Arc<[(String, String)]>>,
     /// The initial rows, once they have been read.
-    pub(super) tables: Option<Arc<[Table]>>,
+    pub(crate) tables: Option<Arc<[Table]>>,
     /// The folded names of the tables that the last run may have written.
-    pub(super) written: Vec<Arc<str>>,
+    pub(crate) written: Vec<Arc<str>>,
 }
 
 fn query(session: &mut Backend, sql: &str) -> Option<Vec<Row>> {
@@ -103,7 +103,7 @@ fn query(session: &mut Backend, sql: &str) -> Option<Vec<Row>> {
 }
 
 /// Runs a script that inserts rows, without checking foreign keys or firing PostgreSQL's triggers.
-pub(super) fn insert_rows(
+pub(crate) fn insert_rows(
     session: &mut Backend,
     dialect: Dialect,
     rows: &str,
@@ -122,7 +122,7 @@ pub(super) fn insert_rows(
 
 impl SavedRows {
     /// Copies the current rows. Returns `None` if they could not be restored.
-    pub(super) fn save(mut session: Backend, dialect: Dialect) -> Option<SavedRows> {
+    pub(crate) fn save(mut session: Backend, dialect: Dialect) -> Option<SavedRows> {
         let saved = match dialect {
             Dialect::Postgres => save_postgres(&mut session),
             _ => save_mysql(&mut session),
@@ -145,14 +145,14 @@ impl SavedRows {
     }
 
     /// Drops the copies, and waits until they are gone.
-    pub(super) fn discard(mut self) {
+    pub(crate) fn discard(mut self) {
         self.session.close(CLOSE_TIMEOUT);
     }
 
     /// Makes the rows that a script inserts the initial ones, and restores them. The tables must have
     /// been empty when they were saved. Returns `None` if they cannot be restored anymore, and
     /// otherwise the result of the script.
-    pub(super) fn load(
+    pub(crate) fn load(
         &mut self,
         dialect: Dialect,
         rows: &Arc<str>,
@@ -188,14 +188,14 @@ impl SavedRows {
     }
 
     /// Notes that any table may have been written. On MySQL, checksums show which.
-    pub(super) fn distrust(&mut self) {
+    pub(crate) fn distrust(&mut self) {
         if let Saved::Postgres(tables, _) = &self.saved {
             self.written = tables.iter().map(|t| t.name.as_str().into()).collect();
         }
     }
 
     /// Restores the rows and the sequences. Returns `None` if that failed.
-    pub(super) fn restore(&mut self) -> Option<()> {
+    pub(crate) fn restore(&mut self) -> Option<()> {
         let written = std::mem::take(&mut self.written);
         let is_written = |name: &str| written.iter().any(|table| **table == *name);
         let session = &mut self.session;
@@ -280,7 +280,7 @@ fn copy_postgres(session: &mut Backend, tables: &mut [PostgresTable]) -> Option<
 /// Gives PostgreSQL's tables the pages and size estimates that restoring them would. All runs then
 /// get the same plans, and return unsorted rows in the same order, however they were reset.
 /// Returns whether the tables can be restored. If not, they are unchanged.
-pub(super) fn rewrite_tables(mut session: Backend) -> bool {
+pub(crate) fn rewrite_tables(mut session: Backend) -> bool {
     let is_done = matches!(save_postgres(&mut session), Some(Saved::Postgres(tables, _))
         if query(&mut session, &postgres_script(&tables, |_| true, true)).is_some());
     session.close(CLOSE_TIMEOUT);

@@ -16,7 +16,7 @@ use crate::postgres::frontend::{c_string, encode_extended, frame};
 use crate::postgres::message::Reader;
 
 /// Returns PostgreSQL's `messages` with the text of each `Query` and `Parse` passed through `replace`.
-pub(super) fn replace_sql(messages: &[u8], replace: impl Fn(&str) -> Option<String>) -> Vec<u8> {
+pub(crate) fn replace_sql(messages: &[u8], replace: impl Fn(&str) -> Option<String>) -> Vec<u8> {
     let mut reader = Reader(messages);
     let mut bytes = Vec::new();
     while let [kind] = *reader.take(1) {
@@ -123,7 +123,7 @@ impl Connection {
 
 impl Execution<'_> {
     /// Makes a connection that runs no request hold the one that is next with the fix, if there is one.
-    pub(super) fn rewrite_held(&mut self, at: usize) -> Result<(), Halt> {
+    pub(crate) fn rewrite_held(&mut self, at: usize) -> Result<(), Halt> {
         let Some(rewriter) = &self.policy.rewriter else {
             return Ok(());
         };
@@ -149,7 +149,7 @@ impl Execution<'_> {
 
     /// Notes how a request has ended. The client would not learn that an added statement has failed, so
     /// the run cannot go on.
-    pub(super) fn complete_rewritten(&mut self, at: usize, running: &Running) -> Result<(), Halt> {
+    pub(crate) fn complete_rewritten(&mut self, at: usize, running: &Running) -> Result<(), Halt> {
         let (Some(rewriter), connection) = (&self.policy.rewriter, &mut self.connections[at])
         else {
             return Ok(());

@@ -26,7 +26,7 @@ use super::{Halt, Interrupt, check_interrupt};
 const BUSY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The minimum time between two runs that agree, so that timestamps in whole seconds differ.
-pub(super) const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
+pub(crate) const AGREEMENT_INTERVAL: Duration = Duration::from_millis(1_050);
 
 /// The maximum number of bytes that the trie records.
 const MAX_RECORDED_BYTES: usize = 256 << 20;
@@ -41,7 +41,7 @@ const TERMINATE: &[u8] = b"X\0\0\0\x04";
 
 /// Something that the proxy does to a program.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Input {
+pub(crate) enum Input {
     Send(ConnectionId, Arc<[u8]>),
     Close(ConnectionId),
     /// Sends the HTTP request with this title.
@@ -56,21 +56,21 @@ pub(super) enum Input {
 
 /// The actions of a program between an input and the next time that it is idle.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Reaction {
-    pub(super) data: BTreeMap<ConnectionId, Vec<u8>>,
-    pub(super) closed: BTreeSet<ConnectionId>,
-    pub(super) exit: Option<Exit>,
+pub(crate) struct Reaction {
+    pub(crate) data: BTreeMap<ConnectionId, Vec<u8>>,
+    pub(crate) closed: BTreeSet<ConnectionId>,
+    pub(crate) exit: Option<Exit>,
     /// The lines that it reported and the calls that it made, with `None` for a `GET`.
-    pub(super) events: Vec<Option<Report>>,
+    pub(crate) events: Vec<Option<Report>>,
     /// The HTTP responses that it completed, in sorted order.
-    pub(super) responses: Vec<Response>,
+    pub(crate) responses: Vec<Response>,
     /// Its state afterward, if it is an HTTP server.
-    pub(super) server: Option<ServerState>,
+    pub(crate) server: Option<ServerState>,
 }
 
 impl Reaction {
     /// Returns whether the program has sent something that it may be awaiting a reply to.
-    pub(super) fn awaits_reply(&self) -> bool {
+    pub(crate) fn awaits_reply(&self) -> bool {
         self.data.keys().any(|id| !self.closed.contains(id))
     }
 
@@ -113,7 +113,7 @@ struct Node {
 
 /// The recorded reactions that take the place of a program.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Reuse {
+pub(crate) enum Reuse {
     /// Those on which two runs have agreed. Identical processes share them.
     #[default]
     Agreed,
@@ -126,17 +126,17 @@ pub(super) enum Reuse {
 
 /// The recorded reactions of all programs, by the history of their inputs.
 #[derive(Debug, Default)]
-pub(super) struct Histories {
+pub(crate) struct Histories {
     nodes: Vec<Node>,
     /// The root for each group of identical processes.
     roots: BTreeMap<Arc<str>, usize>,
     bytes: usize,
-    pub(super) reuse: Reuse,
+    pub(crate) reuse: Reuse,
     /// Whether a program has changed or locked a file. A recorded reaction does not do that again, so
     /// none is reused from then on.
     shares_files: bool,
     /// The labels of the processes whose reactions have not sufficed for the current order.
-    pub(super) exhausted: BTreeSet<Arc<str>>,
+    pub(crate) exhausted: BTreeSet<Arc<str>>,
     /// Why a search without a violation is incomplete, if a program used an unscheduled service or took
     /// another path than in its test.
     doubt: Option<String>,
@@ -147,7 +147,7 @@ pub(super) struct Histories {
 impl Histories {
     /// Returns why a search without a violation is incomplete, if the programs have used something
     /// that it does not schedule.
-    pub(super) fn doubt(&self) -> Option<String> {
+    pub(crate) fn doubt(&self) -> Option<String> {
         match &self.database {
             DatabaseUse::OnlySqlite(file) => {
                 Some(format!("the program {file}; {}", SqliteFile::ADVICE))
@@ -157,7 +157,7 @@ impl Histories {
     }
 
     /// Records a reason for [`doubt`](Self::doubt).
-    pub(super) fn doubt_with(&mut self, reason: String) {
+    pub(crate) fn doubt_with(&mut self, reason: String) {
         self.doubt = Some(reason);
     }
 
@@ -215,36 +215,36 @@ impl Histories {
 
 /// One process that runs a program.
 #[derive(Debug)]
-pub(super) struct Runner {
+pub(crate) struct Runner {
     label: Arc<str>,
-    pub(super) program: Program,
+    pub(crate) program: Program,
     /// The virtual environment to give the program, if any.
-    pub(super) environment: Option<Environment>,
-    pub(super) allows_network: bool,
-    pub(super) files: Files,
+    pub(crate) environment: Option<Environment>,
+    pub(crate) allows_network: bool,
+    pub(crate) files: Files,
     /// Whether it is not under test, like the setup command.
-    pub(super) is_setup: bool,
+    pub(crate) is_setup: bool,
     /// Whether its reaction is what it has done so far, without waiting until it is idle.
-    pub(super) is_free: bool,
+    pub(crate) is_free: bool,
     /// Whether it must not start yet.
-    pub(super) is_late: bool,
+    pub(crate) is_late: bool,
     /// The time that has passed for it in a schedule, which its virtual clock follows.
-    pub(super) elapsed: Duration,
-    pub(super) instance: Option<Instance>,
+    pub(crate) elapsed: Duration,
+    pub(crate) instance: Option<Instance>,
     /// The position in the trie, or `None` after the program has left it.
     node: Option<usize>,
     /// The edges that were answered from the trie, each with its node.
     skipped: Vec<(Edge, usize)>,
     /// Its inputs and reactions in this run.
-    pub(super) history: Vec<Exchange>,
+    pub(crate) history: Vec<Exchange>,
 }
 
 /// An input of a program, and its reaction.
 #[derive(Debug)]
-pub(super) struct Exchange {
+pub(crate) struct Exchange {
     edge: Edge,
     elapsed: Duration,
-    pub(super) reaction: Reaction,
+    pub(crate) reaction: Reaction,
 }
 
 fn program_error(error: ProgramError) -> Halt {
@@ -279,12 +279,12 @@ fn collect_events(
 
 impl Runner {
     /// Returns whether the program may wait for something other than the proxy.
-    pub(super) fn may_use_network(&self) -> bool {
+    pub(crate) fn may_use_network(&self) -> bool {
         self.allows_network || self.program.has_services()
     }
 
     /// Creates a runner that shares its trie with the other processes of `group`, if there is one.
-    pub(super) fn new(
+    pub(crate) fn new(
         label: Arc<str>,
         program: Program,
         group: Option<&Arc<str>>,
@@ -308,13 +308,13 @@ impl Runner {
     }
 
     /// Returns whether its timers expire only on demand.
-    pub(super) fn has_virtual_time(&self) -> bool {
+    pub(crate) fn has_virtual_time(&self) -> bool {
         self.environment.is_some_and(|e| e.has_virtual_time)
     }
 
     /// Passes an input to the program and returns its reaction. If the program becomes idle without
     /// awaiting a reply, it is given up to `patience` to wake up.
-    pub(super) fn feed(
+    pub(crate) fn feed(
         &mut self,
         input: Input,
         patience: Duration,
@@ -335,7 +335,7 @@ impl Runner {
     }
 
     /// Starts the program once more with a stack logger, if that is possible.
-    pub(super) fn with_stack_logger(&self) -> Option<Runner> {
+    pub(crate) fn with_stack_logger(&self) -> Option<Runner> {
         let program = self
             .program
             .supports_stack_logger()
@@ -350,7 +350,7 @@ impl Runner {
     }
 
     /// Passes the input of another runner's exchange to the program, and returns its reaction.
-    pub(super) fn repeat(
+    pub(crate) fn repeat(
         &mut self,
         exchange: &Exchange,
         interrupt: Interrupt<'_>,
@@ -360,7 +360,7 @@ impl Runner {
     }
 
     /// See [`Instance::stack`].
-    pub(super) fn stack(&mut self, connection: ConnectionId, sql: &str) -> CallStack {
+    pub(crate) fn stack(&mut self, connection: ConnectionId, sql: &str) -> CallStack {
         let instance = self.instance.as_mut();
         instance.map_or(CallStack::new(), |i| i.stack(connection, sql, false))
     }
@@ -442,7 +442,7 @@ impl Runner {
     }
 
     /// Stops recording and reusing reactions for the rest of this run.
-    pub(super) fn leave_trie(
+    pub(crate) fn leave_trie(
         &mut self,
         histories: &mut Histories,
         interrupt: Interrupt<'_>,
@@ -584,7 +584,7 @@ impl Runner {
     }
 
     /// Returns what the program has printed. If its reactions came from the trie, this runs it.
-    pub(super) fn output(
+    pub(crate) fn output(
         &mut self,
         histories: &mut Histories,
         interrupt: Interrupt<'_>,
@@ -597,24 +597,24 @@ impl Runner {
     }
 
     /// See [`Instance::is_idle`]. The next reaction reports an error.
-    pub(super) fn is_idle(&mut self) -> bool {
+    pub(crate) fn is_idle(&mut self) -> bool {
         let instance = self.instance.as_mut();
         instance.is_some_and(|instance| instance.is_idle().unwrap_or(false))
     }
 
     /// See [`Instance::database_use`].
-    pub(super) fn database_use(&self) -> DatabaseUse {
+    pub(crate) fn database_use(&self) -> DatabaseUse {
         let instance = self.instance.as_ref();
         instance.map(Instance::database_use).unwrap_or_default()
     }
 
     /// See [`Instance::has_succeeded`].
-    pub(super) fn has_succeeded(&mut self) -> bool {
+    pub(crate) fn has_succeeded(&mut self) -> bool {
         self.instance.as_mut().is_some_and(Instance::has_succeeded)
     }
 
     /// Kills the program.
-    pub(super) fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         self.instance = None;
         self.skipped.clear();
     }

@@ -18,7 +18,7 @@ use super::runner::Reaction;
 
 /// The state of a program when one of its statements became an event.
 #[derive(Clone, Debug)]
-pub(super) struct Origin {
+pub(crate) struct Origin {
     event: usize,
     process: usize,
     peer: ConnectionId,
@@ -41,7 +41,7 @@ fn have_same_shape(a: &Reaction, b: &Reaction) -> bool {
 
 impl Execution<'_> {
     /// Notes that `event` is the statement for which the connection `at` waits.
-    pub(super) fn note_origin(&mut self, event: usize, at: usize) {
+    pub(crate) fn note_origin(&mut self, event: usize, at: usize) {
         let process = self.connections[at].process;
         let peer = self.connections[at].peer;
         if let Some(runner) = self.members[process].runner_mut() {
@@ -58,7 +58,7 @@ impl Execution<'_> {
     }
 
     /// Returns the call stack of each event that has one. The time limit of the search does not apply.
-    pub(super) fn stacks(&self, is_interrupted: fn() -> bool) -> BTreeMap<usize, CallStack> {
+    pub(crate) fn stacks(&self, is_interrupted: fn() -> bool) -> BTreeMap<usize, CallStack> {
         let interrupt = || {
             if is_interrupted() {
                 ControlFlow::Break("interrupted".to_owned())

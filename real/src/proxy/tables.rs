@@ -25,7 +25,7 @@ FROM information_schema.tables WHERE table_schema = DATABASE() AND table_type = 
 ORDER BY 1";
 
 /// Returns a query whose one value depends on all rows of a PostgreSQL table, but not on their order.
-pub(super) fn postgres_checksum(item: &str) -> String {
+pub(crate) fn postgres_checksum(item: &str) -> String {
     format!("SELECT coalesce(sum(hashtextextended(ROW(t.*)::text, 0)), 0)::text FROM ONLY {item} t")
 }
 
@@ -48,7 +48,7 @@ impl Execution<'_> {
     }
 
     /// Returns the name and the `FROM` item of each table.
-    pub(super) fn list_tables(&mut self) -> Result<Vec<(String, String)>, DbError> {
+    pub(crate) fn list_tables(&mut self) -> Result<Vec<(String, String)>, DbError> {
         if let Some(items) = self.saved_rows().and_then(|saved| saved.items.as_ref()) {
             return Ok(items.to_vec());
         }
@@ -66,7 +66,7 @@ impl Execution<'_> {
     }
 
     /// Returns all tables of a run that has written nothing yet.
-    pub(super) fn initial_tables(&mut self) -> Result<Arc<[Table]>, Halt> {
+    pub(crate) fn initial_tables(&mut self) -> Result<Arc<[Table]>, Halt> {
         if let Some(tables) = self.saved_rows().and_then(|saved| saved.tables.clone()) {
             return Ok(tables);
         }
@@ -78,12 +78,12 @@ impl Execution<'_> {
     }
 
     /// Returns all tables, sorted by name.
-    pub(super) fn tables(&mut self) -> Result<Vec<Table>, Halt> {
+    pub(crate) fn tables(&mut self) -> Result<Vec<Table>, Halt> {
         self.tables_named(|_| true)
     }
 
     /// Returns the tables whose names satisfy `is_wanted`.
-    pub(super) fn tables_named(
+    pub(crate) fn tables_named(
         &mut self,
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<Table>, Halt> {
@@ -111,13 +111,13 @@ impl Execution<'_> {
 
     /// Returns a value that changes when a write is committed, or `None` if a table is locked. On
     /// MySQL, it does not change for a write of equal values.
-    pub(super) fn data_version(&mut self) -> Option<Vec<Row>> {
+    pub(crate) fn data_version(&mut self) -> Option<Vec<Row>> {
         let tables = self.list_tables().ok()?;
         self.version_of(tables)
     }
 
     /// Like [`data_version`](Self::data_version), for the tables that the run may have written.
-    pub(super) fn written_version(&mut self) -> Option<Vec<Row>> {
+    pub(crate) fn written_version(&mut self) -> Option<Vec<Row>> {
         let mut tables = self.list_tables().ok()?;
         tables.retain(|(name, _)| self.may_have_written_to(name));
         self.version_of(tables)

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use rowlock_engine::server_ids::server_ids_in;
 use rowlock_model::{Dialect, Guarantee};
-use rowlock_real::proxy::{ConfirmationRun, Proxy, ProxyError, Search, SearchLimits};
+use rowlock_real::proxy::{Proxy, ProxyError};
+use rowlock_real::search::{ConfirmationRun, Search, SearchLimits};
 use rowlock_real::server;
 use rowlock_reports::check::{CaseReport, Finding};
 use rowlock_reports::real::{ConfirmationReport, NoViolationReport};

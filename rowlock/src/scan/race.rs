@@ -10,9 +10,8 @@ use rowlock_model::cause::Fact;
 use rowlock_model::http::Request;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::{DatabaseName, Dialect, Guarantee, sql_text};
-use rowlock_real::proxy::{
-    Goal, Harm, KnownTurn, Proxy, ProxyError, Seen, Survey, Surveyed, TurnPosition,
-};
+use rowlock_real::proxy::{KnownTurn, Proxy, ProxyError, TurnPosition};
+use rowlock_real::search::{Goal, Harm, Seen, Survey, Surveyed};
 use rowlock_reports::check::CaseReport;
 use rowlock_reports::real::ConfirmationReport;
 use rowlock_reports::scan::{Class, Coverage, Race, RaceReport, Sighting};

@@ -7,8 +7,8 @@ mod snapshot;
 
 use std::collections::BTreeMap;
 
-pub(super) use mysql::global_variables;
-pub(super) use postgres::dump as dump_postgres;
+pub(crate) use mysql::global_variables;
+pub(crate) use postgres::dump as dump_postgres;
 use rowlock_model::DbError;
 use rowlock_scenarios::setup::Setup;
 use rowlock_scenarios::{Case, Source};
@@ -29,7 +29,7 @@ type Checksums = BTreeMap<String, String>;
 ///
 /// # Errors
 /// Returns the reason if no script can, as when the setup has changed something outside the database.
-pub(super) fn import(
+pub(crate) fn import(
     database: &mut Database,
     case: &Case,
     interrupt: Interrupt<'_>,
@@ -79,7 +79,7 @@ fn unreadable(error: DbError) -> String {
 }
 
 /// Runs a query whose columns are text.
-pub(super) fn text_rows(session: &mut Backend, sql: &str) -> Result<Vec<Vec<String>>, String> {
+pub(crate) fn text_rows(session: &mut Backend, sql: &str) -> Result<Vec<Vec<String>>, String> {
     let result = session.query(sql, &[]).map_err(unreadable)?;
     let rows = result.rows.iter();
     Ok(Vec::from_iter(

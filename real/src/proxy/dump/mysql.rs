@@ -45,7 +45,7 @@ const BINARY_TYPES: &str = "binary varbinary tinyblob blob mediumblob longblob v
 const SQL_MODE: &str = "SET sql_mode = 'NO_AUTO_VALUE_ON_ZERO'";
 
 /// Returns the name and the value of each global variable that only `SET GLOBAL` changes.
-pub(in crate::proxy) fn global_variables(database: &Database) -> Result<Vec<Vec<String>>, String> {
+pub(crate) fn global_variables(database: &Database) -> Result<Vec<Vec<String>>, String> {
     let mut session = database.connect_observer().map_err(unreadable)?;
     let mut variables = text_rows(&mut session, "SHOW GLOBAL VARIABLES")?;
     variables.retain(|row| !row[0].starts_with("gtid_"));

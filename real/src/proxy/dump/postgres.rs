@@ -38,7 +38,7 @@ pub(super) fn checksums(session: &mut Backend) -> Result<Checksums, String> {
     Ok(checksums)
 }
 
-pub(in crate::proxy) fn dump(
+pub(crate) fn dump(
     session: &mut Backend,
     harness: &PostgresHarness,
     with_rows: bool,

@@ -19,7 +19,7 @@ const UNKNOWN_BLOCKER: i32 = 0;
 
 impl Connection {
     /// Makes a new connection speak MySQL's protocol, in which the server greets the client.
-    pub(in crate::proxy) fn greet(&mut self, harness: &MySqlHarness) {
+    pub(crate) fn greet(&mut self, harness: &MySqlHarness) {
         let database = harness.target().database().unwrap_or_default();
         let (session, greeting) = Session::accept(harness.full_version(), database);
         self.mysql = Some(session);
@@ -29,11 +29,7 @@ impl Connection {
 
 impl Execution<'_> {
     /// Connects a client to the server with the options of its handshake.
-    pub(in crate::proxy) fn open_mysql_backend(
-        &mut self,
-        at: usize,
-        login: Login,
-    ) -> Result<(), DbError> {
+    pub(crate) fn open_mysql_backend(&mut self, at: usize, login: Login) -> Result<(), DbError> {
         let connection = &mut self.connections[at];
         let (Some(harness), Some(session)) = (self.database.mysql(), &mut connection.mysql) else {
             unreachable!("only a MySQL client logs in");
@@ -59,10 +55,7 @@ impl Execution<'_> {
     }
 
     /// Implements [`held_resource`](Self::held_resource).
-    pub(in crate::proxy) fn held_mysql_resource(
-        &mut self,
-        at: usize,
-    ) -> Result<Option<&'static str>, Halt> {
+    pub(crate) fn held_mysql_resource(&mut self, at: usize) -> Result<Option<&'static str>, Halt> {
         let connection = &mut self.connections[at];
         let is_ready = connection.running.is_none();
         // If the server has ended the session, it holds nothing.
@@ -95,7 +88,7 @@ impl Execution<'_> {
     }
 
     /// Returns the connection ID of each awaited session, with those of the sessions that block it.
-    pub(in crate::proxy) fn find_mysql_blockers(
+    pub(crate) fn find_mysql_blockers(
         &mut self,
         harness: &RefCell<MySqlHarness>,
         awaited: &[usize],

@@ -6,4 +6,4 @@
 mod execution;
 mod session;
 
-pub(super) use self::session::{Session, script_request};
+pub(crate) use self::session::{Session, script_request};

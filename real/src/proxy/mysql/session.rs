@@ -26,11 +26,11 @@ pub(super) fn mentions_lock(sql: &str) -> bool {
 
 /// The MySQL-specific state of a connection.
 #[derive(Debug, Default)]
-pub(in crate::proxy) struct Session {
+pub(crate) struct Session {
     /// The packets for the client.
     pub(super) outbox: Outbox,
     /// `None` until the client has answered the greeting.
-    pub(in crate::proxy) login: Option<Login>,
+    pub(crate) login: Option<Login>,
     /// The name of the server's database, which the one in the handshake stands for.
     database: String,
     /// The statement that sets the process's isolation level, which a reset undoes.
@@ -58,7 +58,7 @@ fn text_statement(sql: &str) -> Option<Statement> {
 }
 
 /// Returns the request for a statement of a script. Its arguments are sent as literals.
-pub(in crate::proxy) fn script_request(
+pub(crate) fn script_request(
     session: &mut Session,
     statement: Statement,
 ) -> Result<Request, DbError> {
@@ -93,7 +93,7 @@ impl Session {
     }
 
     /// Removes the next packet from `buffer`. The previous request must have completed.
-    pub(in crate::proxy) fn next(&mut self, buffer: &mut Vec<u8>) -> Option<Incoming> {
+    pub(crate) fn next(&mut self, buffer: &mut Vec<u8>) -> Option<Incoming> {
         let bytes: Vec<u8> = buffer.drain(..packet_length(buffer)?).collect();
         let mut inbox = Inbox::default();
         inbox.push(&bytes);
@@ -173,12 +173,12 @@ impl Session {
     }
 
     /// Keeps the next reply from the client.
-    pub(in crate::proxy) fn expect_added_reply(&mut self) {
+    pub(crate) fn expect_added_reply(&mut self) {
         self.added_reply = Some(Reply::new(Form::Results(Format::Text)));
     }
 
     /// Returns whether a request is released at once.
-    pub(in crate::proxy) fn is_unscheduled(
+    pub(crate) fn is_unscheduled(
         &self,
         request: &Request,
         status: TransactionStatus,
@@ -214,7 +214,7 @@ impl Session {
 
 impl Connection {
     /// Queues the server's packets for the client, and completes the running request with the last.
-    pub(in crate::proxy) fn pump_mysql(&mut self) {
+    pub(crate) fn pump_mysql(&mut self) {
         let (Some(session), Some(backend)) = (&mut self.mysql, &mut self.backend) else {
             return;
         };

@@ -19,7 +19,8 @@ use rowlock_model::plan::PlanChoice;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Outcome, QueryResult, Row, ServerVersion,
 };
-use rowlock_real::proxy::{Entry, Exchange, Table, TimedEntry, Transcript};
+use rowlock_real::proxy::Table;
+use rowlock_real::search::{Entry, Exchange, TimedEntry, Transcript};
 use rowlock_reports::layout::truncate;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::{Comparison, describe};

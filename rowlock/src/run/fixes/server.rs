@@ -5,7 +5,8 @@ use std::ops::ControlFlow;
 
 use rowlock_explorer::SerialOutcomes;
 use rowlock_model::verdict::{Counts, Exploration, Verdict};
-use rowlock_real::proxy::{Errors, Goal, Interrupt, Proxy, Search, SearchLimits, Survey, Trial};
+use rowlock_real::proxy::{Errors, Interrupt, Proxy};
+use rowlock_real::search::{Goal, Search, SearchLimits, Survey, Trial};
 use rowlock_scenarios::Case;
 
 use crate::Note;

@@ -14,7 +14,8 @@ use rowlock_explorer::{
 };
 use rowlock_model::verdict::{Exploration, Verdict};
 use rowlock_model::{DbError, Dialect, ErrorClass, Guarantee, Value};
-use rowlock_real::proxy::{Errors, Trial};
+use rowlock_real::proxy::Errors;
+use rowlock_real::search::Trial;
 use rowlock_reports::fixes::Change;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Process;

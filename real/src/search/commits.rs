@@ -7,33 +7,33 @@ use rowlock_model::schedule::Statement;
 use rowlock_model::{BatchResult, ErrorClass, QueryResult, Row, TransactionStatus};
 use rowlock_oracle::Access;
 
-use super::connection::Running;
-use super::execution::Execution;
-use super::request::RequestEnd;
+use crate::proxy::connection::Running;
+use crate::proxy::execution::Execution;
+use crate::proxy::request::RequestEnd;
 
 /// The command tags whose count is a number of written rows.
-pub(super) const WRITING_COMMANDS: [&str; 6] =
+pub(crate) const WRITING_COMMANDS: [&str; 6] =
     ["COPY", "DELETE", "INSERT", "MERGE", "REPLACE", "UPDATE"];
 
 /// A statement with its result.
 #[derive(Clone, Debug)]
-pub(super) struct Logged {
-    pub(super) statement: Statement,
-    /// See [`Request::standalone`](super::request::Request::standalone).
-    pub(super) standalone: Vec<u8>,
-    pub(super) result: BatchResult,
+pub(crate) struct Logged {
+    pub(crate) statement: Statement,
+    /// See [`Request::standalone`](crate::proxy::request::Request::standalone).
+    pub(crate) standalone: Vec<u8>,
+    pub(crate) result: BatchResult,
 }
 
 /// A committed transaction, or the end of a session if it has no statements.
 #[derive(Clone, Debug)]
-pub(super) struct Transaction {
-    pub(super) process: usize,
-    pub(super) connection: usize,
-    pub(super) statements: Vec<Logged>,
+pub(crate) struct Transaction {
+    pub(crate) process: usize,
+    pub(crate) connection: usize,
+    pub(crate) statements: Vec<Logged>,
     /// Whether it wrote a row, even if it left the values as they were.
-    pub(super) has_written: bool,
+    pub(crate) has_written: bool,
     /// Whether an HTTP server committed it before it received a request.
-    pub(super) is_startup: bool,
+    pub(crate) is_startup: bool,
 }
 
 /// The transaction that a connection has not ended yet.
@@ -50,19 +50,19 @@ struct Open {
 
 /// The committed transactions of a run.
 #[derive(Debug, Default)]
-pub(super) struct CommitLog {
+pub(crate) struct CommitLog {
     open: BTreeMap<usize, Open>,
     /// In the order of their commits.
-    pub(super) committed: Vec<Transaction>,
+    pub(crate) committed: Vec<Transaction>,
     /// The number of transactions whose writes `data_version` includes.
     seen: usize,
     data_version: Option<Vec<Row>>,
     /// Whether a statement continued in further requests, which are not recorded.
-    pub(super) is_partial: bool,
+    pub(crate) is_partial: bool,
     /// See [`Oracle::watches`](rowlock_oracle::Oracle::watches).
-    pub(super) watched: Vec<Arc<str>>,
+    pub(crate) watched: Vec<Arc<str>>,
     /// What the clients have done, if a table is watched.
-    pub(super) accesses: Vec<Access>,
+    pub(crate) accesses: Vec<Access>,
 }
 
 fn command(reply: &QueryResult) -> &str {
@@ -94,7 +94,7 @@ impl CommitLog {
     }
 
     /// Records that a session has ended, which releases its locks.
-    pub(super) fn close(&mut self, process: usize, connection: usize) {
+    pub(crate) fn close(&mut self, process: usize, connection: usize) {
         self.open.remove(&connection);
         self.committed.push(Transaction {
             process,
@@ -163,7 +163,7 @@ impl CommitLog {
 
 impl Execution<'_> {
     /// Starts to record the committed transactions.
-    pub(super) fn log_commits(&mut self) {
+    pub(crate) fn log_commits(&mut self) {
         self.commits = Some(CommitLog {
             data_version: self.written_version(),
             ..CommitLog::default()
@@ -171,7 +171,7 @@ impl Execution<'_> {
     }
 
     /// Reads the version of the data again, because it has come to cover more tables.
-    pub(super) fn refresh_logged_version(&mut self) {
+    pub(crate) fn refresh_logged_version(&mut self) {
         if let Some(mut log) = self.commits.take() {
             log.data_version = self.written_version();
             self.commits = Some(log);
@@ -179,7 +179,7 @@ impl Execution<'_> {
     }
 
     /// Records requests that have completed together, each with the index of its connection.
-    pub(super) fn log_requests(&mut self, completed: &[(usize, Running)]) {
+    pub(crate) fn log_requests(&mut self, completed: &[(usize, Running)]) {
         let Some(mut log) = self.commits.take() else {
             return;
         };

@@ -12,7 +12,7 @@ mod token;
 mod tracker;
 mod unfolding;
 
-pub(super) use footprint::Footprint;
-pub(super) use token::{fold, is_named};
-pub(super) use tracker::{Analysis, Reach, Tracker};
-pub(super) use unfolding::{Options, Step, Trace, Unfolding};
+pub(crate) use footprint::Footprint;
+pub(crate) use token::{fold, is_named};
+pub(crate) use tracker::{Analysis, Reach, Tracker};
+pub(crate) use unfolding::{Options, Step, Trace, Unfolding};

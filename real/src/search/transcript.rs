@@ -12,16 +12,16 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
 use super::confirm::initial_seeds;
-use super::connection::{Connection, Running};
-use super::database::Database;
-use super::execution::{Execution, Policy};
 use super::outcome::{distinct_orders, now_micros};
-use super::request::FIRST_USER_OID;
-use super::runner::Histories;
-use super::{Halt, Interrupt};
 use crate::client::mysql::{COM_QUERY, COM_STMT_PREPARE, command, simulated_login};
 use crate::postgres::frontend::{PROTOCOL_3_0, c_string, frame, query};
 use crate::postgres::message::Reader;
+use crate::proxy::connection::{Connection, Running};
+use crate::proxy::database::Database;
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::request::FIRST_USER_OID;
+use crate::proxy::runner::Histories;
+use crate::proxy::{Halt, Interrupt};
 
 /// The queries for the names that a server gives to itself, its user and its database.
 const POSTGRES_IDENTITY: &str = "SELECT version(), current_setting('server_version'), \
@@ -97,7 +97,7 @@ pub struct Transcript {
 
 /// The entries that have been recorded so far.
 #[derive(Debug, Default)]
-pub(super) struct Recording {
+pub(crate) struct Recording {
     entries: Vec<TimedEntry>,
     /// For each open connection, the IDs that MySQL has given to its prepared statements.
     statement_ids: BTreeMap<usize, Vec<[u8; 4]>>,
@@ -175,7 +175,7 @@ impl Execution<'_> {
     }
 
     /// Records requests that have completed, each with the index of its connection.
-    pub(super) fn transcribe(&self, completed: &[(usize, Running)]) {
+    pub(crate) fn transcribe(&self, completed: &[(usize, Running)]) {
         let mut recording = self.database.recording.borrow_mut();
         let Some(recording) = recording.as_mut() else {
             return;
@@ -210,7 +210,7 @@ impl Execution<'_> {
     }
 
     /// Records that the session of a connection ends.
-    pub(super) fn transcribe_close(&self, at: usize) {
+    pub(crate) fn transcribe_close(&self, at: usize) {
         if let Some(recording) = self.database.recording.borrow_mut().as_mut()
             && recording.statement_ids.remove(&at).is_some()
         {
@@ -273,7 +273,7 @@ fn record_setup(
 }
 
 /// Runs the serial orders of a case.
-pub(super) fn record(
+pub(crate) fn record(
     database: &mut Database,
     case: &Case,
     options: RecordingOptions,

@@ -16,13 +16,14 @@ use rowlock_scenarios::Case;
 
 use super::{BOUNDS, Explorer, Move, Progress, Searched, policy, search_orders};
 use crate::proxy::activity::is_write;
-use crate::proxy::checks::{Checks, FAILURE, Finding};
 use crate::proxy::database::Database;
 use crate::proxy::execution::Execution;
 use crate::proxy::http::KnownTurn;
-use crate::proxy::outcome::Baseline;
-use crate::proxy::reduction::is_named;
-use crate::proxy::{Errors, Halt, Interrupt, ProxyError, Search, SearchLimits, Trial};
+use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
+use crate::search::checks::{Checks, FAILURE, Finding};
+use crate::search::outcome::Baseline;
+use crate::search::reduction::is_named;
+use crate::search::{Search, SearchLimits, Trial};
 
 /// The maximum number of orders.
 const MAX_RUNS: u64 = 200;
@@ -190,7 +191,7 @@ fn tables_of(run: &Execution<'_>, sql: &str) -> Vec<Arc<str>> {
 
 /// Returns the tables that some statements of a survey have written. `selects` gets the process of a
 /// statement, and whether it is an `INSERT`.
-pub(in crate::proxy) fn written_tables(
+pub(crate) fn written_tables(
     run: &Execution<'_>,
     selects: impl Fn(usize, bool) -> bool,
 ) -> BTreeSet<Arc<str>> {
@@ -535,7 +536,7 @@ fn shortfall(search: &Search) -> Option<String> {
     Some(reason.to_string())
 }
 
-pub(in crate::proxy) fn survey(
+pub(crate) fn survey(
     database: &mut Database,
     case: &Case,
     survey: &Survey,
@@ -569,7 +570,7 @@ pub(in crate::proxy) fn survey(
     })
 }
 
-pub(in crate::proxy) fn try_change(
+pub(crate) fn try_change(
     database: &mut Database,
     (case, survey): (&Case, &Survey),
     change: (&Trial<'_>, Goal<'_>),

@@ -18,7 +18,7 @@ use crate::proxy::connection::Running;
 use crate::proxy::execution::{Execution, Observation};
 use crate::proxy::request::Request;
 use crate::proxy::restore::SavedRows;
-use crate::proxy::search::Move;
+use crate::search::explore::Move;
 
 /// The size of the largest table whose rows are told apart.
 const MAX_ROWS: usize = 2_000;
@@ -28,7 +28,7 @@ const MAX_CHANGED_ROWS: usize = 32;
 
 /// What all runs of a search share.
 #[derive(Debug)]
-pub(in crate::proxy) struct Analysis {
+pub(crate) struct Analysis {
     catalog: Catalog,
     /// What the properties read before the end of a run.
     watched: Footprint,
@@ -40,7 +40,7 @@ pub(in crate::proxy) struct Analysis {
 
 impl Analysis {
     /// Reads the catalog of the initial state. Returns `None` if no two steps are known to commute.
-    pub(in crate::proxy) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
+    pub(crate) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
         let catalog = Catalog::load(session, case.database).ok()?;
         let mut watched = Footprint::default();
         let mut watches_exits = false;
@@ -77,7 +77,7 @@ impl Analysis {
     }
 
     /// Returns what the statements in `sql` can access.
-    pub(in crate::proxy) fn reach(&self, sql: &str) -> Reach {
+    pub(crate) fn reach(&self, sql: &str) -> Reach {
         let effects = self.catalog.effects(sql, &[], false);
         Reach {
             is_opaque: effects.footprint.is_global || effects.footprint.has(&Object::NamedLocks),
@@ -89,12 +89,12 @@ impl Analysis {
 
 /// The tables that a statement can access, by their folded names.
 #[derive(Debug)]
-pub(in crate::proxy) struct Reach {
-    pub(in crate::proxy) read: BTreeSet<Arc<str>>,
+pub(crate) struct Reach {
+    pub(crate) read: BTreeSet<Arc<str>>,
     /// Those among them that it can write or lock.
-    pub(in crate::proxy) written: BTreeSet<Arc<str>>,
+    pub(crate) written: BTreeSet<Arc<str>>,
     /// Whether it can take a named lock, or do something unknown.
-    pub(in crate::proxy) is_opaque: bool,
+    pub(crate) is_opaque: bool,
 }
 
 /// The state of a connection's transaction.
@@ -125,7 +125,7 @@ type Versions = BTreeMap<String, Pattern>;
 
 /// The accesses of one run.
 #[derive(Debug)]
-pub(in crate::proxy) struct Tracker {
+pub(crate) struct Tracker {
     analysis: Arc<Analysis>,
     sessions: BTreeMap<usize, Session>,
     /// The tables that the run may have written, with their rows if those are known.
@@ -156,7 +156,7 @@ pub(in crate::proxy) struct Tracker {
 }
 
 impl Tracker {
-    pub(in crate::proxy) fn new(analysis: Arc<Analysis>, saved: Option<SavedRows>) -> Tracker {
+    pub(crate) fn new(analysis: Arc<Analysis>, saved: Option<SavedRows>) -> Tracker {
         Tracker {
             analysis,
             sessions: BTreeMap::new(),
@@ -177,24 +177,24 @@ impl Tracker {
     }
 
     /// Returns the initial rows, if restoring them undoes the run.
-    pub(in crate::proxy) fn into_saved_rows(self) -> Option<SavedRows> {
+    pub(crate) fn into_saved_rows(self) -> Option<SavedRows> {
         let mut saved = self.saved?;
         saved.written = self.tables.into_keys().collect();
         Some(saved)
     }
 
     /// Returns the initial rows, as long as the tables that the run may have written are known.
-    pub(in crate::proxy) fn saved_rows(&mut self) -> Option<&mut SavedRows> {
+    pub(crate) fn saved_rows(&mut self) -> Option<&mut SavedRows> {
         self.saved.as_mut()
     }
 
     /// Returns whether the run may have written a table, whose name may have a schema.
-    pub(in crate::proxy) fn may_have_written_to(&self, name: &str) -> bool {
+    pub(crate) fn may_have_written_to(&self, name: &str) -> bool {
         self.saved.is_none() || self.tables.keys().any(|table| is_named(name, table))
     }
 
     /// Returns whether two processes may have competed for a row or a lock.
-    pub(in crate::proxy) fn may_have_contention(&self) -> bool {
+    pub(crate) fn may_have_contention(&self) -> bool {
         let contends = |(process, own): (&usize, &Footprint)| {
             self.totals
                 .iter()
@@ -208,12 +208,12 @@ impl Tracker {
     }
 
     /// Returns whether several processes have updated rows of a table, whose order nothing has seen.
-    pub(in crate::proxy) fn hides_order(&self, table: &str) -> bool {
+    pub(crate) fn hides_order(&self, table: &str) -> bool {
         self.updaters.get(table).is_some_and(|all| all.len() > 1) && !self.shows_order(table)
     }
 
     /// Adds the accesses that were not known until a later step of the run.
-    pub(in crate::proxy) fn complete(&self, steps: &mut [Step]) {
+    pub(crate) fn complete(&self, steps: &mut [Step]) {
         for (number, step) in (1..).zip(steps) {
             if self.timed_steps.contains(&number) {
                 step.footprint.write(Object::Clock);
@@ -228,7 +228,7 @@ impl Tracker {
     }
 
     /// Notes that a process has received something, and whether it may have called or reported in turn.
-    pub(in crate::proxy) fn add_reaction(&mut self, process: usize, may_call: bool) {
+    pub(crate) fn add_reaction(&mut self, process: usize, may_call: bool) {
         self.processes.insert(process);
         if may_call {
             self.step.write(Object::Services);
@@ -250,7 +250,7 @@ impl Tracker {
     }
 
     /// Notes that a connection has been closed.
-    pub(in crate::proxy) fn add_close(&mut self, at: usize, process: usize) {
+    pub(crate) fn add_close(&mut self, at: usize, process: usize) {
         self.processes.insert(process);
         self.end_transaction(at, true);
         if self.sessions.remove(&at).is_some_and(|s| s.has_named_lock) {
@@ -291,7 +291,7 @@ fn message_kinds(request: &Request) -> Vec<u8> {
 impl Execution<'_> {
     /// Adds the accesses of a request. The server must not have it yet, because this reads the rows
     /// that it may replace.
-    pub(in crate::proxy) fn track_request(&mut self, at: usize, request: &Request) {
+    pub(crate) fn track_request(&mut self, at: usize, request: &Request) {
         let (Some(tracker), connection) = (&mut self.tracker, &mut self.connections[at]) else {
             return;
         };
@@ -404,7 +404,7 @@ impl Execution<'_> {
     }
 
     /// Describes a statement of the run that could race with another while it runs, if there is one.
-    pub(in crate::proxy) fn inner_race(&self) -> Option<String> {
+    pub(crate) fn inner_race(&self) -> Option<String> {
         let tracker = self.tracker.as_ref()?;
         tracker.autocommits.iter().find_map(|(process, own)| {
             let member = &self.members[*process];
@@ -429,7 +429,7 @@ impl Execution<'_> {
     }
 
     /// Adds the accesses of a request that has completed, possibly after a wait.
-    pub(in crate::proxy) fn track_completion(&mut self, at: usize, running: &Running) {
+    pub(crate) fn track_completion(&mut self, at: usize, running: &Running) {
         let may_take_snapshot = self.may_take_snapshot(at);
         let (Some(tracker), connection) = (&mut self.tracker, &self.connections[at]) else {
             return;
@@ -460,7 +460,7 @@ impl Execution<'_> {
 
     /// Returns the footprint of the step that `chosen` has started, and the processes that have taken
     /// part in it. Without a move, it is the start of the run.
-    pub(in crate::proxy) fn take_step(&mut self, chosen: Option<Move>) -> (Footprint, Vec<usize>) {
+    pub(crate) fn take_step(&mut self, chosen: Option<Move>) -> (Footprint, Vec<usize>) {
         let busy = (0..self.connections.len()).filter(|at| self.connections[*at].is_busy());
         let mut blocked = Vec::from_iter(busy.map(|at| (at, self.may_take_snapshot(at))));
         let Some(tracker) = &mut self.tracker else {

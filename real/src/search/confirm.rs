@@ -22,18 +22,19 @@ use rowlock_scenarios::replay::free::Evidence;
 use rowlock_scenarios::replay::{Confirmation, ObservedOutcome};
 
 use super::checks::{Checks, FAILURE, OBSERVABLE, STUCK};
-use super::database::Database;
 use super::differences::{Differences, OtherValues, shape};
-use super::execution::{Execution, Policy};
 use super::outcome::{Baseline, SerialRuns};
-use super::pause::{Pauses, can_pause};
-use super::process::{Member, Phase};
-use super::request::Request;
-use super::runner::{AGREEMENT_INTERVAL, Histories};
-use super::{Halt, Interrupt, ProxyError, check_interrupt, serializable};
+use super::serializable;
 use crate::harness::cached::cacheable_parts;
 use crate::harness::delete_triggers::{DeleteTriggers, STORED_PROGRAMS, may_replace};
 use crate::harness::free::{MYSQL_TABLES, POSTGRES_DELAYS, mysql_delays};
+use crate::proxy::database::Database;
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::pause::{Pauses, can_pause};
+use crate::proxy::process::{Member, Phase};
+use crate::proxy::request::Request;
+use crate::proxy::runner::{AGREEMENT_INTERVAL, Histories};
+use crate::proxy::{Halt, Interrupt, ProxyError, check_interrupt};
 
 /// The `deadlock_timeout` of the planned victims in successive attempts. The server checks once per
 /// wait, so the cycle must have formed by then.

@@ -18,14 +18,14 @@ use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 
 use super::commits::{Logged, Transaction};
-use super::connection::Connection;
-use super::database::Database;
-use super::execution::{Execution, Policy};
-use super::request::Incoming;
-use super::runner::{AGREEMENT_INTERVAL, Histories};
-use super::{Halt, Interrupt, check_interrupt};
 use crate::client::{self, Backend};
 use crate::postgres::frontend::PROTOCOL_3_0;
+use crate::proxy::connection::Connection;
+use crate::proxy::database::Database;
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::request::Incoming;
+use crate::proxy::runner::{AGREEMENT_INTERVAL, Histories};
+use crate::proxy::{Halt, Interrupt, check_interrupt};
 
 /// The maximum duration of the check.
 const TIMEOUT: Duration = Duration::from_secs(120);

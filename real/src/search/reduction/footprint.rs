@@ -54,14 +54,14 @@ impl Access {
 
 /// The accesses of a step. It may have more than the step performs, but never fewer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(in crate::proxy) struct Footprint {
+pub(crate) struct Footprint {
     /// Whether the step conflicts with every other step.
     pub(super) is_global: bool,
     accesses: BTreeMap<Object, BTreeSet<Access>>,
 }
 
 impl Footprint {
-    pub(in crate::proxy) fn global() -> Footprint {
+    pub(crate) fn global() -> Footprint {
         Footprint {
             is_global: true,
             ..Footprint::default()

@@ -13,15 +13,15 @@ use rowlock_oracle::{
 };
 use rowlock_scenarios::Case;
 
-use super::database::Database;
-use super::execution::{Execution, Policy};
-use super::http::{KnownTurn, TurnPosition};
-use super::process::Phase;
+use super::explore::Move;
+use super::explore::survey::written_tables;
 use super::reduction::is_named;
-use super::runner::{Histories, Reuse};
-use super::search::Move;
-use super::search::survey::written_tables;
-use super::{Errors, Halt, Interrupt, ProxyError};
+use crate::proxy::database::Database;
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::http::{KnownTurn, TurnPosition};
+use crate::proxy::process::Phase;
+use crate::proxy::runner::{Histories, Reuse};
+use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
 
 /// The maximum number of serial orders.
 const MAX_ORDERS: usize = 120;
@@ -72,7 +72,7 @@ pub(super) struct Start {
     micros: i64,
 }
 
-pub(super) fn now_micros() -> i64 {
+pub(crate) fn now_micros() -> i64 {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     now.unwrap_or_default().as_micros() as i64
 }
@@ -217,7 +217,7 @@ impl Execution<'_> {
     }
 
     /// Starts the processes, and waits until the HTTP servers among them listen.
-    pub(super) fn start_serial_run(&mut self, case: &Case) -> Result<(), Halt> {
+    pub(crate) fn start_serial_run(&mut self, case: &Case) -> Result<(), Halt> {
         self.start_processes(case)?;
         for (process, spec) in case.processes.iter().enumerate() {
             if !spec.http_requests().is_empty() {

@@ -10,9 +10,9 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::monitor::{EventMonitor, EventState, MonitorResult};
 use rowlock_scenarios::scenario::{Test, When};
 
-use super::Halt;
-use super::execution::{Execution, Observation};
 use super::outcome::{Baseline, Start, is_answer};
+use crate::proxy::Halt;
+use crate::proxy::execution::{Execution, Observation};
 
 /// The property that is violated if a process is blocked forever.
 pub(super) const STUCK: &str = "stuck";

@@ -22,14 +22,14 @@ use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
 use super::checks::{Checks, FAILURE, STUCK};
-use super::connection::{Connection, Running};
-use super::database::Database;
-use super::execution::Execution;
 use super::reduction::{Analysis, Reach, fold};
-use super::request::{Incoming, Request};
-use super::rewriting::replace_sql;
-use super::{Interrupt, check_interrupt};
 use crate::client::Backend;
+use crate::proxy::connection::{Connection, Running};
+use crate::proxy::database::Database;
+use crate::proxy::execution::Execution;
+use crate::proxy::request::{Incoming, Request};
+use crate::proxy::rewriting::replace_sql;
+use crate::proxy::{Interrupt, check_interrupt};
 
 /// The number of commits above which the rows of a run are not observed.
 const MAX_SNAPSHOTS: usize = 48;
@@ -84,7 +84,7 @@ struct Watched {
 
 /// The observations of one run.
 #[derive(Debug)]
-pub(super) struct Witness {
+pub(crate) struct Witness {
     analysis: Arc<Analysis>,
     dialect: Dialect,
     sent: Vec<Sent>,
@@ -177,7 +177,7 @@ impl Sent {
 
 impl Execution<'_> {
     /// Starts to observe a run that has no processes yet.
-    pub(super) fn start_witness(&mut self, analysis: Arc<Analysis>, dialect: Dialect) {
+    pub(crate) fn start_witness(&mut self, analysis: Arc<Analysis>, dialect: Dialect) {
         self.log_commits();
         self.witness = Some(Witness {
             analysis,
@@ -195,7 +195,7 @@ impl Execution<'_> {
     }
 
     /// Notes that a step sends a request.
-    pub(super) fn witness_request(&mut self, at: usize, request: &Request, step: Option<usize>) {
+    pub(crate) fn witness_request(&mut self, at: usize, request: &Request, step: Option<usize>) {
         let (Some(witness), Some(statement), Some(start)) =
             (&mut self.witness, &request.statement, step)
         else {
@@ -219,7 +219,7 @@ impl Execution<'_> {
     }
 
     /// Notes the requests that have completed together, and the transactions that they have ended.
-    pub(super) fn witness_completions(&mut self, completed: &[(usize, Running)]) {
+    pub(crate) fn witness_completions(&mut self, completed: &[(usize, Running)]) {
         let (Some(witness), Some(log)) = (&mut self.witness, &self.commits) else {
             return;
         };
@@ -272,21 +272,21 @@ impl Execution<'_> {
     }
 
     /// Notes that a process has reported a line or called a service.
-    pub(super) fn witness_report(&mut self, process: usize, text: &Arc<str>) {
+    pub(crate) fn witness_report(&mut self, process: usize, text: &Arc<str>) {
         if let (Some(step), Some(witness)) = (self.last_step(process), &mut self.witness) {
             witness.reports.push((Arc::clone(text), step));
         }
     }
 
     /// Notes that a process has emitted an event of the property with this index.
-    pub(super) fn witness_event(&mut self, process: usize, property: usize, per: Option<Value>) {
+    pub(crate) fn witness_event(&mut self, process: usize, property: usize, per: Option<Value>) {
         if let (Some(step), Some(witness)) = (self.last_step(process), &mut self.witness) {
             witness.events.push((property, per, step));
         }
     }
 
     /// Ends the observation of a run that has violated `property`, and evaluates its snapshots.
-    pub(super) fn finish_witness(
+    pub(crate) fn finish_witness(
         &mut self,
         case: &Case,
         checks: &Checks<'_>,
@@ -465,7 +465,7 @@ impl Witness {
 
     /// Returns the trace of the run, without a cause, and what that can be derived from. The database
     /// must be in its initial state.
-    pub(super) fn conclude(
+    pub(crate) fn conclude(
         mut self,
         database: &Database,
         events: &[Event],

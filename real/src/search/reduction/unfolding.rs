@@ -15,39 +15,39 @@ use std::sync::Arc;
 use rowlock_scenarios::Case;
 
 use super::footprint::Footprint;
-use crate::proxy::search::Move;
 use crate::proxy::{Halt, Interrupt, check_interrupt};
+use crate::search::explore::Move;
 
 /// What a process can do next. Its moves count only its own connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(in crate::proxy) struct Options {
-    pub(in crate::proxy) work: Vec<Move>,
+pub(crate) struct Options {
+    pub(crate) work: Vec<Move>,
     /// The faults that can happen to it while the budget lasts.
-    pub(in crate::proxy) faults: Vec<Move>,
+    pub(crate) faults: Vec<Move>,
     /// Whether one of its statements is waiting for a lock.
-    pub(in crate::proxy) is_blocked: bool,
+    pub(crate) is_blocked: bool,
     /// Whether it is a program that is neither asleep nor finished.
-    pub(in crate::proxy) is_running_program: bool,
+    pub(crate) is_running_program: bool,
 }
 
 /// A move of a process, and all that follows until the next choice.
 #[derive(Clone, Debug)]
-pub(in crate::proxy) struct Step {
-    pub(in crate::proxy) choice: (usize, Move),
-    pub(in crate::proxy) footprint: Footprint,
+pub(crate) struct Step {
+    pub(crate) choice: (usize, Move),
+    pub(crate) footprint: Footprint,
     /// A hash of the kinds of its results.
-    pub(in crate::proxy) signature: u64,
+    pub(crate) signature: u64,
     /// Whether a choice of the server can have changed its results.
-    pub(in crate::proxy) may_vary: bool,
+    pub(crate) may_vary: bool,
     /// The processes that took part, in ascending order, with their options afterward.
-    pub(in crate::proxy) options: Vec<(usize, Options)>,
+    pub(crate) options: Vec<(usize, Options)>,
 }
 
 /// A run that has ended.
 #[derive(Debug, Default)]
-pub(in crate::proxy) struct Trace {
-    pub(in crate::proxy) start: Vec<Options>,
-    pub(in crate::proxy) steps: Vec<Step>,
+pub(crate) struct Trace {
+    pub(crate) start: Vec<Options>,
+    pub(crate) steps: Vec<Step>,
 }
 
 /// The index of a process's last event, if it has one.
@@ -116,7 +116,7 @@ impl State {
 
 /// The runs of a search, and what follows from them.
 #[derive(Debug, Default)]
-pub(in crate::proxy) struct Unfolding {
+pub(crate) struct Unfolding {
     /// For each process, the first one that is identical to it.
     twins: Vec<usize>,
     max_crashes: u32,
@@ -136,7 +136,7 @@ pub(in crate::proxy) struct Unfolding {
 }
 
 impl Unfolding {
-    pub(in crate::proxy) fn new(case: &Case, cache: Option<&'static str>) -> Unfolding {
+    pub(crate) fn new(case: &Case, cache: Option<&'static str>) -> Unfolding {
         let class = |at: usize| {
             let process = &case.processes[at];
             (&process.group, case.may_crash(process))
@@ -151,17 +151,17 @@ impl Unfolding {
         }
     }
 
-    pub(in crate::proxy) fn event_count(&self) -> u64 {
+    pub(crate) fn event_count(&self) -> u64 {
         self.model.events.len() as u64
     }
 
     /// Returns the number of inequivalent orders that have been run.
-    pub(in crate::proxy) fn order_count(&self) -> u64 {
+    pub(crate) fn order_count(&self) -> u64 {
         self.model.ends.len() as u64
     }
 
     /// Adds a run. Returns whether its results agree with the predictions, apart from those that may vary.
-    pub(in crate::proxy) fn add(&mut self, trace: Trace) -> bool {
+    pub(crate) fn add(&mut self, trace: Trace) -> bool {
         let values = trace.steps.iter().flat_map(|step| step.footprint.values());
         if self.traces.is_empty() {
             self.first_values = values.cloned().collect();
@@ -401,7 +401,7 @@ impl Unfolding {
 
     /// Returns the start of an order that must be run, or `None` if every order with at most `bound`
     /// preemptions is equivalent to one that has been. The model may have `max_states` states.
-    pub(in crate::proxy) fn next_prefix(
+    pub(crate) fn next_prefix(
         &mut self,
         bound: Option<u32>,
         max_states: u64,

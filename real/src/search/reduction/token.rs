@@ -34,7 +34,7 @@ impl Token {
 }
 
 /// Returns the form in which names are looked up. Names that a server may equate have the same one.
-pub(in crate::proxy) fn fold(name: &str) -> String {
+pub(crate) fn fold(name: &str) -> String {
     /// PostgreSQL truncates longer names (manual, "Identifiers and Key Words").
     const MAX_NAME_BYTES: usize = 63;
     if name.is_ascii() {
@@ -46,7 +46,7 @@ pub(in crate::proxy) fn fold(name: &str) -> String {
 }
 
 /// Returns whether the name of a table, which may have a schema, can stand for a folded one.
-pub(in crate::proxy) fn is_named(name: &str, folded: &str) -> bool {
+pub(crate) fn is_named(name: &str, folded: &str) -> bool {
     let starts = name.match_indices('.').map(|(at, _)| at + 1);
     starts.chain([0]).any(|at| fold(&name[at..]) == folded)
 }

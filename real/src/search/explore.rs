@@ -25,15 +25,16 @@ use rowlock_scenarios::scenario::{Process, StepAction, When};
 
 use self::survey::{Sighted, Surveyor};
 use super::checks::{Checks, FAILURE, Finding, OBSERVABLE};
-use super::connection::Unscheduled;
-use super::database::Database;
-use super::execution::{Execution, Policy};
 use super::outcome::{Baseline, SerialRuns};
-use super::process::Phase;
 use super::reduction::{Footprint, Options, Step, Trace, Tracker, Unfolding};
-use super::runner::{Histories, Reuse};
 use super::witness::Witness;
-use super::{Errors, Halt, Interrupt, Proxy, ProxyError, Search, SearchLimits, Trial, http};
+use super::{Search, SearchLimits, Trial};
+use crate::proxy::connection::Unscheduled;
+use crate::proxy::database::Database;
+use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::process::Phase;
+use crate::proxy::runner::{Histories, Reuse};
+use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError, http};
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);

@@ -8,7 +8,7 @@ use rowlock_model::{Row, Value};
 use rowlock_oracle::without;
 
 use super::{Sent, Watched, Witness};
-use crate::proxy::commits::WRITING_COMMANDS;
+use crate::search::commits::WRITING_COMMANDS;
 
 /// A committed write.
 struct Write<'a> {
