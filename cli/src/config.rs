@@ -3,14 +3,13 @@
 
 use std::time::Duration;
 
-use rowlock::input::CaseFilter;
 use rowlock::live::{Target as LiveTarget, parse_target, resolve_target};
-use rowlock::replay::Target;
-use rowlock::report::HtmlReport;
-use rowlock::run::{
-    CheckOptions, ExploreOptions, Failure, ProgramLimits, RealServer, ReplayHints, SearchMode,
-};
+use rowlock::run::{ExploreOptions, Failure, ProgramLimits, SearchMode};
 use rowlock::{DatabaseName, Guarantee, Isolation, Limits, Random, Reductions, Strategy, Threads};
+use rowlock_commands::input::CaseFilter;
+use rowlock_commands::replay::Target;
+use rowlock_commands::report::HtmlReport;
+use rowlock_commands::run::{CheckOptions, RealServer, ReplayHints};
 
 use crate::args;
 
@@ -130,7 +129,7 @@ impl From<args::RealServer> for RealServer {
     }
 }
 
-impl From<args::TryFixes> for rowlock::run::TryFixes {
+impl From<args::TryFixes> for rowlock_commands::run::TryFixes {
     fn from(value: args::TryFixes) -> Self {
         match value {
             args::TryFixes::Auto => Self::Auto,

@@ -5,8 +5,8 @@ mod short;
 use std::ffi::OsString;
 
 use clap::{Command, CommandFactory, FromArgMatches};
-use rowlock::report::text::wrap;
 use rowlock::sanitize;
+use rowlock_commands::report::text::wrap;
 
 use crate::command::Args;
 use crate::{output, tips};

@@ -4,9 +4,9 @@
 
 use std::process::ExitCode;
 
-use rowlock::report::text::shell_word;
 use rowlock::run::Failure;
 use rowlock::supervise;
+use rowlock_commands::report::text::shell_word;
 
 use command::{Args, Command};
 

@@ -11,10 +11,10 @@ use std::path::Path;
 use std::{env, fs, process};
 
 use anstream::{AutoStream, ColorChoice};
-use rowlock::report::text::paint;
-use rowlock::report::{Case, HtmlReport, Palette, RenderOptions, github, json};
 use rowlock::run::Failure;
 use rowlock::sanitize;
+use rowlock_commands::report::text::paint;
+use rowlock_commands::report::{Case, HtmlReport, Palette, RenderOptions, github, json};
 
 use crate::args::{ColorMode, Format, Global};
 use crate::exit::Exit;

@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use indicatif::{ProgressDrawTarget, ProgressStyle};
 use rowlock::Progress;
-use rowlock::report::Case;
-use rowlock::report::text::{pluralize, with_separators};
-use rowlock::run::Observer;
-use rowlock::scan::ScanObserver;
+use rowlock_commands::report::Case;
+use rowlock_commands::report::text::{pluralize, with_separators};
+use rowlock_commands::run::Observer;
+use rowlock_commands::scan::ScanObserver;
 
 use crate::output::{self, Output};
 

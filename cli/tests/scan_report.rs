@@ -8,12 +8,13 @@ use std::time::Duration;
 use expect_test::expect;
 use rowlock::internals::model::call_stack::StackFrame;
 use rowlock::internals::reports::html;
-use rowlock::report::scan::{
+use rowlock::run::{Scenario, Source};
+use rowlock_commands::report::scan::{
     Class, Coverage, Findings, Race, RaceReport, ScanReport, Sighting, formats, text,
 };
-use rowlock::report::{CaseReport, Palette, RenderOptions, Status};
-use rowlock::run::{CheckOptions, RealServer, Scenario, Source, TryFixes, check};
-use rowlock::scan::{Baseline, Settings};
+use rowlock_commands::report::{CaseReport, Palette, RenderOptions, Status};
+use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
+use rowlock_commands::scan::{Baseline, Settings};
 use serde_json::Value;
 
 use crate::programs::{assert_reports, directory, rowlock};

@@ -85,7 +85,7 @@ pub fn sqlite() -> Sqlite {
 ///
 /// `pool_size` is the number of server connections of a PostgreSQL pooler, or `None` for no pooler.
 #[cfg_attr(not(feature = "postgres"), expect(unused_variables))]
-pub(crate) fn simulator(version: ServerVersion, pool_size: Option<u8>) -> Option<BoxedEngine> {
+pub fn simulator(version: ServerVersion, pool_size: Option<u8>) -> Option<BoxedEngine> {
     match version {
         #[cfg(feature = "postgres")]
         ServerVersion::Postgres(version) => Some(match pool_size {
@@ -108,7 +108,7 @@ pub(crate) fn simulator(version: ServerVersion, pool_size: Option<u8>) -> Option
 /// # Panics
 /// Panics if the product's Cargo feature is disabled.
 #[cfg(feature = "live")]
-pub(crate) fn harness(version: ServerVersion) -> Box<dyn rowlock_scenarios::harness::Harness> {
+pub fn harness(version: ServerVersion) -> Box<dyn rowlock_scenarios::harness::Harness> {
     #[cfg(any(feature = "postgres", feature = "mysql", feature = "sqlite"))]
     use rowlock_sim::harness::SimHarness;
 
@@ -130,17 +130,4 @@ pub(crate) fn harness(version: ServerVersion) -> Box<dyn rowlock_scenarios::harn
         #[cfg(not(all(feature = "postgres", feature = "mysql", feature = "sqlite")))]
         _ => panic!("the {name} is not enabled in the Cargo features of `rowlock`"),
     }
-}
-
-/// Returns whether the Cargo feature for a database is enabled.
-#[cfg(feature = "live")]
-pub(crate) fn is_enabled(database: rowlock_model::Dialect) -> bool {
-    let mut versions = ServerVersion::all_of(database);
-    versions.any(|version| simulator(version, None).is_some())
-}
-
-/// Returns an empty simulated server without a pooler.
-#[cfg(feature = "tools")]
-pub(crate) fn direct(version: ServerVersion) -> BoxedEngine {
-    simulator(version, None).expect("the feature `tools` enables every simulator")
 }

@@ -23,10 +23,11 @@
 //! | `postgres` | yes | The simulated PostgreSQL, and `Clients` |
 //! | `mysql` | yes | The simulated MySQL and MariaDB, and `Clients` |
 //! | `sqlite` | yes | The simulated SQLite |
-//! | `live` | no | `Confirm`, `run::check`, replays, and sessions on real servers, through Tokio |
+//! | `live` | no | `Confirm`, and sessions on real servers, through Tokio |
 //! | `tls` | no | TLS for the commands that require it of PostgreSQL. `live` includes it |
 //! | `actors` | no | The processes that a scenario file names with `actor`, for [`run`] |
-//! | `tools` | no | All of the above, and the rest of the `rowlock` command: `shard`, `locks`, `serve` and `bench` |
+//!
+//! The crate `rowlock-commands` has the work of the `rowlock` command: suites, scans and replays.
 //!
 //! # A first test
 //!
@@ -266,8 +267,6 @@
 //! - The number of states grows exponentially. Start with two processes and two rows.
 //!   [`Explorer::random`] samples interleavings when an exhaustive search is too large.
 
-#[cfg(feature = "tools")]
-pub mod bench;
 #[cfg(feature = "_programs")]
 mod client;
 #[cfg(feature = "live")]
@@ -275,25 +274,11 @@ mod confirm;
 mod database;
 mod describe;
 mod effects;
-#[cfg(feature = "live")]
-mod html;
-#[cfg(feature = "live")]
-pub mod input;
-#[cfg(feature = "tools")]
-pub mod locks;
 mod output;
 mod plans;
-#[cfg(feature = "live")]
-pub mod replay;
 pub mod run;
 pub mod sanitize;
-#[cfg(feature = "tools")]
-pub mod scan;
-#[cfg(feature = "tools")]
-pub mod serve;
 mod setup;
-#[cfg(feature = "tools")]
-pub mod shard;
 #[cfg(feature = "live")]
 pub mod supervise;
 mod threads;
@@ -389,7 +374,7 @@ pub mod claims {
 /// Sessions on real servers, for production code and for replaying counterexamples.
 #[cfg(feature = "live")]
 pub mod live {
-    pub use crate::replay::target::{parse_target, resolve_target, server_version};
+    pub use crate::confirm::target::{parse_target, resolve_target, server_version};
     pub use rowlock_real::server::{Installed, installation_advice, installed};
     pub use rowlock_real::{
         Connector, Journal, LiveHarness, LiveHost, LiveSession, LiveTask, MySqlTarget,
@@ -397,45 +382,54 @@ pub mod live {
     };
 }
 
-/// The results of checks and replays, and their rendering as text, JSON, JUnit XML or HTML.
+/// The results of [`run::check_case`] and of `Confirm`, and their rendering as text.
 pub mod report {
-    pub use rowlock_reports::{
-        Case, CaseResult, Columns, Diagnostic, Palette, RenderOptions, Tally, Timeline, json,
-        terminal,
-    };
-
-    #[cfg(feature = "live")]
-    pub use crate::html::HtmlReport;
-    pub use crate::output::{write_markup, write_sanitized};
-    pub use rowlock_reports::check::{
-        CaseReport, FileReport, Finding, Problem, ProblemKind, RunReport, detail, github, junit,
-        overview, sarif,
-    };
-    pub use rowlock_reports::real::{ConfirmationReport, NoViolationReport};
+    pub use rowlock_reports::real::ConfirmationReport;
     pub use rowlock_reports::status::Status;
-    pub use rowlock_reports::terminal::CrossCheck;
-    pub use rowlock_reports::{fixes, replay, scan, show, unforced};
+    pub use rowlock_reports::{Case, Diagnostic, Palette, RenderOptions, Timeline, terminal};
     pub use rowlock_scenarios::replay::Confirmation;
     pub use rowlock_scenarios::replay::free::Evidence;
-
-    /// Styles and aligns text as the reports do.
-    pub mod text {
-        #[cfg(feature = "live")]
-        pub use rowlock_program::shell_word;
-        pub use rowlock_reports::layout::{
-            padding, pluralize, truncate, width, with_separators, wrap,
-        };
-        pub use rowlock_reports::style::paint;
-    }
 }
 
-/// The workspace's own crates, for the command-line tool, tests and benchmarks. Not a stable API.
+/// What `rowlock-commands`, the tests and the benchmarks need besides the public API. Not stable.
 #[doc(hidden)]
 pub mod internals {
     /// The writing of files.
     pub mod output {
-        pub use crate::output::{file, write_html_report, write_markup, write_schedule};
+        pub use crate::output::{
+            file, write_html_report, write_markup, write_sanitized, write_schedule,
+        };
     }
+
+    /// The confirmation of counterexamples on real servers.
+    #[cfg(feature = "live")]
+    pub mod confirm {
+        pub use crate::confirm::replay::replay_with_retries;
+        pub use crate::confirm::selected::{SelectedCase, report_case};
+        pub use crate::confirm::servers::{
+            Servers, TimeLimit, clock_advance, get_or_open, target_for,
+        };
+    }
+
+    /// The simulated servers, by version.
+    pub mod database {
+        #[cfg(feature = "live")]
+        pub use crate::database::harness;
+        pub use crate::database::simulator;
+    }
+
+    /// The steps of a search on a simulator.
+    pub mod run {
+        pub use crate::plans::with_default_mode;
+        pub use crate::run::attempt::{
+            Attempt, Outlines, Rejected, attempt, cross_check_obstacle, simulator,
+        };
+        pub use crate::run::coverage::vacuous_hint;
+        pub use crate::run::permission::refuse_programs;
+        #[cfg(feature = "_programs")]
+        pub use crate::run::programs::load as load_programs;
+    }
+
     pub use rowlock_claims as claims;
     pub use rowlock_engine as engine;
     pub use rowlock_explorer as explorer;

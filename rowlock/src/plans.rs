@@ -9,7 +9,7 @@ const PLANS_VARIABLE: &str = "ROWLOCK_PLANS";
 ///
 /// # Errors
 /// Fails if the variable is set to an invalid value.
-pub(crate) fn with_default_mode(explorer: Explorer) -> Result<Explorer, String> {
+pub fn with_default_mode(explorer: Explorer) -> Result<Explorer, String> {
     let value = std::env::var_os(PLANS_VARIABLE).filter(|value| !value.is_empty());
     let Some(value) = value else {
         return Ok(explorer);

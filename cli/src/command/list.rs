@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use rowlock::input::{self, CaseFilter};
-use rowlock::report::text::paint;
 use rowlock::run::{Failure, Scenario};
+use rowlock_commands::input::{self, CaseFilter};
+use rowlock_commands::report::text::paint;
 
 use crate::exit::Exit;
 use crate::output::Output;

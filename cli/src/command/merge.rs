@@ -2,9 +2,10 @@
 
 use std::path::PathBuf;
 
-use rowlock::input;
-use rowlock::run::{Failure, Suite};
-use rowlock::shard::{self, Shards};
+use rowlock::run::Failure;
+use rowlock_commands::input;
+use rowlock_commands::run::Suite;
+use rowlock_commands::shard::{self, Shards};
 
 use super::check;
 use crate::args::{self, CheckFormat};

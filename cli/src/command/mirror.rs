@@ -27,6 +27,6 @@ pub(crate) fn run(args: &Args, output: &Output) -> Result<Exit, Failure> {
         return Err(Failure::Usage(message.to_owned()));
     }
     let mut printer = Printer::new("mirror", &args.replay, output);
-    rowlock::replay::mirror(&options, &mut |event| printer.print(event))?;
+    rowlock_commands::replay::mirror(&options, &mut |event| printer.print(event))?;
     printer.finish("matched")
 }

@@ -3,11 +3,11 @@
 use std::path::PathBuf;
 
 use rowlock::DatabaseName;
-use rowlock::replay::{self, ReplayEvent, ReplayOptions, Target};
-use rowlock::report::replay::{self as report, MirrorReport, ReplayReport, Summary};
-use rowlock::report::unforced::{self, UnforcedReport};
-use rowlock::report::{Columns, HtmlReport, ProblemKind, Status, json};
 use rowlock::run::Failure;
+use rowlock_commands::replay::{self, ReplayEvent, ReplayOptions, Target};
+use rowlock_commands::report::replay::{self as report, MirrorReport, ReplayReport, Summary};
+use rowlock_commands::report::unforced::{self, UnforcedReport};
+use rowlock_commands::report::{Columns, HtmlReport, ProblemKind, Status, json};
 
 use crate::args::{self, Format};
 use crate::config::parse_resources;

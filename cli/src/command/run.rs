@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use rowlock::run::{
-    Failure, HttpRequest, Origin, ProgramProperty, ProgramScenario, ServiceAddress, Services,
-    Suite, Supervision, parse_duration,
+    Failure, HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, Supervision,
+    parse_duration,
 };
-use rowlock::{Bounds, Dialect, Guarantee, input, sanitize};
+use rowlock::{Bounds, Dialect, Guarantee, sanitize};
+use rowlock_commands::input;
+use rowlock_commands::run::{Origin, Suite};
 
 use super::check;
 use crate::exit::Exit;

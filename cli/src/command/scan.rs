@@ -5,15 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rowlock::live::resolve_target;
-use rowlock::replay::Target;
-use rowlock::report::github::Annotation;
-use rowlock::report::scan::{Findings, Race, Sighting, formats, text};
-use rowlock::report::text::pluralize;
-use rowlock::report::{HtmlReport, Palette, RenderOptions, Status, write_sanitized};
-use rowlock::run::{CheckOptions, Failure};
-use rowlock::scan::{self, Baseline, ScanOptions, Settings, Traffic};
-use rowlock::shard::Shard;
+use rowlock::run::Failure;
 use rowlock::{DatabaseName, Dialect, sanitize, supervise};
+use rowlock_commands::replay::Target;
+use rowlock_commands::report::github::Annotation;
+use rowlock_commands::report::scan::{Findings, Race, Sighting, formats, text};
+use rowlock_commands::report::text::pluralize;
+use rowlock_commands::report::{HtmlReport, Palette, RenderOptions, Status, write_sanitized};
+use rowlock_commands::run::CheckOptions;
+use rowlock_commands::scan::{self, Baseline, ScanOptions, Settings, Traffic};
+use rowlock_commands::shard::Shard;
 
 use super::run::addresses;
 use crate::args::{self, CheckFormat};

@@ -1,6 +1,7 @@
 //! `rowlock schema`: prints the JSON Schema of scenario files.
 
-use rowlock::run::{Failure, json_schema};
+use rowlock::run::Failure;
+use rowlock_commands::run::json_schema;
 
 use crate::exit::Exit;
 use crate::output::Output;

@@ -4,10 +4,10 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::PathBuf;
 use std::process;
 
-use rowlock::input::default_versions;
 use rowlock::run::Failure;
-use rowlock::serve::{self, ServeOptions};
 use rowlock::{DatabaseName, ServerVersion};
+use rowlock_commands::input::default_versions;
+use rowlock_commands::serve::{self, ServeOptions};
 
 use crate::config::parse_resources;
 use crate::exit::Exit;

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use rowlock::input::{self, InputFile, default_versions};
-use rowlock::report::show;
 use rowlock::run::Failure;
+use rowlock_commands::input::{self, InputFile, default_versions};
+use rowlock_commands::report::show;
 
 use crate::args;
 use crate::exit::Exit;

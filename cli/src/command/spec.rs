@@ -10,10 +10,11 @@ use rowlock::internals::scenarios::spec::{
 };
 use rowlock::internals::sim::spec_harness::SimSpecHarness;
 use rowlock::live::Sandbox;
-use rowlock::replay::Target;
-use rowlock::report::json;
 use rowlock::run::{Failure, Source};
-use rowlock::{Isolation, Limits, input, supervise};
+use rowlock::{Isolation, Limits, supervise};
+use rowlock_commands::input;
+use rowlock_commands::replay::Target;
+use rowlock_commands::report::json;
 
 use crate::args::{self, Format};
 use crate::config::parse_resources;

@@ -27,17 +27,6 @@ pub enum Failure {
     BrokenPipe,
 }
 
-#[cfg(feature = "tools")]
-impl Failure {
-    /// Returns the failure for SQL that the simulator rejected with `error`.
-    pub(crate) fn from_sql(problem: Diagnostic, error: &crate::DbError) -> Failure {
-        match error.class {
-            crate::ErrorClass::Unsupported => Failure::Unsupported(Box::new(problem)),
-            _ => Failure::Files(vec![problem]),
-        }
-    }
-}
-
 impl fmt::Display for Failure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -1,8 +1,8 @@
 //! Model-checks the cases of a scenario file, as `rowlock check` does.
 //!
-//! [`check_case`] runs the search of one case. With the feature `live`, `check` also compares the
-//! verdict with the file's expectation, confirms a counterexample on a real server and runs the
-//! pinned schedules, and a `Suite` does all that for several files.
+//! [`check_case`] runs the search of one case. In the crate `rowlock-commands`, `run::check` also
+//! compares the verdict with the file's expectation, confirms a counterexample on a real server and
+//! runs the pinned schedules, and a `Suite` does all that for several files.
 //!
 //! ```
 //! use std::ops::ControlFlow;
@@ -32,41 +32,18 @@
 //! }
 //! ```
 
-#[cfg(feature = "live")]
-pub(crate) mod check;
-mod coverage;
-#[cfg(feature = "live")]
-mod cross_check;
+pub(crate) mod attempt;
+pub(crate) mod coverage;
 mod failure;
-#[cfg(feature = "live")]
-mod fallback;
-#[cfg(feature = "live")]
-pub(crate) mod fixes;
 mod hints;
-#[cfg(feature = "live")]
-mod locations;
-#[cfg(feature = "live")]
-mod options;
-#[cfg(feature = "live")]
-mod origin;
 pub(crate) mod permission;
 #[cfg(feature = "_programs")]
 pub(crate) mod programs;
-#[cfg(feature = "live")]
-pub(crate) mod real;
 mod schedule;
-#[cfg(feature = "live")]
-pub(crate) mod suite;
-#[cfg(feature = "live")]
-pub(crate) mod swarm;
-#[cfg(feature = "live")]
-pub(crate) mod tasks;
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 
 use rowlock_model::note::Note;
 use rowlock_model::plan::PlanMode;
@@ -76,27 +53,18 @@ use rowlock_model::{DbError, Guarantee};
 use rowlock_reports::Diagnostic;
 use rowlock_scenarios::scenario::{Process, Step, StepAction, Test};
 
-use crate::{Threads, database};
+use crate::Threads;
 
-#[cfg(feature = "live")]
-pub use check::check;
 pub use failure::Failure;
-#[cfg(feature = "live")]
-pub use options::{CheckOptions, Observer, RealServer, ReplayHints, TryFixes};
-#[cfg(feature = "live")]
-pub use origin::Origin;
 use rowlock_engine::database::{BoxedEngine, Response};
-use rowlock_engine::panics;
 use rowlock_explorer::{
     CommittedState, ExploreError, Explorer, Monitor, MonitorResult, Observation, ObservationKind,
     OnProgress, Random, Reductions,
 };
 pub use rowlock_model::program::Supervision;
-pub use rowlock_reports::check::CaseReport;
 pub use rowlock_scenarios::files::allow_outside_files;
 pub use rowlock_scenarios::scenario::{
-    HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, json_schema,
-    parse_duration,
+    HttpRequest, ProgramProperty, ProgramScenario, ServiceAddress, Services, parse_duration,
 };
 pub use rowlock_scenarios::schedule::ScheduleFile;
 pub use rowlock_scenarios::setup::Setup;
@@ -105,9 +73,8 @@ use rowlock_sim::scenario::Actors;
 #[cfg(feature = "_programs")]
 pub use rowlock_wire::explore::ProgramLimits;
 pub use schedule::{schedule_file, schedule_file_name};
-#[cfg(feature = "live")]
-pub use suite::{SelectedFile, Suite, SuiteEvent};
 
+use crate::run::attempt::{Attempt, Rejected, attempt, internal_error, simulator};
 use crate::run::coverage::{Coverage, CoverageMonitor};
 
 /// The way in which a search chooses its schedules.
@@ -175,76 +142,6 @@ pub enum CaseOutcome {
     Internal(Diagnostic),
 }
 
-/// The SQL on which a search without a verdict has failed. A real server may accept it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "tools", derive(serde::Serialize, serde::Deserialize))]
-pub(crate) enum Rejected {
-    /// There is a verdict, or the error is not about SQL.
-    Nothing,
-    /// The setup script or the setup command.
-    Setup,
-    /// Anything that follows the setup.
-    Statement,
-}
-
-/// For each group of programs, the sets of statements that one of them can send from start to end.
-pub(crate) type Outlines = BTreeMap<String, BTreeSet<BTreeSet<Arc<str>>>>;
-
-/// Returns why a case that holds within `scope` cannot be cross-checked, whatever the options.
-#[cfg(any(feature = "live", feature = "_programs"))]
-fn cross_check_obstacle(case: &Case, scope: &crate::Scope) -> Option<&'static str> {
-    if case.database == rowlock_model::Dialect::Sqlite {
-        Some("not available for SQLite")
-    } else if case.pooler > 0 {
-        Some("not available with a pooler")
-    } else if scope.idle_after_ms.is_some() {
-        Some("a program never exits")
-    } else {
-        None
-    }
-}
-
-/// The outcome of a search on the simulator, and what it failed on.
-#[derive(Debug)]
-pub(crate) struct Attempt {
-    pub(crate) outcome: CaseOutcome,
-    #[cfg_attr(not(feature = "live"), expect(dead_code))]
-    pub(crate) rejected: Rejected,
-    /// What the programs have sent, if the case holds and may be cross-checked.
-    #[cfg_attr(not(any(feature = "live", feature = "_programs")), expect(dead_code))]
-    pub(crate) outlines: Outlines,
-}
-
-impl Rejected {
-    fn with(self, outcome: CaseOutcome) -> Attempt {
-        let rejected = match outcome {
-            CaseOutcome::Done(..) => Rejected::Nothing,
-            _ => self,
-        };
-        Attempt {
-            outcome,
-            rejected,
-            outlines: Outlines::new(),
-        }
-    }
-
-    fn from_owner(owner: Option<&SqlOwner>) -> Rejected {
-        match owner {
-            Some(SqlOwner::Setup) => Rejected::Setup,
-            _ => Rejected::Statement,
-        }
-    }
-}
-
-impl From<CaseOutcome> for Attempt {
-    fn from(outcome: CaseOutcome) -> Attempt {
-        match outcome {
-            CaseOutcome::Invalid(_) => Rejected::Nothing.with(outcome),
-            _ => Rejected::Statement.with(outcome),
-        }
-    }
-}
-
 /// Model-checks one case of a scenario on the simulated server that the case names.
 ///
 /// `on_progress` is called periodically. If it returns `Break(reason)`, the search stops and the
@@ -257,56 +154,6 @@ pub fn check_case(
     on_progress: &mut OnProgress<'_>,
 ) -> CaseOutcome {
     attempt(scenario, case, false, options, on_progress).outcome
-}
-
-/// Like [`check_case`]. If the setup `is_imported` from a real server, it may contain the current
-/// time, so the simulator's clock starts there.
-pub(crate) fn attempt(
-    scenario: &Scenario,
-    case: &Case,
-    is_imported: bool,
-    options: &ExploreOptions,
-    on_progress: &mut OnProgress<'_>,
-) -> Attempt {
-    let check = || check_on_simulator(scenario, case, is_imported, options, on_progress);
-    let attempt = panics::catch(check);
-    attempt.unwrap_or_else(|panic| internal_error(&scenario.source.path, &panic).into())
-}
-
-fn internal_error(path: &str, cause: &dyn std::fmt::Display) -> CaseOutcome {
-    CaseOutcome::Internal(Diagnostic::file(path, format!("internal error: {cause}")))
-}
-
-#[cfg_attr(not(feature = "_programs"), expect(unused_variables))]
-fn check_on_simulator(
-    scenario: &Scenario,
-    case: &Case,
-    is_imported: bool,
-    options: &ExploreOptions,
-    on_progress: &mut OnProgress<'_>,
-) -> Attempt {
-    if let Some(refusal) = permission::refuse_programs(scenario, case, options.allow_programs) {
-        return CaseOutcome::Invalid(refusal).into();
-    }
-    let Some(db) = simulator(case) else {
-        return CaseOutcome::Unsupported(disabled(scenario, case)).into();
-    };
-    #[cfg(feature = "_programs")]
-    if case.has_programs() || is_imported {
-        return programs::check_case(scenario, case, is_imported, options, db, on_progress);
-    }
-    check_on(scenario, case, options, db, &|_| None, on_progress)
-}
-
-/// Returns the error for a case whose simulator is not compiled in.
-fn disabled(scenario: &Scenario, case: &Case) -> Diagnostic {
-    let database = case.database;
-    let message = format!("{database} is not enabled in the Cargo features of `rowlock`");
-    Diagnostic::file(&*scenario.source.path, message)
-}
-
-fn simulator(case: &Case) -> Option<BoxedEngine> {
-    database::simulator(case.version, (case.pooler > 0).then_some(case.pooler))
 }
 
 /// Applies the options that say what is checked, and adds the monitors that fill in `invalid` and

@@ -5,7 +5,7 @@ use rowlock_scenarios::scenario::{Body, Launch};
 use rowlock_scenarios::{Case, Scenario};
 
 /// Returns the error for a case whose programs may not run, before even its setup command does.
-pub(crate) fn refuse_programs(
+pub fn refuse_programs(
     scenario: &Scenario,
     case: &Case,
     allows_programs: bool,

@@ -16,7 +16,8 @@ use rowlock_scenarios::{Case, Scenario};
 use rowlock_wire::explore::{Client, ProgramLimits, Seeds, StartTime};
 use rowlock_wire::{ServeError, serve_command};
 
-use super::{Attempt, CaseOutcome, ExploreOptions, Rejected, check_on, internal_error, simulator};
+use super::attempt::{Attempt, Rejected, cross_check_obstacle, internal_error, simulator};
+use super::{CaseOutcome, ExploreOptions, check_on};
 
 /// Checks a case that has external programs or an imported setup on `db`, which is empty. The search
 /// is repeated if it shows that the programs need other seeds.
@@ -70,7 +71,7 @@ pub(super) fn check_case(
             exploration.counts.program_runs = seeds.runs();
             if exploration.verdict == Verdict::Holds
                 && options.may_cross_check
-                && super::cross_check_obstacle(case, &exploration.scope).is_none()
+                && cross_check_obstacle(case, &exploration.scope).is_none()
             {
                 attempt.outlines = seeds.outlines();
             }
@@ -143,7 +144,7 @@ fn search(
 }
 
 /// Runs the setup command on `db` and starts its clock. Returns that time, and the programs.
-pub(super) fn load(
+pub fn load(
     path: &str,
     case: &Case,
     is_imported: bool,

@@ -4,12 +4,13 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use libtest_mimic::Trial;
 use rowlock::live::Installed;
-use rowlock::report::{Confirmation, Evidence, Status};
-use rowlock::run::{CheckOptions, RealServer, Scenario, Source, check};
+use rowlock::run::{Scenario, Source};
 use rowlock::{
     BoxedEngine, CheckEffects, Clients, Confirm, DbError, Dialect, Effect, Explorer, Session,
     Worker,
 };
+use rowlock_commands::report::{Confirmation, Evidence, Status};
+use rowlock_commands::run::{CheckOptions, RealServer, check};
 use rowlock_testing::needs_program;
 use sqlx::{Connection, MySqlConnection, PgConnection};
 

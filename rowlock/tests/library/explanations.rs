@@ -10,14 +10,12 @@ use rowlock::internals::model::sql_text::statements_verbatim;
 use rowlock::internals::reports::explain::{Explanation, Piece};
 use rowlock::internals::scenarios::scenario::{Body, StepAction};
 use rowlock::internals::scenarios::source::source_frame;
-use rowlock::report::detail::{self, Drawing};
-use rowlock::report::fixes::Orm;
-use rowlock::report::{CaseReport, Finding, Palette, RenderOptions, json};
-use rowlock::run::{
-    Case, CaseOutcome, CheckOptions, ExploreOptions, RealServer, Scenario, Source, TryFixes, check,
-    check_case,
-};
+use rowlock::run::{Case, CaseOutcome, ExploreOptions, Scenario, Source, check_case};
 use rowlock::{Verdict, Violation};
+use rowlock_commands::report::detail::{self, Drawing};
+use rowlock_commands::report::fixes::Orm;
+use rowlock_commands::report::{CaseReport, Finding, Palette, RenderOptions, json};
+use rowlock_commands::run::{CheckOptions, RealServer, TryFixes, check};
 
 const SETUP: &str = "
 CREATE TABLE wallet (owner varchar(9), id int PRIMARY KEY, balance int);

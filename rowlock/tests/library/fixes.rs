@@ -5,10 +5,9 @@ use std::path::{Path, PathBuf};
 
 use rowlock::Verdict;
 use rowlock::internals::scenarios::scenario::{Expectation, StepAction};
-use rowlock::report::fixes::{Change, ChangedStatement, Fix, Fixes, Orm};
-use rowlock::run::{
-    Case, CheckOptions, RealServer, Scenario, Source, Suite, SuiteEvent, TryFixes, check,
-};
+use rowlock::run::{Case, Scenario, Source};
+use rowlock_commands::report::fixes::{Change, ChangedStatement, Fix, Fixes, Orm};
+use rowlock_commands::run::{CheckOptions, RealServer, Suite, SuiteEvent, TryFixes, check};
 use toml::{Table, Value};
 
 fn options(fixes: TryFixes) -> CheckOptions {

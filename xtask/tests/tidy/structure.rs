@@ -39,7 +39,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
         "rowlock",
         "model claims scenarios engine explorer postgres mysql sqlite sim program wire real reports",
     ),
-    ("cli", "rowlock"),
+    (
+        "commands",
+        "model scenarios engine explorer sim program wire real reports rowlock",
+    ),
+    ("cli", "rowlock commands"),
     ("examples", "rowlock"),
     ("worker-example", "claims"),
     ("benches", "rowlock"),

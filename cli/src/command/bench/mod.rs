@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use clap::{Subcommand, ValueEnum};
 use rowlock::Dialect;
-use rowlock::bench::{self, BenchDatabase, Load, Measurement, Workload};
 use rowlock::run::Failure;
+use rowlock_commands::bench::{self, BenchDatabase, Load, Measurement, Workload};
 
 use crate::exit::Exit;
 use crate::output::Output;
@@ -160,7 +160,7 @@ pub(crate) fn run(args: &BenchClaims, output: &Output) -> Result<Exit, Failure> 
         }
     }
     if let Some(path) = &args.svg {
-        rowlock::report::write_markup(path, &plot::svg(&results))
+        rowlock_commands::report::write_markup(path, &plot::svg(&results))
             .map_err(|error| Failure::Environment(format!("{}: {error}", path.display())))?;
     }
     Ok(Exit::Passed)

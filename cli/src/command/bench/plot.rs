@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use rowlock::bench::Workload;
+use rowlock_commands::bench::Workload;
 
 use super::BenchResult;
 

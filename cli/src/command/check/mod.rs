@@ -6,9 +6,10 @@ mod shard;
 
 use std::path::PathBuf;
 
-use rowlock::input;
-use rowlock::report::{ProblemKind, RunReport, Status};
-use rowlock::run::{Failure, Suite, SuiteEvent};
+use rowlock::run::Failure;
+use rowlock_commands::input;
+use rowlock_commands::report::{ProblemKind, RunReport, Status};
+use rowlock_commands::run::{Suite, SuiteEvent};
 
 use crate::exit::Exit;
 use crate::output::Output;

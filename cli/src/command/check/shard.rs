@@ -3,10 +3,12 @@
 use std::path::PathBuf;
 use std::{env, io, process, thread};
 
-use rowlock::report::text::pluralize;
-use rowlock::run::{Failure, Suite};
-use rowlock::shard::{self, Job, Shard};
-use rowlock::{input, supervise};
+use rowlock::run::Failure;
+use rowlock::supervise;
+use rowlock_commands::input;
+use rowlock_commands::report::text::pluralize;
+use rowlock_commands::run::Suite;
+use rowlock_commands::shard::{self, Job, Shard};
 use serde_json::{Map, Value};
 
 use crate::args::{self, CheckFormat};

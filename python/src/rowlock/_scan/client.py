@@ -1,4 +1,4 @@
-"""The client of ``rowlock scan --capture``. ``rowlock/src/scan/protocol.rs`` has the protocol."""
+"""The client of ``rowlock scan --capture``, whose protocol is in ``cli/commands/src/scan``."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
 //! `--format json`: one JSON object per line.
 
 use rowlock::Verdict;
-use rowlock::report::{
+use rowlock::run::Failure;
+use rowlock_commands::report::{
     CaseReport, FileReport, Finding, ProblemKind, RunReport, Tally, json, replay,
 };
-use rowlock::run::Failure;
 
 use super::{Reporter, SelectedFile, print_diagnostics, print_problems};
 use crate::config;

@@ -4,8 +4,9 @@ mod ci;
 mod human;
 mod json;
 
-use rowlock::report::{CaseReport, Diagnostic, FileReport, RunReport};
-use rowlock::run::{Failure, SelectedFile};
+use rowlock::run::Failure;
+use rowlock_commands::report::{CaseReport, Diagnostic, FileReport, RunReport};
+use rowlock_commands::run::SelectedFile;
 
 use crate::args::CheckFormat;
 use crate::config;

@@ -1,6 +1,7 @@
 //! Collects the schedules that a command runs, from schedule files and from the pinned schedules of
 //! scenarios.
 
+use rowlock::internals::confirm::report_case;
 use rowlock_scenarios::pinned::Pinned;
 use rowlock_scenarios::replay::{ReplayError, ReplaySource};
 
@@ -21,19 +22,6 @@ pub(crate) struct ReplayItem<'a> {
     pub(crate) script: ReplaySource<'a>,
     /// The enclosing scenario and case, if the schedule is pinned.
     pub(crate) scenario: Option<(&'a Scenario, &'a Case)>,
-}
-
-/// Returns the identifier that reports use for a case.
-pub(crate) fn report_case(scenario: &Scenario, case: &Case) -> ReportCase {
-    ReportCase {
-        file: scenario.source.path.to_string(),
-        title: scenario.title.to_string(),
-        variant: (!case.variant.is_empty()).then(|| case.variant.to_string()),
-        database: case.database,
-        version: case.database_name().version(),
-        isolation: case.isolation,
-        seed: None,
-    }
 }
 
 /// Returns the schedules that match the filter and `names`.

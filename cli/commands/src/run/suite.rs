@@ -11,13 +11,14 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+pub(crate) use rowlock::internals::confirm::SelectedCase;
+
 use super::check::Checker;
 use super::{
     Attempt, Case, CheckOptions, ExploreOptions, Failure, Observer, Scenario, SearchMode, attempt,
     origin, tasks,
 };
 use crate::input::LoadedScenario;
-use crate::replay::scripts::report_case;
 use crate::report::{Case as ReportCase, CaseReport, Diagnostic, FileReport, RunReport};
 use crate::{Threads, supervise};
 
@@ -171,33 +172,6 @@ impl SelectedFile<'_> {
     /// Returns the selected cases.
     pub fn cases(&self) -> impl Iterator<Item = &ReportCase> {
         self.cases.iter().map(|selected| &selected.named)
-    }
-}
-
-/// A selected case and its scenario.
-#[derive(Clone, Debug)]
-pub(crate) struct SelectedCase<'a> {
-    pub(crate) scenario: &'a Scenario,
-    pub(crate) case: &'a Case,
-    pub(crate) named: ReportCase,
-    /// Whether the setup of `case` is a dump of what its real setup has done on a server.
-    pub(crate) is_imported: bool,
-}
-
-impl<'a> SelectedCase<'a> {
-    pub(crate) fn new(scenario: &'a Scenario, case: &'a Case) -> SelectedCase<'a> {
-        SelectedCase {
-            scenario,
-            case,
-            named: report_case(scenario, case),
-            is_imported: false,
-        }
-    }
-
-    /// Returns whether a counterexample can be written as a schedule file and replayed. It cannot if
-    /// it depends on programs or on the time at which it was found.
-    pub(crate) fn has_schedules(&self) -> bool {
-        !self.case.has_programs() && !self.is_imported
     }
 }
 

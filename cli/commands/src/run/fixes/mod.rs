@@ -84,10 +84,7 @@ impl Checker<'_> {
                 .saturating_sub(elapsed.as_millis() as u64)
                 .max(1);
             deadline = Instant::now().checked_add(Duration::from_millis(limits.time_ms));
-            #[cfg(feature = "_programs")]
-            {
-                options.programs.deadline = deadline;
-            }
+            options.programs.deadline = deadline;
         }
         let _ctrl_c = supervise::watch_ctrl_c();
         let _limits = limits::enforce(&options.limits);
@@ -102,7 +99,6 @@ impl Checker<'_> {
 }
 
 /// Runs the processes of a case one after another on the simulator. Returns `None` if they cannot run.
-#[cfg(feature = "tools")]
 pub(crate) fn serial_outcomes(
     selected: &SelectedCase<'_>,
     options: super::ExploreOptions,

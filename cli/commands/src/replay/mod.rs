@@ -4,20 +4,17 @@
 mod harnesses;
 mod mirror;
 pub(crate) mod scripts;
-pub(crate) mod target;
+mod target;
 mod unforced;
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use rowlock::internals::confirm::replay_with_retries;
 use rowlock_reports::check::{Problem, ProblemKind};
 use rowlock_reports::replay::{MirrorReport, ReplayReport};
 use rowlock_reports::unforced::UnforcedReport;
-use rowlock_scenarios::harness::Harness;
-use rowlock_scenarios::replay::{
-    Conclusion, ReplayError, ReplaySource, check_forced, find_matching_branch, replay,
-    replay_with_any_plans,
-};
+use rowlock_scenarios::replay::ReplayError;
 
 use crate::html::HtmlReport;
 use crate::input::{CaseFilter, InputFile};
@@ -91,9 +88,6 @@ pub type OnEvent<'a> = dyn FnMut(ReplayEvent<'_>) -> Result<(), Failure> + 'a;
 ///
 /// # Errors
 /// Fails if a file is invalid, no schedule is selected, the server is unusable or `on_event` fails.
-///
-/// # Panics
-/// Panics if the Cargo feature for the database of a schedule is disabled.
 pub fn run(config: &ReplayOptions, on_event: &mut OnEvent<'_>) -> Result<(), Failure> {
     let mut harnesses = HarnessCache::new(config);
     let loaded = harnesses.load_schedules(config)?;
@@ -210,39 +204,4 @@ fn report_replay_error(
     };
     html.add_error(&item.case, &diagnostic);
     on_event(ReplayEvent::Problem(&Problem { kind, diagnostic }))
-}
-
-/// Replays a schedule up to `tries` times, retrying while the server produces a different permitted
-/// outcome. If a simulator is given, it decides which outcomes are permitted, and a run in which
-/// the order was not forced is an error.
-pub(crate) fn replay_with_retries(
-    harness: &mut dyn Harness,
-    mut simulated: Option<Box<dyn Harness>>,
-    script: ReplaySource<'_>,
-    tries: u32,
-) -> Result<(rowlock_scenarios::replay::Replay, u32), ReplayError> {
-    let mut number = 1;
-    loop {
-        let mut run = match simulated {
-            Some(_) => replay(harness, script)?,
-            // The harness is itself the simulator.
-            None => replay_with_any_plans(harness, script)?,
-        };
-        let diverged = matches!(run.conclusion, Conclusion::DivergedAt(_));
-        if let Some(simulated) = simulated.as_deref_mut().filter(|_| diverged) {
-            let allowed = find_matching_branch(simulated, script, &run, false);
-            if let Ok(allowed) = allowed {
-                // The simulator's default branch follows the schedule. If the server matches that
-                // branch, the order was right and the expected outcome is wrong.
-                run.classify_divergence(allowed.difference.is_none() && allowed.other_branch);
-            }
-        }
-        if number >= tries || !run.took_other_branch() {
-            if let Some(simulated) = simulated.as_deref_mut() {
-                check_forced(harness, simulated, script, &run)?;
-            }
-            return Ok((run, number));
-        }
-        number += 1;
-    }
 }

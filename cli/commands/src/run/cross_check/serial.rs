@@ -10,7 +10,7 @@ use rowlock_scenarios::Case;
 use super::twins::{self, Stop, Summary};
 use crate::run::Outlines;
 use crate::run::check::Checker;
-use crate::run::real::{interruption, program_timeout};
+use crate::run::real::interruption;
 use crate::{Limits, supervise};
 
 impl Checker<'_> {
@@ -67,7 +67,7 @@ impl Checker<'_> {
         let explore = &self.config.explore;
         let options = RecordingOptions {
             seed: explore.program_seed,
-            program_timeout: program_timeout(explore),
+            program_timeout: explore.programs.timeout,
             avoids_hashing,
         };
         // The time limit is for the search.

@@ -47,6 +47,8 @@ pub(crate) struct Checker<'a> {
     pub(crate) config: &'a CheckOptions,
     pub(crate) progress: &'a dyn Observer,
     pub(crate) servers: real::Servers,
+    /// The search on a server that has found the violation of the current case, and when it started.
+    pub(super) last_search: Option<(real::ServerSearch, Instant)>,
     /// Receives the report of a case that lacks only its fixes, before they are searched for.
     pub(crate) on_finding: &'a dyn Fn(&CaseReport) -> Result<(), Failure>,
     /// Whether a counterexample is shown even if the file expects it.
@@ -64,6 +66,7 @@ impl<'a> Checker<'a> {
             config,
             progress,
             servers: real::Servers::default(),
+            last_search: None,
             on_finding: &|_| Ok(()),
             shows_expected: file_count == 1 || config.replay_hints == ReplayHints::Always,
         }
@@ -79,7 +82,7 @@ impl<'a> Checker<'a> {
             (None, Some(search)) => self.add_attempt(selected, search, &mut report),
             (Some(_), _) => self.explore_on_server(selected, &mut report),
         });
-        let search = self.servers.last_search.take();
+        let search = self.last_search.take();
         let completed = completed.flatten().and_then(|()| match search {
             Some(search) => self.add_server_fixes(selected, &search, &mut report),
             None => Ok(()),
@@ -151,11 +154,6 @@ impl<'a> Checker<'a> {
         };
         let items = pinned_items(selected.scenario, selected.case, &[]);
         report.pinned_count = items.len();
-        if !items.is_empty() && !database::is_enabled(selected.case.database) {
-            let diagnostic = super::disabled(selected.scenario, selected.case);
-            add_problem(report, ProblemKind::Unsupported, diagnostic);
-            return Ok(());
-        }
         supervise::run(&remaining, || {
             let items = items.iter().take_while(|_| !interrupt::is_pending());
             items.for_each(|item| self.add_pinned(item, report));

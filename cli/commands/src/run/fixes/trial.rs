@@ -6,6 +6,7 @@ use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use rowlock::internals::run::{load_programs, simulator, with_default_mode};
 use rowlock_engine::database::BoxedEngine;
 use rowlock_explorer::runtime::{Rewrite, Rewriter};
 use rowlock_explorer::{
@@ -20,15 +21,12 @@ use rowlock_reports::fixes::Change;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Process;
 use rowlock_scenarios::source::Text;
-#[cfg(feature = "_programs")]
 use rowlock_wire::explore::Seeds;
 
 use super::candidates::Candidate;
 use super::server::Server;
-#[cfg(feature = "_programs")]
-use crate::run::programs;
+use crate::run::ExploreOptions;
 use crate::run::suite::SelectedCase;
-use crate::run::{ExploreOptions, simulator};
 
 /// Returns whether an error is one that correct code can meet, and must then retry or handle.
 fn is_transient(class: ErrorClass) -> bool {
@@ -135,9 +133,7 @@ pub(super) struct Trials<'a, 'b> {
     /// Whether a deadlock counts as a new error, and not as a violation.
     pub(super) excuses_deadlocks: bool,
     /// The server after the setup command, and the programs.
-    #[cfg_attr(not(feature = "_programs"), expect(dead_code))]
     loaded: Option<(BoxedEngine, Vec<ProcessSpec>)>,
-    #[cfg(feature = "_programs")]
     seeds: Seeds,
     /// How often the programs may be started in all.
     runs_max: u64,
@@ -154,7 +150,6 @@ impl<'a, 'b> Trials<'a, 'b> {
     ) -> Trials<'a, 'b> {
         Trials {
             selected,
-            #[cfg(feature = "_programs")]
             seeds: Seeds::new(options.program_seed),
             options,
             known: Errors::new(),
@@ -187,20 +182,13 @@ impl<'a, 'b> Trials<'a, 'b> {
 
     /// Returns whether the programs may not run anymore. The last result is then meaningless.
     pub(super) fn is_exhausted(&self) -> bool {
-        #[cfg(feature = "_programs")]
         let runs = self.seeds.runs();
-        #[cfg(feature = "_programs")]
         let must_stop = self.options.programs.must_stop();
-        #[cfg(not(feature = "_programs"))]
-        let runs = 0;
-        #[cfg(not(feature = "_programs"))]
-        let must_stop = false;
         must_stop || runs >= self.runs_max || self.server.as_ref().is_some_and(Server::is_exhausted)
     }
 
     fn load(&mut self) -> Option<(BoxedEngine, Vec<ProcessSpec>)> {
         let SelectedCase { case, .. } = *self.selected;
-        #[cfg(feature = "_programs")]
         if case.has_programs() || self.selected.is_imported {
             // A history that was cut off would make every later search incomplete.
             if self.loaded.is_none() || self.seeds.is_cut_off() {
@@ -208,7 +196,7 @@ impl<'a, 'b> Trials<'a, 'b> {
                 let mut db = simulator(case)?;
                 let is_imported = self.selected.is_imported;
                 let seeds = &mut self.seeds;
-                let loaded = programs::load(path, case, is_imported, &self.options, &mut db, seeds);
+                let loaded = load_programs(path, case, is_imported, &self.options, &mut db, seeds);
                 self.loaded = Some((db, loaded.ok()?.1));
             }
             let left = self.runs_max.saturating_sub(self.seeds.runs());
@@ -276,7 +264,6 @@ impl<'a, 'b> Trials<'a, 'b> {
         case.guarantees.extend(&self.options.guarantees);
         let (case, rules) = self.changed(case, candidate);
         let rewriter: Arc<dyn Rewriter> = rules.clone();
-        #[cfg(feature = "_programs")]
         self.seeds.rewrite_with(&rewriter);
         let actors = |process: &Process| {
             let spec = specs.iter().find(|spec| *spec.name == *process.group);
@@ -289,7 +276,7 @@ impl<'a, 'b> Trials<'a, 'b> {
         }
         let explorer = match self.options.plans {
             Some(mode) => explorer.plans(mode),
-            None => crate::plans::with_default_mode(explorer).ok()?,
+            None => with_default_mode(explorer).ok()?,
         };
         let found = Rc::clone(found);
         let explorer = explorer.monitor(NewErrors { rules, found });
@@ -330,10 +317,6 @@ impl<'a, 'b> Trials<'a, 'b> {
     }
 
     fn needs_other_seeds(&mut self) -> bool {
-        #[cfg(feature = "_programs")]
-        return !self.is_exhausted()
-            && (self.seeds.separate() || self.seeds.widen(&self.options.programs));
-        #[cfg(not(feature = "_programs"))]
-        false
+        !self.is_exhausted() && (self.seeds.separate() || self.seeds.widen(&self.options.programs))
     }
 }

@@ -3,13 +3,9 @@
 //! The processes run one after another on a temporary server. The requests that they send there are
 //! then sent to the simulator, so the values that programs generate are the same on both.
 
-#[cfg(feature = "_programs")]
 mod branches;
-#[cfg(feature = "_programs")]
 mod rows;
-#[cfg(feature = "_programs")]
 mod serial;
-#[cfg(feature = "_programs")]
 mod twins;
 
 use std::time::Duration;
@@ -84,10 +80,5 @@ impl Checker<'_> {
         let is_refused = case.has_programs() && !self.config.explore.allow_programs;
         cross_check_obstacle(case, scope)
             .or(is_refused.then_some("running programs is not allowed"))
-    }
-
-    #[cfg(not(feature = "_programs"))]
-    fn cross_check(&mut self, _: &Case, _: &super::Outlines) -> Result<CrossCheck, String> {
-        unreachable!("only SQLite is simulated")
     }
 }

@@ -203,8 +203,7 @@ impl<'a> Twins<'a> {
     ) -> Result<Twins<'a>, Stop> {
         let start = run.setup.first().map_or(0, |(_, period)| *period.start());
         let create = |number: usize| {
-            let missing = || DbError::unsupported("this database", None);
-            let engine = database::simulator(version, None).ok_or_else(missing)?;
+            let engine = database::direct(version);
             Replayer::new(engine, start - 2_000_000, number)
         };
         let all: Result<_, DbError> = (0..count).map(create).collect();

@@ -10,7 +10,7 @@ use rowlock_scenarios::scenario::default_isolation;
 
 use crate::report::Diagnostic;
 use crate::run::{Failure, Source};
-use crate::{Isolation, Limits, ServerVersion, database, input, supervise};
+use crate::{DbError, ErrorClass, Isolation, Limits, ServerVersion, database, input, supervise};
 
 pub use collect::{Findings, Lock};
 pub use rowlock_model::inspection::{IndexRange, LockEntry};
@@ -44,7 +44,7 @@ pub fn find(sql: &Source, options: &LockOptions) -> Result<Findings, Failure> {
             && let Err(error) = setup::run(&mut db, &script.text, &[script.text.to_string()])
         {
             let problem = input::setup_diagnostic(&script, error.position, &error);
-            return Err(Failure::from_sql(problem, &error));
+            return Err(rejection(problem, &error));
         }
         let isolation = options.isolation.unwrap_or(default_isolation(dialect));
         collect::run(&db, &sql.text, isolation).map_err(|error| {
@@ -57,7 +57,15 @@ pub fn find(sql: &Source, options: &LockOptions) -> Result<Findings, Failure> {
                     .then(|| "pass this statement alone to run it without one".to_owned()),
                 ..Diagnostic::file(&*sql.path, error.full_message())
             };
-            Failure::from_sql(problem, &error)
+            rejection(problem, &error)
         })
     })?
+}
+
+/// Returns the failure for SQL that the simulator rejected with `error`.
+fn rejection(problem: Diagnostic, error: &DbError) -> Failure {
+    match error.class {
+        ErrorClass::Unsupported => Failure::Unsupported(Box::new(problem)),
+        _ => Failure::Files(vec![problem]),
+    }
 }

@@ -1,5 +1,10 @@
 //! Confirms the counterexample of a Rust test on a real server.
 
+pub(crate) mod replay;
+pub(crate) mod selected;
+pub(crate) mod servers;
+pub(crate) mod target;
+
 use std::thread;
 
 use rowlock_explorer::Explorer;
@@ -8,11 +13,11 @@ use rowlock_model::verdict::{Exploration, Verdict, Violation};
 
 use crate::live::Sandbox;
 use crate::report::{Confirmation, ConfirmationReport, Evidence, Status};
-use crate::run::real::{Servers, TimeLimit};
-use crate::run::suite::SelectedCase;
 use crate::run::{Failure, Scenario};
 use crate::verify::{fail, sanitized};
 use crate::{Verify, describe, plans};
+use selected::SelectedCase;
+use servers::{Servers, TimeLimit};
 
 /// The properties that every exploration checks, besides those that a test adds.
 const IMPLICIT_PROPERTIES: [&str; 2] = ["failed", "stuck"];

@@ -1,0 +1,10 @@
+//! The simulated servers, all of which this crate enables.
+
+pub(crate) use rowlock::internals::database::harness;
+use rowlock::internals::database::simulator;
+use rowlock::{BoxedEngine, ServerVersion};
+
+/// Returns an empty simulated server without a pooler.
+pub(crate) fn direct(version: ServerVersion) -> BoxedEngine {
+    simulator(version, None).expect("this crate enables every simulator")
+}

@@ -1,0 +1,48 @@
+//! A case together with its scenario and its name in reports.
+
+use rowlock_reports::Case as ReportCase;
+use rowlock_scenarios::{Case, Scenario};
+
+/// A selected case and its scenario.
+#[derive(Clone, Debug)]
+pub struct SelectedCase<'a> {
+    /// The scenario that contains the case.
+    pub scenario: &'a Scenario,
+    /// The case.
+    pub case: &'a Case,
+    /// The identifier that reports use for the case.
+    pub named: ReportCase,
+    /// Whether the setup of `case` is a dump of what its real setup has done on a server.
+    pub is_imported: bool,
+}
+
+impl<'a> SelectedCase<'a> {
+    /// Selects a case with the setup that its scenario gives it.
+    pub fn new(scenario: &'a Scenario, case: &'a Case) -> SelectedCase<'a> {
+        SelectedCase {
+            scenario,
+            case,
+            named: report_case(scenario, case),
+            is_imported: false,
+        }
+    }
+
+    /// Returns whether a counterexample can be written as a schedule file and replayed. It cannot if
+    /// it depends on programs or on the time at which it was found.
+    pub fn has_schedules(&self) -> bool {
+        !self.case.has_programs() && !self.is_imported
+    }
+}
+
+/// Returns the identifier that reports use for a case.
+pub fn report_case(scenario: &Scenario, case: &Case) -> ReportCase {
+    ReportCase {
+        file: scenario.source.path.to_string(),
+        title: scenario.title.to_string(),
+        variant: (!case.variant.is_empty()).then(|| case.variant.to_string()),
+        database: case.database,
+        version: case.database_name().version(),
+        isolation: case.isolation,
+        seed: None,
+    }
+}
