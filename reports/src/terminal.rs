@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use rowlock_model::redact;
 use rowlock_model::schedule::{Event, Schedule};
+use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{DatabaseName, Dialect, Isolation, Outcome, ServerVersion};
 
@@ -288,9 +289,7 @@ pub fn highlighted_events(violation: &Violation) -> (Vec<usize>, &'static str) {
         return (violation.relevant_events.clone(), "part of the violation");
     }
     let changed = |event: &Event| match &event.outcome {
-        Some(Outcome::Done(result)) => {
-            matches!(&*result.tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE") && result.affected > 0
-        }
+        Some(Outcome::Done(result)) => Verb::of_tag(&result.tag).is_write() && result.affected > 0,
         _ => false,
     };
     let events = violation.schedule.events.iter().enumerate();

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use rowlock_model::{DbError, Dialect, ErrorClass, sql_text};
+use rowlock_model::sql_text::Verb;
+use rowlock_model::{DbError, Dialect, ErrorClass};
 
 use super::Errors;
 use super::connection::Running;
 use super::execution::Execution;
-use crate::search::commits::WRITING_COMMANDS;
 
 /// What the completed requests of a run have done.
 #[derive(Debug, Default)]
@@ -23,14 +23,6 @@ pub(crate) struct Activity {
     pub(crate) invalid_sql: Option<String>,
 }
 
-/// Returns whether a statement or a command tag starts with a command that writes.
-pub(crate) fn is_write(text: &str, dialect: Dialect) -> bool {
-    let first = sql_text::words(text, dialect).next().unwrap_or_default();
-    WRITING_COMMANDS
-        .iter()
-        .any(|command| command.eq_ignore_ascii_case(first))
-}
-
 impl Execution<'_> {
     /// Returns the dialect in which the words of a statement are read.
     pub(crate) fn dialect(&self) -> Dialect {
@@ -43,7 +35,6 @@ impl Execution<'_> {
     /// Records a request that has completed on a connection.
     pub(crate) fn note_activity(&mut self, at: usize, running: &Running) {
         let dialect = self.dialect();
-        let is_write = |text: &str| is_write(text, dialect);
         let activity = &mut self.activity;
         let request = &running.request;
         activity.has_matched |= running.has_matched;
@@ -51,7 +42,7 @@ impl Execution<'_> {
             .result
             .replies
             .iter()
-            .filter(|reply| is_write(&reply.tag))
+            .filter(|reply| Verb::of_tag(&reply.tag).is_write_or_copy())
         {
             activity.has_sent_write = true;
             activity.has_matched |= reply.affected > 0;
@@ -68,7 +59,8 @@ impl Execution<'_> {
         };
         // A statement that fails has no tag.
         let statement = request.statement.as_ref();
-        activity.has_sent_write |= statement.is_some_and(|statement| is_write(&statement.sql));
+        activity.has_sent_write |=
+            statement.is_some_and(|statement| Verb::of(&statement.sql, dialect).is_write_or_copy());
         let process = self.connections[at].process;
         activity.last_errors.insert(process, error.clone());
         let member = &self.members[process];

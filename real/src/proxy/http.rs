@@ -6,6 +6,7 @@ use std::sync::Arc;
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
 use rowlock_model::schedule::Choice;
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{redact, sql_text};
 use rowlock_oracle::Answer;
 use rowlock_program::ServerState;
@@ -14,7 +15,7 @@ use rowlock_scenarios::scenario::{Body, Event, Process};
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::Halt;
-use super::activity::{Activity, is_write};
+use super::activity::Activity;
 use super::execution::{Execution, Observation};
 use super::process::Phase;
 use super::restore::SavedRows;
@@ -175,7 +176,9 @@ impl Execution<'_> {
         let committed = self.commits.iter().flat_map(|log| &log.committed);
         let has_written = committed.filter(|t| t.process == process).any(|t| {
             let mut statements = t.statements.iter().map(|logged| &logged.statement);
-            t.has_written || statements.any(|statement| is_write(&statement.sql, self.dialect()))
+            t.has_written
+                || statements
+                    .any(|statement| Verb::of(&statement.sql, self.dialect()).is_write_or_copy())
         });
         let response = self.members[process].server.responses.first().cloned();
         let outcome = match response.as_ref().map(|response| &response.status) {
@@ -227,7 +230,7 @@ impl Execution<'_> {
         let mut named = BTreeSet::new();
         for sql in statements.map(|statement| &*statement.sql) {
             // A write can also be part of a query, as in `WITH moved AS (DELETE ...)`.
-            if sql_text::words(sql, dialect).any(|word| is_write(word, dialect)) {
+            if sql_text::words(sql, dialect).any(|word| Verb::of_tag(word).is_write_or_copy()) {
                 let parts = sql_text::tokens(sql, dialect).flat_map(|token| token.split('.'));
                 named.extend(parts.map(|part| part.trim_matches(['"', '`']).to_lowercase()));
             }

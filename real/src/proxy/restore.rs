@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use rowlock_model::sql_text::fold;
 use rowlock_model::{DbError, Dialect, Row, Value};
 use rowlock_oracle::Table;
 
@@ -11,7 +12,6 @@ use crate::client::Backend;
 use crate::harness::restore::{
     SavedTable, copy_mysql_rows, copy_mysql_rows_back, empty_mysql_tables,
 };
-use crate::search::reduction::fold;
 
 /// The maximum time that a session may take to drop its temporary tables and exit.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);

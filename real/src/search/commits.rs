@@ -4,16 +4,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::schedule::Statement;
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{BatchResult, ErrorClass, QueryResult, Row, TransactionStatus};
 use rowlock_oracle::Access;
 
 use crate::proxy::connection::Running;
 use crate::proxy::execution::Execution;
 use crate::proxy::request::RequestEnd;
-
-/// The command tags whose count is a number of written rows.
-pub(crate) const WRITING_COMMANDS: [&str; 6] =
-    ["COPY", "DELETE", "INSERT", "MERGE", "REPLACE", "UPDATE"];
 
 /// A statement with its result.
 #[derive(Clone, Debug)]
@@ -128,7 +125,9 @@ impl CommitLog {
                 "SAVEPOINT" => open.savepoints.push(open.has_written),
                 "RELEASE" => drop(open.savepoints.pop()),
                 "ROLLBACK" => open.has_written = open.savepoints.last() == Some(&true),
-                name => open.has_written |= WRITING_COMMANDS.contains(&name) && reply.affected > 0,
+                name => {
+                    open.has_written |= Verb::of_tag(name).is_write_or_copy() && reply.affected > 0
+                }
             }
         }
         let last = result.replies.last().map(command);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rowlock_model::schedule::{Event, Statement};
 use rowlock_model::server_id::ServerIdKind;
+use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Violation;
 use rowlock_model::{Dialect, Outcome, QueryResult, Row, Value, sql_text};
 use rowlock_scenarios::Case;
@@ -17,8 +18,10 @@ use crate::postgres::decode::{self, Format};
 use crate::postgres::encode;
 use crate::postgres::types::TypeNames;
 
-/// The command tags of the statements whose number of affected rows is a result.
-const COUNTING_COMMANDS: [&str; 6] = ["CALL", "DELETE", "INSERT", "MERGE", "REPLACE", "UPDATE"];
+/// Returns whether the number of affected rows is a result of a command.
+fn counts_rows(verb: Verb) -> bool {
+    verb.is_write() || verb == Verb::Call
+}
 
 /// The values that differ from the simulator's, each with a description. The key is the number of
 /// the event, whether the value is in its result, and the position of the value there.
@@ -183,7 +186,7 @@ impl<'a> Differences<'a> {
             return;
         };
         let has_result =
-            |r: &QueryResult| !r.columns.is_empty() || COUNTING_COMMANDS.contains(&&*r.tag);
+            |r: &QueryResult| !r.columns.is_empty() || counts_rows(Verb::of_tag(&r.tag));
         if earlier.iter().any(has_result) {
             let reason =
                 "a schedule records only the last result of a query with several statements";

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
+use rowlock_model::sql_text::is_named;
 use rowlock_oracle::{
     Answer, AnswerKind, Differences, Judgment, Oracle, Overwrite, Participant, Run, SerialFailure,
     SerialOutcomes, SerialRun, Table,
@@ -15,7 +16,6 @@ use rowlock_scenarios::Case;
 
 use super::explore::Move;
 use super::explore::survey::written_tables;
-use super::reduction::is_named;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::http::{KnownTurn, TurnPosition};

@@ -3,6 +3,7 @@
 use std::sync::{Arc, mpsc};
 
 use rowlock_codec::command::command_tag;
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{Column, DbError, Dialect, ErrorClass, QueryResult, Row, Value};
 use rusqlite::fallible_iterator::FallibleIterator;
 use rusqlite::types::{Value as SqliteValue, ValueRef};
@@ -100,7 +101,7 @@ pub(super) fn execute(
     }
     let tag = command_tag(sql, Dialect::Sqlite);
     // SQLite reports the row count of the most recent write, even if that was an earlier statement.
-    let is_write = matches!(&*tag, "INSERT" | "UPDATE" | "DELETE" | "REPLACE");
+    let is_write = Verb::of_tag(&tag).is_write();
     Ok(QueryResult {
         columns: columns.into(),
         rows: rows.into(),

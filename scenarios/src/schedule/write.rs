@@ -8,6 +8,7 @@ use rowlock_model::plan::PlanChoice;
 use rowlock_model::schedule::{
     Choice, Event, Granularity, ProcessId, ProtocolStep, SessionId, Statement, StatementKind,
 };
+use rowlock_model::sql_text::Verb;
 use rowlock_model::verdict::Bounds;
 use rowlock_model::{DbError, Outcome, QueryResult, Value};
 
@@ -381,7 +382,7 @@ fn write_result(
 
 /// Returns whether a command tag belongs to a statement that reports affected rows.
 pub(super) fn reports_affected_rows(tag: &str) -> bool {
-    matches!(tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE")
+    Verb::of_tag(tag).is_write()
 }
 
 /// Returns the default command tag of a statement, which is its first word.

@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{DbError, Dialect, ErrorClass, QueryResult, TransactionStatus, Value};
 
 use super::{ActionResult, CANCELLED_BY_CLIENT, FirstRowUse, Script, ScriptState};
@@ -157,7 +158,7 @@ impl StepResult<'_> {
             }
             // A procedure may return a result set in some runs only.
             Some("CALL") => return Ok(()),
-            Some("INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE") => {
+            Some(tag) if Verb::of_tag(tag).is_write() => {
                 "no columns because it has no RETURNING clause".to_owned()
             }
             _ => "no columns".to_owned(),

@@ -12,6 +12,7 @@ use rowlock_model::inspection::ServerState;
 use rowlock_model::plan::PlanChoice;
 use rowlock_model::preemption::{PauseAt, PausePoint};
 use rowlock_model::schedule::SessionId;
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{
     BatchResult, DbError, Dialect, Isolation, QueryResult, Row, ServerVersion, Value,
 };
@@ -760,7 +761,6 @@ pub fn query_committed<D: Database + Backtrack>(
 
 /// Returns whether a result comes from a query, and not from a command or a write.
 fn is_query_result(result: &QueryResult) -> bool {
-    const WRITES: [&str; 5] = ["INSERT", "REPLACE", "UPDATE", "DELETE", "MERGE"];
     result.tag.starts_with("SELECT")
-        || (!result.columns.is_empty() && !WRITES.iter().any(|tag| result.tag.starts_with(tag)))
+        || (!result.columns.is_empty() && !Verb::of_tag(&result.tag).is_write())
 }

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rowlock_model::sql_text;
+use rowlock_model::sql_text::{Statement, Token, Verb, Write};
 use rowlock_real::proxy::{Catalog, CatalogTable};
 
 use crate::Dialect;
@@ -51,21 +51,15 @@ impl Vocabulary {
     }
 }
 
-/// Returns the keywords and names of some SQL in lowercase, each with whether it is quoted.
-fn words(sql: &str, dialect: Dialect) -> impl Iterator<Item = (String, bool)> {
-    sql_text::tokens(sql, dialect).flat_map(|token| match token.chars().next() {
-        Some(quote @ ('"' | '`')) => vec![(sql_text::unquote(token, quote).to_lowercase(), true)],
-        Some(first) if first.is_alphabetic() || matches!(first, '_' | '.') => {
-            let parts = token.split('.').filter(|part| !part.is_empty());
-            parts.map(|part| (part.to_lowercase(), false)).collect()
-        }
-        _ => Vec::new(),
-    })
+/// Returns the keywords and names among some tokens, in lowercase.
+fn lowercase_names(tokens: &[Token]) -> impl Iterator<Item = String> {
+    tokens.iter().filter_map(Token::name).map(str::to_lowercase)
 }
 
-/// Returns the keywords and names of some SQL, in lowercase and without quotes.
+/// Returns the keywords, names and numbers of some SQL, in lowercase and without quotes.
 pub(super) fn names(sql: &str, dialect: Dialect) -> impl Iterator<Item = String> {
-    words(sql, dialect).map(|(word, _)| word)
+    Statement::batch(sql, dialect)
+        .flat_map(|statement| Vec::from_iter(lowercase_names(statement.tokens())))
 }
 
 /// The verbs, tables and columns of a statement. It has no constants and no lengths of lists.
@@ -86,28 +80,18 @@ pub(super) struct Usage {
     pub(super) touched: BTreeSet<String>,
 }
 
-/// Returns whether the word at `at` starts a clause that writes to the next table.
-fn is_writing_verb(words: &[(String, bool)], at: usize) -> bool {
-    let keyword = |at: usize| match words.get(at) {
-        Some((word, false)) => word.as_str(),
-        _ => "",
-    };
-    let previous = at.checked_sub(1).map_or("", keyword);
-    match keyword(at) {
-        // This is not so in `FOR UPDATE`, `FOR NO KEY UPDATE`, `DO UPDATE` and `THEN UPDATE`.
-        "update" | "delete" | "insert" => !matches!(previous, "for" | "key" | "do" | "on" | "then"),
-        "merge" | "replace" => at == 0 || keyword(at + 1) == "into",
-        "truncate" => at == 0,
-        _ => false,
-    }
-}
-
-/// Returns whether some words begin with an `UPDATE` of `table` that sets none of its compared columns.
-fn sets_only_ignored(words: &[(String, bool)], table: &str, known: &Vocabulary) -> bool {
-    let is = |keyword: &str, (word, is_quoted): &(String, bool)| !is_quoted && word == keyword;
-    let clause = words.iter().skip_while(|word| !is("set", word));
-    let mut clause = clause.take_while(|word| !is("where", word));
-    is("update", &words[0]) && !clause.any(|(word, _)| known.tables[table].contains(word))
+/// Returns whether a write is an `UPDATE` that sets none of the `compared` columns.
+fn sets_only_ignored(
+    statement: &Statement<'_>,
+    write: &Write,
+    compared: &BTreeSet<String>,
+) -> bool {
+    let rest = statement.tokens()[write.position..].iter();
+    let clause = rest.skip_while(|token| !token.is("set"));
+    let mut names = clause
+        .take_while(|token| !token.is("where"))
+        .filter_map(Token::name);
+    write.verb == Verb::Update && !names.any(|name| compared.contains(&name.to_lowercase()))
 }
 
 impl Usage {
@@ -118,29 +102,30 @@ impl Usage {
         is_bookkeeping: impl Fn(&Shape) -> bool,
     ) -> Usage {
         let mut usage = Usage::default();
-        for sql in statements {
-            let words = Vec::from_iter(words(sql, known.dialect));
-            let names = || words.iter().map(|(word, _)| word);
+        let batches = statements
+            .iter()
+            .map(|sql| Statement::batch(sql, known.dialect));
+        for statement in batches.flatten() {
+            let words = Vec::from_iter(lowercase_names(statement.tokens()));
+            let names = || words.iter();
             let is_table = |name: &&String| known.tables.contains_key(*name);
-            let mut shape = Shape::new();
+            let routines = names().filter(|name| known.routines.contains(*name));
+            let mut shape = Shape::from_iter(routines.cloned());
             let mut written = Vec::new();
-            for at in 0..words.len() {
-                let word = &words[at].0;
-                let target = if known.routines.contains(word) {
-                    None
-                } else if is_writing_verb(&words, at) {
-                    names().skip(at + 1).find(is_table)
-                } else {
-                    continue;
-                };
-                shape.insert(word.clone());
-                match target {
-                    Some(table) if sets_only_ignored(&words[at..], table, known) => {}
-                    Some(table) => {
+            // A routine or a view can write anywhere.
+            if !shape.is_empty() {
+                written.extend(known.tables.keys());
+            }
+            for write in statement.writes() {
+                shape.insert(write.verb.keyword().to_lowercase());
+                let exact = known.tables.get_key_value(&write.table.name);
+                let mut tables = known.tables.iter();
+                match exact.or_else(|| tables.find(|(name, _)| write.table.matches(name))) {
+                    Some((_, compared)) if sets_only_ignored(&statement, &write, compared) => {}
+                    Some((table, _)) => {
                         written.push(table);
                         usage.targets.insert(table.clone());
                     }
-                    // A routine or a view can write anywhere.
                     None => written.extend(known.tables.keys()),
                 }
             }

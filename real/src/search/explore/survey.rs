@@ -9,20 +9,19 @@ use std::sync::Arc;
 use rowlock_model::inconclusive::IncompleteReason;
 use rowlock_model::observed::Observed;
 use rowlock_model::schedule::{Choice, Statement, StatementKind};
+use rowlock_model::sql_text::{Verb, is_named};
 use rowlock_model::verdict::{Counts, Verdict, Violation};
-use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome, sql_text};
+use rowlock_model::{DbError, ErrorClass, Guarantee, Outcome};
 use rowlock_oracle::SerialOutcomes;
 use rowlock_scenarios::Case;
 
 use super::{BOUNDS, Explorer, Move, Progress, Searched, policy, search_orders};
-use crate::proxy::activity::is_write;
 use crate::proxy::database::Database;
 use crate::proxy::execution::Execution;
 use crate::proxy::http::KnownTurn;
 use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
 use crate::search::checks::{Checks, FAILURE, Finding};
 use crate::search::outcome::Baseline;
-use crate::search::reduction::is_named;
 use crate::search::{Search, SearchLimits, Trial};
 
 /// The maximum number of orders.
@@ -204,9 +203,7 @@ pub(crate) fn written_tables(
         return BTreeSet::new();
     };
     let selected = statements(run).into_iter().filter(|sent| {
-        let mut tokens = sql_text::tokens(sent.sql, run.dialect());
-        let verb = tokens.find(|token| token.starts_with(char::is_alphabetic));
-        let is_insert = verb.is_some_and(|verb| verb.eq_ignore_ascii_case("INSERT"));
+        let is_insert = Verb::of(sent.sql, run.dialect()) == Verb::Insert;
         sent.error.is_none() && selects(sent.process, is_insert)
     });
     selected
@@ -217,7 +214,9 @@ pub(crate) fn written_tables(
 /// Returns the first write to one of `tables` that the last of their writers made after the other.
 fn late_write(run: &Execution<'_>, tables: &[Arc<str>]) -> Option<usize> {
     let mut writes = statements(run);
-    writes.retain(|sent| sent.error.is_none() && is_write(sent.sql, run.dialect()));
+    writes.retain(|sent| {
+        sent.error.is_none() && Verb::of(sent.sql, run.dialect()).is_write_or_copy()
+    });
     let is_wrong = |sent: &Sent<'_>| {
         let mut written = tables_of(run, sent.sql).into_iter();
         written.any(|folded| tables.iter().any(|name| is_named(name, &folded)))
@@ -234,7 +233,7 @@ fn repeated_write(run: &Execution<'_>, cache: &str) -> Option<usize> {
     let mut writers = BTreeMap::new();
     let mut writes = statements(run)
         .into_iter()
-        .filter(|sent| is_write(sent.sql, run.dialect()));
+        .filter(|sent| Verb::of(sent.sql, run.dialect()).is_write_or_copy());
     let repeated = writes.find(|sent| {
         let tables = tables_of(run, sent.sql);
         tables != [cache.into()] && *writers.entry(tables).or_insert(sent.process) != sent.process
@@ -348,7 +347,8 @@ fn promising_orders(
                 .get(*own[*at].1)
                 .and_then(|e| e.statement.as_ref());
             statement.is_some_and(|Statement { sql, .. }| {
-                is_write(sql, run.dialect()) && tables_of(run, sql) != [cache.into()]
+                Verb::of(sql, run.dialect()).is_write_or_copy()
+                    && tables_of(run, sql) != [cache.into()]
             })
         };
         let mut points = (1..own.len()).filter(writes);

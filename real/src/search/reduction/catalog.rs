@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rowlock_model::sql_text::Token::{self, Quoted, Symbol, Text, Word};
+use rowlock_model::sql_text::{fold, tokenize};
 use rowlock_model::{DbError, Dialect, Value};
 
 use super::filter::{KeyType, conditions, rows_read, split_update};
 use super::footprint::{Footprint, Object, Pattern};
 use super::roles::Roles;
-use super::token::Token::{self, Quoted, Symbol, Text, Word};
-use super::token::{fold, tokenize};
 use crate::client::Backend;
 
 /// The commands that read or write rows, and do nothing else.

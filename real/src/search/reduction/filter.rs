@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use rowlock_model::Value;
+use rowlock_model::sql_text::Token::{self, Symbol, Text, Word};
+use rowlock_model::sql_text::{fold, top_level};
 
 use super::footprint::Pattern;
-use super::token::Token::{self, Symbol, Text, Word};
-use super::token::{fold, top_level};
 
 /// The types whose values are equal exactly if their output is.
 #[derive(Clone, Copy, Debug)]
@@ -198,8 +198,8 @@ fn equality(
 #[cfg(test)]
 mod tests {
     use rowlock_model::Dialect;
+    use rowlock_model::sql_text::tokenize;
 
-    use super::super::token::tokenize;
     use super::*;
 
     fn conditions(sql: &str) -> String {

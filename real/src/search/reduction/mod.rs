@@ -8,11 +8,9 @@ mod catalog;
 mod filter;
 mod footprint;
 mod roles;
-mod token;
 mod tracker;
 mod unfolding;
 
 pub(crate) use footprint::Footprint;
-pub(crate) use token::{fold, is_named};
 pub(crate) use tracker::{Analysis, Reach, Tracker};
 pub(crate) use unfolding::{Options, Step, Trace, Unfolding};

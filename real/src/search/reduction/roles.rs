@@ -8,9 +8,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use rowlock_model::sql_text::Token::{self, Symbol};
+use rowlock_model::sql_text::fold;
+
 use super::catalog::Catalog;
-use super::token::Token::{self, Symbol};
-use super::token::fold;
 
 /// The kind of access of a statement to a table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

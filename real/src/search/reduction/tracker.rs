@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rowlock_model::sql_text::is_named;
 use rowlock_model::{Isolation, TransactionStatus};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Test, When};
@@ -10,7 +11,6 @@ use rowlock_scenarios::scenario::{Test, When};
 use super::catalog::Catalog;
 use super::footprint::{Footprint, Object, Pattern};
 use super::roles::Roles;
-use super::token::is_named;
 use super::unfolding::Step;
 use crate::client::Backend;
 use crate::postgres::message::Reader;

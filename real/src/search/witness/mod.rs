@@ -16,13 +16,14 @@ use std::time::Duration;
 use rowlock_model::inspection::{TableState, Trace};
 use rowlock_model::observed::{Observed, RowChange, Subject};
 use rowlock_model::schedule::{Event, SessionId, Statement, StatementKind};
+use rowlock_model::sql_text::fold;
 use rowlock_model::{BatchResult, Dialect, ErrorClass, Guarantee, Row, Value, sql_text};
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::Test;
 
 use super::checks::{Checks, FAILURE, STUCK};
-use super::reduction::{Analysis, Reach, fold};
+use super::reduction::{Analysis, Reach};
 use crate::client::Backend;
 use crate::proxy::connection::{Connection, Running};
 use crate::proxy::database::Database;

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::observed::{Access, RowChange};
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{Row, Value};
 use rowlock_oracle::without;
 
 use super::{Sent, Watched, Witness};
-use crate::search::commits::WRITING_COMMANDS;
 
 /// A committed write.
 struct Write<'a> {
@@ -106,14 +106,14 @@ impl Watched {
 }
 
 impl Sent {
-    fn has_command(&self, commands: &[&str]) -> bool {
-        let mut tags = self.result.replies.iter().map(|r| r.tag.split(' ').next());
-        tags.any(|tag| tag.is_some_and(|tag| commands.contains(&tag)))
+    fn has_command(&self, is_wanted: impl Fn(Verb) -> bool) -> bool {
+        let mut replies = self.result.replies.iter();
+        replies.any(|reply| is_wanted(Verb::of_tag(&reply.tag)))
     }
 
     /// Returns whether its result counts a row that it has written.
     fn has_written(&self) -> bool {
-        self.has_command(&WRITING_COMMANDS)
+        self.has_command(Verb::is_write_or_copy)
             && (self.has_matched || self.result.replies.iter().any(|reply| reply.affected > 0))
     }
 }
@@ -123,10 +123,10 @@ fn author<'a>(table: &Watched, change: &RowChange, writers: &[&'a Sent]) -> Opti
     if let [only] = writers {
         return Some(only);
     }
-    let commands: &[&str] = match (&change.old, &change.new) {
-        (None, _) => &["INSERT", "REPLACE", "COPY"],
-        (_, None) => &["DELETE"],
-        _ => &["UPDATE"],
+    let commands: &[Verb] = match (&change.old, &change.new) {
+        (None, _) => &[Verb::Insert, Verb::Replace, Verb::Copy],
+        (_, None) => &[Verb::Delete],
+        _ => &[Verb::Update],
     };
     // How well a statement's change of the initial rows matches. New rows differ in generated values.
     let likeness = |sent: &Sent| {
@@ -144,7 +144,7 @@ fn author<'a>(table: &Watched, change: &RowChange, writers: &[&'a Sent]) -> Opti
     let best = writers.iter().filter_map(|sent| likeness(sent)).max();
     let fits = |sent: &&Sent| match best {
         Some(_) => likeness(sent) == best,
-        None => sent.has_command(commands),
+        None => sent.has_command(|verb| commands.contains(&verb)),
     };
     let mut fitting = writers.iter().copied().filter(fits);
     fitting.next().filter(|_| fitting.next().is_none())
@@ -201,7 +201,7 @@ impl Witness {
         (sent.reach.written.contains(&table.folded) || sent.reach.is_opaque)
             && sent.result.error.is_none()
             && sent.without_lock(self.dialect).is_none()
-            && (sent.has_written() || !sent.has_command(&WRITING_COMMANDS))
+            && (sent.has_written() || !sent.has_command(Verb::is_write_or_copy))
     }
 
     /// Appends the writes to a table. Returns whether the statement of each is known.
@@ -213,7 +213,9 @@ impl Witness {
             let committed =
                 committed.filter(|s| s.ending.is_some_and(|e| e.snapshot == Some(snapshot)));
             let writers = Vec::from_iter(committed.clone().filter(|s| self.may_write(s, table)));
-            let may_insert = !writers.iter().all(|s| s.has_command(&["UPDATE", "DELETE"]));
+            let may_insert = !writers
+                .iter()
+                .all(|s| s.has_command(|verb| matches!(verb, Verb::Update | Verb::Delete)));
             let Some(changes) = table.changes(id, [&rows, state], may_insert) else {
                 return false;
             };
@@ -224,9 +226,12 @@ impl Witness {
             let by = |change: &RowChange| author(table, change, &writers).filter(|_| is_single);
             let mut found = Vec::from_iter(changes.into_iter().map(|change| (by(&change), change)));
             is_complete &= is_single && found.iter().all(|(by, _)| by.is_some());
-            let is_undone = committed
-                .clone()
-                .any(|sent| sent.has_command(&["ROLLBACK"]));
+            let is_undone = committed.clone().any(|sent| {
+                sent.result
+                    .replies
+                    .iter()
+                    .any(|reply| &*reply.tag == "ROLLBACK")
+            });
             for sent in writers
                 .iter()
                 .filter(|s| is_single && !is_undone && s.has_written())
@@ -284,7 +289,7 @@ impl Witness {
             .any(|own| {
                 own.reach.read.contains(&table.folded)
                     && own.snapshot >= write.snapshot
-                    && own.has_command(&["SELECT"])
+                    && own.has_command(|verb| verb == Verb::Select)
                     && self.seen_snapshot(own).is_none()
             })
     }

@@ -14,7 +14,8 @@ use std::sync::Arc;
 
 use rowlock_engine::database::Response;
 use rowlock_model::client_action::ClientAction;
-use rowlock_model::{DbError, Dialect, ErrorClass, sql_text};
+use rowlock_model::sql_text::Verb;
+use rowlock_model::{DbError, Dialect, ErrorClass};
 use rustc_hash::FxHashMap;
 
 pub use self::notes::abbreviate;
@@ -179,15 +180,8 @@ impl<'a> Coverage<'a> {
     }
 }
 
-/// The first words of the statements that write rows, and of their command tags.
-const WRITES: [&str; 5] = ["INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE"];
-
 impl StatementCoverage {
     fn record_writes(&mut self, response: &HostResponse, dialect: Dialect) {
-        let is_write = |text: &str| {
-            let first = sql_text::words(text, dialect).next().unwrap_or_default();
-            WRITES.iter().any(|word| word.eq_ignore_ascii_case(first))
-        };
         let results = match response {
             HostResponse::Exec(Ok(result)) => std::slice::from_ref(result),
             HostResponse::Batch(Ok(batch)) => &batch.replies,
@@ -198,12 +192,16 @@ impl StatementCoverage {
             },
             _ => &[],
         };
-        for result in results.iter().filter(|result| is_write(&result.tag)) {
+        for result in results
+            .iter()
+            .filter(|result| Verb::of_tag(&result.tag).is_write())
+        {
             self.is_write = true;
             self.has_matched |= result.affected > 0;
         }
         // A statement that fails has no tag.
-        self.is_write |= matches!(response.sql_outcome(), Some(Err(_))) && is_write(&self.sql);
+        self.is_write |= matches!(response.sql_outcome(), Some(Err(_)))
+            && Verb::of(&self.sql, dialect).is_write();
     }
 
     fn record(&mut self, response: &HostResponse, gives_up: impl FnOnce() -> bool) {

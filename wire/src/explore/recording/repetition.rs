@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use rowlock_engine::protocol::{ClientReply, ClientRequest, ExtendedAction};
+use rowlock_model::sql_text::Verb;
 
 use super::measurements::Measurements;
 use super::{Input, NodeId, Recording, Sharing, Step};
@@ -168,10 +169,9 @@ fn shows_change(input: &Input) -> bool {
         Input::Reply(_, reply) => results(&reply.response),
         Input::Start | Input::Timer | Input::Request(_) | Input::Response(..) => &[],
     };
-    let is_write = |tag: &str| matches!(tag, "INSERT" | "UPDATE" | "DELETE" | "MERGE" | "REPLACE");
     results
         .iter()
-        .any(|result| is_write(&result.tag) && result.affected > 0)
+        .any(|result| Verb::of_tag(&result.tag).is_write() && result.affected > 0)
 }
 
 impl Recording {

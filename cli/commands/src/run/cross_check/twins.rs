@@ -16,6 +16,7 @@ use rowlock_engine::observation::Observed;
 use rowlock_engine::trace::TraceEvent;
 use rowlock_engine::{interrupt, setup, splitmix};
 use rowlock_model::plan::PlanChoice;
+use rowlock_model::sql_text::Verb;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Outcome, QueryResult, Row, ServerVersion,
 };
@@ -189,8 +190,7 @@ fn is_circumstantial(error: &DbError) -> bool {
 
 /// Returns whether a statement returns rows, or counts those that it writes.
 fn has_rows(result: &QueryResult) -> bool {
-    ["INSERT", "UPDATE", "DELETE", "MERGE", "REPLACE"].contains(&&*result.tag)
-        || !result.columns.is_empty()
+    Verb::of_tag(&result.tag).is_write() || !result.columns.is_empty()
 }
 
 impl<'a> Twins<'a> {

@@ -7,13 +7,16 @@ use rowlock_explorer::SerialOutcomes;
 use rowlock_explorer::runtime::{Rewrite, TransactionState};
 use rowlock_model::cause::Fact;
 use rowlock_model::schedule::{Choice, Event, StatementKind};
+use rowlock_model::sql_text::{Statement, Verb};
 use rowlock_model::verdict::{Exploration, Violation};
 use rowlock_model::{Dialect, Isolation, Outcome, Value};
 use rowlock_reports::fixes::{Change, ChangedStatement, Orm};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Body, Process, StepAction};
 
-use super::statement::{Statement, plain, quote};
+use super::statement::{
+    equalities, is_row_query, missing_lock, pattern, plain, quote, with_lock, with_order,
+};
 
 /// The number of statements on which one kind of change is tried separately.
 const SINGLES_MAX: usize = 4;
@@ -82,7 +85,7 @@ impl Site {
             Some(name) => step == Some((&self.process, name)),
             None => {
                 let own = Statement::parse(&self.sql, dialect);
-                step.is_none() && own.is_some_and(|own| own.pattern() == sent.pattern())
+                step.is_none() && own.is_some_and(|own| pattern(&own) == pattern(sent))
             }
         }
     }
@@ -92,7 +95,7 @@ impl Edit {
     fn adds_transaction(&self, statement: &Statement<'_>) -> bool {
         !self.site.is_in_transaction
             && !matches!(self.action, Action::Order(_))
-            && !statement.starts_with(&["BEGIN"])
+            && !statement.is(0, &["begin"])
     }
 
     fn apply(
@@ -109,16 +112,18 @@ impl Edit {
             });
         }
         match &self.action {
-            Action::Lock => rewrite.sql = Some(statement.with_lock(&statement.missing_lock()?)),
+            Action::Lock => rewrite.sql = Some(with_lock(statement, &missing_lock(statement)?)),
             Action::BeginImmediate if rewrite.begin.is_some() => {}
             Action::BeginImmediate => rewrite.sql = Some("BEGIN IMMEDIATE".to_owned()),
             Action::LockParent { table, key, column } => {
-                let mut equalities = statement.equalities().into_iter();
-                let value = statement.value(&equalities.find(|e| e.column == column)?, args);
+                let mut equalities = equalities(statement).into_iter();
+                let value = equalities
+                    .find(|e| e.column == column)?
+                    .value(statement, args);
                 let sql = format!("SELECT 1 FROM {table} WHERE {key} = {value} FOR UPDATE");
                 rewrite.before = Some(sql);
             }
-            Action::Order(key) => rewrite.sql = Some(statement.with_order(key)?),
+            Action::Order(key) => rewrite.sql = Some(with_order(statement, key)?),
         }
         Some(rewrite)
     }
@@ -150,7 +155,7 @@ impl Candidate {
                 step: site.step.as_deref().map(str::to_owned),
                 locations: site.locations.clone(),
                 orm: site.orm,
-                is_row_query: statement.is_row_query(),
+                is_row_query: is_row_query(&statement),
                 sql: site.sql.to_string(),
                 new_sql: rewrite.sql,
                 before: rewrite.before,
@@ -236,7 +241,7 @@ fn suspects(violation: &Violation, dialect: Dialect) -> BTreeSet<usize> {
                 .statement
                 .as_ref()
                 .and_then(|s| Statement::parse(&s.sql, dialect));
-            let writes = statement.is_some_and(|s| !s.starts_with(&["SELECT"]));
+            let writes = statement.is_some_and(|s| !s.is(0, &["select"]));
             found.extend((writes || has_contended(event)).then_some(at));
         }
     }
@@ -293,19 +298,19 @@ fn sites(
             };
             let table = statement
                 .table()
-                .filter(|name| !is_cached(name))
+                .filter(|name| !is_cached(&name.name))
                 .and_then(|name| {
                     serial
                         .tables()
                         .iter()
-                        .position(|table| plain(&table.name) == plain(name))
+                        .position(|table| name.matches(&table.name))
                 });
-            if table.is_some() && !statement.starts_with(&["SELECT"]) {
+            if table.is_some() && statement.verb().is_write() {
                 for (_, at) in sent.iter().filter(|(sender, _)| *sender == label) {
                     let site = &mut sites[*at];
                     site.is_table_written |= site.table == table;
                     site.is_table_inserted |=
-                        site.table == table && statement.starts_with(&["INSERT"]);
+                        site.table == table && statement.verb() == Verb::Insert;
                 }
             }
             let name = step.as_deref().map(|step| (&*process.group, step));
@@ -407,7 +412,7 @@ impl<'a> Finder<'a> {
     }
 
     fn lock(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {
-        let clause = site.table.and(statement.missing_lock())?;
+        let clause = site.table.and(missing_lock(statement))?;
         let is_child = |other: &Site| {
             let query = Statement::parse(&other.sql, self.dialect);
             query.and_then(|query| Some(self.parent(other, &query)?.0)) == site.table
@@ -417,11 +422,10 @@ impl<'a> Finder<'a> {
     }
 
     fn begin_immediate(&self, site: &Site, statement: &Statement<'_>) -> Option<(Change, Action)> {
-        let words = Vec::from_iter(statement.pattern().iter().map(|w| w.to_ascii_uppercase()));
-        let applies = if statement.starts_with(&["BEGIN"]) {
-            !words.iter().any(|w| w == "IMMEDIATE" || w == "EXCLUSIVE")
+        let applies = if statement.is(0, &["begin"]) {
+            !statement.is(1, &["immediate", "exclusive"])
         } else {
-            statement.starts_with(&["SELECT"]) && self.is_involved(site) && !site.is_in_transaction
+            statement.is(0, &["select"]) && self.is_involved(site) && !site.is_in_transaction
         };
         // Without a timeout, the second transaction fails at once. A script may have set its own.
         let connect = (!self.has_connect_script).then(|| "PRAGMA busy_timeout = 5000".to_owned());
@@ -432,13 +436,13 @@ impl<'a> Finder<'a> {
     /// refers to it. Takes `team_id` to refer to a table such as `app_teams`, because many schemas
     /// declare no foreign key.
     fn parent<'s>(&self, site: &Site, statement: &Statement<'s>) -> Option<(usize, &'s str)> {
-        let applies = statement.starts_with(&["SELECT"]) && self.is_involved(site);
+        let applies = statement.is(0, &["select"]) && self.is_involved(site);
         let child = site.table.filter(|_| applies)?;
         let tables = self.serial.tables().iter().enumerate();
         let tables = tables.filter(|(at, table)| {
             *at != child && !table.rows.is_empty() && !is_cached(&table.name)
         });
-        statement.equalities().iter().find_map(|equality| {
+        equalities(statement).iter().find_map(|equality| {
             let column = plain(equality.column);
             let stem = column.strip_suffix("id").unwrap_or(&column);
             let stem = Some(stem.trim_end_matches('_')).filter(|stem| !stem.is_empty())?;
@@ -480,15 +484,14 @@ impl<'a> Finder<'a> {
         let rows = &table.rows;
         let column = table.columns.get(at)?;
         let values = std::collections::HashSet::<_>::from_iter(rows.iter().map(|row| row.get(at)));
-        let is_one_row = statement
-            .equalities()
+        let is_one_row = equalities(statement)
             .iter()
             .any(|e| plain(e.column) == plain(column));
         if values.len() < rows.len().max(2) || is_one_row {
             return None;
         }
         let column = quote(column, self.dialect);
-        statement.with_order(&column)?;
+        with_order(statement, &column)?;
         let action = Action::Order(column.clone());
         Some((Change::Order { column }, action))
     }
@@ -499,11 +502,11 @@ impl<'a> Finder<'a> {
         let is_checkable = site.is_table_inserted && self.serial.are_known();
         let table = &self.serial.tables()[site.table.filter(|_| is_checkable)?];
         let statement = Statement::parse(&site.sql, self.dialect)?;
-        let equalities = statement.equalities();
+        let equalities = equalities(&statement);
         let is_compared =
             |name: &&Arc<str>| equalities.iter().any(|e| plain(e.column) == plain(name));
         let columns = Vec::from_iter(table.columns.iter().filter(is_compared));
-        if columns.is_empty() || statement.starts_with(&["INSERT"]) {
+        if columns.is_empty() || statement.verb() == Verb::Insert {
             return None;
         }
         let parts = Vec::from_iter(columns.iter().map(|name| plain(name)));
