@@ -15,6 +15,7 @@ use rowlock_program::ConnectionId;
 use tokio::runtime::Runtime;
 
 use super::request::{Frontend, Request, RequestEnd, read_values};
+use super::settings::Settings;
 use super::{Halt, mysql};
 use crate::client::Backend;
 use crate::harness::cached;
@@ -100,12 +101,7 @@ pub(crate) struct Connection {
     /// Whether the server skips messages until the next `Sync`, because of an error.
     skips: bool,
     pub(crate) listens: bool,
-    /// Whether it may use an isolation level at which the first statement takes the only snapshot.
-    pub(crate) may_keep_snapshot: bool,
-    /// Whether it may use an isolation level at which a plain read involves more than a snapshot.
-    pub(crate) may_exceed_snapshots: bool,
-    /// Whether it may have set a timeout that ends a wait.
-    pub(crate) may_time_out: bool,
+    pub(crate) settings: Settings,
     /// Whether the other sessions proceed without waiting until its request completes or blocks.
     pub(crate) is_racing: bool,
     /// Whether its request runs in a transaction block that the proxy opened and has yet to commit.
@@ -192,9 +188,7 @@ impl Connection {
             is_in_pipeline: false,
             skips: false,
             listens: false,
-            may_keep_snapshot: false,
-            may_exceed_snapshots: false,
-            may_time_out: false,
+            settings: Settings::default(),
             is_racing: false,
             defers_commit: false,
         }
@@ -281,33 +275,24 @@ impl Connection {
         } else if request.statement.is_some() {
             request.is_ping() || (unscheduled.local_statements && request.has_local_statement())
         } else {
-            request.analyzes.is_none() || (unscheduled.parses && !self.may_keep_snapshot)
+            request.analyzes.is_none() || (unscheduled.parses && !self.settings.may_keep_snapshot)
         }
     }
 
-    /// Looks for settings that matter to the scheduler in a statement or in startup options.
-    pub(crate) fn scan_settings(&mut self, text: &str) {
-        let text = text.to_ascii_lowercase();
-        self.may_keep_snapshot |= text.contains("repeatable") || text.contains("serializable");
-        self.may_exceed_snapshots |= text.contains("serializable") || text.contains("uncommitted");
-        self.may_time_out |= text.contains("_timeout") || text.contains("get_lock");
-    }
-
-    /// Looks for such settings in a statement, and in the arguments that it passes to `set_config`.
-    pub(crate) fn scan_statement(&mut self, statement: &Statement) {
-        self.scan_settings(&statement.sql);
-        let mut words = sql_text::words(&statement.sql, Dialect::Postgres);
-        if words.any(|word| word.eq_ignore_ascii_case("set_config")) {
-            let values = statement.args.iter().filter_map(Value::as_str);
-            values.for_each(|value| self.scan_settings(value));
-        }
+    /// Records the settings that a statement may change.
+    pub(crate) fn note_settings(&mut self, statement: &Statement) {
+        let dialect = match self.mysql {
+            Some(_) => Dialect::MySql,
+            None => Dialect::Postgres,
+        };
+        self.settings.read(&statement.sql, &statement.args, dialect);
     }
 
     /// Sends a request to the server.
     pub(crate) fn start(&mut self, mut request: Request, event: Option<usize>) {
         let start_micros = crate::search::outcome::now_micros();
         if let Some(statement) = &request.statement {
-            self.scan_statement(statement);
+            self.note_settings(statement);
             self.is_in_pipeline |= !request.has_local_statement();
         }
         if let Some(session) = self.mysql.as_mut().filter(|_| request.is_added) {

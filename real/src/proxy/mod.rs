@@ -20,6 +20,7 @@ pub(crate) mod request;
 pub(crate) mod restore;
 pub(crate) mod rewriting;
 pub(crate) mod runner;
+pub(crate) mod settings;
 mod stacks;
 pub(crate) mod tables;
 

@@ -582,9 +582,7 @@ impl Execution<'_> {
         ] {
             let result = backend.query(&format!("SHOW {name}"), &[])?;
             let value = result.scalar().map(ToString::to_string);
-            if let Some(value) = value.filter(|value| value != "0") {
-                connection.scan_settings(&format!("{name} = {value}"));
-            }
+            connection.settings.assign(name, value.as_deref());
         }
         for received in &backend.greeting {
             let key = [backend_key(connection).to_be_bytes(), [0; 4]].concat();

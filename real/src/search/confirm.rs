@@ -909,7 +909,8 @@ impl Follower<'_, '_> {
             } else if !self.run_timers()? {
                 let finding = checks.when_stuck(&mut self.run);
                 let mut connections = self.run.connections.iter();
-                if finding.is_some() && connections.any(|c| c.is_busy() && c.may_time_out) {
+                if finding.is_some() && connections.any(|c| c.is_busy() && c.settings.may_time_out)
+                {
                     let reason = "a statement is still waiting, but it may have a timeout";
                     return Err(Halt::Limit(reason.to_owned()));
                 }
@@ -935,7 +936,7 @@ impl Follower<'_, '_> {
             || run
                 .connections
                 .iter()
-                .any(|c| c.is_busy() && c.may_time_out);
+                .any(|c| c.is_busy() && c.settings.may_time_out);
         run.await_activity(if is_blocked && has_timer {
             TIMER_TIMEOUT
         } else {

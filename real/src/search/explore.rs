@@ -924,7 +924,7 @@ fn await_timer(
     let may_time_out = run
         .connections
         .iter()
-        .any(|c| c.is_busy() && c.may_time_out);
+        .any(|c| c.is_busy() && c.settings.may_time_out);
     let is_stuck = sleeper.is_none() && !may_time_out;
     let timeout = if is_stuck {
         STUCK_TIMEOUT

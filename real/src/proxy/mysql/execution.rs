@@ -48,7 +48,7 @@ impl Execution<'_> {
                 backend.query(&script[range], &[])?;
             }
             session.may_lock_tables |= mentions_lock(script);
-            connection.scan_settings(script);
+            connection.settings.read(script, &[], Dialect::MySql);
         }
         connection.backend = Some(backend);
         Ok(())

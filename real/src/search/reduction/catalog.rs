@@ -15,6 +15,7 @@ use super::filter::{KeyType, conditions, rows_read, split_update};
 use super::footprint::{Footprint, Object, Pattern};
 use super::roles::Roles;
 use crate::client::Backend;
+use crate::proxy::settings::Settings;
 
 /// The commands that read or write rows, and do nothing else.
 const QUERIES: &str = "select insert update delete merge replace with values table copy call";
@@ -111,6 +112,8 @@ pub(super) struct Entry {
     is_sequence: bool,
     is_opaque: bool,
     is_opaque_call: bool,
+    /// What its code, or that of its triggers, may set.
+    settings: Settings,
     /// The definitions to which a write passes through, as it does for a view.
     pub(super) views: Vec<Definition>,
     pub(super) on_use: Vec<Definition>,
@@ -141,6 +144,8 @@ pub(super) struct Effects {
     pub(super) roles: Roles,
     /// The tables of which it uses only the row with a given key, whose order is then of no concern.
     pub(super) pinned: BTreeSet<Arc<str>>,
+    /// What the stored code that it runs may set.
+    pub(super) settings: Settings,
     visited: BTreeSet<(Arc<str>, Level)>,
 }
 
@@ -214,6 +219,10 @@ impl Catalog {
                     .identifiers
                     .extend((kind == "identifier").then(|| text.into()));
             }
+            "setting" => match text.split_once('=') {
+                Some((name, value)) => entry.settings.assign(name, Some(value)),
+                None => entry.is_opaque = true,
+            },
             "sequence" => entry.is_sequence = true,
             "opaque" => entry.is_opaque = true,
             "opaque call" => entry.is_opaque_call = true,
@@ -230,6 +239,9 @@ impl Catalog {
                     return;
                 };
                 let is_code = matches!(kind, "body" | "trigger");
+                if is_code {
+                    entry.settings.read(text, &[], self.dialect);
+                }
                 entry.is_opaque |= is_code && mentions(&tokens, OPAQUE_IN_BODY);
                 // This is the attribute of a column, which its table covers.
                 tokens.retain(|token| kind != "write" || !token.is("auto_increment"));
@@ -459,6 +471,7 @@ impl Catalog {
             return;
         }
         effects.footprint.is_global |= entry.is_opaque;
+        effects.settings.merge(entry.settings);
         if entry.is_sequence {
             effects.footprint.write(Object::Sequence(Arc::clone(name)));
         }
@@ -517,6 +530,9 @@ mod tests {
             ("table", "t", ""),
             ("table", "log", ""),
             ("body", "total", "RETURN (SELECT count(*) FROM t)"),
+            ("body", "hurry", "BEGIN SET lock_timeout = 5; END"),
+            ("body", "indirect", "SELECT hurry()"),
+            ("setting", "limited", "lock_timeout=5s"),
             ("body", "glob", "SET @a = 'image/*'; DELETE FROM log"),
             ("body", "dashes", "SET @a = '-- '; DELETE FROM log"),
         ] {
@@ -533,6 +549,14 @@ mod tests {
             assert!(call.may_end_transaction, "{sql}");
         }
         assert!(effects(Dialect::MySql, "SET @n = total()").may_take_snapshot);
+    }
+
+    #[test]
+    fn a_function_can_set_a_timeout() {
+        for (name, expected) in [("indirect", true), ("limited", true), ("total", false)] {
+            let call = effects(Dialect::Postgres, &format!("SELECT {name}()"));
+            assert_eq!(call.settings.may_time_out, expected, "{name}");
+        }
     }
 
     #[test]

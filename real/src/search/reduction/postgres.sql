@@ -5,7 +5,7 @@ WITH rel AS (
             AND NOT EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid) AS is_plain
     FROM pg_class c WHERE oid >= 16384 AND relpersistence <> 't'
 ), fun AS (
-    SELECT p.oid, proname::text AS name, lanname, provolatile, prokind,
+    SELECT p.oid, proname::text AS name, lanname, provolatile, prokind, proconfig,
         concat_ws(' ', prosrc, pg_get_function_sqlbody(p.oid), pg_get_expr(proargdefaults, 0)) AS body
     FROM pg_proc p JOIN pg_language l ON l.oid = prolang
     WHERE p.oid >= 16384 OR provolatile <> 'i'
@@ -32,6 +32,7 @@ UNION ALL SELECT 'view', a.name, quote_ident(b.name)
     FROM pg_inherits, rel a, rel b
     WHERE (a.oid, b.oid) IN ((inhrelid, inhparent), (inhparent, inhrelid))
 UNION ALL SELECT 'body', name, body FROM fun WHERE oid >= 16384 AND lanname IN ('sql', 'plpgsql')
+UNION ALL SELECT 'setting', name, unnest(proconfig) FROM fun WHERE oid >= 16384
 UNION ALL SELECT 'body', name,
         concat_ws(' ', pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
     FROM rel JOIN pg_policy ON polrelid = rel.oid

@@ -296,7 +296,7 @@ impl Execution<'_> {
             return;
         };
         if let Some(statement) = &request.statement {
-            connection.scan_statement(statement);
+            connection.note_settings(statement);
         }
         let extent = |tracker: &Tracker| tracker.saved.as_ref().map(|_| tracker.tables.len());
         let catalog = &tracker.analysis.catalog;
@@ -313,12 +313,13 @@ impl Execution<'_> {
             (None, Some(sql)) if kinds.contains(&b'B') => (&**sql, &[][..]),
             (None, _) => ("", &[][..]),
         };
-        let is_strict = connection.may_exceed_snapshots
+        let is_strict = connection.settings.may_exceed_snapshots
             || matches!(
                 self.members[connection.process].isolation,
                 Isolation::Serializable | Isolation::ReadUncommitted
             );
         let mut effects = catalog.effects(sql, args, is_strict && !is_postgres);
+        connection.settings.merge(effects.settings);
         // Text that is not UTF-8 is read as empty.
         let is_empty = request.analyzes.as_deref() == Some("")
             || request.statement.as_ref().is_some_and(|s| s.sql.is_empty());
@@ -424,7 +425,7 @@ impl Execution<'_> {
         let connection = &self.connections[at];
         let session = self.tracker.as_ref().and_then(|t| t.sessions.get(&at));
         let isolation = self.members[connection.process].isolation;
-        (connection.may_keep_snapshot || isolation != Isolation::ReadCommitted)
+        (connection.settings.may_keep_snapshot || isolation != Isolation::ReadCommitted)
             && session.is_some_and(|session| session.may_take_snapshot && !session.has_snapshot)
     }
 

@@ -6,9 +6,9 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use libtest_mimic::Trial;
-use rowlock_model::Dialect;
 use rowlock_model::inconclusive::{IncompleteReason, SearchStage};
 use rowlock_model::verdict::{Counts, Verdict};
+use rowlock_model::{Dialect, Guarantee};
 use rowlock_real::proxy::Proxy;
 use rowlock_real::search::{Search, SearchLimits};
 use rowlock_real::server::{Flavor, Installed};
@@ -110,7 +110,8 @@ pub(super) fn trials(found: &[Installed]) -> Vec<Trial> {
             trials.push(needs(resets, dialect, found));
         }
     }
-    let on_postgres: [(&str, Test); 6] = [
+    let on_postgres: [(&str, Test); 7] = [
+        ("ignores_the_names_of_columns", ignores_the_names_of_columns),
         ("keeps_special_outcomes", keeps_special_outcomes),
         ("orders_transaction_times", orders_transaction_times),
         ("reports_its_bound", reports_its_bound),
@@ -383,6 +384,34 @@ fn orders_transaction_times() -> TestResult {
            WHERE a.id < b.id AND a.at > b.at\"\n";
     assert!(matches!(verdict(&text, 99)?, Some(Verdict::Violated(_))));
     Ok(())
+}
+
+/// Columns whose names resemble settings must change neither the runs nor what counts as stuck.
+fn ignores_the_names_of_columns() -> TestResult {
+    let mut proxy = open(Dialect::Postgres);
+    let columns = "session_timeout int, repeatable int, serializable int, get_lock int";
+    let setup = format!("CREATE TABLE t ({columns}); INSERT INTO t VALUES (0, 0, 0, 0);");
+    let update = "UPDATE t SET session_timeout = 1, repeatable = 1, serializable = 1, get_lock = 1";
+    let reader = "BEGIN|SELECT repeatable + serializable AS n FROM t|SELECT n FROM item|COMMIT";
+    let named = pair(&setup, [reader, "UPDATE parent SET n = 1"]);
+    let renamed = named
+        .replace("repeatable", "a")
+        .replace("serializable", "b");
+    let runs = outcomes(&mut proxy, &named, true)?.len();
+    assert_eq!(runs, outcomes(&mut proxy, &renamed, true)?.len());
+
+    let waits_for_itself = pair(&setup, [&format!("BEGIN|{update}|{update}"), "SELECT 1"])
+        .replace("name = \"p0\"", "name = \"p0\"\nsessions = 2")
+        .replace("name = \"s2\"", "name = \"s2\"\nsession = 2");
+    let mut case = parse(&waits_for_itself)?;
+    case.guarantees.push(Guarantee::NoDeadlock);
+    let search = proxy.explore(&case, &LIMITS, &|| ControlFlow::Continue(()), &mut |_| {});
+    match search.map_err(|error| error.to_string())? {
+        Search::Other(exploration, _) if matches!(exploration.verdict, Verdict::Violated(_)) => {
+            Ok(())
+        }
+        _ => Err("the process was not found to be stuck".into()),
+    }
 }
 
 fn reports_its_bound() -> TestResult {

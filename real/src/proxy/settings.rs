@@ -1,0 +1,317 @@
+//! Follows the settings of a session that change how its statements can be scheduled.
+//!
+//! The server is asked for them at login. After that they are read from the statements, because a
+//! session that is blocked cannot be asked, and a query could take its snapshot.
+
+use std::ops::Range;
+
+use rowlock_model::sql_text::{self, Statement, Token, Verb};
+use rowlock_model::{Dialect, Value};
+
+/// The settings whose value is an isolation level.
+const LEVELS: [&str; 3] = [
+    "default_transaction_isolation",
+    "transaction_isolation",
+    "tx_isolation",
+];
+
+/// The limits that end a statement or its blocker, and that zero turns off (PostgreSQL manual,
+/// "Statement Behavior"; MySQL and MariaDB manuals, "Server System Variables").
+const LIMITS: [&str; 11] = [
+    "lock_timeout",
+    "statement_timeout",
+    "transaction_timeout",
+    "idle_in_transaction_session_timeout",
+    "idle_session_timeout",
+    "max_execution_time",
+    "max_statement_time",
+    "idle_transaction_timeout",
+    "idle_readonly_transaction_timeout",
+    "idle_write_transaction_timeout",
+    "wait_timeout",
+];
+
+/// The limits of MySQL and MariaDB that no value turns off.
+const LOCK_WAITS: [&str; 2] = ["innodb_lock_wait_timeout", "lock_wait_timeout"];
+
+/// The keywords that a statement can follow in a stored program.
+const BEFORE_STATEMENT: [&str; 7] = ["begin", "atomic", "then", "else", "loop", "repeat", "do"];
+
+/// What a session may have set at any time so far. A value that is computed may be any value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Settings {
+    /// Whether it may use an isolation level at which the first statement takes the only snapshot.
+    pub(crate) may_keep_snapshot: bool,
+    /// Whether it may use an isolation level at which a plain read involves more than a snapshot.
+    pub(crate) may_exceed_snapshots: bool,
+    /// Whether it may have set a timeout that ends a wait.
+    pub(crate) may_time_out: bool,
+}
+
+impl Settings {
+    /// The result of assigning to a setting whose name is computed.
+    const UNKNOWN: Settings = Settings {
+        may_keep_snapshot: true,
+        may_exceed_snapshots: true,
+        may_time_out: true,
+    };
+
+    /// Adds what `other` may have set.
+    pub(crate) fn merge(&mut self, other: Settings) {
+        self.may_keep_snapshot |= other.may_keep_snapshot;
+        self.may_exceed_snapshots |= other.may_exceed_snapshots;
+        self.may_time_out |= other.may_time_out;
+    }
+
+    /// Records an assignment to a setting. `value` is `None` if it is not known.
+    pub(crate) fn assign(&mut self, name: &str, value: Option<&str>) {
+        let name = name.to_ascii_lowercase();
+        if LEVELS.contains(&&*name) {
+            self.use_level(value.unwrap_or_default());
+        } else if LIMITS.contains(&&*name) {
+            let number = value.map(|value| value.trim_end_matches(char::is_alphabetic).trim());
+            self.may_time_out |= number != Some("0");
+        } else {
+            self.may_time_out |= LOCK_WAITS.contains(&&*name);
+        }
+    }
+
+    /// Records an isolation level. Text that is not the name of one may stand for any.
+    fn use_level(&mut self, level: &str) {
+        match &*level.to_ascii_lowercase().replace('-', " ") {
+            "read committed" => {}
+            "read uncommitted" => self.may_exceed_snapshots = true,
+            "repeatable read" => self.may_keep_snapshot = true,
+            _ => {
+                self.may_keep_snapshot = true;
+                self.may_exceed_snapshots = true;
+            }
+        }
+    }
+
+    /// Records what some statements, or the body of a stored program, may set.
+    pub(crate) fn read(&mut self, sql: &str, args: &[Value], dialect: Dialect) {
+        let mut code = self.read_batch(sql, args, dialect);
+        while let Some(sql) = code.pop() {
+            code.extend(self.read_batch(&sql, &[], dialect));
+        }
+    }
+
+    /// Returns the strings that may be run as SQL, such as the body of a `DO` block.
+    fn read_batch(&mut self, sql: &str, args: &[Value], dialect: Dialect) -> Vec<String> {
+        let mut code = Vec::new();
+        for statement in Statement::batch(sql, dialect) {
+            self.read_calls(&statement, args);
+            if statement.verb() != Verb::Other {
+                continue;
+            }
+            // `CREATE FUNCTION` has a `SET` clause.
+            let is_definition = statement.is(0, &["create", "alter"]);
+            for at in 0..statement.tokens().len() {
+                if statement.is_phrase(at, &["isolation", "level"]) {
+                    let length = if statement.is(at + 2, &["serializable"]) {
+                        1
+                    } else {
+                        2
+                    };
+                    let words = (at + 2..)
+                        .take(length)
+                        .filter_map(|at| statement.keyword(at));
+                    self.use_level(&Vec::from_iter(words).join(" "));
+                } else if statement.is(at, &["set"]) && (is_definition || is_first(&statement, at))
+                {
+                    for item in statement.list(at + 1) {
+                        self.read_assignment(&statement, item, args);
+                    }
+                }
+                code.extend(statement.string(at));
+            }
+        }
+        if dialect != Dialect::Postgres {
+            self.read_hints(sql, dialect);
+        }
+        code
+    }
+
+    /// Reads an item of `SET`, such as `LOCAL name TO value` or `@@session.name = value`.
+    fn read_assignment(&mut self, statement: &Statement<'_>, item: Range<usize>, args: &[Value]) {
+        let is_operator = |at: &usize| {
+            matches!(statement.tokens()[*at], Token::Symbol('=' | ':'))
+                || statement.is(*at, &["to"])
+        };
+        let Some(operator) = item.clone().find(is_operator) else {
+            return;
+        };
+        let name = match &statement.tokens()[item.start..operator] {
+            [Token::Symbol('@'), Token::Symbol('@'), .., name] => name,
+            // These belong to the user, to an extension or to a row.
+            [.., Token::Symbol('@' | '.'), _] | [] => return,
+            [.., name] => name,
+        };
+        let value = operator + 1 + usize::from(statement.is_symbol(operator, ':'));
+        // PostgreSQL returns to the value at login, which is known.
+        if statement.dialect() == Dialect::Postgres && statement.is(value, &["default"]) {
+            return;
+        }
+        let value = constant(statement, value..item.end, args);
+        self.assign(name.name().unwrap_or_default(), value.as_deref());
+    }
+
+    /// Reads the ways to change a setting, or to limit a wait, from inside a query.
+    fn read_calls(&mut self, statement: &Statement<'_>, args: &[Value]) {
+        if statement.dialect() != Dialect::Postgres {
+            self.may_time_out |= statement.calls("get_lock");
+            return;
+        }
+        let calls = statement
+            .functions()
+            .filter(|(name, _)| *name == "set_config");
+        for (_, first) in calls {
+            let arguments = statement.list(first).into_iter();
+            let mut values = arguments.map(|argument| constant(statement, argument, args));
+            match values.next().flatten() {
+                Some(name) => self.assign(&name, values.next().flatten().as_deref()),
+                None => self.merge(Settings::UNKNOWN),
+            }
+        }
+        let updates_view = |at: usize| {
+            statement.is(at, &["update"])
+                && statement
+                    .table_at(at + 1)
+                    .is_some_and(|table| table.name == "pg_settings")
+        };
+        if (0..statement.tokens().len()).any(updates_view) {
+            self.merge(Settings::UNKNOWN);
+        }
+    }
+
+    /// Reads `SET_VAR(name = value)` and `MAX_EXECUTION_TIME(value)` (MySQL manual, "Optimizer Hints").
+    fn read_hints(&mut self, sql: &str, dialect: Dialect) {
+        let hints = sql_text::tokens(sql, dialect).filter_map(|token| token.strip_prefix("/*+"));
+        for name in hints.flat_map(|hint| sql_text::words(hint, dialect)) {
+            self.assign(name, None);
+        }
+    }
+}
+
+/// Returns whether the token at a position starts a statement, possibly inside a stored program.
+fn is_first(statement: &Statement<'_>, at: usize) -> bool {
+    at == 0 || statement.is_symbol(at - 1, ';') || statement.is(at - 1, &BEFORE_STATEMENT)
+}
+
+/// Returns the value of an expression that is one constant or placeholder.
+fn constant(statement: &Statement<'_>, expression: Range<usize>, args: &[Value]) -> Option<String> {
+    let tokens = match statement.tokens().get(expression)? {
+        [value @ .., Token::Symbol(':'), Token::Symbol(':'), cast]
+            if cast.is("text") || cast.is("varchar") =>
+        {
+            value
+        }
+        tokens => tokens,
+    };
+    match tokens {
+        [Token::Text(text)] => text.clone(),
+        [Token::Word(number)] if number.parse::<u64>().is_ok() => Some(number.clone()),
+        // `SET` takes a value in double quotes too, whereas in a query that is a column.
+        [Token::Quoted(text)] if statement.is(0, &["set"]) => Some(text.clone()),
+        [Token::Symbol('$'), Token::Word(number)] => {
+            let argument = args.get(number.parse::<usize>().ok()?.checked_sub(1)?)?;
+            argument.as_str().map(str::to_owned)
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Checks the flags after each statement: `k`eeps a snapshot, e`x`ceeds snapshots, `t`imes out.
+    fn check(dialect: Dialect, cases: &[(&str, &str)]) {
+        let args = ["lock_timeout", "serializable", "app.user"].map(Value::text);
+        for (sql, expected) in cases {
+            let mut settings = Settings::default();
+            settings.read(sql, &args, dialect);
+            let flags = [
+                settings.may_keep_snapshot.then_some('k'),
+                settings.may_exceed_snapshots.then_some('x'),
+                settings.may_time_out.then_some('t'),
+            ];
+            assert_eq!(
+                String::from_iter(flags.iter().flatten()),
+                *expected,
+                "{sql}"
+            );
+        }
+    }
+
+    #[test]
+    fn names_and_data_set_nothing() {
+        let cases = [
+            "UPDATE t SET lock_timeout = 1, lock_wait_timeout = 1, repeatable = 'serializable'",
+            "SELECT get_lock, isolation level FROM uncommitted -- SET lock_timeout = 1",
+            "INSERT INTO t VALUES ('SET lock_timeout = 1')",
+            "BEGIN UPDATE t SET lock_timeout = 1; END",
+            "SET app.lock_timeout = 1",
+            "SET @lock_wait_timeout = 1",
+            "SAVEPOINT serializable",
+        ];
+        for dialect in [Dialect::Postgres, Dialect::MySql] {
+            check(dialect, &cases.map(|sql| (sql, "")));
+        }
+    }
+
+    #[test]
+    fn reads_the_settings_of_postgres() {
+        let cases = [
+            ("BEGIN ISOLATION LEVEL READ COMMITTED", ""),
+            (
+                "BEGIN; SET TRANSACTION ISOLATION LEVEL REPEATABLE READ",
+                "k",
+            ),
+            (
+                "START TRANSACTION ISOLATION LEVEL SERIALIZABLE READ ONLY",
+                "kx",
+            ),
+            (
+                "SET default_transaction_isolation TO 'read uncommitted'",
+                "x",
+            ),
+            ("SET default_transaction_isolation = serializable", "kx"),
+            ("SET LOCAL \"lock_timeout\" TO '1s'", "t"),
+            ("SET statement_timeout = 0; SET lock_timeout = '0ms'", ""),
+            ("SET lock_timeout TO DEFAULT", ""),
+            ("SELECT set_config($1::text, '1s', true)", "t"),
+            ("SELECT set_config('transaction_isolation', $2, true)", "kx"),
+            ("SELECT set_config($3, $2, true)", ""),
+            ("SELECT set_config(name, '1', true) FROM t", "kxt"),
+            (
+                "UPDATE pg_settings SET setting = '1' WHERE name = $1",
+                "kxt",
+            ),
+            ("DO $$ BEGIN SET lock_timeout = 5; END $$", "t"),
+            (
+                "DO $$ BEGIN EXECUTE 'SET lock_timeout = ' || 5; END $$",
+                "t",
+            ),
+        ];
+        check(Dialect::Postgres, &cases);
+    }
+
+    #[test]
+    fn reads_the_settings_of_mysql() {
+        let cases = [
+            ("SET NAMES utf8, @@session.lock_wait_timeout := 0", "t"),
+            ("SET SESSION transaction_isolation = 'REPEATABLE-READ'", "k"),
+            ("SET tx_isolation = @level", "kx"),
+            (
+                "/*!50000 SET TRANSACTION ISOLATION LEVEL READ UNCOMMITTED */",
+                "x",
+            ),
+            ("SET STATEMENT max_statement_time = 1 FOR SELECT 1", "t"),
+            ("SELECT /*+ SET_VAR(lock_wait_timeout = 1) */ 1", "t"),
+            ("SELECT GET_LOCK('a', 1)", "t"),
+        ];
+        check(Dialect::MySql, &cases);
+    }
+}
