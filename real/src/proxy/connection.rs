@@ -290,7 +290,7 @@ impl Connection {
 
     /// Sends a request to the server.
     pub(crate) fn start(&mut self, mut request: Request, event: Option<usize>) {
-        let start_micros = crate::search::outcome::now_micros();
+        let start_micros = super::recording::now_micros();
         if let Some(statement) = &request.statement {
             self.note_settings(statement);
             self.is_in_pipeline |= !request.has_local_statement();

@@ -1,5 +1,6 @@
 //! Creates the initial state of the database, and restores it between runs.
 
+use std::any::Any;
 use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +13,7 @@ use tokio::runtime::Runtime;
 
 use super::dump::global_variables;
 use super::execution::Execution;
+use super::recording::Recording;
 use super::restore::{SavedRows, insert_rows, rewrite_tables};
 use super::{Halt, Interrupt, ProxyError};
 use crate::client::Backend;
@@ -19,8 +21,6 @@ use crate::harness::mysql::MySqlHarness;
 use crate::harness::postgres::PostgresHarness;
 use crate::harness::{DeadlockTimeouts, runtime, start_postgres};
 use crate::sandbox::Sandbox;
-use crate::search::reduction::Analysis;
-use crate::search::transcript::Recording;
 use crate::server::MySqlServer;
 use crate::target::Target;
 
@@ -29,6 +29,14 @@ const TEMPLATE: &str = "rowlock_template";
 
 /// The maximum number of idle sessions that are kept for programs.
 const SPARE_BACKENDS_MAX: usize = 8;
+
+/// What a search has derived from the catalog. The database keeps it for as long as it is valid, but
+/// does not look into it.
+pub(crate) type CatalogFacts = Arc<dyn Any + Send + Sync>;
+
+/// Reads the catalog of the initial state. `None` means that the tables that a statement writes
+/// cannot be known.
+type Analyze = fn(&mut Backend, &Case) -> Option<CatalogFacts>;
 
 #[derive(Debug)]
 enum Harness {
@@ -60,10 +68,10 @@ pub(crate) struct Database {
     /// Whether runs may be reset by restoring tables. The setup then ends with [`rewrite_tables`],
     /// and clears this if that fails.
     restores_tables: bool,
-    /// The catalog of the current search, unless no steps are known to commute.
-    pub(crate) analysis: Option<Arc<Analysis>>,
-    /// Whether the next reset of the search is followed by reading the catalog and saving the rows.
-    wants_analysis: bool,
+    /// The result of the last call of `analyze`.
+    pub(crate) catalog_facts: Option<CatalogFacts>,
+    /// Set if the next reset is followed by reading the catalog and saving the rows.
+    analyze: Option<Analyze>,
     /// The script of the last setup.
     pub(crate) setup: Option<Arc<str>>,
     /// A script that inserts the initial rows of a search into the empty tables of the setup.
@@ -117,8 +125,8 @@ impl Database {
             keeps_setup: false,
             initial_variables: OnceCell::new(),
             restores_tables: false,
-            analysis: None,
-            wants_analysis: false,
+            catalog_facts: None,
+            analyze: None,
             setup: None,
             rows: None,
             is_rewritten: false,
@@ -245,16 +253,20 @@ impl Database {
     }
 
     /// Does `work`, whose runs [`restore`](Self::restore) the database.
-    pub(crate) fn searching<T>(&mut self, work: impl FnOnce(&mut Database) -> T) -> T {
+    pub(crate) fn restoring_tables<T>(
+        &mut self,
+        analyze: Analyze,
+        work: impl FnOnce(&mut Database) -> T,
+    ) -> T {
         self.restores_tables = true;
-        self.wants_analysis = true;
+        self.analyze = Some(analyze);
         let result = work(self);
         self.restores_tables = false;
-        self.wants_analysis = false;
+        self.analyze = None;
         // With other rows, the same tables and catalog serve the next search.
         if self.rows.is_none() {
             self.close_sessions();
-            self.analysis = None;
+            self.catalog_facts = None;
         }
         result
     }
@@ -270,10 +282,10 @@ impl Database {
                 .connect_observer()
                 .map_err(Halt::server("cannot connect to the server"))
         };
-        if std::mem::take(&mut self.wants_analysis) {
+        if let Some(analyze) = self.analyze.take() {
             let mut session = connect(self)?;
-            self.analysis = Analysis::new(&mut session, case).map(Arc::new);
-            if self.analysis.is_some() && self.restores_tables {
+            self.catalog_facts = analyze(&mut session, case);
+            if self.catalog_facts.is_some() && self.restores_tables {
                 *self.saved.get_mut() = SavedRows::save(session, case.database);
             }
             if self.rows.is_some() && self.saved.get_mut().is_some() {

@@ -9,23 +9,21 @@ use rowlock_model::rewrite::Rewriter;
 use rowlock_model::schedule::{Choice, Event, Loss, ProcessId, RequestId, SessionId, Statement};
 use rowlock_model::{DbError, ErrorClass, Outcome, QueryResult, TransactionStatus, Value};
 use rowlock_program::ConnectionId;
-use rowlock_scenarios::Case;
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::activity::Activity;
 use super::connection::{Connection, Running, Unscheduled};
 use super::database::Database;
 use super::http::KnownTurn;
+use super::listener::Listeners;
 use super::process::{Member, Phase};
 use super::request::RequestEnd;
+use super::restore::SavedRows;
 use super::runner::Histories;
 use super::{Halt, Interrupt, check_interrupt};
 use crate::client::{self, Backend};
 use crate::harness::postgres::blockers_query;
 use crate::harness::suspend::SuspendedBackends;
-use crate::search::commits::CommitLog;
-use crate::search::reduction::Tracker;
-use crate::search::witness::Witness;
 
 /// The maximum time that a statement may run without completing or blocking.
 const STATEMENT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -158,13 +156,11 @@ pub(crate) struct Execution<'a> {
     pub(crate) has_locked_table: bool,
     /// Whether a session has been terminated as a fault.
     pub(crate) has_killed: bool,
-    /// The committed transactions, if they are recorded.
-    pub(crate) commits: Option<CommitLog>,
-    /// The accesses of the steps, if they are recorded.
-    pub(crate) tracker: Option<Tracker>,
+    /// The initial rows with the tables that may have been written since, as long as restoring those
+    /// tables undoes the run. Whoever sets this must keep it up to date.
+    pub(crate) saved: Option<SavedRows>,
     pub(crate) activity: Activity,
-    /// The observations that explain a violation, if they are made.
-    pub(crate) witness: Option<Witness>,
+    pub(crate) listeners: Listeners,
 }
 
 impl<'a> Execution<'a> {
@@ -197,30 +193,10 @@ impl<'a> Execution<'a> {
             waits: 0,
             has_locked_table: false,
             has_killed: false,
-            commits: None,
-            tracker: None,
+            saved: None,
             activity: Activity::default(),
-            witness: None,
+            listeners: Listeners::default(),
         })
-    }
-
-    /// Creates a run of `case` after [`Database::restore`]. Its processes have yet to be started.
-    pub(crate) fn of_case(
-        database: &'a Database,
-        case: &Case,
-        policy: Policy,
-        histories: &'a mut Histories,
-        interrupt: Interrupt<'a>,
-    ) -> Result<Execution<'a>, Halt> {
-        let mut run = Execution::new(database, policy, histories, interrupt)?;
-        // If the run stops before it is tracked, nothing is known about what it has written.
-        let mut saved = database.saved.take();
-        if run.policy.is_survey {
-            run.start_servers(case, &mut saved)?;
-        }
-        let analysis = database.analysis.clone().filter(|_| run.policy.is_search);
-        run.tracker = analysis.map(|analysis| Tracker::new(analysis, saved));
-        Ok(run)
     }
 
     /// Returns the label of a connection, such as `worker-1/2`, assigning it if necessary.
@@ -302,8 +278,7 @@ impl<'a> Execution<'a> {
             self.note_origin(event, at);
             event
         });
-        self.track_request(at, &request);
-        self.witness_request(at, &request, event);
+        self.notify(|listener, run| listener.on_request(run, at, &request, event));
         self.connections[at].start(request, event);
     }
 
@@ -324,8 +299,7 @@ impl<'a> Execution<'a> {
         match loss {
             Loss::NotArrived => {}
             Loss::ReplyLost => {
-                self.track_request(at, &request);
-                self.witness_request(at, &request, Some(event));
+                self.notify(|listener, run| listener.on_request(run, at, &request, Some(event)));
                 self.connections[at].start(request, None);
             }
             Loss::StillRunning => {
@@ -376,12 +350,7 @@ impl<'a> Execution<'a> {
         self.connections[at].awaits_close = false;
         self.transcribe_close(at);
         if let Some(mut backend) = self.connections[at].backend.take() {
-            if let Some(log) = &mut self.commits {
-                log.close(self.connections[at].process, at);
-            }
-            if let Some(tracker) = &mut self.tracker {
-                tracker.add_close(at, self.connections[at].process);
-            }
+            self.notify(|listener, run| listener.on_close(run, at));
             match self.database.mysql() {
                 // MySQL closes the connection before it releases the locks.
                 Some(_) => self.terminate(backend.pid)?,
@@ -604,13 +573,11 @@ impl<'a> Execution<'a> {
         completed.sort_by_key(|(_, running)| !is_deadlock_victim(running));
         for (at, running) in &completed {
             self.record_completion(*at, running);
-            self.track_completion(*at, running);
             self.note_activity(*at, running);
             self.complete_rewritten(*at, running)?;
         }
         self.transcribe(&completed);
-        self.log_requests(&completed);
-        self.witness_completions(&completed);
+        self.notify(|listener, run| listener.on_completions(run, &completed));
         let mut has_delivered = !completed.is_empty();
         if has_delivered {
             self.connections
@@ -720,7 +687,7 @@ impl Drop for Execution<'_> {
             }
             run.close_backend(at)
         };
-        if let Some(saved) = self.tracker.take().and_then(Tracker::into_saved_rows)
+        if let Some(saved) = self.saved.take()
             && !std::thread::panicking()
             && (0..self.connections.len()).all(|at| close(self, at).is_ok())
         {

@@ -1,24 +1,18 @@
 //! Sends requests to the programs that are HTTP servers, and keeps their responses.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use rowlock_model::client_action::ClientAction;
 use rowlock_model::http::Response;
 use rowlock_model::schedule::Choice;
-use rowlock_model::sql_text::Verb;
-use rowlock_model::{redact, sql_text};
 use rowlock_oracle::Answer;
 use rowlock_program::ServerState;
-use rowlock_scenarios::Case;
-use rowlock_scenarios::scenario::{Body, Event, Process};
+use rowlock_scenarios::scenario::{Event, Process};
 use rowlock_scenarios::script::PropertyEvent;
 
 use super::Halt;
-use super::activity::Activity;
-use super::execution::{Execution, Observation};
+use super::execution::Execution;
 use super::process::Phase;
-use super::restore::SavedRows;
 use super::runner::Input;
 
 /// The result of a request in its test, which it must have again in the same order.
@@ -114,41 +108,6 @@ impl Server {
 }
 
 impl Execution<'_> {
-    /// Starts the servers one after another, and forgets what they have done until they listen. The
-    /// initial rows already include its effects, so they are restored.
-    pub(crate) fn start_servers(
-        &mut self,
-        case: &Case,
-        saved: &mut Option<SavedRows>,
-    ) -> Result<(), Halt> {
-        let sends = std::mem::take(&mut self.policy.sends_sole_requests);
-        self.start_serial_run(case)?;
-        self.policy.sends_sole_requests = sends;
-        let events = std::mem::take(&mut self.events);
-        let statements = events.into_iter().filter_map(|event| event.statement);
-        if let (Some(rows), Some(analysis)) = (&mut *saved, &self.database.analysis) {
-            for reach in statements.map(|statement| analysis.reach(&statement.sql)) {
-                rows.written.extend(reach.written);
-                if reach.is_opaque {
-                    rows.distrust();
-                }
-            }
-        }
-        saved.take_if(|rows| !rows.written.is_empty() && rows.restore().is_none());
-        self.origins.clear();
-        self.observations
-            .retain(|seen| matches!(seen, Observation::Failed(..)));
-        self.activity = Activity::default();
-        self.waits = 0;
-        self.has_locked_table = false;
-        self.connections.iter_mut().for_each(|c| c.label = None);
-        for member in &mut self.members {
-            member.requests = 0;
-            member.reports.effects.clear();
-        }
-        Ok(())
-    }
-
     /// Judges the responses of a server that have just arrived. Describes the first unhandled error.
     pub(crate) fn judge_responses(&mut self, process: usize) -> Result<Option<String>, Halt> {
         let server = &self.members[process].server;
@@ -164,78 +123,6 @@ impl Execution<'_> {
             server.answers.push(Answer::of_response(response, &log));
         }
         Ok(server.failure(judged))
-    }
-
-    /// Fails with an explanation unless a server has done what it did in a test.
-    pub(crate) fn check_turn(&mut self, case: &Case, turn: &KnownTurn) -> Result<(), Halt> {
-        const DETAIL_CHARS_MAX: usize = 200;
-        let process = turn.process;
-        let known = turn.status;
-        let requests = case.processes[process].http_requests();
-        let title = requests.first().map_or("", |request| &request.title);
-        let committed = self.commits.iter().flat_map(|log| &log.committed);
-        let has_written = committed.filter(|t| t.process == process).any(|t| {
-            let mut statements = t.statements.iter().map(|logged| &logged.statement);
-            t.has_written
-                || statements
-                    .any(|statement| Verb::of(&statement.sql, self.dialect()).is_write_or_copy())
-        });
-        let response = self.members[process].server.responses.first().cloned();
-        let outcome = match response.as_ref().map(|response| &response.status) {
-            Some(Ok(status)) if *status == known && (has_written || !turn.writes) => {
-                if let Some(table) = self.unwritten_table(turn) {
-                    self.histories.doubt_with(format!(
-                        "{title} wrote `{table}` in the test, but not when it was sent again; only the \
-                         database is reset before a race, and not files or services"
-                    ));
-                }
-                return Ok(());
-            }
-            Some(Ok(status)) if *status == known => {
-                return Err(Halt::invalid(format!(
-                    "{title} wrote in the test, but committed nothing when it was sent again"
-                )));
-            }
-            Some(Ok(status)) => format!("status {status}"),
-            Some(Err(reason)) => format!("no response ({reason})"),
-            None => "no response".to_owned(),
-        };
-        // The lines of a stack trace are indented, apart from that of the exception.
-        let log = self.log(process)?;
-        let error = log
-            .lines()
-            .rfind(|line| line.starts_with(char::is_alphabetic));
-        let refusal =
-            response.filter(|r| matches!(r.status, Ok(400..)) && !r.body.starts_with('<'));
-        let detail = error.or(refusal.as_ref().map(|response| &*response.body));
-        let detail = String::from_iter(
-            redact::mask(detail.unwrap_or(""))
-                .chars()
-                .take(DETAIL_CHARS_MAX),
-        );
-        let separator = if detail.is_empty() { "" } else { ": " };
-        Err(Halt::invalid(format!(
-            "{title} got status {known} in the test, but {outcome} when it was sent \
-             again{separator}{detail}"
-        )))
-    }
-
-    /// Returns a table that a request wrote in its test, and that no write of this run has named.
-    fn unwritten_table<'t>(&self, turn: &'t KnownTurn) -> Option<&'t String> {
-        let dialect = self.dialect();
-        let statements = self
-            .events
-            .iter()
-            .filter_map(|event| event.statement.as_ref());
-        let mut named = BTreeSet::new();
-        for sql in statements.map(|statement| &*statement.sql) {
-            // A write can also be part of a query, as in `WITH moved AS (DELETE ...)`.
-            if sql_text::words(sql, dialect).any(|word| Verb::of_tag(word).is_write_or_copy()) {
-                let parts = sql_text::tokens(sql, dialect).flat_map(|token| token.split('.'));
-                named.extend(parts.map(|part| part.trim_matches(['"', '`']).to_lowercase()));
-            }
-        }
-        turn.targets.iter().find(|table| !named.contains(*table))
     }
 
     /// Returns the titles of the requests that can arrive at a process now.
@@ -278,23 +165,4 @@ impl Execution<'_> {
             _ => Ok(false),
         }
     }
-}
-
-/// Names a request that is not among the `accepted` ones, although its server must not fail.
-/// Each element of `accepted` has the index of a process and the title of a request.
-pub(crate) fn rejected_request(
-    case: &Case,
-    accepted: &BTreeSet<(usize, Arc<str>)>,
-) -> Option<String> {
-    case.processes.iter().find_map(|process| {
-        let may_fail = matches!(&process.body, Body::External(external) if external.may_fail);
-        let mut titles = process.http_requests().iter().map(|request| &request.title);
-        let is_accepted = |title: &Arc<str>| {
-            accepted
-                .iter()
-                .any(|(at, other)| other == title && case.processes[*at].group == process.group)
-        };
-        let title = titles.find(|title| !may_fail && !is_accepted(title))?;
-        Some(format!("`{}` rejected {title} in every run", process.group))
-    })
 }

@@ -11,10 +11,12 @@ pub(crate) mod database;
 mod dump;
 pub(crate) mod execution;
 pub(crate) mod http;
+pub(crate) mod listener;
 mod live;
 pub(crate) mod mysql;
 pub(crate) mod pause;
 pub(crate) mod process;
+pub(crate) mod recording;
 mod reports;
 pub(crate) mod request;
 pub(crate) mod restore;
@@ -39,6 +41,7 @@ use database::Database;
 pub use dump::{Catalog, CatalogTable, Query};
 pub use http::{KnownTurn, TurnPosition};
 pub use live::{Live, ProgramId};
+pub use recording::{Entry, Exchange, TimedEntry};
 pub use rowlock_oracle::Table;
 
 /// An error that prevented a run. It says nothing about the programs' correctness.

@@ -374,11 +374,9 @@ impl Execution<'_> {
             runner.leave_trie(self.histories, self.interrupt)?;
         }
         let mut reaction = runner.feed(input, patience, self.histories, self.interrupt)?;
-        if let Some(tracker) = &mut self.tracker {
-            tracker.add_reaction(
-                process,
-                runner.allows_network || !reaction.events.is_empty(),
-            );
+        let may_call = runner.allows_network || !reaction.events.is_empty();
+        for listener in self.listeners.iter_mut() {
+            listener.on_reaction(process, may_call);
         }
         let has_new_state = member.server.update(reaction.server.take());
         for response in &reaction.responses {

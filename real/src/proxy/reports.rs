@@ -45,7 +45,7 @@ impl Execution<'_> {
                 is_call: matches!(report, Report::Call(..)),
                 idempotency_key: report.key().cloned(),
             };
-            self.witness_report(process, text);
+            self.notify(|listener, run| listener.on_report(run, process, text));
             self.members[process].reports.effects.push(effect);
             let member = &self.members[process];
             let events = events_of_report(&member.reports.events, &member.label, &report);

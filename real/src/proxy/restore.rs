@@ -94,7 +94,7 @@ pub(crate) struct SavedRows {
     pub(crate) items: Option<Arc<[(String, String)]>>,
     /// The initial rows, once they have been read.
     pub(crate) tables: Option<Arc<[Table]>>,
-    /// The folded names of the tables that the last run may have written.
+    /// The folded names of the tables that may have been written since the rows were restored.
     pub(crate) written: Vec<Arc<str>>,
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use rowlock_model::sql_text::is_named;
 use rowlock_model::{DbError, ErrorClass, Row};
 use rowlock_oracle::Table;
 
@@ -37,19 +38,16 @@ fn unreadable(error: DbError) -> Halt {
 }
 
 impl Execution<'_> {
-    fn saved_rows(&mut self) -> Option<&mut SavedRows> {
-        self.tracker.as_mut()?.saved_rows()
-    }
-
+    /// Returns whether the run may have written a table, whose name may have a schema.
     fn may_have_written_to(&self, name: &str) -> bool {
-        self.tracker
-            .as_ref()
-            .is_none_or(|tracker| tracker.may_have_written_to(name))
+        let is_written =
+            |saved: &SavedRows| saved.written.iter().any(|table| is_named(name, table));
+        self.saved.as_ref().is_none_or(is_written)
     }
 
     /// Returns the name and the `FROM` item of each table.
     pub(crate) fn list_tables(&mut self) -> Result<Vec<(String, String)>, DbError> {
-        if let Some(items) = self.saved_rows().and_then(|saved| saved.items.as_ref()) {
+        if let Some(items) = self.saved.as_ref().and_then(|saved| saved.items.as_ref()) {
             return Ok(items.to_vec());
         }
         let sql = match self.database.mysql() {
@@ -59,7 +57,7 @@ impl Execution<'_> {
         let result = self.observer.query(sql, &[])?;
         let rows = result.rows.iter();
         let items = Vec::from_iter(rows.map(|row| (row[0].to_string(), row[1].to_string())));
-        if let Some(saved) = self.saved_rows() {
+        if let Some(saved) = &mut self.saved {
             saved.items = Some(items.as_slice().into());
         }
         Ok(items)
@@ -67,11 +65,11 @@ impl Execution<'_> {
 
     /// Returns all tables of a run that has written nothing yet.
     pub(crate) fn initial_tables(&mut self) -> Result<Arc<[Table]>, Halt> {
-        if let Some(tables) = self.saved_rows().and_then(|saved| saved.tables.clone()) {
+        if let Some(tables) = self.saved.as_ref().and_then(|saved| saved.tables.clone()) {
             return Ok(tables);
         }
         let tables: Arc<[Table]> = self.tables()?.into();
-        if let Some(saved) = self.saved_rows() {
+        if let Some(saved) = &mut self.saved {
             saved.tables = Some(Arc::clone(&tables));
         }
         Ok(tables)
@@ -88,7 +86,7 @@ impl Execution<'_> {
         is_wanted: impl Fn(&str) -> bool,
     ) -> Result<Vec<Table>, Halt> {
         let mut tables = Vec::new();
-        let initial = self.saved_rows().and_then(|saved| saved.tables.clone());
+        let initial = self.saved.as_ref().and_then(|saved| saved.tables.clone());
         let listed = self.list_tables().map_err(unreadable)?.into_iter();
         for (at, (name, item)) in listed.enumerate().filter(|(_, (name, _))| is_wanted(name)) {
             if let Some(initial) = initial

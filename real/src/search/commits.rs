@@ -10,27 +10,28 @@ use rowlock_oracle::Access;
 
 use crate::proxy::connection::Running;
 use crate::proxy::execution::Execution;
-use crate::proxy::request::RequestEnd;
+use crate::proxy::listener::Listener;
+use crate::proxy::request::{Request, RequestEnd};
 
 /// A statement with its result.
 #[derive(Clone, Debug)]
-pub(crate) struct Logged {
-    pub(crate) statement: Statement,
+pub(super) struct Logged {
+    pub(super) statement: Statement,
     /// See [`Request::standalone`](crate::proxy::request::Request::standalone).
-    pub(crate) standalone: Vec<u8>,
-    pub(crate) result: BatchResult,
+    pub(super) standalone: Vec<u8>,
+    pub(super) result: BatchResult,
 }
 
 /// A committed transaction, or the end of a session if it has no statements.
 #[derive(Clone, Debug)]
-pub(crate) struct Transaction {
-    pub(crate) process: usize,
-    pub(crate) connection: usize,
-    pub(crate) statements: Vec<Logged>,
+pub(super) struct Transaction {
+    pub(super) process: usize,
+    pub(super) connection: usize,
+    pub(super) statements: Vec<Logged>,
     /// Whether it wrote a row, even if it left the values as they were.
-    pub(crate) has_written: bool,
+    pub(super) has_written: bool,
     /// Whether an HTTP server committed it before it received a request.
-    pub(crate) is_startup: bool,
+    pub(super) is_startup: bool,
 }
 
 /// The transaction that a connection has not ended yet.
@@ -47,19 +48,21 @@ struct Open {
 
 /// The committed transactions of a run.
 #[derive(Debug, Default)]
-pub(crate) struct CommitLog {
+pub(super) struct CommitLog {
     open: BTreeMap<usize, Open>,
     /// In the order of their commits.
-    pub(crate) committed: Vec<Transaction>,
+    pub(super) committed: Vec<Transaction>,
     /// The number of transactions whose writes `data_version` includes.
     seen: usize,
     data_version: Option<Vec<Row>>,
+    /// The number of tables that `data_version` covers, unless it covers all.
+    extent: Option<usize>,
     /// Whether a statement continued in further requests, which are not recorded.
-    pub(crate) is_partial: bool,
+    pub(super) is_partial: bool,
     /// See [`Oracle::watches`](rowlock_oracle::Oracle::watches).
-    pub(crate) watched: Vec<Arc<str>>,
+    pub(super) watched: Vec<Arc<str>>,
     /// What the clients have done, if a table is watched.
-    pub(crate) accesses: Vec<Access>,
+    pub(super) accesses: Vec<Access>,
 }
 
 fn command(reply: &QueryResult) -> &str {
@@ -88,18 +91,6 @@ impl CommitLog {
                 is_startup: false,
             });
         }
-    }
-
-    /// Records that a session has ended, which releases its locks.
-    pub(crate) fn close(&mut self, process: usize, connection: usize) {
-        self.open.remove(&connection);
-        self.committed.push(Transaction {
-            process,
-            connection,
-            statements: Vec::new(),
-            has_written: false,
-            is_startup: false,
-        });
     }
 
     /// Records a completed request.
@@ -160,74 +151,97 @@ impl CommitLog {
     }
 }
 
+/// Returns the number of tables that a run may have written, if they are known.
+fn extent(run: &Execution<'_>) -> Option<usize> {
+    run.saved.as_ref().map(|saved| saved.written.len())
+}
+
 impl Execution<'_> {
     /// Starts to record the committed transactions.
-    pub(crate) fn log_commits(&mut self) {
-        self.commits = Some(CommitLog {
+    pub(super) fn log_commits(&mut self) {
+        let log = CommitLog {
             data_version: self.written_version(),
+            extent: extent(self),
             ..CommitLog::default()
+        };
+        self.listeners.attach(log);
+    }
+
+    /// Returns the committed transactions, if they are recorded.
+    pub(super) fn commits(&self) -> Option<&CommitLog> {
+        self.listeners.get()
+    }
+}
+
+impl Listener for CommitLog {
+    /// Reads the version of the data again if it has come to cover more tables.
+    fn on_request(&mut self, run: &mut Execution<'_>, _: usize, _: &Request, _: Option<usize>) {
+        if self.extent != extent(run) {
+            self.extent = extent(run);
+            self.data_version = run.written_version();
+        }
+    }
+
+    /// Records the end of the session, because it releases its locks.
+    fn on_close(&mut self, run: &Execution<'_>, at: usize) {
+        self.open.remove(&at);
+        self.committed.push(Transaction {
+            process: run.connections[at].process,
+            connection: at,
+            statements: Vec::new(),
+            has_written: false,
+            is_startup: false,
         });
     }
 
-    /// Reads the version of the data again, because it has come to cover more tables.
-    pub(crate) fn refresh_logged_version(&mut self) {
-        if let Some(mut log) = self.commits.take() {
-            log.data_version = self.written_version();
-            self.commits = Some(log);
-        }
-    }
-
-    /// Records requests that have completed together, each with the index of its connection.
-    pub(crate) fn log_requests(&mut self, completed: &[(usize, Running)]) {
-        let Some(mut log) = self.commits.take() else {
-            return;
-        };
-        let is_mysql = self.database.mysql().is_some();
+    fn on_completions(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
+        let is_mysql = run.database.mysql().is_some();
         for (at, running) in completed {
-            let process = self.connections[*at].process;
-            log.record(process, *at, running, is_mysql);
+            let process = run.connections[*at].process;
+            self.record(process, *at, running, is_mysql);
             let error = running.result.error.iter();
-            self.members[process]
+            run.members[process]
                 .errors
                 .extend(error.map(|e| e.message.to_string().into()));
         }
-        for transaction in &mut log.committed[log.seen..] {
-            let state = &self.members[transaction.process].server.state;
+        for transaction in &mut self.committed[self.seen..] {
+            let state = &run.members[transaction.process].server.state;
             transaction.is_startup = state.as_ref().is_some_and(|state| state.sent == 0);
         }
-        let new = log.committed[log.seen..].iter_mut();
+        let new = self.committed[self.seen..].iter_mut();
         let new: Vec<_> = new.filter(|t| !t.statements.is_empty()).collect();
         // No reply counts the rows that a function or a `WITH` query writes.
         if !new.is_empty() {
-            let version = self.written_version();
-            let is_known = version.is_some() && log.data_version.is_some();
-            let has_changed = is_known && version != log.data_version;
+            let version = run.written_version();
+            let is_known = version.is_some() && self.data_version.is_some();
+            let has_changed = is_known && version != self.data_version;
             if has_changed && !new.iter().any(|transaction| transaction.has_written) {
                 new.into_iter().for_each(|t| t.has_written = true);
             }
-            log.data_version = version;
+            self.data_version = version;
         }
-        if !log.watched.is_empty() {
-            self.log_accesses(&mut log, completed);
+        if !self.watched.is_empty() {
+            self.log_accesses(run, completed);
         }
-        log.seen = log.committed.len();
-        self.commits = Some(log);
+        self.seen = self.committed.len();
     }
+}
 
+impl CommitLog {
     /// Records the commit before the statements, because one that has waited for it sees its rows.
-    fn log_accesses(&mut self, log: &mut CommitLog, completed: &[(usize, Running)]) {
-        let is_watched = |name: &str| log.watched.iter().any(|own| **own == *name);
-        if let Some(writer) = log.committed[log.seen..].iter().find(|t| t.has_written)
-            && let Ok(tables) = self.tables_named(is_watched)
+    fn log_accesses(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
+        let is_watched = |name: &str| self.watched.iter().any(|own| **own == *name);
+        if let Some(writer) = self.committed[self.seen..].iter().find(|t| t.has_written)
+            && let Ok(tables) = run.tables_named(is_watched)
         {
             let client = (writer.process, writer.connection);
-            log.accesses.push(Access::Commit(client, tables));
+            self.accesses.push(Access::Commit(client, tables));
         }
         for (at, running) in completed {
             if let (Some(statement), None) = (&running.request.statement, &running.result.error) {
-                let client = (self.connections[*at].process, *at);
+                let client = (run.connections[*at].process, *at);
                 let sql = Arc::clone(&statement.sql);
-                log.accesses.push(Access::Statement(
+                self.accesses.push(Access::Statement(
                     client,
                     sql,
                     running.result.replies.clone(),

@@ -27,6 +27,7 @@ use self::survey::{Sighted, Surveyor};
 use super::checks::{Checks, FAILURE, Finding, OBSERVABLE};
 use super::outcome::{Baseline, SerialRuns};
 use super::reduction::{Footprint, Options, Step, Trace, Tracker, Unfolding};
+use super::requests::rejected_request;
 use super::witness::Witness;
 use super::{Search, SearchLimits, Trial};
 use crate::proxy::connection::Unscheduled;
@@ -34,7 +35,7 @@ use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::process::Phase;
 use crate::proxy::runner::{Histories, Reuse};
-use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError, http};
+use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError};
 
 /// How long to wait before blocked statements that have no timeout count as stuck.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -434,8 +435,7 @@ fn describe_outcome(run: &mut Execution<'_>) -> Result<String, Halt> {
     lines.sort_by(|a, b| a.0.cmp(&b.0));
     for mut table in run.tables()? {
         if run
-            .tracker
-            .as_ref()
+            .tracker()
             .is_some_and(|tracker| tracker.hides_order(&table.name))
         {
             table.rows.sort_by_cached_key(|row| format!("{row:?}"));
@@ -551,7 +551,7 @@ impl<'a> Explorer<'a> {
         let mut histories = Histories::default();
         let mut run =
             Execution::of_case(database, self.case, policy, &mut histories, interrupt).ok()?;
-        if let Some(analysis) = database.analysis.clone() {
+        if let Some(analysis) = database.analysis() {
             run.start_witness(analysis, self.case.database);
         }
         // This run is no part of the search.
@@ -585,7 +585,7 @@ impl<'a> Explorer<'a> {
         violation: &mut Violation,
         interrupt: Interrupt<'_>,
     ) -> Option<Observed> {
-        if database.analysis.is_none() || self.policy.rewriter.is_some() {
+        if database.analysis().is_none() || self.policy.rewriter.is_some() {
             return None;
         }
         let moves = self.progress.moves.clone();
@@ -632,7 +632,7 @@ impl<'a> Explorer<'a> {
             let reason = progress.invalid_sql.clone()?;
             return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
-        if let Some(reason) = http::rejected_request(self.case, &progress.accepted) {
+        if let Some(reason) = rejected_request(self.case, &progress.accepted) {
             return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
         self.vacuity().map(Verdict::Vacuous)
@@ -713,7 +713,7 @@ impl<'a> Explorer<'a> {
             finding = surveyor.note(progress, run, &checks, finding, prefix.is_empty());
         }
         if let Some(Finding { property, detail }) = finding {
-            let is_wanted = (run.witness.is_none() || self.surveyor.is_some())
+            let is_wanted = (run.listeners.get::<Witness>().is_none() || self.surveyor.is_some())
                 && self.policy.rewriter.is_none();
             let stacks = if is_wanted {
                 run.stacks(self.limits.is_interrupted)
@@ -752,11 +752,8 @@ impl<'a> Explorer<'a> {
         progress.may_have_written |= activity.has_matched
             || initial_version.is_none()
             || initial_version != run.data_version();
-        progress.may_have_contention |= run.waits > 0
-            || run
-                .tracker
-                .as_ref()
-                .is_none_or(Tracker::may_have_contention);
+        progress.may_have_contention |=
+            run.waits > 0 || run.tracker().is_none_or(Tracker::may_have_contention);
         // Parsing takes a weak table lock and reads the schema, so now its order matters.
         if run.has_locked_table && std::mem::take(&mut self.policy.unscheduled.parses) {
             return Err(Halt::Restart);
@@ -856,7 +853,7 @@ impl<'a> Explorer<'a> {
             let mut waiters = Vec::from_iter(waiters.map(|connection| connection.process));
             run.perform(chosen)?;
             let (footprint, involved) = run.take_step(Some(chosen));
-            waiters.retain(|process| run.tracker.is_none() || involved.contains(process));
+            waiters.retain(|process| run.tracker().is_none() || involved.contains(process));
             // The order in which several waiters have resumed may show only in a later step.
             has_had_rivals |= waiters.len() > 1;
             let previous = std::mem::replace(&mut current, options(self.case, run));
@@ -875,7 +872,7 @@ impl<'a> Explorer<'a> {
                 options: Vec::from_iter(current.iter().cloned().enumerate().filter(took_part)),
             });
         }
-        if let Some(tracker) = &run.tracker {
+        if let Some(tracker) = run.tracker() {
             tracker.complete(&mut trace.steps);
         }
         progress.add(trace);

@@ -4,15 +4,17 @@
 //! [`Proxy::explore`] tries every order that matters. `docs/how-to/real-server.md` describes both.
 
 mod checks;
-pub(crate) mod commits;
+mod commits;
 mod confirm;
 mod differences;
 mod explore;
-pub(crate) mod outcome;
-pub(crate) mod reduction;
+mod outcome;
+mod reduction;
+mod requests;
 mod serializable;
-pub(crate) mod transcript;
-pub(crate) mod witness;
+mod start;
+mod transcript;
+mod witness;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +32,7 @@ use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError};
 pub use confirm::ConfirmationRun;
 use confirm::Counterexample;
 pub use explore::survey::{Goal, Harm, Seen, Survey, Surveyed, Symptom};
-pub use transcript::{Entry, Exchange, RecordingOptions, TimedEntry, Transcript};
+pub use transcript::{RecordingOptions, Transcript};
 
 /// The limits of [`Proxy::explore`]. Reaching one makes the verdict `incomplete`.
 #[derive(Clone, Copy, Debug)]

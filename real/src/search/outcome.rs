@@ -3,7 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use rowlock_model::Guarantee;
 use rowlock_model::schedule::Choice;
@@ -14,12 +14,14 @@ use rowlock_oracle::{
 };
 use rowlock_scenarios::Case;
 
+use super::commits::CommitLog;
 use super::explore::Move;
 use super::explore::survey::written_tables;
 use crate::proxy::database::Database;
 use crate::proxy::execution::{Execution, Policy};
 use crate::proxy::http::{KnownTurn, TurnPosition};
 use crate::proxy::process::Phase;
+use crate::proxy::recording::now_micros;
 use crate::proxy::runner::{Histories, Reuse};
 use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
 
@@ -70,11 +72,6 @@ WHERE t.table_schema = DATABASE() AND c.table_schema = DATABASE()
 pub(super) struct Start {
     tables: Arc<[Table]>,
     micros: i64,
-}
-
-pub(crate) fn now_micros() -> i64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    now.unwrap_or_default().as_micros() as i64
 }
 
 /// A process, or one request to it if it is an HTTP server.
@@ -144,7 +141,7 @@ impl Execution<'_> {
         let mut processes = Vec::new();
         for process in (0..self.members.len()).filter(|process| has_run(*process)) {
             events.extend(self.members[process].reports.effects.iter().cloned());
-            let log = self.commits.iter().flat_map(|log| &log.committed);
+            let log = self.commits().into_iter().flat_map(|log| &log.committed);
             let writes = log.filter(|t| t.process == process && t.has_written && !t.is_startup);
             processes.push(Participant {
                 group: Arc::clone(&case.processes[process].group),
@@ -217,7 +214,7 @@ impl Execution<'_> {
     }
 
     /// Starts the processes, and waits until the HTTP servers among them listen.
-    pub(crate) fn start_serial_run(&mut self, case: &Case) -> Result<(), Halt> {
+    pub(super) fn start_serial_run(&mut self, case: &Case) -> Result<(), Halt> {
         self.start_processes(case)?;
         for (process, spec) in case.processes.iter().enumerate() {
             if !spec.http_requests().is_empty() {
@@ -581,7 +578,7 @@ impl Baseline {
             return Ok(None);
         };
         let start = run.record_outcome()?;
-        if let Some(log) = &mut run.commits {
+        if let Some(log) = run.listeners.get_mut::<CommitLog>() {
             log.watched.extend(oracle.watches().cloned());
         }
         Ok(Some(start))
@@ -610,7 +607,7 @@ impl Baseline {
         let oracle = self.oracle.as_ref()?;
         let outcome = run.outcome(case, start, |_| true).ok()?;
         let mut differences = oracle.differences(&outcome);
-        let accesses = run.commits.as_ref().map_or(&[][..], |log| &log.accesses);
+        let accesses = run.commits().map_or(&[][..], |log| &log.accesses);
         if let Some(Overwrite::Lost { table, .. }) =
             oracle.overwrite(&outcome, accesses, case.database)
         {
@@ -715,7 +712,7 @@ impl Baseline {
                 .instability()
                 .map_or(Ok(judgment), |how| Err(unstable(how)));
         }
-        let accesses = run.commits.as_ref().map_or(&[][..], |log| &log.accesses);
+        let accesses = run.commits().map_or(&[][..], |log| &log.accesses);
         match oracle.overwrite(&outcome, accesses, case.database) {
             Some(Overwrite::Lost { detail, .. }) => return Ok(Judgment::Race(detail)),
             Some(Overwrite::Undecided(text)) => *doubt = Some(text),

@@ -17,7 +17,7 @@ use rowlock_oracle::Table;
 use rowlock_program::ConnectionId;
 use rowlock_scenarios::Case;
 
-use super::commits::{Logged, Transaction};
+use super::commits::{CommitLog, Logged, Transaction};
 use crate::client::{self, Backend};
 use crate::postgres::frontend::PROTOCOL_3_0;
 use crate::proxy::connection::Connection;
@@ -55,7 +55,7 @@ pub(super) struct History {
 impl Execution<'_> {
     /// Returns what the run has committed since [`log_commits`](Self::log_commits).
     pub(super) fn history(&mut self) -> Result<History, Halt> {
-        let log = self.commits.take().unwrap_or_default();
+        let log = self.listeners.detach::<CommitLog>().unwrap_or_default();
         if log.is_partial {
             let reason = "a COPY, or rows that are fetched in parts, cannot be sent again";
             return Err(Halt::Limit(reason.to_owned()));

@@ -181,7 +181,7 @@ fn statements<'a>(run: &'a Execution<'_>) -> Vec<Sent<'a>> {
 
 /// Returns the tables that a statement writes, or else those that it reads.
 fn tables_of(run: &Execution<'_>, sql: &str) -> Vec<Arc<str>> {
-    match run.database.analysis.as_ref().map(|a| a.reach(sql)) {
+    match run.database.analysis().map(|a| a.reach(sql)) {
         Some(reach) if reach.written.is_empty() => reach.read.into_iter().collect(),
         Some(reach) => reach.written.into_iter().collect(),
         None => Vec::new(),
@@ -190,16 +190,11 @@ fn tables_of(run: &Execution<'_>, sql: &str) -> Vec<Arc<str>> {
 
 /// Returns the tables that some statements of a survey have written. `selects` gets the process of a
 /// statement, and whether it is an `INSERT`.
-pub(crate) fn written_tables(
+pub(in crate::search) fn written_tables(
     run: &Execution<'_>,
     selects: impl Fn(usize, bool) -> bool,
 ) -> BTreeSet<Arc<str>> {
-    let Some(analysis) = run
-        .database
-        .analysis
-        .as_ref()
-        .filter(|_| run.policy.is_survey)
-    else {
+    let Some(analysis) = run.database.analysis().filter(|_| run.policy.is_survey) else {
         return BTreeSet::new();
     };
     let selected = statements(run).into_iter().filter(|sent| {
@@ -536,7 +531,7 @@ fn shortfall(search: &Search) -> Option<String> {
     Some(reason.to_string())
 }
 
-pub(crate) fn survey(
+pub(in crate::search) fn survey(
     database: &mut Database,
     case: &Case,
     survey: &Survey,
@@ -570,7 +565,7 @@ pub(crate) fn survey(
     })
 }
 
-pub(crate) fn try_change(
+pub(in crate::search) fn try_change(
     database: &mut Database,
     (case, survey): (&Case, &Survey),
     change: (&Trial<'_>, Goal<'_>),

@@ -54,14 +54,14 @@ impl Access {
 
 /// The accesses of a step. It may have more than the step performs, but never fewer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Footprint {
+pub(in crate::search) struct Footprint {
     /// Whether the step conflicts with every other step.
     pub(super) is_global: bool,
     accesses: BTreeMap<Object, BTreeSet<Access>>,
 }
 
 impl Footprint {
-    pub(crate) fn global() -> Footprint {
+    pub(in crate::search) fn global() -> Footprint {
         Footprint {
             is_global: true,
             ..Footprint::default()

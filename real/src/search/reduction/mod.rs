@@ -11,6 +11,6 @@ mod roles;
 mod tracker;
 mod unfolding;
 
-pub(crate) use footprint::Footprint;
-pub(crate) use tracker::{Analysis, Reach, Tracker};
-pub(crate) use unfolding::{Options, Step, Trace, Unfolding};
+pub(super) use footprint::Footprint;
+pub(super) use tracker::{Analysis, Reach, Tracker};
+pub(super) use unfolding::{Options, Step, Trace, Unfolding};

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use rowlock_model::sql_text::is_named;
 use rowlock_model::{Isolation, TransactionStatus};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Test, When};
@@ -16,6 +15,7 @@ use crate::client::Backend;
 use crate::postgres::message::Reader;
 use crate::proxy::connection::Running;
 use crate::proxy::execution::{Execution, Observation};
+use crate::proxy::listener::Listener;
 use crate::proxy::request::Request;
 use crate::proxy::restore::SavedRows;
 use crate::search::explore::Move;
@@ -28,7 +28,7 @@ const MAX_CHANGED_ROWS: usize = 32;
 
 /// What all runs of a search share.
 #[derive(Debug)]
-pub(crate) struct Analysis {
+pub(in crate::search) struct Analysis {
     catalog: Catalog,
     /// What the properties read before the end of a run.
     watched: Footprint,
@@ -40,7 +40,7 @@ pub(crate) struct Analysis {
 
 impl Analysis {
     /// Reads the catalog of the initial state. Returns `None` if no two steps are known to commute.
-    pub(crate) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
+    pub(in crate::search) fn new(session: &mut Backend, case: &Case) -> Option<Analysis> {
         let catalog = Catalog::load(session, case.database).ok()?;
         let mut watched = Footprint::default();
         let mut watches_exits = false;
@@ -77,7 +77,7 @@ impl Analysis {
     }
 
     /// Returns what the statements in `sql` can access.
-    pub(crate) fn reach(&self, sql: &str) -> Reach {
+    pub(in crate::search) fn reach(&self, sql: &str) -> Reach {
         let effects = self.catalog.effects(sql, &[], false);
         Reach {
             is_opaque: effects.footprint.is_global || effects.footprint.has(&Object::NamedLocks),
@@ -89,12 +89,12 @@ impl Analysis {
 
 /// The tables that a statement can access, by their folded names.
 #[derive(Debug)]
-pub(crate) struct Reach {
-    pub(crate) read: BTreeSet<Arc<str>>,
+pub(in crate::search) struct Reach {
+    pub(in crate::search) read: BTreeSet<Arc<str>>,
     /// Those among them that it can write or lock.
-    pub(crate) written: BTreeSet<Arc<str>>,
+    pub(in crate::search) written: BTreeSet<Arc<str>>,
     /// Whether it can take a named lock, or do something unknown.
-    pub(crate) is_opaque: bool,
+    pub(in crate::search) is_opaque: bool,
 }
 
 /// The state of a connection's transaction.
@@ -125,15 +125,13 @@ type Versions = BTreeMap<String, Pattern>;
 
 /// The accesses of one run.
 #[derive(Debug)]
-pub(crate) struct Tracker {
+pub(in crate::search) struct Tracker {
     analysis: Arc<Analysis>,
     sessions: BTreeMap<usize, Session>,
     /// The tables that the run may have written, with their rows if those are known.
     tables: BTreeMap<Arc<str>, Option<Versions>>,
     /// Whether a statement has had unknown effects, after which the catalog cannot be trusted.
     is_lost: bool,
-    /// The initial rows, as long as the run has changed only rows and sequences.
-    saved: Option<SavedRows>,
     step: Footprint,
     /// The processes that have taken part in the step.
     processes: BTreeSet<usize>,
@@ -156,13 +154,12 @@ pub(crate) struct Tracker {
 }
 
 impl Tracker {
-    pub(crate) fn new(analysis: Arc<Analysis>, saved: Option<SavedRows>) -> Tracker {
+    fn new(analysis: Arc<Analysis>) -> Tracker {
         Tracker {
             analysis,
             sessions: BTreeMap::new(),
             tables: BTreeMap::new(),
             is_lost: false,
-            saved,
             step: Footprint::default(),
             processes: BTreeSet::new(),
             committed: BTreeSet::new(),
@@ -176,25 +173,8 @@ impl Tracker {
         }
     }
 
-    /// Returns the initial rows, if restoring them undoes the run.
-    pub(crate) fn into_saved_rows(self) -> Option<SavedRows> {
-        let mut saved = self.saved?;
-        saved.written = self.tables.into_keys().collect();
-        Some(saved)
-    }
-
-    /// Returns the initial rows, as long as the tables that the run may have written are known.
-    pub(crate) fn saved_rows(&mut self) -> Option<&mut SavedRows> {
-        self.saved.as_mut()
-    }
-
-    /// Returns whether the run may have written a table, whose name may have a schema.
-    pub(crate) fn may_have_written_to(&self, name: &str) -> bool {
-        self.saved.is_none() || self.tables.keys().any(|table| is_named(name, table))
-    }
-
     /// Returns whether two processes may have competed for a row or a lock.
-    pub(crate) fn may_have_contention(&self) -> bool {
+    pub(in crate::search) fn may_have_contention(&self) -> bool {
         let contends = |(process, own): (&usize, &Footprint)| {
             self.totals
                 .iter()
@@ -208,12 +188,12 @@ impl Tracker {
     }
 
     /// Returns whether several processes have updated rows of a table, whose order nothing has seen.
-    pub(crate) fn hides_order(&self, table: &str) -> bool {
+    pub(in crate::search) fn hides_order(&self, table: &str) -> bool {
         self.updaters.get(table).is_some_and(|all| all.len() > 1) && !self.shows_order(table)
     }
 
     /// Adds the accesses that were not known until a later step of the run.
-    pub(crate) fn complete(&self, steps: &mut [Step]) {
+    pub(in crate::search) fn complete(&self, steps: &mut [Step]) {
         for (number, step) in (1..).zip(steps) {
             if self.timed_steps.contains(&number) {
                 step.footprint.write(Object::Clock);
@@ -224,14 +204,6 @@ impl Tracker {
                     step.footprint.write(rows);
                 }
             }
-        }
-    }
-
-    /// Notes that a process has received something, and whether it may have called or reported in turn.
-    pub(crate) fn add_reaction(&mut self, process: usize, may_call: bool) {
-        self.processes.insert(process);
-        if may_call {
-            self.step.write(Object::Services);
         }
     }
 
@@ -250,7 +222,7 @@ impl Tracker {
     }
 
     /// Notes that a connection has been closed.
-    pub(crate) fn add_close(&mut self, at: usize, process: usize) {
+    fn add_close(&mut self, at: usize, process: usize) {
         self.processes.insert(process);
         self.end_transaction(at, true);
         if self.sessions.remove(&at).is_some_and(|s| s.has_named_lock) {
@@ -288,19 +260,21 @@ fn message_kinds(request: &Request) -> Vec<u8> {
     kinds
 }
 
-impl Execution<'_> {
+impl Listener for Tracker {
     /// Adds the accesses of a request. The server must not have it yet, because this reads the rows
     /// that it may replace.
-    pub(crate) fn track_request(&mut self, at: usize, request: &Request) {
-        let (Some(tracker), connection) = (&mut self.tracker, &mut self.connections[at]) else {
-            return;
-        };
+    fn on_request(
+        &mut self,
+        run: &mut Execution<'_>,
+        at: usize,
+        request: &Request,
+        _: Option<usize>,
+    ) {
+        let connection = &mut run.connections[at];
         if let Some(statement) = &request.statement {
             connection.note_settings(statement);
         }
-        let extent = |tracker: &Tracker| tracker.saved.as_ref().map(|_| tracker.tables.len());
-        let catalog = &tracker.analysis.catalog;
-        let before = extent(tracker);
+        let catalog = &self.analysis.catalog;
         let is_postgres = catalog.is_postgres();
         let kinds = if is_postgres {
             message_kinds(request)
@@ -315,7 +289,7 @@ impl Execution<'_> {
         };
         let is_strict = connection.settings.may_exceed_snapshots
             || matches!(
-                self.members[connection.process].isolation,
+                run.members[connection.process].isolation,
                 Isolation::Serializable | Isolation::ReadUncommitted
             );
         let mut effects = catalog.effects(sql, args, is_strict && !is_postgres);
@@ -324,25 +298,25 @@ impl Execution<'_> {
         let is_empty = request.analyzes.as_deref() == Some("")
             || request.statement.as_ref().is_some_and(|s| s.sql.is_empty());
         let is_unreadable = is_postgres && is_empty && std::str::from_utf8(&request.bytes).is_err();
-        tracker.is_lost |= effects.footprint.is_global || kinds.contains(&b'F') || is_unreadable;
+        self.is_lost |= effects.footprint.is_global || kinds.contains(&b'F') || is_unreadable;
         // The copies depend on the types of their columns, so `DROP TYPE` would fail.
-        if tracker.is_lost
-            && let Some(saved) = tracker.saved.take()
+        if self.is_lost
+            && let Some(saved) = run.saved.take()
         {
             saved.discard();
         }
-        let session = tracker.sessions.entry(at).or_default();
+        let session = self.sessions.entry(at).or_default();
         session.may_take_snapshot = effects.may_take_snapshot || request.analyzes.is_some();
         session.may_end_transaction = effects.may_end_transaction;
         session.shows_snapshot = effects.shows_snapshot && request.statement.is_some();
         // The request may go on to start another transaction.
         session.has_snapshot &= !effects.may_end_transaction;
         if session.starts.is_empty() || effects.may_end_transaction {
-            session.starts.push(tracker.number);
+            session.starts.push(self.number);
         }
         // PostgreSQL's `now()` is the time at which the transaction started.
         if is_postgres && effects.footprint.has(&Object::Clock) {
-            tracker.timed_steps.extend(&session.starts);
+            self.timed_steps.extend(&session.starts);
         }
         session.has_named_lock |= effects.footprint.has(&Object::NamedLocks);
         if is_strict && is_postgres && session.may_take_snapshot {
@@ -350,29 +324,25 @@ impl Execution<'_> {
             effects.takes_locks = true;
         }
         session.accessed.merge(&effects.footprint);
-        tracker
-            .totals
+        self.totals
             .entry(connection.process)
             .or_default()
             .merge(&effects.footprint);
         if effects.takes_locks {
             session.held.merge(&effects.footprint);
         }
-        tracker
-            .roles
+        self.roles
             .entry(connection.process)
             .or_default()
             .merge(&effects.roles);
-        let is_shared =
-            |table: &&Arc<str>| tracker.updaters.get(*table).is_some_and(|p| p.len() > 1);
+        let is_shared = |table: &&Arc<str>| self.updaters.get(*table).is_some_and(|p| p.len() > 1);
         let scanned = effects
             .roles
             .scanned()
             .filter(|table| !effects.pinned.contains(*table));
-        tracker.scanned.extend(scanned.filter(is_shared).cloned());
+        self.scanned.extend(scanned.filter(is_shared).cloned());
         for table in effects.pinned.intersection(&effects.written) {
-            tracker
-                .updaters
+            self.updaters
                 .entry(Arc::clone(table))
                 .or_default()
                 .insert(connection.process);
@@ -390,23 +360,147 @@ impl Execution<'_> {
             session.request.write(Object::NamedLocks);
         }
         for table in effects.written {
-            let read = || read_versions(&mut self.observer, catalog, &table);
-            tracker
-                .tables
-                .entry(Arc::clone(&table))
-                .or_insert_with(read);
+            let read = || read_versions(&mut run.observer, catalog, &table);
+            self.tables.entry(Arc::clone(&table)).or_insert_with(read);
+            if let Some(saved) = &mut run.saved
+                && !saved.written.contains(&table)
+            {
+                saved.written.push(Arc::clone(&table));
+            }
             session.written.insert(table);
         }
-        tracker.step.merge(&session.request);
-        tracker.processes.insert(connection.process);
-        if extent(tracker) != before {
-            self.refresh_logged_version();
+        self.step.merge(&session.request);
+        self.processes.insert(connection.process);
+    }
+
+    fn on_completions(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
+        for (at, running) in completed {
+            self.add_completion(run, *at, running);
         }
     }
 
+    fn on_close(&mut self, run: &Execution<'_>, at: usize) {
+        self.add_close(at, run.connections[at].process);
+    }
+
+    fn on_reaction(&mut self, process: usize, may_call: bool) {
+        self.processes.insert(process);
+        if may_call {
+            self.step.write(Object::Services);
+        }
+    }
+}
+
+impl Tracker {
+    /// Returns whether the running request of a connection may take a snapshot for later statements.
+    fn may_take_snapshot(&self, run: &Execution<'_>, at: usize) -> bool {
+        let connection = &run.connections[at];
+        let session = self.sessions.get(&at);
+        let isolation = run.members[connection.process].isolation;
+        (connection.settings.may_keep_snapshot || isolation != Isolation::ReadCommitted)
+            && session.is_some_and(|session| session.may_take_snapshot && !session.has_snapshot)
+    }
+
+    /// Adds the accesses of a request that has completed, possibly after a wait.
+    fn add_completion(&mut self, run: &Execution<'_>, at: usize, running: &Running) {
+        let may_take_snapshot = self.may_take_snapshot(run, at);
+        let connection = &run.connections[at];
+        let session = self.sessions.entry(at).or_default();
+        self.step.merge(&session.request);
+        self.processes.insert(connection.process);
+        if running.has_waited {
+            self.step.write(Object::Waits);
+        }
+        let is_idle = connection.is_idle();
+        let roles = session.roles.take().filter(|_| is_idle);
+        self.autocommits
+            .extend(roles.map(|roles| (connection.process, roles)));
+        if may_take_snapshot && !is_idle {
+            self.step.read(Object::Snapshot);
+            let has_rows = running.result.replies.iter().any(|r| !r.rows.is_empty());
+            session.has_snapshot =
+                session.shows_snapshot && (has_rows || self.analysis.catalog.is_postgres());
+        }
+        if connection.backend.as_ref().is_none_or(|b| b.is_closed) {
+            self.add_close(at, connection.process);
+        } else if is_idle || session.may_end_transaction || running.result.error.is_some() {
+            self.end_transaction(at, is_idle);
+        }
+    }
+
+    fn take_step(
+        &mut self,
+        run: &mut Execution<'_>,
+        chosen: Option<Move>,
+    ) -> (Footprint, Vec<usize>) {
+        let busy = (0..run.connections.len()).filter(|at| run.connections[*at].is_busy());
+        let mut blocked = Vec::from_iter(busy.map(|at| (at, self.may_take_snapshot(run, at))));
+        let mut step = std::mem::take(&mut self.step);
+        let analysis = &self.analysis;
+        let mut processes = std::mem::take(&mut self.processes);
+        // What a timer does belongs to the previous step.
+        self.number += usize::from(chosen.is_some() || self.number == 0);
+        step.is_global |= self.is_lost || matches!(chosen, None | Some(Move::Local(_)));
+        // A blocked statement may have advanced to another lock, which no reply shows.
+        while let Some(index) = blocked.iter().position(|(at, _)| {
+            let session = self.sessions.get(at);
+            processes.contains(&run.connections[*at].process)
+                || session.is_none_or(|session| session.request.conflicts(&step))
+        }) {
+            let (at, may_take_snapshot) = blocked.remove(index);
+            step.merge(&self.sessions.entry(at).or_default().request);
+            step.write(Object::Waits);
+            processes.insert(run.connections[at].process);
+            if may_take_snapshot {
+                step.read(Object::Snapshot);
+            }
+            // A request with several statements may have committed before it blocked.
+            if let Some(session) = self.sessions.get(&at).filter(|s| s.may_end_transaction) {
+                self.committed.extend(session.written.iter().cloned());
+            }
+        }
+        let mut commit = Footprint::default();
+        for table in std::mem::take(&mut self.committed) {
+            let known = self.tables.remove(&table).flatten();
+            let known = known.filter(|_| !self.is_lost);
+            let read = |_| read_versions(&mut run.observer, &analysis.catalog, &table);
+            let current = known.as_ref().and_then(read);
+            for rows in changed_rows(known.as_ref().zip(current.as_ref())) {
+                commit.add(Object::Data(Arc::clone(&table)), true, rows);
+            }
+            self.tables.insert(table, current);
+        }
+        step.merge(&commit);
+        let is_observed = run.observations.iter().any(|seen| match seen {
+            Observation::Emitted(..) => true,
+            Observation::Ended(_) => analysis.watches_exits,
+            _ => false,
+        });
+        if is_observed || step.conflicts(&analysis.watched) {
+            step.write(Object::Properties);
+        }
+        if matches!(chosen, Some(Move::Lose(..) | Move::Crash(_))) {
+            step.write(Object::Faults);
+        }
+        (step, Vec::from_iter(processes))
+    }
+}
+
+impl Execution<'_> {
+    /// Starts to record the accesses of the steps. `saved` are the rows that the tables have now.
+    pub(in crate::search) fn track(&mut self, analysis: Arc<Analysis>, saved: Option<SavedRows>) {
+        self.saved = saved;
+        self.listeners.attach(Tracker::new(analysis));
+    }
+
+    /// Returns the accesses of the steps, if they are recorded.
+    pub(in crate::search) fn tracker(&self) -> Option<&Tracker> {
+        self.listeners.get()
+    }
+
     /// Describes a statement of the run that could race with another while it runs, if there is one.
-    pub(crate) fn inner_race(&self) -> Option<String> {
-        let tracker = self.tracker.as_ref()?;
+    pub(in crate::search) fn inner_race(&self) -> Option<String> {
+        let tracker = self.tracker()?;
         tracker.autocommits.iter().find_map(|(process, own)| {
             let member = &self.members[*process];
             // The requests of an HTTP server race with each other.
@@ -420,101 +514,11 @@ impl Execution<'_> {
         })
     }
 
-    /// Returns whether the running request of a connection may take a snapshot for later statements.
-    fn may_take_snapshot(&self, at: usize) -> bool {
-        let connection = &self.connections[at];
-        let session = self.tracker.as_ref().and_then(|t| t.sessions.get(&at));
-        let isolation = self.members[connection.process].isolation;
-        (connection.settings.may_keep_snapshot || isolation != Isolation::ReadCommitted)
-            && session.is_some_and(|session| session.may_take_snapshot && !session.has_snapshot)
-    }
-
-    /// Adds the accesses of a request that has completed, possibly after a wait.
-    pub(crate) fn track_completion(&mut self, at: usize, running: &Running) {
-        let may_take_snapshot = self.may_take_snapshot(at);
-        let (Some(tracker), connection) = (&mut self.tracker, &self.connections[at]) else {
-            return;
-        };
-        let session = tracker.sessions.entry(at).or_default();
-        tracker.step.merge(&session.request);
-        tracker.processes.insert(connection.process);
-        if running.has_waited {
-            tracker.step.write(Object::Waits);
-        }
-        let is_idle = connection.is_idle();
-        let roles = session.roles.take().filter(|_| is_idle);
-        tracker
-            .autocommits
-            .extend(roles.map(|roles| (connection.process, roles)));
-        if may_take_snapshot && !is_idle {
-            tracker.step.read(Object::Snapshot);
-            let has_rows = running.result.replies.iter().any(|r| !r.rows.is_empty());
-            session.has_snapshot =
-                session.shows_snapshot && (has_rows || tracker.analysis.catalog.is_postgres());
-        }
-        if connection.backend.as_ref().is_none_or(|b| b.is_closed) {
-            tracker.add_close(at, connection.process);
-        } else if is_idle || session.may_end_transaction || running.result.error.is_some() {
-            tracker.end_transaction(at, is_idle);
-        }
-    }
-
     /// Returns the footprint of the step that `chosen` has started, and the processes that have taken
     /// part in it. Without a move, it is the start of the run.
-    pub(crate) fn take_step(&mut self, chosen: Option<Move>) -> (Footprint, Vec<usize>) {
-        let busy = (0..self.connections.len()).filter(|at| self.connections[*at].is_busy());
-        let mut blocked = Vec::from_iter(busy.map(|at| (at, self.may_take_snapshot(at))));
-        let Some(tracker) = &mut self.tracker else {
-            return (Footprint::global(), Vec::new());
-        };
-        let mut step = std::mem::take(&mut tracker.step);
-        let analysis = &tracker.analysis;
-        let mut processes = std::mem::take(&mut tracker.processes);
-        // What a timer does belongs to the previous step.
-        tracker.number += usize::from(chosen.is_some() || tracker.number == 0);
-        step.is_global |= tracker.is_lost || matches!(chosen, None | Some(Move::Local(_)));
-        // A blocked statement may have advanced to another lock, which no reply shows.
-        while let Some(index) = blocked.iter().position(|(at, _)| {
-            let session = tracker.sessions.get(at);
-            processes.contains(&self.connections[*at].process)
-                || session.is_none_or(|session| session.request.conflicts(&step))
-        }) {
-            let (at, may_take_snapshot) = blocked.remove(index);
-            step.merge(&tracker.sessions.entry(at).or_default().request);
-            step.write(Object::Waits);
-            processes.insert(self.connections[at].process);
-            if may_take_snapshot {
-                step.read(Object::Snapshot);
-            }
-            // A request with several statements may have committed before it blocked.
-            if let Some(session) = tracker.sessions.get(&at).filter(|s| s.may_end_transaction) {
-                tracker.committed.extend(session.written.iter().cloned());
-            }
-        }
-        let mut commit = Footprint::default();
-        for table in std::mem::take(&mut tracker.committed) {
-            let known = tracker.tables.remove(&table).flatten();
-            let known = known.filter(|_| !tracker.is_lost);
-            let read = |_| read_versions(&mut self.observer, &analysis.catalog, &table);
-            let current = known.as_ref().and_then(read);
-            for rows in changed_rows(known.as_ref().zip(current.as_ref())) {
-                commit.add(Object::Data(Arc::clone(&table)), true, rows);
-            }
-            tracker.tables.insert(table, current);
-        }
-        step.merge(&commit);
-        let is_observed = self.observations.iter().any(|seen| match seen {
-            Observation::Emitted(..) => true,
-            Observation::Ended(_) => analysis.watches_exits,
-            _ => false,
-        });
-        if is_observed || step.conflicts(&analysis.watched) {
-            step.write(Object::Properties);
-        }
-        if matches!(chosen, Some(Move::Lose(..) | Move::Crash(_))) {
-            step.write(Object::Faults);
-        }
-        (step, Vec::from_iter(processes))
+    pub(in crate::search) fn take_step(&mut self, chosen: Option<Move>) -> (Footprint, Vec<usize>) {
+        self.with_listener(|tracker: &mut Tracker, run| tracker.take_step(run, chosen))
+            .unwrap_or_else(|| (Footprint::global(), Vec::new()))
     }
 }
 

@@ -20,34 +20,34 @@ use crate::search::explore::Move;
 
 /// What a process can do next. Its moves count only its own connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Options {
-    pub(crate) work: Vec<Move>,
+pub(in crate::search) struct Options {
+    pub(in crate::search) work: Vec<Move>,
     /// The faults that can happen to it while the budget lasts.
-    pub(crate) faults: Vec<Move>,
+    pub(in crate::search) faults: Vec<Move>,
     /// Whether one of its statements is waiting for a lock.
-    pub(crate) is_blocked: bool,
+    pub(in crate::search) is_blocked: bool,
     /// Whether it is a program that is neither asleep nor finished.
-    pub(crate) is_running_program: bool,
+    pub(in crate::search) is_running_program: bool,
 }
 
 /// A move of a process, and all that follows until the next choice.
 #[derive(Clone, Debug)]
-pub(crate) struct Step {
-    pub(crate) choice: (usize, Move),
-    pub(crate) footprint: Footprint,
+pub(in crate::search) struct Step {
+    pub(in crate::search) choice: (usize, Move),
+    pub(in crate::search) footprint: Footprint,
     /// A hash of the kinds of its results.
-    pub(crate) signature: u64,
+    pub(in crate::search) signature: u64,
     /// Whether a choice of the server can have changed its results.
-    pub(crate) may_vary: bool,
+    pub(in crate::search) may_vary: bool,
     /// The processes that took part, in ascending order, with their options afterward.
-    pub(crate) options: Vec<(usize, Options)>,
+    pub(in crate::search) options: Vec<(usize, Options)>,
 }
 
 /// A run that has ended.
 #[derive(Debug, Default)]
-pub(crate) struct Trace {
-    pub(crate) start: Vec<Options>,
-    pub(crate) steps: Vec<Step>,
+pub(in crate::search) struct Trace {
+    pub(in crate::search) start: Vec<Options>,
+    pub(in crate::search) steps: Vec<Step>,
 }
 
 /// The index of a process's last event, if it has one.
@@ -116,7 +116,7 @@ impl State {
 
 /// The runs of a search, and what follows from them.
 #[derive(Debug, Default)]
-pub(crate) struct Unfolding {
+pub(in crate::search) struct Unfolding {
     /// For each process, the first one that is identical to it.
     twins: Vec<usize>,
     max_crashes: u32,
@@ -136,7 +136,7 @@ pub(crate) struct Unfolding {
 }
 
 impl Unfolding {
-    pub(crate) fn new(case: &Case, cache: Option<&'static str>) -> Unfolding {
+    pub(in crate::search) fn new(case: &Case, cache: Option<&'static str>) -> Unfolding {
         let class = |at: usize| {
             let process = &case.processes[at];
             (&process.group, case.may_crash(process))
@@ -151,17 +151,17 @@ impl Unfolding {
         }
     }
 
-    pub(crate) fn event_count(&self) -> u64 {
+    pub(in crate::search) fn event_count(&self) -> u64 {
         self.model.events.len() as u64
     }
 
     /// Returns the number of inequivalent orders that have been run.
-    pub(crate) fn order_count(&self) -> u64 {
+    pub(in crate::search) fn order_count(&self) -> u64 {
         self.model.ends.len() as u64
     }
 
     /// Adds a run. Returns whether its results agree with the predictions, apart from those that may vary.
-    pub(crate) fn add(&mut self, trace: Trace) -> bool {
+    pub(in crate::search) fn add(&mut self, trace: Trace) -> bool {
         let values = trace.steps.iter().flat_map(|step| step.footprint.values());
         if self.traces.is_empty() {
             self.first_values = values.cloned().collect();
@@ -401,7 +401,7 @@ impl Unfolding {
 
     /// Returns the start of an order that must be run, or `None` if every order with at most `bound`
     /// preemptions is equivalent to one that has been. The model may have `max_states` states.
-    pub(crate) fn next_prefix(
+    pub(in crate::search) fn next_prefix(
         &mut self,
         bound: Option<u32>,
         max_states: u64,

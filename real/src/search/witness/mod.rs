@@ -28,6 +28,7 @@ use crate::client::Backend;
 use crate::proxy::connection::{Connection, Running};
 use crate::proxy::database::Database;
 use crate::proxy::execution::Execution;
+use crate::proxy::listener::Listener;
 use crate::proxy::request::{Incoming, Request};
 use crate::proxy::rewriting::replace_sql;
 use crate::proxy::{Interrupt, check_interrupt};
@@ -85,7 +86,7 @@ struct Watched {
 
 /// The observations of one run.
 #[derive(Debug)]
-pub(crate) struct Witness {
+pub(super) struct Witness {
     analysis: Arc<Analysis>,
     dialect: Dialect,
     sent: Vec<Sent>,
@@ -178,9 +179,9 @@ impl Sent {
 
 impl Execution<'_> {
     /// Starts to observe a run that has no processes yet.
-    pub(crate) fn start_witness(&mut self, analysis: Arc<Analysis>, dialect: Dialect) {
+    pub(super) fn start_witness(&mut self, analysis: Arc<Analysis>, dialect: Dialect) {
         self.log_commits();
-        self.witness = Some(Witness {
+        self.listeners.attach(Witness {
             analysis,
             dialect,
             sent: Vec::new(),
@@ -195,75 +196,6 @@ impl Execution<'_> {
         });
     }
 
-    /// Notes that a step sends a request.
-    pub(crate) fn witness_request(&mut self, at: usize, request: &Request, step: Option<usize>) {
-        let (Some(witness), Some(statement), Some(start)) =
-            (&mut self.witness, &request.statement, step)
-        else {
-            return;
-        };
-        witness.sent.push(Sent {
-            connection: at,
-            start,
-            end: None,
-            statement: statement.clone(),
-            standalone: request.standalone.clone(),
-            reach: witness.analysis.reach(&statement.sql),
-            result: BatchResult::default(),
-            has_matched: false,
-            snapshot: 0,
-            ending: None,
-            results: None,
-            alone: Vec::new(),
-            locks: Vec::new(),
-        });
-    }
-
-    /// Notes the requests that have completed together, and the transactions that they have ended.
-    pub(crate) fn witness_completions(&mut self, completed: &[(usize, Running)]) {
-        let (Some(witness), Some(log)) = (&mut self.witness, &self.commits) else {
-            return;
-        };
-        let committed = &log.committed[std::mem::replace(&mut witness.seen, log.committed.len())..];
-        let before = witness.snapshots.len().saturating_sub(1);
-        if committed.iter().any(|t| t.has_written) && !witness.snapshots.is_empty() {
-            match open_snapshot(self.database).filter(|_| before < MAX_SNAPSHOTS) {
-                Some(snapshot) => witness.snapshots.push(snapshot),
-                None => witness.snapshots.clear(),
-            }
-        }
-        let after = witness.snapshots.len().saturating_sub(1);
-        for (at, running) in completed {
-            let connection = &self.connections[*at];
-            let is_own = |event: &Event| Some(&event.actor) == connection.label.as_ref();
-            let Some(step) = self.events.iter().rposition(is_own) else {
-                continue;
-            };
-            let open = witness.sent.iter_mut();
-            let mut open =
-                Vec::from_iter(open.filter(|s| s.connection == *at && s.ending.is_none()));
-            if let Some(sent) = open.last_mut().filter(|sent| sent.end.is_none()) {
-                sent.end = Some(step);
-                sent.has_matched = running.has_matched;
-                sent.result = running.result.clone();
-                sent.snapshot = if running.has_waited { after } else { before };
-            }
-            let mut own = committed.iter().filter(|t| t.connection == *at);
-            let commit = own.find(|transaction| !transaction.statements.is_empty());
-            let is_victim = running
-                .result
-                .error
-                .iter()
-                .any(|e| e.class == ErrorClass::Deadlock);
-            let ending = (commit.is_some() || connection.is_idle() || is_victim).then(|| Ending {
-                step,
-                is_commit: commit.is_some(),
-                snapshot: commit.filter(|t| t.has_written).map(|_| after),
-            });
-            open.into_iter().for_each(|sent| sent.ending = ending);
-        }
-    }
-
     /// Returns the last step of a process.
     fn last_step(&self, process: usize) -> Option<usize> {
         let label = &*self.members[process].label;
@@ -272,28 +204,23 @@ impl Execution<'_> {
             .rposition(|event| event.actor.split('/').next() == Some(label))
     }
 
-    /// Notes that a process has reported a line or called a service.
-    pub(crate) fn witness_report(&mut self, process: usize, text: &Arc<str>) {
-        if let (Some(step), Some(witness)) = (self.last_step(process), &mut self.witness) {
-            witness.reports.push((Arc::clone(text), step));
-        }
-    }
-
     /// Notes that a process has emitted an event of the property with this index.
-    pub(crate) fn witness_event(&mut self, process: usize, property: usize, per: Option<Value>) {
-        if let (Some(step), Some(witness)) = (self.last_step(process), &mut self.witness) {
+    pub(super) fn witness_event(&mut self, process: usize, property: usize, per: Option<Value>) {
+        if let (Some(step), Some(witness)) =
+            (self.last_step(process), self.listeners.get_mut::<Witness>())
+        {
             witness.events.push((property, per, step));
         }
     }
 
     /// Ends the observation of a run that has violated `property`, and evaluates its snapshots.
-    pub(crate) fn finish_witness(
+    pub(super) fn finish_witness(
         &mut self,
         case: &Case,
         checks: &Checks<'_>,
         property: &str,
     ) -> Option<Witness> {
-        let mut witness = self.witness.take()?;
+        let mut witness = self.listeners.detach::<Witness>()?;
         witness.is_finished = self.is_finished();
         for (at, connection) in self.connections.iter().enumerate() {
             let label = connection.label.as_deref().map(str::to_owned);
@@ -326,6 +253,86 @@ impl Execution<'_> {
             snapshot.close(CLOSE_TIMEOUT);
         }
         Some(witness)
+    }
+}
+
+impl Listener for Witness {
+    fn on_request(
+        &mut self,
+        _: &mut Execution<'_>,
+        at: usize,
+        request: &Request,
+        step: Option<usize>,
+    ) {
+        let (Some(statement), Some(start)) = (&request.statement, step) else {
+            return;
+        };
+        self.sent.push(Sent {
+            connection: at,
+            start,
+            end: None,
+            statement: statement.clone(),
+            standalone: request.standalone.clone(),
+            reach: self.analysis.reach(&statement.sql),
+            result: BatchResult::default(),
+            has_matched: false,
+            snapshot: 0,
+            ending: None,
+            results: None,
+            alone: Vec::new(),
+            locks: Vec::new(),
+        });
+    }
+
+    /// Notes the requests that have completed together, and the transactions that they have ended.
+    fn on_completions(&mut self, run: &mut Execution<'_>, completed: &[(usize, Running)]) {
+        let Some(log) = run.commits() else {
+            return;
+        };
+        let committed = &log.committed[std::mem::replace(&mut self.seen, log.committed.len())..];
+        let before = self.snapshots.len().saturating_sub(1);
+        if committed.iter().any(|t| t.has_written) && !self.snapshots.is_empty() {
+            match open_snapshot(run.database).filter(|_| before < MAX_SNAPSHOTS) {
+                Some(snapshot) => self.snapshots.push(snapshot),
+                None => self.snapshots.clear(),
+            }
+        }
+        let after = self.snapshots.len().saturating_sub(1);
+        for (at, running) in completed {
+            let connection = &run.connections[*at];
+            let is_own = |event: &Event| Some(&event.actor) == connection.label.as_ref();
+            let Some(step) = run.events.iter().rposition(is_own) else {
+                continue;
+            };
+            let open = self.sent.iter_mut();
+            let mut open =
+                Vec::from_iter(open.filter(|s| s.connection == *at && s.ending.is_none()));
+            if let Some(sent) = open.last_mut().filter(|sent| sent.end.is_none()) {
+                sent.end = Some(step);
+                sent.has_matched = running.has_matched;
+                sent.result = running.result.clone();
+                sent.snapshot = if running.has_waited { after } else { before };
+            }
+            let mut own = committed.iter().filter(|t| t.connection == *at);
+            let commit = own.find(|transaction| !transaction.statements.is_empty());
+            let is_victim = running
+                .result
+                .error
+                .iter()
+                .any(|e| e.class == ErrorClass::Deadlock);
+            let ending = (commit.is_some() || connection.is_idle() || is_victim).then(|| Ending {
+                step,
+                is_commit: commit.is_some(),
+                snapshot: commit.filter(|t| t.has_written).map(|_| after),
+            });
+            open.into_iter().for_each(|sent| sent.ending = ending);
+        }
+    }
+
+    fn on_report(&mut self, run: &Execution<'_>, process: usize, text: &Arc<str>) {
+        if let Some(step) = run.last_step(process) {
+            self.reports.push((Arc::clone(text), step));
+        }
     }
 }
 
@@ -466,7 +473,7 @@ impl Witness {
 
     /// Returns the trace of the run, without a cause, and what that can be derived from. The database
     /// must be in its initial state.
-    pub(crate) fn conclude(
+    pub(super) fn conclude(
         mut self,
         database: &Database,
         events: &[Event],

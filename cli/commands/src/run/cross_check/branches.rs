@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use rowlock_model::Dialect;
-use rowlock_real::search::Exchange;
+use rowlock_real::proxy::Exchange;
 use rowlock_scenarios::Case;
 use rowlock_wire::explore::shape;
 use rowlock_wire::replay::{Replayed, Replayer};

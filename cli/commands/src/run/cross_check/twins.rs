@@ -20,8 +20,8 @@ use rowlock_model::sql_text::Verb;
 use rowlock_model::{
     BatchResult, DbError, Dialect, ErrorClass, Outcome, QueryResult, Row, ServerVersion,
 };
-use rowlock_real::proxy::Table;
-use rowlock_real::search::{Entry, Exchange, TimedEntry, Transcript};
+use rowlock_real::proxy::{Entry, Exchange, Table, TimedEntry};
+use rowlock_real::search::Transcript;
 use rowlock_reports::layout::truncate;
 use rowlock_scenarios::Case;
 use rowlock_scenarios::replay::{Comparison, describe};
