@@ -76,9 +76,31 @@ pub(crate) enum Observation {
     InvalidSql(String),
 }
 
-/// The behavior of a run that differs between a search and a confirmation.
+/// What a run is for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    /// It takes a course that the caller knows, such as that of a counterexample or a setup command.
+    #[default]
+    Replay,
+    /// Its requests will be sent to a simulator too. It omits the sleeps of scripts, and gives up
+    /// early on a process that waits.
+    Transcript {
+        /// Whether PostgreSQL prefers nested loops and sorts, whose rows come in a predictable order.
+        avoids_hashing: bool,
+    },
+    /// It is one of many that try the orders of a case. A cycle of waits counts as running until the
+    /// server has broken it.
+    Search,
+    /// Like `Search`, but its servers start one after another, and leave no trace in the run.
+    Survey,
+}
+
+/// The behavior of a run that its caller chooses.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Policy {
+    pub(crate) purpose: Purpose,
+    /// Whether the caller runs the processes one after another.
+    pub(crate) is_serial: bool,
     pub(crate) unscheduled: Unscheduled,
     /// How long to wait for a program that is idle without having a request outstanding.
     pub(crate) patience: Duration,
@@ -86,32 +108,36 @@ pub(crate) struct Policy {
     pub(crate) idle_timeout: Option<Duration>,
     /// The `deadlock_timeout` of each process. It applies only if the user may set it.
     pub(crate) deadlock_timeouts: Vec<Duration>,
-    /// Whether a cycle of waits counts as running until the server has broken it.
-    pub(crate) awaits_deadlocks: bool,
-    /// Whether the reactions of programs are recorded and reused.
-    pub(crate) reuses_histories: bool,
     /// Whether the timers of programs expire only on demand.
     pub(crate) controls_timers: bool,
-    /// Whether a serial run omits the sleeps of scripts, and gives up early on a process that waits.
-    pub(crate) skips_waits: bool,
-    /// Whether PostgreSQL prefers nested loops and sorts, whose rows come in a predictable order.
-    pub(crate) avoids_hashing: bool,
     /// The programs that start only when they are told to.
     pub(crate) late_starts: Vec<usize>,
     /// The seed of each process. Without one, a program has real randomness and real timers.
     pub(crate) seeds: Vec<u64>,
-    /// Whether an HTTP server with only one request gets it as soon as it listens.
-    pub(crate) sends_sole_requests: bool,
-    /// Whether a run is part of a search, which tracks its accesses.
-    pub(crate) is_search: bool,
-    /// Whether that is a survey. Its servers start one after another, and leave no trace in the run.
-    pub(crate) is_survey: bool,
     /// Whether the programs have a stack logger, which reports their call stacks.
     pub(crate) logs_stacks: bool,
     /// How the first serial run must begin.
     pub(crate) known_turns: Vec<KnownTurn>,
     /// The fix that is being tried.
     pub(crate) rewriter: Option<Arc<dyn Rewriter>>,
+}
+
+impl Policy {
+    /// Returns whether the run is part of a search, which may be a survey.
+    pub(crate) fn is_search(&self) -> bool {
+        matches!(self.purpose, Purpose::Search | Purpose::Survey)
+    }
+
+    pub(crate) fn is_survey(&self) -> bool {
+        self.purpose == Purpose::Survey
+    }
+
+    /// Returns whether the run tries one of the concurrent orders of a search. The reactions of its
+    /// programs are recorded and reused, and an HTTP server with only one request gets it as soon as
+    /// it listens.
+    pub(super) fn tries_order(&self) -> bool {
+        self.is_search() && !self.is_serial
+    }
 }
 
 /// The session for the queries of a run, which may pass it on when it ends.
@@ -144,6 +170,8 @@ pub(crate) struct Execution<'a> {
     pub(crate) events: Vec<Event>,
     /// Whether the events that programs report are held until the caller releases them.
     pub(crate) holds_reports: bool,
+    /// Whether HTTP servers get no request unless the caller sends it.
+    pub(crate) holds_requests: bool,
     /// The origin of each event that is a statement of a program.
     pub(crate) origins: Vec<super::stacks::Origin>,
     /// The observations that the caller has not consumed.
@@ -188,6 +216,7 @@ impl<'a> Execution<'a> {
             events: Vec::new(),
             origins: Vec::new(),
             holds_reports: false,
+            holds_requests: false,
             observations: Vec::new(),
             gate_keeper: None,
             waits: 0,
@@ -354,7 +383,7 @@ impl<'a> Execution<'a> {
             match self.database.mysql() {
                 // MySQL closes the connection before it releases the locks.
                 Some(_) => self.terminate(backend.pid)?,
-                None if self.policy.is_survey && self.connections[at].is_ready() => {
+                None if self.policy.is_survey() && self.connections[at].is_ready() => {
                     self.database
                         .keep_spare_backend(&self.connections[at].login, backend);
                 }
@@ -474,7 +503,7 @@ impl<'a> Execution<'a> {
             }
             let waits = self.find_blockers()?;
             let running = waits.iter().find(|(_, blockers)| blockers.is_empty());
-            let is_deadlocked = self.policy.awaits_deadlocks && has_cycle(&waits);
+            let is_deadlocked = self.policy.is_search() && has_cycle(&waits);
             // One query does not read all locks at once, so the answer must be repeated.
             if running.is_none() && !is_deadlocked && waits == previous {
                 return Ok(());

@@ -158,8 +158,9 @@ impl Execution<'_> {
         if self.has_responded(process) && !self.policy.controls_timers {
             return self.feed(process, Input::Stop, true);
         }
+        let may_send = self.policy.tries_order() && !self.holds_requests;
         match self.arrivals(process) {
-            [title] if self.policy.sends_sole_requests && member.server.has_sole_request => {
+            [title] if may_send && member.server.has_sole_request => {
                 self.send_request(process, Arc::clone(title)).map(|()| true)
             }
             _ => Ok(false),

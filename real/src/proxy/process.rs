@@ -13,7 +13,7 @@ use rowlock_scenarios::script::{Action, ActionResult, NextAction, Script, Script
 
 use super::connection::{Connection, Running};
 use super::database::Database;
-use super::execution::{Execution, Observation, Policy};
+use super::execution::{Execution, Observation, Policy, Purpose};
 use super::http::Server;
 use super::mysql::script_request;
 use super::reports::Reports;
@@ -184,7 +184,7 @@ fn clock(skew_micros: i64) -> impl Fn() -> i64 {
 impl Execution<'_> {
     /// Starts the processes of a case, and waits until each has made its first request.
     pub(crate) fn start_processes(&mut self, case: &Case) -> Result<(), Halt> {
-        if self.policy.is_survey && !self.members.is_empty() {
+        if self.policy.is_survey() && !self.members.is_empty() {
             return self.settle();
         }
         let files = Files::default();
@@ -209,7 +209,7 @@ impl Execution<'_> {
                         program = program.with_stack_logger();
                     }
                     let group = match self.histories.reuse {
-                        Reuse::Agreed => self.policy.reuses_histories.then_some(&process.group),
+                        Reuse::Agreed => self.policy.tries_order().then_some(&process.group),
                         Reuse::Never | Reuse::Always => Some(&label),
                     };
                     let is_virtual = program.supports_virtual_time();
@@ -556,7 +556,10 @@ impl Execution<'_> {
         {
             options += &format!(" -c deadlock_timeout={}ms", timeout.as_millis());
         }
-        if self.policy.avoids_hashing {
+        if let Purpose::Transcript {
+            avoids_hashing: true,
+        } = self.policy.purpose
+        {
             options += " -c enable_hashjoin=off -c enable_mergejoin=off -c enable_hashagg=off";
         }
         connection.login = format!("{version} {parameters:?} {options}");

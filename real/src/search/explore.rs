@@ -32,7 +32,7 @@ use super::witness::Witness;
 use super::{Search, SearchLimits, Trial};
 use crate::proxy::connection::Unscheduled;
 use crate::proxy::database::Database;
-use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::process::Phase;
 use crate::proxy::runner::{Histories, Reuse};
 use crate::proxy::{Errors, Halt, Interrupt, Proxy, ProxyError};
@@ -448,6 +448,7 @@ fn describe_outcome(run: &mut Execution<'_>) -> Result<String, Halt> {
 
 pub(super) fn policy(case: &Case, limits: &SearchLimits, trial: Option<&Trial<'_>>) -> Policy {
     Policy {
+        purpose: Purpose::Search,
         unscheduled: Unscheduled {
             // A connection can be lost during any statement.
             local_statements: case.bounds.drops == 0,
@@ -455,21 +456,10 @@ pub(super) fn policy(case: &Case, limits: &SearchLimits, trial: Option<&Trial<'_
         },
         patience: limits.program_timeout,
         idle_timeout: Some(limits.program_timeout),
-        skips_waits: false,
-        avoids_hashing: false,
         // Every waiter checks at once, so the victim is the statement that closes the cycle.
         deadlock_timeouts: vec![Duration::from_millis(1); case.processes.len()],
-        awaits_deadlocks: true,
-        reuses_histories: true,
-        controls_timers: false,
-        late_starts: Vec::new(),
-        seeds: Vec::new(),
-        sends_sole_requests: true,
-        is_search: true,
-        is_survey: false,
-        logs_stacks: false,
-        known_turns: Vec::new(),
         rewriter: trial.map(|trial| Arc::clone(&trial.rewriter)),
+        ..Policy::default()
     }
 }
 

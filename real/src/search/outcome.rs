@@ -18,7 +18,7 @@ use super::commits::CommitLog;
 use super::explore::Move;
 use super::explore::survey::written_tables;
 use crate::proxy::database::Database;
-use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::http::{KnownTurn, TurnPosition};
 use crate::proxy::process::Phase;
 use crate::proxy::recording::now_micros;
@@ -180,7 +180,7 @@ impl Execution<'_> {
             let is_own = |(owner, work): &(usize, Move)| {
                 *owner == process && !matches!(work, Move::Receive(..))
             };
-            let skips = self.policy.skips_waits;
+            let skips = matches!(self.policy.purpose, Purpose::Transcript { .. });
             let member = &self.members[process];
             if skips && !member.is_program() && member.requests > MAX_SCRIPT_STEPS {
                 return Ok(false);
@@ -380,8 +380,7 @@ impl SerialRuns<'_> {
         let known_turns = std::mem::take(&mut self.policy.known_turns);
         self.database.restore(case, self.interrupt)?;
         let policy = Policy {
-            reuses_histories: false,
-            sends_sole_requests: false,
+            is_serial: true,
             ..self.policy.clone()
         };
         let mut unused = Histories::default();
@@ -699,7 +698,7 @@ impl Baseline {
                 .map_or(Judgment::Serial, Judgment::Race));
         }
         let mut judgment = oracle.judge(&outcome);
-        if run.policy.is_survey && matches!(judgment, Judgment::Race(_)) {
+        if run.policy.is_survey() && matches!(judgment, Judgment::Race(_)) {
             let tables = self.refusal_tables(run)?;
             let is_inserted = |name: &str| tables.iter().any(|folded| is_named(name, folded));
             if oracle.only_records_refusal(&outcome, is_inserted) {
@@ -719,7 +718,7 @@ impl Baseline {
             None => {}
         }
         // An ORM omits an update that changes nothing, so nearly every edit looks like a claim.
-        let is_silent = run.policy.is_survey
+        let is_silent = run.policy.is_survey()
             && matches!(judgment, Judgment::AcceptedTwice(_))
             && !oracle.has_extra_success(&outcome);
         Ok(if is_silent {

@@ -39,10 +39,10 @@ impl<'a> Execution<'a> {
         let mut run = Execution::new(database, policy, histories, interrupt)?;
         // If the run stops before it is tracked, nothing is known about what it has written.
         let mut saved = database.saved.take();
-        if run.policy.is_survey {
+        if run.policy.is_survey() {
             run.start_servers(case, &mut saved)?;
         }
-        if let Some(analysis) = database.analysis().filter(|_| run.policy.is_search) {
+        if let Some(analysis) = database.analysis().filter(|_| run.policy.is_search()) {
             run.track(analysis, saved);
         }
         Ok(run)
@@ -51,9 +51,9 @@ impl<'a> Execution<'a> {
     /// Starts the servers one after another, and forgets what they have done until they listen. The
     /// initial rows already include its effects, so they are restored.
     fn start_servers(&mut self, case: &Case, saved: &mut Option<SavedRows>) -> Result<(), Halt> {
-        let sends = std::mem::take(&mut self.policy.sends_sole_requests);
+        self.holds_requests = true;
         self.start_serial_run(case)?;
-        self.policy.sends_sole_requests = sends;
+        self.holds_requests = false;
         let events = std::mem::take(&mut self.events);
         let statements = events.into_iter().filter_map(|event| event.statement);
         if let (Some(rows), Some(analysis)) = (&mut *saved, self.database.analysis()) {

@@ -12,7 +12,7 @@ use super::confirm::initial_seeds;
 use super::outcome::distinct_orders;
 use crate::proxy::connection::Connection;
 use crate::proxy::database::Database;
-use crate::proxy::execution::{Execution, Policy};
+use crate::proxy::execution::{Execution, Policy, Purpose};
 use crate::proxy::recording::{Entry, TimedEntry, now_micros, take_entries};
 use crate::proxy::runner::Histories;
 use crate::proxy::{Halt, Interrupt};
@@ -97,10 +97,12 @@ pub(super) fn record(
         None => POSTGRES_IDENTITY,
     };
     let policy = Policy {
+        purpose: Purpose::Transcript {
+            avoids_hashing: options.avoids_hashing,
+        },
+        is_serial: true,
         idle_timeout: Some(options.program_timeout),
-        avoids_hashing: options.avoids_hashing,
         controls_timers: true,
-        skips_waits: true,
         seeds: initial_seeds(case, options.seed),
         ..Policy::default()
     };

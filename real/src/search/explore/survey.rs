@@ -17,7 +17,7 @@ use rowlock_scenarios::Case;
 
 use super::{BOUNDS, Explorer, Move, Progress, Searched, policy, search_orders};
 use crate::proxy::database::Database;
-use crate::proxy::execution::Execution;
+use crate::proxy::execution::{Execution, Purpose};
 use crate::proxy::http::KnownTurn;
 use crate::proxy::{Errors, Halt, Interrupt, ProxyError};
 use crate::search::checks::{Checks, FAILURE, Finding};
@@ -194,7 +194,7 @@ pub(in crate::search) fn written_tables(
     run: &Execution<'_>,
     selects: impl Fn(usize, bool) -> bool,
 ) -> BTreeSet<Arc<str>> {
-    let Some(analysis) = run.database.analysis().filter(|_| run.policy.is_survey) else {
+    let Some(analysis) = run.database.analysis().filter(|_| run.policy.is_survey()) else {
         return BTreeSet::new();
     };
     let selected = statements(run).into_iter().filter(|sent| {
@@ -449,7 +449,7 @@ impl<'a> Explorer<'a> {
     ) -> Explorer<'a> {
         let mut explorer = Explorer::new(case, limits);
         explorer.policy = policy(case, limits, change.map(|(trial, _)| trial));
-        explorer.policy.is_survey = true;
+        explorer.policy.purpose = Purpose::Survey;
         explorer.policy.known_turns.clone_from(&survey.known_turns);
         explorer.surveyor = Some(Surveyor {
             goal: change.map(|(_, goal)| goal),
