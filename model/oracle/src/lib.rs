@@ -20,6 +20,7 @@ mod serial;
 mod shift;
 mod stale;
 pub mod tokens;
+mod vacuity;
 mod volatility;
 
 use std::sync::Arc;
@@ -36,6 +37,7 @@ pub use lines::without;
 pub use overwrites::Overwrite;
 pub use serial::SerialOutcomes;
 pub use stale::{Access, Client};
+pub use vacuity::{SearchFacts, vacuity};
 
 /// The committed rows of a table, in any order.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -19,7 +19,7 @@ use rowlock_model::observed::Observed;
 use rowlock_model::schedule::{Event, Loss, Schedule};
 use rowlock_model::verdict::{Counts, Exploration, Verdict, Violation};
 use rowlock_model::{Guarantee, Outcome};
-use rowlock_oracle::SerialOutcomes;
+use rowlock_oracle::{SearchFacts, SerialOutcomes, vacuity};
 use rowlock_scenarios::Case;
 use rowlock_scenarios::scenario::{Process, StepAction, When};
 
@@ -625,32 +625,28 @@ impl<'a> Explorer<'a> {
         if let Some(reason) = rejected_request(self.case, &progress.accepted) {
             return Some(self.incomplete(IncompleteReason::Program(reason)));
         }
-        self.vacuity().map(Verdict::Vacuous)
+        vacuity(self.facts()).map(Verdict::Vacuous)
     }
 
-    /// Returns why the runs have tested nothing, by the rules of the simulator.
-    fn vacuity(&self) -> Option<VacuousReason> {
+    /// Returns what the runs have exercised.
+    fn facts(&self) -> SearchFacts {
         let progress = &self.progress;
-        if let Some(description) = &progress.invalid_sql {
-            return Some(VacuousReason::NotExercised(description.clone()));
-        }
-        if let Some(description) = &progress.doubt {
-            return Some(VacuousReason::Uncompared(description.clone()));
-        }
-        if self.case.needs_contention && progress.active.len() < 2 {
-            return Some(VacuousReason::TooFewActive);
-        }
         let mut properties = self.case.properties.iter();
         let missed =
             properties.find(|p| p.when == When::Sometimes && !progress.occurred.contains(&*p.name));
-        if let Some(missed) = missed {
-            return Some(VacuousReason::NeverHappened(missed.name.to_string()));
+        SearchFacts {
+            unexercised: progress.invalid_sql.clone(),
+            uncompared: progress.doubt.clone().map(VacuousReason::Uncompared),
+            missed_condition: missed.map(|property| property.name.to_string()),
+            // A run that does not end stops the search, and the clock of a server is real.
+            lacks_end: false,
+            waits_for_frozen_clock: false,
+            needs_contention: self.case.needs_contention,
+            may_have_contention: progress.may_have_contention,
+            active_processes: Some(progress.active.len()),
+            has_sent_write: progress.has_sent_write,
+            may_have_written: progress.may_have_written,
         }
-        if self.case.needs_contention && !progress.may_have_contention {
-            return Some(VacuousReason::NoContention);
-        }
-        (progress.has_sent_write && !progress.may_have_written)
-            .then_some(VacuousReason::NoRowWritten)
     }
 
     /// Runs an order from the initial state, again if the recorded reactions of a program do not suffice.

@@ -1,6 +1,7 @@
-//! Decides whether a search without a violation shows nothing.
+//! Collects the facts that tell whether a search without a violation shows nothing.
 
 use rowlock_model::inconclusive::VacuousReason;
+use rowlock_oracle::{SearchFacts, vacuity};
 
 use crate::explorer::ActiveExploration;
 use crate::property::monitor::PropertyKind;
@@ -8,24 +9,41 @@ use crate::property::monitor::PropertyKind;
 impl ActiveExploration {
     /// Returns the reason why the result is vacuous, if it is.
     pub(crate) fn vacuity_reason(&mut self, ends: u64) -> Option<VacuousReason> {
-        if let Some(reason) = self.coverage_gap() {
-            return Some(VacuousReason::NotExercised(reason));
-        }
-        if let Some(reason) = self.race_shortfall() {
-            return Some(reason);
-        }
+        // A function or a trigger can write although no reply says so.
+        let has_committed = self.global.write_count() > self.global.config.initial_writes;
+        let coverage = self.coverage();
+        let statements = || coverage.iter().flat_map(|process| &process.statements);
+        vacuity(SearchFacts {
+            unexercised: self.coverage_gap(),
+            uncompared: self.race_shortfall(),
+            missed_condition: self.missed_condition(),
+            lacks_end: ends == 0 && self.checks_terminal_states(),
+            waits_for_frozen_clock: self.checks.left_to_server_timer && self.bounds.clock == 0,
+            needs_contention: self.contention_expected,
+            may_have_contention: self.global.findings.has_contention,
+            active_processes: None,
+            has_sent_write: statements().any(|s| s.is_write),
+            may_have_written: has_committed || statements().any(|s| s.has_matched),
+        })
+    }
+
+    /// Returns the name of the first property or monitor that must occur in some run, and has not.
+    fn missed_condition(&self) -> Option<String> {
         for (at, property) in self.checks.properties.iter().enumerate() {
             if property.kind == PropertyKind::Sometimes && !self.checks.occurred[at] {
-                return Some(VacuousReason::NeverHappened(property.name.to_string()));
+                return Some(property.name.to_string());
             }
         }
         for (at, monitor) in self.global.monitors.iter().enumerate() {
             if monitor.must_happen() && !self.global.findings.occurred[at] {
-                return Some(VacuousReason::NeverHappened(monitor.name().to_owned()));
+                return Some(monitor.name().to_owned());
             }
         }
-        let checks_terminal_states = self
-            .checks
+        None
+    }
+
+    fn checks_terminal_states(&self) -> bool {
+        self.checks
             .properties
             .iter()
             .any(|p| p.kind == PropertyKind::AtEnd)
@@ -36,21 +54,6 @@ impl ActiveExploration {
                 .any(|monitor| monitor.checks_end())
             || self.global.state.serial.is_some()
             || self.global.race.is_some()
-            || (self.global.config.no_leak && self.global.db.pool_size() > 0);
-        if ends == 0 && checks_terminal_states {
-            return Some(VacuousReason::NoEnd);
-        }
-        if self.checks.left_to_server_timer && self.bounds.clock == 0 {
-            return Some(VacuousReason::FrozenClock);
-        }
-        if self.contention_expected && !self.global.findings.has_contention {
-            return Some(VacuousReason::NoContention);
-        }
-        // A function or a trigger can write although no reply says so.
-        let has_committed = self.global.write_count() > self.global.config.initial_writes;
-        let coverage = self.coverage();
-        let statements = || coverage.iter().flat_map(|process| &process.statements);
-        let has_matched = has_committed || statements().any(|s| s.has_matched);
-        (statements().any(|s| s.is_write) && !has_matched).then_some(VacuousReason::NoRowWritten)
+            || (self.global.config.no_leak && self.global.db.pool_size() > 0)
     }
 }
