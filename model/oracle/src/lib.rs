@@ -17,6 +17,7 @@ mod judge;
 mod lines;
 mod overwrites;
 mod serial;
+mod setup;
 mod shift;
 mod stale;
 pub mod tokens;
@@ -36,6 +37,7 @@ pub use judge::{Judgment, Oracle};
 pub use lines::without;
 pub use overwrites::Overwrite;
 pub use serial::SerialOutcomes;
+pub use setup::setup_error;
 pub use stale::{Access, Client};
 pub use vacuity::{SearchFacts, vacuity};
 

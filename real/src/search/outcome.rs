@@ -10,7 +10,7 @@ use rowlock_model::schedule::Choice;
 use rowlock_model::sql_text::is_named;
 use rowlock_oracle::{
     Answer, AnswerKind, Differences, Judgment, Oracle, Overwrite, Participant, Run, SerialFailure,
-    SerialOutcomes, SerialRun, Table,
+    SerialOutcomes, SerialRun, Table, setup_error,
 };
 use rowlock_scenarios::Case;
 
@@ -358,8 +358,8 @@ pub(super) struct Baseline {
     pub(super) endless: Option<Arc<str>>,
     /// The groups of which a process fails in every order, each with an explanation.
     failing: Vec<(Arc<str>, String)>,
-    /// The groups of which some process does not fail in some order.
-    working: BTreeSet<Arc<str>>,
+    /// The explanation for the first of them that never succeeds.
+    setup_error: Option<String>,
     /// The tables after the setup, and the outcomes of the complete orders.
     initial: Arc<[Table]>,
     runs: Vec<Run>,
@@ -543,11 +543,11 @@ impl SerialRuns<'_> {
                 break;
             }
         }
-        for process in serial.iter().flat_map(|serial| &serial.run.processes) {
-            if !process.answers.iter().all(Answer::is_failure) {
-                baseline.working.insert(Arc::clone(&process.group));
-            }
-        }
+        let failures = baseline
+            .failing
+            .iter()
+            .map(|(group, text)| (&**group, text));
+        baseline.setup_error = setup_error(&serial, failures).cloned();
         if let Some(order) = first.filter(|_| has_oracle) {
             baseline.oracle = Some(self.learn(&serial, &order)?);
             baseline.endless = None;
@@ -638,12 +638,8 @@ impl Baseline {
 
     /// Fails with an explanation if the processes of some group always fail.
     pub(super) fn check_setup(&self) -> Result<(), ProxyError> {
-        match self
-            .failing
-            .iter()
-            .find(|(group, _)| !self.working.contains(group))
-        {
-            Some((_, explanation)) => Err(ProxyError::Invalid(explanation.clone())),
+        match &self.setup_error {
+            Some(explanation) => Err(ProxyError::Invalid(explanation.clone())),
             None => Ok(()),
         }
     }

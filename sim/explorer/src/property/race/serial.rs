@@ -11,7 +11,7 @@ use rowlock_model::client_action::ClientAction;
 use rowlock_model::inconclusive::VacuousReason;
 use rowlock_model::schedule::Choice;
 use rowlock_model::{DbError, ErrorClass};
-use rowlock_oracle::{Answer, Run, SerialFailure, SerialRun};
+use rowlock_oracle::{Run, SerialFailure, SerialRun, setup_error};
 use rustc_hash::FxHashSet;
 
 use crate::error::ExploreError;
@@ -71,8 +71,8 @@ pub(super) struct SerialRuns {
     /// The steps of the first complete run.
     first: Option<Vec<Step>>,
     visited: FxHashSet<(u128, Vec<Arc<str>>, Option<usize>)>,
-    /// For each process specification, its first turn, or `None` once any has succeeded.
-    failures: BTreeMap<usize, Option<(Turn, Arc<str>)>>,
+    /// For each process specification, the first turn that has failed, with its answer.
+    failures: BTreeMap<usize, (Turn, String)>,
     /// A process whose turn did not end.
     endless: Option<Arc<str>>,
     /// Why some runs are missing.
@@ -90,7 +90,7 @@ impl SerialRuns {
             let mut found = SerialRuns::default();
             for process in 0..global.state.processes.len() {
                 if global.state.processes[process].phase != Phase::Running {
-                    found.note_answers(global, &Turn::new(global, process));
+                    found.note_failure(global, &Turn::new(global, process));
                 }
             }
             let result = found.between_turns(global);
@@ -272,7 +272,7 @@ impl SerialRuns {
     }
 
     fn end_turn(&mut self, global: &mut GlobalState, turn: &Turn) -> Result<(), PathAbort> {
-        self.note_answers(global, turn);
+        self.note_failure(global, turn);
         let trie = global.config.actors[turn.process].trie;
         let group = global.race().specs[trie].name.as_str().into();
         self.order.push(turn.request.clone().unwrap_or(group));
@@ -281,29 +281,31 @@ impl SerialRuns {
         result
     }
 
-    /// Records whether a process has failed in a turn that has ended.
-    fn note_answers(&mut self, global: &GlobalState, turn: &Turn) {
+    /// Records a turn that has ended, if its process has failed.
+    fn note_failure(&mut self, global: &GlobalState, turn: &Turn) {
         let answers = global.tally(turn.process).answers;
-        let failure = answers
-            .first()
-            .filter(|_| answers.iter().all(Answer::is_failure));
-        let failure = failure.map(|answer| match &answer.request {
-            Some(request) => (turn.clone(), format!("{request}: {}", answer.text).into()),
-            None => (turn.clone(), Arc::clone(&answer.text)),
-        });
-        let trie = global.config.actors[turn.process].trie;
-        match failure {
-            Some(failure) => drop(self.failures.entry(trie).or_insert(Some(failure))),
-            None => drop(self.failures.insert(trie, None)),
+        if let Some(answer) = answers.iter().find(|answer| answer.is_failure()) {
+            let text = match &answer.request {
+                Some(request) => format!("{request}: {}", answer.text),
+                None => answer.text.to_string(),
+            };
+            let trie = global.config.actors[turn.process].trie;
+            self.failures
+                .entry(trie)
+                .or_insert_with(|| (turn.clone(), text));
         }
     }
 
     /// Returns the error for a program that fails in every order.
     pub(super) fn setup_error(&self, specs: &[ProcessSpec]) -> Option<ExploreError> {
-        let mut failures = self.failures.iter().filter(|_| self.gap.is_none());
-        let (spec, (turn, answer)) =
-            failures.find_map(|(at, f)| Some((&specs[*at], f.as_ref()?)))?;
-        Some(turn.setup_error(spec, answer))
+        if self.gap.is_some() {
+            return None;
+        }
+        let failures = self.failures.iter().map(|(at, (turn, answer))| {
+            let spec = &specs[*at];
+            (spec.name.as_str(), turn.setup_error(spec, answer))
+        });
+        setup_error(&self.runs, failures)
     }
 }
 
